@@ -254,5 +254,5 @@ fn official_releases_become_a_current_cluster() {
     let rules = site.host("m1").succeed(&["nft", "list", "tables"]).unwrap();
     assert!(rules.contains("kube-proxy"), "{rules}");
     site.provision(&["destroy", "--yes"], 0).unwrap();
-    assert_eq!(site.traces("m1").unwrap(), before);
+    site.is_as_before("m1", &before).unwrap();
 }

@@ -232,11 +232,5 @@ fn one_host_becomes_a_cluster_and_what_it_was_again() {
     follow.stop();
 
     site.provision(&["destroy", "--yes"], 0).unwrap();
-    let after = site.traces("m1").unwrap();
-    let came: Vec<_> = after.iter().filter(|it| !before.contains(it)).collect();
-    let went: Vec<_> = before.iter().filter(|it| !after.contains(it)).collect();
-    assert!(
-        came.is_empty() && went.is_empty(),
-        "came: {came:#?}\nwent: {went:#?}"
-    );
+    site.is_as_before("m1", &before).unwrap();
 }

@@ -6,6 +6,7 @@ pub mod objects;
 mod people;
 mod resizes;
 mod shop;
+mod traces;
 mod usage;
 
 use std::fmt::Write as _;
@@ -318,61 +319,6 @@ impl Site {
             );
         }
         Ok(output)
-    }
-
-    /// Everything that a cluster could leave on a host: files with their owners, modes and hashes, rules, devices, routes,
-    /// mounts and units. What the system itself goes on writing is left out.
-    ///
-    /// # Errors
-    /// If it cannot be looked at.
-    pub fn traces(&self, host: &str) -> Result<Vec<String>> {
-        const LOOK: &str = r#"
-            roots="/ /run /var/lib/containerd /var/lib/docker /var/lib/etcd /var/lib/kubelet"
-            find $roots -xdev \( -path /run/gatehouse/kernel -o -path /var/log -o -path /var/tmp -o -path /tmp -o -path '/run/systemd/*' \
-                -o -path /run/user -o -path /run/log -o -path /run/utmp -o -path /var/lib/systemd \
-                -o -path /run/sshd.pid -o -path /run/motd.dynamic -o -path /run/xtables.lock \
-                -o -path /root/.ssh -o -name lost+found \) -prune -o -printf '%p %y %m %u %l ' \
-                \( -type f -exec sha256sum {} \; -o -printf '\n' \)
-            nft list ruleset
-            iptables-legacy-save 2>/dev/null | grep -v '^[#:]' || :
-            ip -o link | sed 's/@.*//'
-            ip route show table all
-            ip rule
-            cut -d ' ' -f 2 /proc/self/mounts
-            systemctl list-units --all --plain --no-legend --type=service | cut -d ' ' -f 1 | grep -v '^user'
-        "#;
-        // They are there before, as volumes, and those who use them set their modes.
-        let is_volume = |line: &str| {
-            let path = line.split(" d ").next().unwrap_or_default();
-            path.starts_with("/var/lib/") && path.matches('/').count() == 3
-        };
-        let text = self.host(host).succeed(&["sh", "-c", LOOK])?;
-        let lines = text.lines().filter(|line| !is_volume(line));
-        let mut lines: Vec<String> = lines.map(str::to_owned).collect();
-        lines.sort();
-        Ok(lines)
-    }
-
-    /// When each of the cluster's units on a host was started; nothing where there is none.
-    ///
-    /// # Errors
-    /// If systemd cannot be asked.
-    pub fn units(&self, host: &str) -> Result<String> {
-        const LOOK: &str = "for unit in $(systemctl list-units --plain --no-legend 'kube*' 'etcd*' 'flanneld*' 'docker*' \
-                'containerd*' 'gatehouse-[mr]*' 'nodeguard*' | cut -d ' ' -f 1); do
-                systemctl show --value --property=Id,ActiveEnterTimestampMonotonic \"$unit\"
-            done";
-        self.host(host).succeed(&["sh", "-c", LOOK])
-    }
-
-    /// Changes if anything of a cluster on a host is made anew: times of files, and when units began.
-    ///
-    /// # Errors
-    /// If it cannot be looked at.
-    pub fn fingerprint(&self, host: &str) -> Result<String> {
-        const LOOK: &str =
-            "find /etc /opt/gatehouse /var/lib/gatehouse -type f -printf '%p %T@\\n' | sort";
-        Ok(self.host(host).succeed(&["sh", "-c", LOOK])? + &self.units(host)?)
     }
 
     /// Gives hosts an image for the tests' own pods: there is no registry.

@@ -198,18 +198,10 @@ fn destroy(site: &Site, before: &[Vec<String>], report: &mut Report) -> Result<(
     let began = Instant::now();
     provision(site, report, &["destroy", "--yes"])?;
     let took = began.elapsed();
-    let after = traces(site)?;
-    for (index, host) in site.hosts.iter().enumerate() {
-        let came = after[index].iter().filter(|it| !before[index].contains(it));
-        let went = before[index].iter().filter(|it| !after[index].contains(it));
-        let differences: Vec<&String> = came.chain(went).collect();
-        let name = &host.host().name;
-        ensure!(
-            differences.is_empty(),
-            "{name} is another one: {differences:#?}"
-        );
+    for (host, before) in site.hosts.iter().zip(before) {
+        site.is_as_before(&host.host().name, before)?;
     }
-    let count: usize = after.iter().map(Vec::len).sum();
+    let count: usize = before.iter().map(Vec::len).sum();
     report.holds(&format!(
         "files, rules, links, mounts and units of all hosts are as before: {count} compared"
     ));
