@@ -13,6 +13,8 @@ pub struct Component {
     pub files: Vec<File>,
     /// Pairs of certificate and key of its own.
     pub certificates: Vec<Certificate>,
+    /// Values of the kernel that its unit sets when it starts: `net.ipv4.ip_forward`, `1`.
+    pub sysctls: &'static [(&'static str, &'static str)],
     /// Commands to run after a change, before the unit is started; none of them through a shell.
     pub commands: Vec<Vec<String>>,
     /// The unit that is enabled, started, and restarted after a change: `etcd.service`.

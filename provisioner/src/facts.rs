@@ -18,6 +18,8 @@ pub struct Query {
     pub certificates: Vec<String>,
     /// Units to look at.
     pub units: Vec<String>,
+    /// Values of the kernel to look at: `net.ipv4.ip_forward`.
+    pub sysctls: Vec<String>,
     /// Ports on which somebody may listen.
     pub ports: Vec<u16>,
     /// Read-only commands whose output is wanted, by a name for each. One that is not installed yet has no output.
@@ -40,6 +42,8 @@ pub struct Facts {
     pub authorities: BTreeMap<Authority, Vec<i64>>,
     /// Units that systemd knows, by name.
     pub units: BTreeMap<String, UnitFact>,
+    /// Values of the running kernel, by name. Absent: it has none of that name.
+    pub sysctls: BTreeMap<String, String>,
     /// Who listens on the ports asked for, as far as it can be seen: `dockerd (pid 812)`.
     pub ports: BTreeMap<u16, String>,
     /// What the commands ended with.

@@ -137,6 +137,7 @@ pub(crate) fn empty(name: &'static str) -> Component {
         name,
         files: Vec::new(),
         certificates: Vec::new(),
+        sysctls: &[],
         commands: Vec::new(),
         unit: None,
         ready: None,

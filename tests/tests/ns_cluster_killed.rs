@@ -48,6 +48,14 @@ fn mends_what_drifted(site: &Site) {
     }
     site.apply().unwrap();
     site.settled().unwrap();
+
+    // No file tells of this one.
+    let sysctl = |it: &str| site.host("m1").succeed(&["sysctl", "-n", it]).unwrap();
+    sysctl("net.ipv4.ip_forward=0");
+    let plan = site.provision(&["plan"], 2).unwrap().stdout;
+    assert!(plan.contains("net.ipv4.ip_forward is 0, not 1"), "{plan}");
+    site.apply().unwrap();
+    assert_eq!(sysctl("net.ipv4.ip_forward"), "1\n");
 }
 
 /// One of them does it, and the other is told by whom.

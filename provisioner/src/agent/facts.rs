@@ -55,6 +55,7 @@ pub(crate) fn gather(tree: &Tree, query: &Query) -> Result<Facts> {
             certificates,
             authorities: certificates::authorities(tree)?,
             units: joined(units)?,
+            sysctls: sysctls(tree, &query.sysctls),
             ports: joined(ports),
             commands: commands
                 .into_iter()
@@ -109,6 +110,15 @@ fn file(place: &Path, sum: Option<&str>) -> Option<FileFact> {
 fn user(number: u32) -> String {
     let user = User::from_uid(Uid::from_raw(number)).ok().flatten();
     user.map_or_else(|| number.to_string(), |it| it.name)
+}
+
+fn sysctls(tree: &Tree, names: &[String]) -> BTreeMap<String, String> {
+    let read = |name: &String| {
+        let place = tree.at(&format!("/proc/sys/{}", name.replace('.', "/")));
+        let value = fs::read_to_string(place.ok()?).ok()?;
+        Some((name.clone(), value.trim().to_owned()))
+    };
+    names.iter().filter_map(read).collect()
 }
 
 fn units(wanted: &[String]) -> Result<BTreeMap<String, UnitFact>> {

@@ -67,6 +67,14 @@ pub fn of(component: &Component, facts: &Facts, known: &Known) -> Option<Change>
             change.issue.push(certificate.clone());
         }
     }
+    for &(name, wanted) in component.sysctls {
+        if let Some(value) = facts.sysctls.get(name).filter(|it| *it != wanted) {
+            change
+                .reasons
+                .push(format!("the kernel's {name} is {value}, not {wanted}"));
+            change.restart = true;
+        }
+    }
     if facts.files.contains_key(&unfinished(component.name)) {
         change
             .reasons
@@ -126,6 +134,9 @@ pub fn make(component: &Component, change: &Change, known: &Known, facts: &mut F
             not_after: i64::MAX,
         };
         facts.certificates.insert(certificate.stem.clone(), fact);
+    }
+    for &(name, value) in component.sysctls {
+        facts.sysctls.insert(name.to_owned(), value.to_owned());
     }
     facts.files.remove(&unfinished(component.name));
     if let Some(unit) = component.unit {

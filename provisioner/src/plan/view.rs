@@ -187,6 +187,10 @@ pub fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> Query {
             .certificates
             .extend(component.certificates.iter().map(|it| it.stem.clone()));
         query.units.extend(component.unit.map(str::to_owned));
+        let sysctls = component.sysctls.iter();
+        query
+            .sysctls
+            .extend(sysctls.map(|&(name, _)| name.to_owned()));
     }
     files.extend(
         wanted_items(&components)

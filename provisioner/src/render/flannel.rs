@@ -21,6 +21,10 @@ const TEMPLATE: &str = "/etc/cni/net.d/10-gatehouse.template";
 const CNI: &str = "/etc/cni/net.d/10-gatehouse.conflist";
 const SCRIPT: &str = "/etc/flannel/configure-cni";
 const SYSCTL: &str = "/etc/sysctl.d/90-gatehouse.conf";
+const SYSCTLS: [(&str, &str); 2] = [
+    ("net.ipv4.ip_forward", "1"),
+    ("net.bridge.bridge-nf-call-iptables", "1"),
+];
 
 /// What stands there.
 #[must_use]
@@ -65,12 +69,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         files: vec![
             item("flanneld"),
             shared(Shared::AuthorityCertificate(Authority::Etcd)),
-            text(
-                SYSCTL,
-                "# Packets of pods are forwarded, and Services work between pods of one host.\n\
-                 net.ipv4.ip_forward = 1\n\
-                 net.bridge.bridge-nf-call-iptables = 1\n",
-            ),
+            text(SYSCTL, sysctls()),
             text(TEMPLATE, template()),
             File {
                 mode: 0o755,
@@ -87,6 +86,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             ),
         ],
         certificates: vec![client(STEM, Authority::Etcd, "flannel", None)],
+        sysctls: &SYSCTLS,
         unit: Some("flanneld.service"),
         ready: Some(Probe::Command(
             ["/usr/bin/test", "-s", CNI].map(str::to_owned).into(),
@@ -104,6 +104,12 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         ],
         ..empty("flannel")
     }
+}
+
+fn sysctls() -> String {
+    let why = "# Packets of pods are forwarded, and Services work between pods of one host.\n";
+    let lines = SYSCTLS.map(|(name, value)| format!("{name} = {value}\n"));
+    why.to_owned() + &lines.concat()
 }
 
 /// CNI's configuration but for the subnet and what a packet may hold.
