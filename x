@@ -598,7 +598,8 @@ two pods, of which a disruption budget keeps one. "killed after each step" is th
 and etcd 3.4 to 1.21 and 3.5. With a single master nobody writes while that one restarts.
 TEXT
         section 'What goes wrong' provisioner-mishaps <<'TEXT'
-With three masters and a worker. Afterwards the cluster is well, and what was written before is there.
+One after the other, in a cluster that begins with three masters and a worker. Afterwards it is well, and what was written
+before is there.
 TEXT
         section 'Beside kubeadm' provisioner-beside <<'TEXT'
 The same programs of a current Kubernetes, on the same machine, one tool after the other, from bare hosts on: medians of five runs,

@@ -85,19 +85,30 @@ fn one(site: &Site<'_>, step: &Step, journal: &Journal) -> Result<()> {
 
 /// Adds what to type next to an error.
 fn advise(site: &Site<'_>, step: &Step, error: anyhow::Error) -> anyhow::Error {
-    let unit = match &step.action {
-        Action::Component(component, _) => component.unit,
-        _ => None,
+    let Action::Component(component, change) = &step.action else {
+        return error;
     };
-    let Some((unit, host)) = unit.zip(site.host(&step.host).ok()) else {
+    let Some((unit, host)) = component.unit.zip(site.host(&step.host).ok()) else {
         return error;
     };
     let address = host.ssh.address.clone();
     let address = address.unwrap_or_else(|| host.address.to_string());
-    anyhow::anyhow!(
-        "{error:#}\n  more of it: ssh {}@{address} journalctl --unit {unit}\n  then go on: provisioner apply",
+    let mut advice = format!(
+        "  more of it: ssh {}@{address} journalctl --unit {unit}\n  then go on: provisioner apply",
         host.ssh.user
-    )
+    );
+    if !change.replaced.is_empty() {
+        let links = change.replaced.iter();
+        let links: Vec<String> = links
+            .map(|(path, old)| format!("ln -sfn {old} {path}"))
+            .collect();
+        let links = links.join(" && ");
+        advice += &format!(
+            "\n  or go back, as root on {}: {links} && systemctl restart {unit}",
+            host.name
+        );
+    }
+    anyhow::anyhow!("{error:#}\n{advice}")
 }
 
 fn act(site: &Site<'_>, step: &Step) -> Result<()> {

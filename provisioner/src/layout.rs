@@ -54,3 +54,23 @@ pub fn program(item: &str) -> String {
 pub fn item(sha256: &str) -> String {
     format!("{STORE}/{sha256}")
 }
+
+/// Whether a path is that of an item, and so means nothing else to a shell.
+#[must_use]
+pub fn is_item(path: &str) -> bool {
+    let name = path.strip_prefix(STORE).and_then(|it| it.strip_prefix('/'));
+    name.is_some_and(|it| it.len() == 64 && it.bytes().all(|it| it.is_ascii_hexdigit()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_hash_in_the_store_is_an_item() {
+        assert!(is_item(&item(&"a0".repeat(32))));
+        for other in [item(""), item(&"; ".repeat(32)), "/bin/true".to_owned()] {
+            assert!(!is_item(&other), "{other}");
+        }
+    }
+}

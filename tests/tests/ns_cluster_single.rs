@@ -108,6 +108,28 @@ fn give_access_to_others(site: &Site) {
     ci.kubectl(&["get", "pods"]).unwrap();
 }
 
+/// The runtime has run with other settings, as an earlier provisioner leaves it: it gets today's, and its containers run on.
+fn the_runtime_gets_new_settings(site: &Site, runtime: &str) {
+    let (file, earlier) = match runtime {
+        "docker" => ("/etc/docker/daemon.json", "s/10m/20m/"),
+        _ => (
+            "/etc/containerd/config.toml",
+            "s|containerd/opt|containerd/old|",
+        ),
+    };
+    let host = site.host("m1");
+    let servers = || {
+        host.succeed(&["pgrep", "--oldest", "--full", "httpd"])
+            .unwrap()
+    };
+    let before = servers();
+    host.succeed(&["sed", "-i", earlier, file]).unwrap();
+    host.succeed(&["systemctl", "restart", runtime]).unwrap();
+    let applied = site.apply().unwrap();
+    assert!(applied.contains(&format!("update {runtime}")), "{applied}");
+    assert_eq!(servers(), before);
+}
+
 #[test]
 fn one_host_becomes_a_cluster_and_what_it_was_again() {
     let bundle = Bundle::get(Release::Newer).unwrap();
@@ -231,6 +253,7 @@ fn one_host_becomes_a_cluster_and_what_it_was_again() {
     .unwrap();
     follow.stop();
 
+    the_runtime_gets_new_settings(&site, runtime);
     site.provision(&["destroy", "--yes"], 0).unwrap();
     site.is_as_before("m1", &before).unwrap();
 }

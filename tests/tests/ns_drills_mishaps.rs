@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::Release;
-use harness::cluster::provisioned::{ClusterPlan, Site};
+use harness::cluster::provisioned::{ClusterPlan, Site, shop};
 use harness::hosts::faketime::Clock;
 use harness::hosts::namespace::Namespace;
 use harness::results;
@@ -74,6 +74,69 @@ fn slow_way(from: &Namespace, to: SocketAddr) -> u16 {
     port
 }
 
+/// Lets a unit start only while a command succeeds; always again with `/bin/true`.
+fn start_only_if(site: &Site, host: &str, unit: &str, command: &str) {
+    let host = site.host(host);
+    let path = format!("/etc/systemd/system/{unit}.service.d/mishap.conf");
+    let text = format!("[Service]\nExecStartPre={command}\n");
+    host.write(&path, text.as_bytes(), 0o644).unwrap();
+    host.succeed(&["systemctl", "daemon-reload"]).unwrap();
+}
+
+/// The others go on without the newcomer, whose entry is cleared away before it joins again.
+fn a_member_never_starts(site: &Site, host: &str) {
+    start_only_if(site, host, "etcd", "/bin/false");
+    site.provision(&["apply", "--yes"], 1).unwrap();
+    site.kubectl("m1", &["create", "configmap", "meanwhile"])
+        .unwrap();
+    site.host(host)
+        .succeed(&["systemctl", "stop", "etcd"])
+        .unwrap();
+    start_only_if(site, host, "etcd", "/bin/true");
+    let plan = site.provision(&["plan"], 2).unwrap().stdout;
+    let told = line(&plan, "has never started");
+    note("a member that never starts", told, "mend the host, `apply`");
+    site.apply().unwrap();
+    site.settled().unwrap();
+}
+
+/// The upgrade stops there, the other worker serves on, and what is advised takes this one back.
+fn a_worker_fails_its_upgrade(site: &mut Site) {
+    const KUBELET: &str = "/opt/gatehouse/bin/kubelet";
+    let plan = ClusterPlan::new(1, 2);
+    site.add_host("w2").unwrap();
+    site.write_cluster(&plan).unwrap();
+    site.apply().unwrap();
+    let person = site.open_shop("acme-7", &["w1", "w2"]).unwrap();
+    let old = site.host("w1").succeed(&["readlink", KUBELET]).unwrap();
+    let is_old = format!("/usr/bin/test {KUBELET} -ef {old}");
+    start_only_if(site, "w1", "kubelet", &is_old);
+
+    let next = Bundle::next().unwrap();
+    next.folder().clone_into(&mut site.bundle);
+    site.write_cluster(&plan).unwrap();
+    let upgrade = || {
+        let refused = site.provision(&["apply", "--yes"], 1).unwrap().stderr;
+        assert_eq!(
+            site.host("w2").succeed(&["readlink", KUBELET]).unwrap(),
+            old
+        );
+        let (told, back) = line(&refused, "or go back").split_once(": ").unwrap();
+        site.host("w1").succeed(&["sh", "-c", back]).unwrap();
+        start_only_if(site, "w1", "kubelet", "/bin/true");
+        site.apply().unwrap();
+        note(
+            "a worker whose new kubelet does not start",
+            &format!("{told}: …"),
+            "that command; or mend the host, `apply`",
+        );
+    };
+    person
+        .meanwhile("upgrade-in-which-a-worker-fails", &shop("acme-7"), upgrade)
+        .unwrap();
+    site.settled().unwrap();
+}
+
 #[test]
 fn whatever_breaks_is_named_and_mended() {
     let bundle = Bundle::get(Release::Newer).unwrap();
@@ -122,7 +185,7 @@ fn whatever_breaks_is_named_and_mended() {
     let heal = ["nft", "delete", "table", "inet", "cut"];
     site.host("m2").succeed(&heal).unwrap();
     site.write_cluster(&plan()).unwrap();
-    site.apply().unwrap();
+    a_member_never_starts(&site, "m2");
 
     // A host that is no more.
     site.remove_hosts(&["m3"]).unwrap();
@@ -149,6 +212,8 @@ fn whatever_breaks_is_named_and_mended() {
         .unwrap();
     site.apply().unwrap();
     site.settled().unwrap();
+
+    a_worker_fails_its_upgrade(&mut site);
     let kept = site.kubectl("m1", &["get", "configmap", "kept"]);
     assert!(kept.is_ok(), "{kept:?}");
 }

@@ -24,6 +24,8 @@ pub struct Known {
 pub struct Change {
     /// Files to put in place.
     pub write: Vec<File>,
+    /// Programs that are replaced: the path of each, and the item in the store that it has led to so far.
+    pub replaced: Vec<(String, String)>,
     /// Certificates to make.
     pub issue: Vec<Certificate>,
     /// Whether its unit has to be started anew.
@@ -52,6 +54,11 @@ pub fn of(component: &Component, facts: &Facts, known: &Known) -> Option<Change>
             change.reasons.push(reason);
             change.restart |= !file.live;
             change.write.push(file.clone());
+            if let Some(FileFact::Link(old)) = fact
+                && layout::is_item(old)
+            {
+                change.replaced.push((file.path.clone(), old.clone()));
+            }
         }
     }
     for certificate in &component.certificates {
