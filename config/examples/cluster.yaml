@@ -3,6 +3,7 @@
 name: acme-7
 plan: clustered           # 1 to 3 masters (two only in passing), 1 to 5 workers
 version: "1.20.2"
+allow_cgroup_v1: false    # from 1.35 on, workers need control groups of version 2 unless this is true
 
 masters:
   - name: master-1

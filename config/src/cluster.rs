@@ -48,6 +48,8 @@ pub struct ClusterSpec {
     pub volumes: Option<Volumes>,
     /// What runs containers. The one that the version's stack prefers when absent.
     pub runtime: Option<Runtime>,
+    /// Whether workers may have control groups of version 1 under a Kubernetes that is no longer made for them.
+    pub allow_cgroup_v1: bool,
     /// Folder or tar with everything that is installed; a command line may name another.
     pub bundle: Option<PathBuf>,
     /// The route registry of the edge. Without it no routes are announced.

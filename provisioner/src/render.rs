@@ -3,6 +3,7 @@
 pub mod admin;
 mod api_server;
 mod backup;
+mod cgroups;
 mod containerd;
 mod controller_manager;
 mod docker;
@@ -32,6 +33,7 @@ use config::cluster::{ClusterSpec, Host};
 use config::net::IpRange;
 use config::roles::Role;
 
+pub use cgroups::CgroupDriver;
 pub use manifests::ingress;
 pub use manifests::volumes::NODE as VOLUMES_NODE;
 pub use manifests::{Manifest, manifests};
@@ -69,6 +71,8 @@ pub struct Context<'a> {
     pub role: Role,
     /// The host.
     pub host: &'a Host,
+    /// Who makes the control groups of its pods.
+    pub cgroup_driver: CgroupDriver,
 }
 
 /// A node that belongs to the cluster, or still does.
@@ -120,7 +124,7 @@ fn component(name: &'static str, context: &Context<'_>) -> Component {
         "docker" => docker::component(context),
         "images" => images::component(context),
         "volumes" => volumes::component(context),
-        "kubelet" => kubelet::component(context),
+        "kubelet" => cgroups::complete(context, kubelet::component(context)),
         "kube-proxy" => kube_proxy::component(context),
         "linkerd" => Component {
             files: vec![item("linkerd")],

@@ -15,7 +15,7 @@ use crate::phases::ingress;
 use crate::phases::registry::Held;
 use crate::plan::{self, Action, Plan, Step, View, view};
 use crate::preflight::{self, Problem};
-use crate::render::{self, Context, Peer, Texts};
+use crate::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::stack::{self, Stack};
 
 /// What should be, and what it is made of.
@@ -121,6 +121,8 @@ impl Wanted {
             peers: &self.peers,
             role,
             host,
+            // The host is yet to be asked, and neither items nor questions depend on it.
+            cgroup_driver: CgroupDriver::default(),
         }
     }
 

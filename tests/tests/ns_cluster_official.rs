@@ -248,6 +248,12 @@ fn official_releases_become_a_current_cluster() {
         pods.contains("coredns") && pods.contains("nginx-ingress"),
         "{pods}"
     );
+    let scopes = ["systemctl", "list-units", "--no-legend", "cri-containerd-*"];
+    assert_ne!(
+        site.host("m1").succeed(&scopes).unwrap(),
+        "",
+        "systemd knows no container"
+    );
     site.provision(&["plan"], 0).unwrap();
     another_ingress_controller_takes_over(&site, &person);
     the_mesh_reaches_whom_it_is_asked_for(&site, &person);

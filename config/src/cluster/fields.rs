@@ -107,6 +107,12 @@ impl Mapping for ClusterSpec {
                 ("docker", Runtime::Docker),
             ]),
         );
+        let allow_cgroup_v1 = f.defaulted(
+            "allow_cgroup_v1",
+            "Accept workers with control groups of version 1, which Kubernetes 1.35 and newer is no longer made for.",
+            Boolean,
+            json!(false),
+        );
         let bundle = f.optional(
             "bundle",
             "Folder or tar with everything that is installed: `provisioner bundle --help`.",
@@ -170,6 +176,7 @@ impl Mapping for ClusterSpec {
             backup: backup?,
             volumes: volumes?,
             runtime: runtime?,
+            allow_cgroup_v1: allow_cgroup_v1?,
             bundle: bundle?,
             registry: registry?,
         })

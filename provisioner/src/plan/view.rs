@@ -10,7 +10,7 @@ use crate::component::{Component, Content, Shared};
 use crate::facts::{Facts, FileFact, Query};
 use crate::layout;
 use crate::phases::{addons, etcd, ingress, mesh, nodes, record, registry, sizes};
-use crate::render::{self, Context, Peer, Texts};
+use crate::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::stack::Stack;
 
 /// What should be, beside what is.
@@ -157,6 +157,7 @@ impl<'a> View<'a> {
             peers: &self.peers,
             role: seen.role,
             host: seen.host,
+            cgroup_driver: CgroupDriver::of(self.spec.version, &seen.facts.receipt),
         }
     }
 }

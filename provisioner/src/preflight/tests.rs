@@ -153,3 +153,27 @@ fn what_a_running_cluster_keeps_cannot_be_changed_in_its_file() {
         assert_eq!(told(&upgraded, &facts), []);
     }
 }
+
+#[test]
+fn a_current_kubernetes_needs_workers_with_cgroup_v2_unless_the_file_allows_others() {
+    for (version, cgroups, refused) in [
+        ("1.34.3", 1, 0),
+        ("1.35.0", 2, 0),
+        ("1.35.0", 1, 1),
+        ("1.35.0\nallow_cgroup_v1: true", 1, 0),
+    ] {
+        let spec = spec(&FILE.replace("1.20.2", version));
+        let mut facts = healthy(&spec);
+        for host in facts.values_mut() {
+            host.machine.cgroups = cgroups;
+        }
+        let told = told(&spec, &facts);
+        assert_eq!(told.len(), refused, "{version}: {told:?}");
+        for (fatal, text) in told {
+            assert!(
+                fatal && text.starts_with("w1: it has control groups"),
+                "{text}"
+            );
+        }
+    }
+}

@@ -33,12 +33,13 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             wrong(host, true, format!("its etcd: {reason}"));
         }
         let is_old = seen.role.is_worker() && seen.facts.machine.cgroups == 1;
-        if is_old && wanted.minor >= WITHOUT_CGROUP_V1 {
+        if is_old && wanted.minor >= WITHOUT_CGROUP_V1 && !view.spec.allow_cgroup_v1 {
             wrong(
                 host,
-                false,
+                true,
                 format!(
-                    "it has control groups of version 1, for which Kubernetes {wanted} is no longer made: boot it with version 2"
+                    "it has control groups of version 1, for which Kubernetes {wanted} is no longer made: boot it with version 2 \
+                     (systemd.unified_cgroup_hierarchy=1), or say `allow_cgroup_v1: true`"
                 ),
             );
         }

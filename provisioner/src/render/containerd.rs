@@ -1,7 +1,7 @@
 //! containerd, asked by kubelet directly.
 
 use super::unit::{self, CommandLine};
-use super::{Context, empty, flannel, images, item, kubelet, text, unit_file};
+use super::{CgroupDriver, Context, empty, flannel, images, item, text, unit_file};
 use crate::component::{Component, Probe, Trace};
 use crate::layout;
 
@@ -45,7 +45,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
 /// TOML of the version that containerd 1.x reads, and 2.x takes over.
 fn config(context: &Context<'_>) -> String {
     let pause = quoted(images::reference(context, "images/pause.tar"));
-    let systemd = kubelet::CGROUP_DRIVER == "systemd";
+    let systemd = context.cgroup_driver == CgroupDriver::Systemd;
     let [runc, plugins, networks] = [
         layout::program("runc"),
         flannel::plugins(),

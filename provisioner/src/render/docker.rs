@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::unit::CommandLine;
-use super::{Context, empty, item, kubelet, text, unit, unit_file};
+use super::{Context, empty, item, text, unit, unit_file};
 use crate::component::{Component, Probe, Trace};
 use crate::layout;
 
@@ -15,7 +15,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         "bridge": "none",
         "iptables": false,
         "userland-proxy": false,
-        "exec-opts": [format!("native.cgroupdriver={}", kubelet::CGROUP_DRIVER)],
+        "exec-opts": [format!("native.cgroupdriver={}", context.cgroup_driver.name())],
         "log-driver": "json-file",
         "log-opts": {"max-size": "10m", "max-file": "3"},
         // A new dockerd takes up the old one's containers.

@@ -11,10 +11,6 @@ use super::{
 };
 use crate::component::{Authority, Component, Probe, Shared, Trace};
 
-/// How pods get their control groups: written by runtime and kubelet themselves, which works with both versions of control
-/// groups and wherever systemd is not asked for new ones.
-pub(super) const CGROUP_DRIVER: &str = "cgroupfs";
-
 /// The first minor release whose configuration has `failCgroupV1`.
 const FAIL_CGROUP_V1: u16 = 31;
 
@@ -124,7 +120,7 @@ fn config(context: &Context<'_>, stem: &str) -> String {
         "clusterDomain": spec.dns.cluster_domain.as_str(),
         "clusterDNS": [nth(&spec.networks.services, super::DNS_SERVICE).to_string()],
         "resolvConf": name_servers::RESOLV_CONF,
-        "cgroupDriver": CGROUP_DRIVER,
+        "cgroupDriver": context.cgroup_driver.name(),
         "makeIPTablesUtilChains": true,
         // Swap is looked at before a host is set up. Later it makes pods slow; a kubelet that will not start loses them.
         "failSwapOn": false,
@@ -136,7 +132,7 @@ fn config(context: &Context<'_>, stem: &str) -> String {
         },
     });
     if context.stack.kubernetes.minor >= FAIL_CGROUP_V1 {
-        // From 1.35 on it is true by default, and kubelet does not start on older hosts.
+        // As with swap, preflight is who refuses such a host.
         config["failCgroupV1"] = false.into();
     }
     yaml::document(&config)

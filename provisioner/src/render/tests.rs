@@ -87,6 +87,7 @@ impl Cluster {
                     peers: &self.peers,
                     role,
                     host,
+                    cgroup_driver: CgroupDriver::of(self.spec.version, &[]),
                 };
                 (role, host, components(&context))
             })
@@ -267,6 +268,36 @@ fn a_kubeconfig_names_files_and_holds_no_key() {
                     }
                 }
             }
+        }
+    }
+}
+
+#[test]
+fn kubelet_and_runtime_agree_on_the_cgroup_driver_and_a_node_keeps_its_own() {
+    use CgroupDriver::{Cgroupfs, Systemd};
+    for (minor, runtime, driver, setting) in [
+        (21, Runtime::Docker, Cgroupfs, "cgroupdriver=cgroupfs"),
+        (21, Runtime::Containerd, Cgroupfs, "SystemdCgroup = false"),
+        (22, Runtime::Docker, Systemd, "cgroupdriver=systemd"),
+        (36, Runtime::Containerd, Systemd, "SystemdCgroup = true"),
+    ] {
+        let cluster = Cluster::new(SINGLE, minor, Some(runtime));
+        let (_, _, components) = cluster.hosts().remove(0);
+        let all: String = texts(&components).into_values().collect();
+        let kubelets = format!("cgroupDriver: {}", driver.name());
+        assert!(
+            all.contains(setting) && all.replace('"', "").contains(&kubelets),
+            "1.{minor}"
+        );
+
+        let files = components.iter().flat_map(|it| &it.files);
+        let receipt: Vec<String> = files.map(|it| it.path.clone()).collect();
+        for minor in [minor - 1, minor, minor + 1] {
+            let version = Version {
+                minor,
+                ..cluster.spec.version
+            };
+            assert_eq!(CgroupDriver::of(version, &receipt), driver, "{version}");
         }
     }
 }

@@ -22,6 +22,9 @@ const CONTAINERD: &str = r#"version = 2
 [plugins."io.containerd.grpc.v1.cri"]
   restrict_oom_score_adj = true
   sandbox_image = "PAUSE"
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+  runtime_type = "io.containerd.runc.v2"
+  options = { SystemdCgroup = true }
 "#;
 const CONTAINERD_UNIT: &str = "[Service]\nType=notify\nExecStart=/usr/local/bin/containerd\nDelegate=yes\nKillMode=process\n\
      [Install]\nWantedBy=multi-user.target\n";
@@ -215,7 +218,6 @@ fn config(kubernetes: &str, etcd: &str) -> String {
         json!({
             "apiVersion": "kubelet.config.k8s.io/v1beta1",
             "kind": "KubeletConfiguration",
-            "cgroupDriver": "cgroupfs",
             "failCgroupV1": false,
             "failSwapOn": false,
         }),

@@ -152,6 +152,7 @@ impl Site {
         };
         let mut text = format!(
             "name: {}\nplan: {kind}\nversion: \"{}\"\nruntime: {}\nbundle: {}\n\
+             allow_cgroup_v1: true\n\
              dns: {{zone: {ZONE}}}\n\
              routers: [{{name: edge-1, addresses: [\"{}\"]}}]\n\
              registry:\n\

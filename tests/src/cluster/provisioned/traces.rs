@@ -26,6 +26,7 @@ impl Site {
             ip rule
             cut -d ' ' -f 2 /proc/self/mounts
             systemctl list-units --all --plain --no-legend --type=service | cut -d ' ' -f 1 | grep -v '^user'
+            systemctl list-units --plain --no-legend 'kubepods*' 'cri-containerd-*' 'docker-*' | cut -d ' ' -f 1
         "#;
         // They are there before, as volumes, and those who use them set their modes.
         let is_volume = |line: &str| {
