@@ -7,7 +7,8 @@ use crate::wait;
 
 impl Site {
     /// Everything that a cluster could leave on a host: files with their owners, modes and hashes, rules, devices, routes,
-    /// mounts and units. What the system itself goes on writing is left out.
+    /// mounts and units. What the system itself goes on writing is left out, and so is what a login by SSH brings
+    /// and keeps for ten seconds after its end: `/run/user`, the user's manager, and `systemd-oomd`, which that one names.
     ///
     /// # Errors
     /// If it cannot be looked at.
@@ -17,15 +18,15 @@ impl Site {
             find $roots -xdev \( -path /run/gatehouse/kernel -o -path /var/log -o -path /var/tmp -o -path /tmp -o -path '/run/systemd/*' \
                 -o -path /run/user -o -path /run/log -o -path /run/utmp -o -path /var/lib/systemd \
                 -o -path /run/sshd.pid -o -path /run/motd.dynamic -o -path /run/xtables.lock \
-                -o -path /root/.ssh -o -name lost+found \) -prune -o -printf '%p %y %m %u %l ' \
-                \( -type f -exec sha256sum {} \; -o -printf '\n' \)
+                -o -path /root/.ssh -o -name lost+found \) -prune -o -printf '%p %y %m %u %l\n' \
+                -type f -exec sha256sum {} +
             nft list ruleset
             iptables-legacy-save 2>/dev/null | grep -v '^[#:]' || :
             ip -o link | sed 's/@.*//'
             ip route show table all
             ip rule
-            cut -d ' ' -f 2 /proc/self/mounts
-            systemctl list-units --all --plain --no-legend --type=service | cut -d ' ' -f 1 | grep -v '^user'
+            cut -d ' ' -f 2 /proc/self/mounts | grep -v '^/run/user/'
+            systemctl list-units --all --plain --no-legend --type=service | cut -d ' ' -f 1 | grep -v -e '^user' -e '^systemd-oomd'
             systemctl list-units --plain --no-legend 'kubepods*' 'cri-containerd-*' 'docker-*' | cut -d ' ' -f 1
         "#;
         // They are there before, as volumes, and those who use them set their modes.
