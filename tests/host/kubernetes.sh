@@ -58,7 +58,7 @@ kubernetes_from_source() {
 }
 
 # What clusters are upgraded to, and a current one: conda-forge has built them, for x86 alone. Where they cannot be had, clusters
-# are only upgraded to another etcd, and none is a current one.
+# are only upgraded to another etcd, and the tests of a current one fail.
 fetch_later_kubernetes() {
     fetch_kubernetes 1.21.2 \
         server-1.21.2-h77c71de_0.tar.bz2:2fa5773051e42b38df8ef9a20485ebbe5920e1ce3789e38568b7121766a13005 \

@@ -132,10 +132,7 @@ fn the_mesh_reaches_whom_it_is_asked_for(site: &Site, person: &Person) {
 
 #[test]
 fn official_releases_become_a_current_cluster() {
-    let Some(kubernetes) = parts::current_kubernetes().unwrap() else {
-        println!("there is no current Kubernetes here: `./x kubernetes` says why");
-        return;
-    };
+    let kubernetes = parts::current_kubernetes().unwrap();
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name);
     fs::create_dir(at("bin")).unwrap();

@@ -126,10 +126,7 @@ fn spread(values: impl Iterator<Item = f64>) -> [f64; 3] {
 
 #[test]
 fn the_same_cluster_by_kubeadm() {
-    let Some(kubernetes) = parts::current_kubernetes().unwrap() else {
-        println!("there is no current Kubernetes here: `./x kubernetes` says why");
-        return;
-    };
+    let kubernetes = parts::current_kubernetes().unwrap();
     let runs: Vec<_> = (0..RUNS).map(|_| both(&kubernetes)).collect();
     let (mut table, mut rows) = (String::new(), Vec::new());
     for (index, what) in [

@@ -128,17 +128,23 @@ pub fn next_kubernetes() -> Result<Option<PathBuf>> {
     Ok(is_next.then_some(folder))
 }
 
-/// Those of a current release, for the containerd stack: `GATEHOUSE_KUBE_DIR`, or what `./x` has found. `None`: nobody has it.
+/// Those of a current release, for the containerd stack: `GATEHOUSE_KUBE_DIR` if it has one, or what `./x` has fetched.
 ///
 /// # Errors
-/// If there is no home.
-pub fn current_kubernetes() -> Result<Option<PathBuf>> {
-    let folder = match std::env::var_os("GATEHOUSE_KUBE_DIR") {
-        Some(folder) => folder.into(),
-        None => cache()?.join("kubernetes-1.34.3"),
-    };
-    let is_current = folder.is_dir() && minor(&version(&folder)?)? >= 32;
-    Ok(is_current.then_some(folder))
+/// If there is none.
+pub fn current_kubernetes() -> Result<PathBuf> {
+    let named = std::env::var_os("GATEHOUSE_KUBE_DIR").map(PathBuf::from);
+    for folder in named
+        .into_iter()
+        .chain([cache()?.join("kubernetes-1.34.3")])
+    {
+        if folder.is_dir() && minor(&version(&folder)?)? >= 32 {
+            return Ok(folder);
+        }
+    }
+    bail!(
+        "there is no current Kubernetes: `./x kubernetes` fetches one for x86, and GATEHOUSE_KUBE_DIR names any other"
+    )
 }
 
 fn cache() -> Result<PathBuf> {
