@@ -17,6 +17,7 @@ NEEDS_REGISTRY='etcd-server:etcd etcd-client:etcdctl keepalived:keepalived faket
     python3-venv:/usr/lib/python3*/ensurepip/__main__.py'
 NEEDS_EDGE='iproute2:ip nginx:nginx curl:curl openssl:openssl nghttp2-client:h2load'
 NEEDS_HOSTS='debootstrap:debootstrap util-linux:nsenter openssh-client:ssh nftables:nft'
+NEEDS_QEMU='qemu-system-x86:qemu-system-x86_64 e2fsprogs:mkfs.ext4'
 NEEDS_GUARD='iproute2:ip iptables:iptables nftables:nft bpftool:bpftool curl:curl openssl:openssl'
 # What Debian's source package of Kubernetes is built with, and what later releases are fetched and unpacked with.
 NEEDS_KUBERNETES='golang-1.19-go:/usr/lib/go-1.19/bin/go make:make rsync:rsync curl:curl libarchive-tools:bsdtar'
@@ -57,8 +58,9 @@ and says which, takes rustup's Rust where it is new enough, and otherwise instal
 
   test drills     Every change of a cluster's life in full, on up to six real hosts: masters and workers come and go, versions,
                   authorities, sizes and addresses change, while people use the cluster, and provisioners, leaders of etcd,
-                  hosts, links and disks fail. Writes docs/results/provisioner.md. Root; some 50 minutes once everything
-                  is built, on a machine that has nothing else to do.
+                  hosts, links and disks fail. One worker boots Debian's own kernel in QEMU. Writes
+                  docs/results/provisioner.md. Root, x86; about an hour once everything is built, on a machine that has
+                  nothing else to do.
 
   package         Makes Debian packages of the router, the node guard and the provisioner, in target/packages/release: with
                   units, users, man pages and completions. DEBFULLNAME and DEBEMAIL say whose they are.
@@ -324,7 +326,7 @@ run_tests() {
             [ "$failed" = 1 ] || stage 'unit, property, corpus tests' sorted without-root ;;
         drills)
             [ "$(id -u)" = 0 ] || die "drills need root, for hosts of their own: sudo ./x test drills"
-            set_up cargo-web:rust $NEEDS_BUILD $NEEDS_EDGE $NEEDS_HOSTS $NEEDS_KUBERNETES
+            set_up cargo-web:rust $NEEDS_BUILD $NEEDS_EDGE $NEEDS_HOSTS $NEEDS_KUBERNETES $NEEDS_QEMU faketime:faketime
             drills ;;
         *) wrong "test: fast, drills, fresh or nothing, not $1" ;;
     esac
@@ -364,6 +366,8 @@ drills() {
     programs=$target/release
     stage 'build for release' quick_cargo build --locked --release --bin router --bin nodeguard --bin provisioner
     stage 'root of real hosts' as_root_x host-root-made
+    . "$root/tests/host/qemu.sh"
+    stage 'root of a virtual machine' qemu_root
     stage 'Kubernetes from its sources' build_kubernetes
     stage 'later releases of Kubernetes' fetch_later_kubernetes
     stage 'programs beside Kubernetes' build_parts
@@ -694,7 +698,7 @@ lint() {
         --target-dir "$target/ebpf" -- -D warnings
     stage cargo-deny deny
     stage shellcheck shellcheck --shell=sh --external-sources x tests/host/fresh.sh tests/host/root.sh \
-        tests/host/kubernetes.sh tests/host/parts.sh \
+        tests/host/kubernetes.sh tests/host/parts.sh tests/host/qemu.sh \
         ebpf/build.sh ebpf/linker.sh debian/build.sh
     finish
 }

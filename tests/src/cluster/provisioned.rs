@@ -124,6 +124,20 @@ impl Site {
         let mut host = RealHost::new(&self.root, self.fleet.network.host(name)?)?;
         host.add_node_volumes()?;
         host.boot()?;
+        self.take_in(host)
+    }
+
+    /// Boots one more host, with a kernel of its own.
+    ///
+    /// # Errors
+    /// If it does not come up.
+    pub fn add_virtual_machine(&mut self, name: &str) -> Result<()> {
+        let mut host = RealHost::new(&self.root, self.fleet.network.host(name)?)?;
+        host.boot_in_qemu(&self.fleet.client.namespace)?;
+        self.take_in(host)
+    }
+
+    fn take_in(&mut self, host: RealHost) -> Result<()> {
         self.hosts.push(host);
         let config: String = self.hosts.iter().map(RealHost::ssh_config).collect();
         folder::write(&self.home.join("ssh_config"), config)

@@ -16,6 +16,7 @@ mod inside;
 mod mount;
 mod oom;
 mod power;
+mod qemu;
 pub mod root;
 mod ssh;
 
@@ -31,6 +32,7 @@ use self::boot::Plan;
 pub use self::boot::{End, boot_host};
 use self::disk::Disk;
 use self::power::Power;
+use self::qemu::Qemu;
 pub use self::root::Root;
 use self::ssh::Keys;
 use crate::hosts::namespace::{Host, Namespace};
@@ -59,6 +61,7 @@ const NETWORK_UNIT: &str = "gatehouse-network.service";
 pub struct RealHost {
     // Before the disk, because fields end in this order.
     power: Option<Power>,
+    qemu: Option<Qemu>,
     host: Host,
     root: Root,
     disk: Disk,
@@ -88,6 +91,7 @@ impl RealHost {
         oom::permit(&disk)?;
         Ok(Self {
             power: None,
+            qemu: None,
             host,
             root: root.clone(),
             disk,
@@ -111,6 +115,17 @@ impl RealHost {
         self.switch_on()?;
         self.wait_until_running()?;
         Ok(began.elapsed())
+    }
+
+    /// Boots it as a virtual machine with Debian's own kernel, which stays on. Commands reach it by SSH, from this place.
+    ///
+    /// # Errors
+    /// As [`RealHost::boot`].
+    pub fn boot_in_qemu(&mut self, from: &Namespace) -> Result<()> {
+        self.qemu = Some(Qemu::start(&self.disk, &self.host, from)?);
+        wait::until("its sshd", 5 * PATIENCE, || self.succeed(&["true"]).ok())
+            .with_context(|| self.last_lines())?;
+        self.wait_until_running()
     }
 
     /// Switches it on and returns as soon as systemd is its pid 1, before any unit has started.
@@ -209,6 +224,9 @@ impl RealHost {
     /// # Errors
     /// If the host is off.
     pub fn tool(&self, command: &[&str]) -> Result<Tool> {
+        if let Some(qemu) = &self.qemu {
+            return Ok(qemu.tool(&self.keys, &self.host, command));
+        }
         let power = self.power.as_ref();
         let power = power.with_context(|| format!("{} is off", self.host.name))?;
         Ok(power.tool(command))
@@ -249,7 +267,7 @@ impl RealHost {
     /// # Errors
     /// If it cannot be written; while it is off, also if the path leads through a symlink.
     pub fn write(&self, path: &str, bytes: &[u8], mode: u32) -> Result<()> {
-        if self.power.is_none() {
+        if self.power.is_none() && self.qemu.is_none() {
             return self.disk.write(path, bytes, mode);
         }
         // By a program inside: only there do absolute symlinks lead to the host's files.
@@ -296,7 +314,7 @@ impl RealHost {
     /// # Errors
     /// If there is none of that name.
     pub fn enable(&self, unit: &str) -> Result<()> {
-        if self.power.is_none() {
+        if self.power.is_none() && self.qemu.is_none() {
             return self.disk.enable(unit);
         }
         self.succeed(&["systemctl", "enable", "--quiet", unit])
@@ -387,6 +405,10 @@ impl RealHost {
     }
 
     fn last_lines(&self) -> String {
+        if let Some(qemu) = &self.qemu {
+            let journal = self.succeed(&["journalctl", "--lines", TAIL]);
+            return qemu.process.log() + &journal.unwrap_or_default();
+        }
         let journal = self
             .journalctl(&["--boot", "--lines", TAIL])
             .unwrap_or_else(|error| format!("(cannot be read: {error:#})"));

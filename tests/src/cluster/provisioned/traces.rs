@@ -1,9 +1,13 @@
 //! What a cluster has made on a host, to compare before and after.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Result, ensure};
 
 use super::Site;
 use crate::wait;
+
+const CLEARING: Duration = Duration::from_secs(5);
 
 impl Site {
     /// Everything that a cluster could leave on a host: files with their owners, modes and hashes, rules, devices, routes,
@@ -16,7 +20,7 @@ impl Site {
         const LOOK: &str = r#"
             roots="/ /run /var/lib/containerd /var/lib/docker /var/lib/etcd /var/lib/kubelet"
             find $roots -xdev \( -path /run/gatehouse/kernel -o -path /var/log -o -path /var/tmp -o -path /tmp -o -path '/run/systemd/*' \
-                -o -path /run/user -o -path /run/log -o -path /run/utmp -o -path /var/lib/systemd \
+                -o -path /run/user -o -path /run/log -o -path /run/udev -o -path /run/utmp -o -path /var/lib/systemd \
                 -o -path /run/sshd.pid -o -path /run/motd.dynamic -o -path /run/xtables.lock \
                 -o -path /root/.ssh -o -name lost+found \) -prune -o -printf '%p %y %m %u %l\n' \
                 -type f -exec sha256sum {} +
@@ -52,7 +56,12 @@ impl Site {
     /// # Errors
     /// With what came and what went, a line each: `./x test` repeats such lines at its end.
     pub fn is_as_before(&self, host: &str, before: &[String]) -> Result<()> {
-        let after = self.traces(host)?;
+        let mut after = self.traces(host)?;
+        // The kernel and systemd clear away behind ended processes in their own time.
+        let began = Instant::now();
+        while after != before && began.elapsed() < CLEARING {
+            after = self.traces(host)?;
+        }
         let came = after.iter().filter(|it| before.binary_search(it).is_err());
         let went = before.iter().filter(|it| after.binary_search(it).is_err());
         let came = came.map(|it| format!("\n  came: {it}"));

@@ -1,0 +1,75 @@
+//! A host as a virtual machine, for what namespaces cannot have of their own: Debian's kernel with its modules, AppArmor and
+//! control groups of version 2. The processor is emulated, so that it runs wherever the tests do, and slowly.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+use super::disk::Disk;
+use super::root::MARKER;
+use super::ssh::Keys;
+use crate::hosts::namespace::{Host, Namespace};
+use crate::process::Process;
+use crate::program;
+use crate::tool::Tool;
+
+/// In the folder of a host's disk and in its namespace, which gives up its addresses and becomes the machine's cable. `$0` is
+/// the root that `tests/host/qemu.sh` makes.
+const PREPARE: &str = r#"
+    cp -a "$0" whole
+    cp -a upper/. whole
+    rm -f whole/etc/ld.so.preload
+    mkfs.ext4 -q -d whole image 8G
+    rm -r whole
+    ip address flush dev eth0
+    ip tuntap add card mode tap
+    ip link add cable up type bridge
+    ip link set eth0 master cable
+    ip link set card up master cable
+"#;
+
+const MACHINE: &str = "-nodefaults -display none -serial stdio -accel tcg -smp 2 -m 4G -device virtio-rng-pci \
+    -drive file=image,format=raw,if=virtio,cache=unsafe \
+    -netdev tap,id=card,ifname=card,script=no,downscript=no -device virtio-net-pci,netdev=card,romfile=";
+
+#[derive(Debug)]
+pub(crate) struct Qemu {
+    /// Its log is the machine's console.
+    pub(crate) process: Process,
+    /// From where SSH reaches it: there is no other way in.
+    from: Namespace,
+}
+
+impl Qemu {
+    pub(crate) fn start(disk: &Disk, host: &Host, from: &Namespace) -> Result<Self> {
+        let root = program::build_folder()?.join("hosts/qemu");
+        ensure!(
+            root.join(MARKER).exists(),
+            "{} is missing: `./x test drills` makes it",
+            root.display()
+        );
+        let inside = Some(&host.namespace);
+        let prepare = Tool::new("sh").args(["-ec", PREPARE]).args([&root]);
+        prepare.folder(disk.folder()).namespace(inside).succeed()?;
+        let mut command = Command::new("qemu-system-x86_64");
+        command.current_dir(disk.folder()).args(MACHINE.split(' '));
+        command.arg("-kernel").arg(root.join("vmlinuz"));
+        command.arg("-initrd").arg(root.join("initrd.img"));
+        command.args([
+            "-append",
+            "root=/dev/vda rw console=ttyS0 net.ifnames=0 quiet",
+        ]);
+        Ok(Self {
+            process: Process::start("qemu", command, inside, disk.folder())?,
+            from: from.clone(),
+        })
+    }
+
+    /// A command in the machine.
+    pub(crate) fn tool(&self, keys: &Keys, host: &Host, command: &[&str]) -> Tool {
+        let quoted = |word: &&str| format!("'{}'", word.replace('\'', r"'\''"));
+        let words: Vec<String> = command.iter().map(quoted).collect();
+        keys.ssh(host.v4, &words.join(" "))
+            .namespace(Some(&self.from))
+    }
+}
