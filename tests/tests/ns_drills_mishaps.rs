@@ -145,7 +145,9 @@ fn whatever_breaks_is_named_and_mended() {
     site.host("m1").succeed(&["sh", "-c", ETCD_DISK]).unwrap();
     site.write_cluster(&plan()).unwrap();
     site.apply().unwrap();
-    let person = site.person("acme-7", Release::Newer).unwrap();
+    let person = site
+        .given("first", &["kubeconfig"], "acme-7", Release::Newer)
+        .unwrap();
     person.kubectl(&["create", "configmap", "kept"]).unwrap();
 
     let clock = Clock::new("operator", "+60", &site.home).unwrap();
