@@ -50,5 +50,7 @@ fn the_quick_start_leads_to_a_page() {
         .namespace(Some(&namespace))
         .succeed()
         .unwrap();
-    assert!(said.contains("Directory listing for /"), "{said}");
+    let (_, listing) = said.split_once("Directory listing for /").expect(&said);
+    // The router answers on all addresses, so what the application serves is public.
+    assert!(!listing.contains("href"), "files are published: {listing}");
 }
