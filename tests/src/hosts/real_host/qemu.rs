@@ -28,6 +28,7 @@ const PREPARE: &str = r#"
     ip link set card up master cable
 "#;
 
+/// The disk is thrown away afterwards, so no write waits for the real one (`cache=unsafe`).
 const MACHINE: &str = "-nodefaults -display none -serial stdio -accel tcg -smp 2 -m 4G -device virtio-rng-pci \
     -drive file=image,format=raw,if=virtio,cache=unsafe \
     -netdev tap,id=card,ifname=card,script=no,downscript=no -device virtio-net-pci,netdev=card,romfile=";
