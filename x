@@ -40,7 +40,7 @@ and says which, takes rustup's Rust where it is new enough, and otherwise instal
                   its NGINX stops, one lapses with its registrar, and comes back; a tenant is refused another's name.
                   Then a cluster with node guards, and a stranger who knocks at every isolated port. Ends with a table;
                   leaves nothing behind, also after Ctrl-C. As root in namespaces; otherwise router and registrars alone,
-                  on loopback addresses. Some 5 minutes the first time on two cores, nearly all of it compiling; then
+                  on loopback addresses. 3 to 7 minutes the first time on two cores, nearly all of it compiling; then
                   some 15 seconds.
 
   demo cluster    From three bare Debian hosts to a cluster: the provisioner at work, kubectl and curl through the router,
@@ -59,7 +59,7 @@ and says which, takes rustup's Rust where it is new enough, and otherwise instal
   test drills     Every change of a cluster's life in full, on up to six real hosts: masters and workers come and go, versions,
                   authorities, sizes and addresses change, while people use the cluster, and provisioners, leaders of etcd,
                   hosts, links and disks fail. One worker boots Debian's own kernel in QEMU. Writes
-                  docs/results/provisioner.md. Root, x86; about an hour once everything is built, on a machine that has
+                  docs/results/provisioner.md. Root, x86; some 95 minutes once everything is built, on a machine that has
                   nothing else to do.
 
   package         Makes Debian packages of the router, the node guard and the provisioner, in target/packages/release: with
