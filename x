@@ -40,8 +40,9 @@ and says which, takes rustup's Rust where it is new enough, and otherwise instal
                   its NGINX stops, one lapses with its registrar, and comes back; a tenant is refused another's name.
                   Then a cluster with node guards, and a stranger who knocks at every isolated port. Ends with a table;
                   leaves nothing behind, also after Ctrl-C. As root in namespaces; otherwise router and registrars alone,
-                  on loopback addresses. 3 to 7 minutes the first time on two cores, nearly all of it compiling; then
-                  some 15 seconds.
+                  on loopback addresses. Under 5 minutes the first time on two cores, nearly all of it compiling; then
+                  some 15 seconds. Where there is no Rust yet, it unpacks the official build from conda-forge into
+                  ~/.cache/gatehouse (800 MB); if that cannot be had it takes Debian's, and up to 7 minutes.
 
   demo cluster    From three bare Debian hosts to a cluster: the provisioner at work, kubectl and curl through the router,
                   a stranger who reaches no isolated port, and the hosts as they were before. Ends with a table; leaves
@@ -53,7 +54,7 @@ and says which, takes rustup's Rust where it is new enough, and otherwise instal
                   systemd. The end-to-end tests run in mount, network and process namespaces of their own, as root; what
                   one of them leaves there (a namespace, link, mount, nft rule, process, a file in /tmp) is a failure.
                   Then rustfmt and clippy, with warnings refused.
-                  On two cores it takes some 50 minutes the first time, when it also builds Kubernetes, and 35 later.
+                  On two cores it takes 50 to 85 minutes the first time, when it also builds Kubernetes, and 35 to 60 later.
                   `./x test fast` is the part without root and namespaces. `.ci/run` is `./x test`.
 
   test drills     Every change of a cluster's life in full, on up to six real hosts: masters and workers come and go, versions,
@@ -70,7 +71,7 @@ and says which, takes rustup's Rust where it is new enough, and otherwise instal
 
   test fresh      Is a newcomer served? Makes a Debian 12 root that holds git and ca-certificates only, and runs
                   `./x demo` and `./x test` in a copy of it each, as the first command there, on a clone of what is
-                  COMMITTED. Root; about 15 minutes, several GB in /var/tmp while it runs, nothing afterwards.
+                  COMMITTED. Root; an hour or more, several GB in /var/tmp while it runs, nothing afterwards.
                       ./x test fresh './x test fast'    just this command, in one bare root
                       GATEHOUSE_MIRROR=http://... ./x test fresh    another Debian mirror
 
@@ -158,10 +159,21 @@ record() {
 
 finish() {
     # Verdicts and causes once more, so that the end of a log is enough to judge a run by.
-    grep -hE '^test result: |^thread .* panicked at |^x: something is left |^  (came|went): ' "$scratch/log" || :
+    grep -hE '^test result: (FAILED|ok. [1-9])|^x: something is left |^  (came|went): ' "$scratch/log" || :
     printf '\n  %-34s %7s  result\n' stage took
     cat "$scratch/table"
-    [ "$failed" = 0 ] || die "failed; the first cause is further up, under the stage's name"
+    [ "$failed" = 0 ] || { panics <"$scratch/log"; die "failed; the first cause is further up, under the stage's name"; }
+}
+
+# Where each failed test ended, and its message. Of a long one the first and the last lines: a program says its error last.
+panics() {
+    awk '/^(note: run with|[Ss]tack backtrace:|failures:|----? |thread .* panicked at )/ {
+            for (i = 1; i <= count; i++) if (i <= 3 || i > count - 6) print substr(lines[i], 1, 500)
+            count = 0
+        }
+        /^---- .* stdout ----$/ { failure = 1 }
+        /^test result: / { failure = 0 }
+        NF && (count || failure && /^thread .* panicked at /) { lines[++count] = $0 }'
 }
 
 # beforehand NICE COMMAND...: begins what a later stage would make. That one waits for its lock, and makes it if this failed.
@@ -189,20 +201,23 @@ trap 'exit 143' TERM HUP
 # ---- set-up ----
 
 # set_up PACKAGE:PROOF...: afterwards they are there, and if `rust` is among them, a Rust that is new enough is first in PATH.
+# Where there is none, `cargo-web:rust` installs Debian's, and `conda-forge:rust` does so only if it cannot fetch a quicker one.
 set_up() {
     set_up_began=$(date +%s)
     missing=
     for need; do
         proof=${need#*:}
         # shellcheck disable=SC2086 # a file's name may be a pattern
-        case $proof in
-            rust) find_rust || missing="$missing cargo-web rustc-web" ;;
-            /*) ls -d $proof >/dev/null 2>&1 || missing="$missing ${need%%:*}" ;;
+        case $need in
+            cargo-web:rust) find_rust || missing="$missing cargo-web rustc-web" ;;
+            conda-forge:rust) find_rust || command -v bsdtar >/dev/null || missing="$missing libarchive-tools" ;;
+            *:/*) ls -d $proof >/dev/null 2>&1 || missing="$missing ${need%%:*}" ;;
             *) command -v "$proof" >/dev/null || missing="$missing ${need%%:*}" ;;
         esac
     done
     # shellcheck disable=SC2086 # package names, one word each
     [ -z "$missing" ] || install_packages $missing
+    case " $* " in *' conda-forge:rust '*) find_rust || official_rust || install_packages cargo-web rustc-web ;; esac
     case " $* " in *:rust\ *)
         find_rust || die "no Rust $(wanted_rust) or newer here, and Debian's is not either: https://rustup.rs"
         say "$(rustc --version) from $(command -v rustc)" ;;
@@ -280,7 +295,7 @@ demo() {
     [ "${1-}" != cluster ] || { demo_cluster; return; }
     begin
     # shellcheck disable=SC2086 # lists of words
-    set_up cargo-web:rust $NEEDS_BUILD $NEEDS_EDGE
+    set_up conda-forge:rust $NEEDS_BUILD $NEEDS_EDGE
     # A newcomer waits for little else than the compiler. Who develops has most of it built already.
     built=$target/debug profile=dev packages=
     # Without the provisioner, whose crates have others built with features that nothing here needs.
@@ -698,7 +713,7 @@ lint() {
         --target-dir "$target/ebpf" -- -D warnings
     stage cargo-deny deny
     stage shellcheck shellcheck --shell=sh --external-sources x tests/host/fresh.sh tests/host/root.sh \
-        tests/host/kubernetes.sh tests/host/parts.sh tests/host/qemu.sh \
+        tests/host/conda.sh tests/host/kubernetes.sh tests/host/parts.sh tests/host/qemu.sh \
         ebpf/build.sh ebpf/linker.sh debian/build.sh
     finish
 }
@@ -802,9 +817,9 @@ fuzz() {
 # Cargo hands us each test program, in the folder of its crate; those of tests/ need root.
 sort_out() {
     case ${CARGO_PKG_NAME-}:${1##*/} in
-        # Two halves that take equally long.
-        gatehouse-tests:ns_cluster_changes* | gatehouse-tests:ns_cluster_killed* | gatehouse-tests:ns_cluster_restored* | \
-            gatehouse-tests:ns_cluster_single*) needs=clusters-one ;;
+        # Two halves that take equally long. Clusters of three masters are all in one: six are too many for two cores.
+        gatehouse-tests:ns_cluster_certificates* | gatehouse-tests:ns_cluster_grows* | gatehouse-tests:ns_cluster_restored*)
+            needs=clusters-one ;;
         gatehouse-tests:ns_cluster_*) needs=clusters-other ;;
         gatehouse-tests:ns_drills_*) needs=drills ;;
         gatehouse-tests:*flood* | gatehouse-tests:*guard_boot* | gatehouse-tests:*storm* | gatehouse-tests:*mutants*)
@@ -907,6 +922,7 @@ main() {
         in-bare-root) . "$root/tests/host/fresh.sh"; in_bare_root "$@"; return ;;
     esac
     cd "$root"
+    . "$root/tests/host/conda.sh"
     . "$root/tests/host/kubernetes.sh"
     . "$root/tests/host/parts.sh"
     target=${CARGO_TARGET_DIR:-$root/target}

@@ -61,45 +61,18 @@ kubernetes_from_source() {
 # are only upgraded to another etcd, and the tests of a current one fail.
 fetch_later_kubernetes() {
     fetch_kubernetes 1.21.2 \
-        server-1.21.2-h77c71de_0.tar.bz2:2fa5773051e42b38df8ef9a20485ebbe5920e1ce3789e38568b7121766a13005 \
-        node-1.21.2-h77c71de_0.tar.bz2:ae56d32808c3f3559629f88ad359a7814a04901822a91a0a41a2b97c3f513f01 &&
+        linux-64/kubernetes-server-1.21.2-h77c71de_0.tar.bz2:2fa5773051e42b38df8ef9a20485ebbe5920e1ce3789e38568b7121766a13005 \
+        linux-64/kubernetes-node-1.21.2-h77c71de_0.tar.bz2:ae56d32808c3f3559629f88ad359a7814a04901822a91a0a41a2b97c3f513f01 &&
         fetch_kubernetes 1.34.3 \
-            server-1.34.3-h6950dcc_0.conda:631a0431adb3dde7c9599b4dc0f8b8b2c53d2c7bb3b1dc558f66adef0024c907 \
-            node-1.34.3-h6950dcc_0.conda:d1f62e267993e810823d9feecd9937b0295115d285a703e345630a9df4131c16 \
-            client-1.34.3-h6950dcc_0.conda:1d64241b9bc5bd6513094543b98e19ce80918b9df392cee6e001aebaafadcc8e
+            linux-64/kubernetes-server-1.34.3-h6950dcc_0.conda:631a0431adb3dde7c9599b4dc0f8b8b2c53d2c7bb3b1dc558f66adef0024c907 \
+            linux-64/kubernetes-node-1.34.3-h6950dcc_0.conda:d1f62e267993e810823d9feecd9937b0295115d285a703e345630a9df4131c16 \
+            linux-64/kubernetes-client-1.34.3-h6950dcc_0.conda:1d64241b9bc5bd6513094543b98e19ce80918b9df392cee6e001aebaafadcc8e
 }
 
 # fetch_kubernetes VERSION PACKAGE:SHA256...
 fetch_kubernetes() {
     version=$1
     shift
-    folder=${XDG_CACHE_HOME:-$HOME/.cache}/gatehouse/kubernetes-$version
-    mkdir -p "${folder%/*}" || return
-    exec 6>"$folder.lock"
-    flock 6
-    if ! [ -d "$folder" ]; then
-        work=$folder.partial
-        rm -rf "$work"
-        if [ "$(uname -m)" = x86_64 ] && mkdir "$work" &&
-            (cd "$work" && for package; do unpack_kubernetes "$package" || exit; done); then
-            mv "$work/bin" "$folder"
-        else
-            say "conda-forge's packages cannot be had: there is no Kubernetes $version here"
-        fi
-        rm -rf "$work"
-    fi
-    exec 6>&-
-}
-
-# unpack_kubernetes PACKAGE:SHA256: its bin/ into this folder.
-unpack_kubernetes() {
-    file=kubernetes-${1%:*}
-    curl --fail --location --silent --show-error --retry 5 --remote-name \
-        "https://conda.anaconda.org/conda-forge/linux-64/$file" &&
-        echo "${1#*:}  $file" | sha256sum --check || return
-    case $file in
-        # An archive of archives.
-        *.conda) bsdtar -xOf "$file" 'pkg-*' | bsdtar -x --no-same-owner -f - bin ;;
-        *) bsdtar -x --no-same-owner -f "$file" bin ;;
-    esac
+    conda_forge "${XDG_CACHE_HOME:-$HOME/.cache}/gatehouse/kubernetes-$version" 1 bin "$@" ||
+        say "conda-forge's packages cannot be had: there is no Kubernetes $version here"
 }

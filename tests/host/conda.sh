@@ -1,0 +1,40 @@
+# shellcheck shell=sh
+# Programs that come from conda-forge's packages, for x86 alone: each is pinned by its SHA-256, and unpacked into a folder that
+# outlives this checkout. Read by ./x.
+set -eu
+
+# conda_forge FOLDER STRIP PATTERN PACKAGE:SHA256...: makes the folder, whole or not at all, unless it is there. It gets the
+# packages' files that match, without the first STRIP parts of their paths.
+conda_forge() (
+    folder=$1 strip=$2 pattern=$3 work=$1.partial
+    shift 3
+    [ "$(uname -m)" = x86_64 ] && mkdir -p "${folder%/*}" || exit
+    exec 6>"$folder.lock"
+    flock 6
+    [ ! -d "$folder" ] || exit 0
+    trap 'rm -rf "$work"' EXIT
+    rm -rf "$work" && mkdir -p "$work/files" && cd "$work" || exit
+    for package; do
+        address=https://conda.anaconda.org/conda-forge/${package%:*}
+        file=${address##*/}
+        curl --fail --location --silent --show-error --connect-timeout 10 --retry 5 --remote-name "$address" &&
+            echo "${package#*:}  $file" | sha256sum --check || exit
+        case $file in
+            # An archive of archives.
+            *.conda) bsdtar -xOf "$file" 'pkg-*' ;;
+            *) cat "$file" ;;
+        esac | bsdtar -x --no-same-owner --strip-components "$strip" -C files -f - "$pattern" || exit
+    done
+    mv files "$folder"
+)
+
+# Puts the Rust project's own build first in PATH, the one that rustup installs. Debian's takes half as long again to compile.
+official_rust() {
+    rust=${XDG_CACHE_HOME:-$HOME/.cache}/gatehouse/rust-1.96.0
+    [ -d "$rust" ] || say "fetches Rust from conda-forge, 200 MB, into $rust"
+    # bin and lib, without the manuals.
+    conda_forge "$rust" 0 '[bl]i[nb]' \
+        linux-64/rust-1.96.0-h53717f1_0.conda:d084a53a1ce2cea8d6f9cf45108e516a629118dd3f8fb3113d87d1dcd3eea669 \
+        noarch/rust-std-x86_64-unknown-linux-gnu-1.96.0-h2c6d0dc_0.conda:e8c453fc331eedd6b7a02356d177802a2c03b0bc6490d86c0e63c15ef172d53f &&
+        PATH=$rust/bin:$PATH
+}
