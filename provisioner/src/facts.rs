@@ -52,6 +52,21 @@ pub struct Facts {
     pub lock: Option<LockFact>,
 }
 
+impl Facts {
+    /// The output of a command, if it has succeeded.
+    #[must_use]
+    pub fn answer(&self, question: &str) -> Option<&str> {
+        let answer = self.commands.get(question)?;
+        (answer.status == Some(0)).then_some(&answer.stdout)
+    }
+
+    /// Whether a unit runs.
+    #[must_use]
+    pub fn is_active(&self, unit: &str) -> bool {
+        self.units.get(unit).is_some_and(|it| it.state == "active")
+    }
+}
+
 /// The machine itself.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Machine {

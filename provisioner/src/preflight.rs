@@ -8,7 +8,7 @@ use config::roles::Role;
 
 use crate::component::Shared;
 use crate::facts::{FileFact, KERNEL};
-use crate::phases::nodes;
+use crate::phases::{addons, nodes};
 use crate::plan::{Action, Plan, Seen, Step, View};
 use crate::{layout, phases, render};
 
@@ -74,6 +74,7 @@ pub fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
     }
     problems.extend(lost_keys(view));
     problems.extend(lost_etcd(view));
+    problems.extend(silent_api(view));
     for (host, was) in phases::record::confused(view.spec, &view.hosts) {
         let (name, role, address) = (&was.name, was.role.as_str(), was.address);
         let what = format!(
@@ -129,6 +130,25 @@ fn lost_etcd(view: &View<'_>) -> Option<Problem> {
         what: "it is in the file no more, and no other master has etcd's data: name it again until others have joined"
             .to_owned(),
         fatal: true,
+    })
+}
+
+/// Not fatal: the plan may be what mends it.
+fn silent_api(view: &View<'_>) -> Option<Problem> {
+    let master = view
+        .masters()
+        .find(|it| it.facts.is_active("kube-apiserver.service"))?;
+    let questions = nodes::questions()
+        .into_keys()
+        .chain(addons::questions().into_keys());
+    let open: Vec<String> = questions.filter(|it| view.answer(it).is_none()).collect();
+    (!open.is_empty()).then(|| Problem {
+        host: master.host.name.clone(),
+        what: format!(
+            "its API server runs, but none tells the cluster's {}: this plan is made as if there were none",
+            open.join(", ")
+        ),
+        fatal: false,
     })
 }
 
@@ -213,11 +233,7 @@ fn taken_ports(view: &View<'_>, seen: &Seen<'_>, wrong: &mut impl FnMut(bool, St
         let components = render::components(&view.context(seen));
         components.iter().any(|component| {
             component.unit.is_some_and(|unit| {
-                seen.facts
-                    .units
-                    .get(unit)
-                    .is_some_and(|it| it.state == "active")
-                    && program.starts_with(unit.trim_end_matches(".service"))
+                seen.facts.is_active(unit) && program.starts_with(unit.trim_end_matches(".service"))
             })
         })
     };

@@ -1,5 +1,7 @@
 //! Looks at everything that a plan is made from: the files here, the hosts, the registry.
 
+mod retry;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -10,13 +12,16 @@ use config::cluster::{ClusterSpec, IngressController};
 
 use crate::bundle::Bundle;
 use crate::execute::Site;
-use crate::facts::Facts;
+use crate::facts::{Facts, Query};
 use crate::phases::ingress;
 use crate::phases::registry::Held;
 use crate::plan::{self, Action, Plan, Step, View, view};
 use crate::preflight::{self, Problem};
 use crate::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::stack::{self, Stack};
+
+/// How long a question may take that is asked by itself.
+const RETRY_SECONDS: u64 = 15;
 
 /// What should be, and what it is made of.
 pub struct Wanted {
@@ -160,7 +165,7 @@ impl Wanted {
             _ => None,
         };
         let now_ms = now_ms();
-        let facts = site.facts(&queries)?;
+        let facts = ask(site, &queries)?;
         let current = facts.values().find_map(ingress::current_of);
         let stack = self.stack_of(current.or_else(|| ingress::installed(&facts)));
         let missing = self.missing_items(&stack);
@@ -226,6 +231,20 @@ impl Found {
     pub fn now_ms(&self) -> i64 {
         self.now_ms
     }
+}
+
+/// What hosts say, also those that are busy.
+fn ask(site: &Site<'_>, queries: &BTreeMap<String, Query>) -> Result<BTreeMap<String, Facts>> {
+    let mut facts = site.facts(queries)?;
+    let hosts: Vec<String> = facts.keys().cloned().collect();
+    let answers = site.on_all(&hosts, |host| {
+        let ask = |line: &[String]| site.try_run(host, line.to_vec(), "", RETRY_SECONDS);
+        retry::failed(&queries[host], &facts[host], ask).with_context(|| host.to_owned())
+    });
+    for (own, answers) in facts.values_mut().zip(answers) {
+        own.commands.extend(answers?);
+    }
+    Ok(facts)
 }
 
 /// Reads `cluster.yaml`.

@@ -22,6 +22,17 @@ fn plan(masters: usize, workers: usize) -> ClusterPlan {
     ClusterPlan::new(masters, workers)
 }
 
+/// The first questions to the API get no processor and run out of time. Nothing is taken for missing because of that.
+fn a_busy_master_changes_no_plan(site: &Site) {
+    const STARVES: &str = "until pkill -STOP -x kubectl; do :; done; \
+        timeout 2 sh -c 'while :; do pkill -STOP -x kubectl; done'; :";
+    let plan = site.provisioner(&["plan"]).unwrap();
+    let plan = thread::spawn(|| plan.run().unwrap());
+    site.host("m1").succeed(&["sh", "-c", STARVES]).unwrap();
+    let planned = plan.join().unwrap();
+    assert!(planned.status.success(), "{planned:?}");
+}
+
 #[test]
 fn a_cluster_grows_loses_a_master_and_shrinks_while_people_use_it() {
     let bundle = Bundle::get(Release::Newer).unwrap();
@@ -29,6 +40,7 @@ fn a_cluster_grows_loses_a_master_and_shrinks_while_people_use_it() {
     let mut site = Site::start("grows", &names, bundle.folder()).unwrap();
     site.write_with_medium_masters(&plan(1, 1)).unwrap();
     println!("{}", site.provision(&["apply", "--yes"], 0).unwrap().stderr);
+    a_busy_master_changes_no_plan(&site);
 
     let parts = Parts::get().unwrap();
     let images = [Image::web(&parts).unwrap(), Image::webhook(&parts).unwrap()];

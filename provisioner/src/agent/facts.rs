@@ -31,6 +31,8 @@ pub(crate) fn gather(tree: &Tree, query: &Query) -> Result<Facts> {
         receipt.files().map(str::to_owned).collect()
     };
     thread::scope(|scope| {
+        // First: a clock that is read late, behind all those commands, would seem to be wrong.
+        let machine = scope.spawn(|| machine::look(tree));
         let commands: Vec<_> = query
             .commands
             .iter()
@@ -38,7 +40,6 @@ pub(crate) fn gather(tree: &Tree, query: &Query) -> Result<Facts> {
             .collect();
         let units = scope.spawn(|| units(&query.units));
         let ports = scope.spawn(|| ports::listeners(&query.ports));
-        let machine = scope.spawn(|| machine::look(tree));
         let mut files = BTreeMap::new();
         for path in query.files.iter().chain(&receipt) {
             if !files.contains_key(path)
@@ -199,7 +200,7 @@ mod tests {
     fn items_of_the_store_are_not_read_to_see_that_they_are_there() {
         let folder = tempfile::tempdir().unwrap();
         let tree = Tree::new(folder.path());
-        let path = store::path(&"0".repeat(64));
+        let path = crate::layout::item(&"0".repeat(64));
         tree.make_above(&path).unwrap();
         fs::write(tree.at(&path).unwrap(), "some hundred megabytes").unwrap();
         let fact = file(&tree.at(&path).unwrap(), store::sum(&path));

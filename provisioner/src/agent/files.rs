@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::receipt::{Made, Receipt};
 use super::store;
 use super::tree::{self, Nature, Tree};
+use crate::layout;
 use crate::protocol::{NewFile, Source};
 
 /// The longest file that is read.
@@ -55,7 +56,7 @@ pub(crate) fn write(tree: &Tree, files: &[NewFile]) -> Result<Vec<String>> {
         }
         match &file.source {
             Source::Text(text) => tree.write(&file.path, text.as_bytes(), *nature)?,
-            Source::Item(sha256) => tree.link(&file.path, &store::path(sha256))?,
+            Source::Item(sha256) => tree.link(&file.path, &layout::item(sha256))?,
         }
     }
     Ok(due.into_iter().map(|(file, _)| file.path.clone()).collect())
@@ -165,7 +166,7 @@ fn is_as_wanted(tree: &Tree, file: &NewFile, nature: Nature, found: &Metadata) -
                 && fs::read(place).is_ok_and(|it| it == text.as_bytes())
         }
         Source::Item(sha256) => {
-            fs::read_link(place).is_ok_and(|it| it == Path::new(&store::path(sha256)))
+            fs::read_link(place).is_ok_and(|it| it == Path::new(&layout::item(sha256)))
         }
     }
 }
@@ -334,9 +335,9 @@ mod tests {
                 .is_empty()
         );
         let target = fs::read_link(tree.at(&link.path).unwrap()).unwrap();
-        assert_eq!(target, Path::new(&store::path(sha256)));
+        assert_eq!(target, Path::new(&layout::item(sha256)));
         // Damaged, or another thing altogether.
-        fs::write(tree.at(&store::path(sha256)).unwrap(), "abd").unwrap();
+        fs::write(tree.at(&layout::item(sha256)).unwrap(), "abd").unwrap();
         assert_eq!(store::lacks(&tree, vec![sha256.into()]).unwrap(), [sha256]);
         let mut chunks = vec![b"abd".to_vec()];
         assert!(store::put(&tree, sha256, true, || chunks.pop()).is_err());

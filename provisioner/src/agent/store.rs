@@ -12,11 +12,6 @@ use crate::component::Trace;
 use crate::layout;
 use crate::sha256::{self, Sum};
 
-/// Where an item is.
-pub(crate) fn path(sha256: &str) -> String {
-    format!("{}/{sha256}", layout::STORE)
-}
-
 /// What the name of an item says of its content. It was held against it when the item came, and a cluster's items are
 /// most of a gigabyte: too much to read at every look.
 pub(crate) fn sum(path: &str) -> Option<&str> {
@@ -49,7 +44,7 @@ pub(crate) fn put(
 ) -> Result<()> {
     let place = place(tree, sha256)?;
     note(tree)?;
-    tree.make_above(&path(sha256))?;
+    tree.make_above(&layout::item(sha256))?;
     let aside = tree::aside(&place);
     let mut take = || -> Result<()> {
         tree::remove_file(&aside)?;
@@ -100,5 +95,5 @@ fn place(tree: &Tree, sha256: &str) -> Result<std::path::PathBuf> {
     if sha256.len() != 64 || !sha256.bytes().all(is_digit) {
         bail!("`{sha256}` is no SHA-256");
     }
-    tree.at(&path(sha256))
+    tree.at(&layout::item(sha256))
 }

@@ -12,7 +12,7 @@ use config::cluster::{ClusterSpec, Host};
 use crate::bundle::Bundle;
 use crate::component::{Probe, Shared};
 use crate::edge::Edge;
-use crate::facts::{Facts, Machine, Query};
+use crate::facts::{CommandFact, Facts, Machine, Query};
 use crate::pki::{Keyring, KeyringError};
 use crate::plan::Known;
 use crate::progress::Display;
@@ -328,17 +328,10 @@ impl<'a> Site<'a> {
     /// # Errors
     /// As [`Site::run`].
     pub fn run_for(&self, host: &str, line: &[&str], input: &str, seconds: u64) -> Result<String> {
-        let command = Command {
-            line: line.iter().map(|&it| it.to_owned()).collect(),
-            input: input.to_owned(),
-            environment: BTreeMap::new(),
-            seconds,
-        };
         let program = line.first().copied().unwrap_or_default();
         let program = program.rsplit('/').next().unwrap_or_default();
-        let Answer::Ended(end) = self.call(host, Request::Run(command))? else {
-            bail!("{program} on {host} has no end");
-        };
+        let line = line.iter().map(|&it| it.to_owned()).collect();
+        let end = self.try_run(host, line, input, seconds)?;
         // What etcdctl tried before it gave up is in no form for people.
         let said = end.stderr.lines().filter(|it| !it.starts_with('{'));
         let said = said.collect::<Vec<_>>().join("\n");
@@ -346,6 +339,29 @@ impl<'a> Site<'a> {
             Some(0) => Ok(end.stdout),
             Some(status) => bail!("{program} ended with {status}: {}", said.trim()),
             None => bail!("{program} did not end in time: {}", said.trim()),
+        }
+    }
+
+    /// Runs a command that may fail; gives how it ended.
+    ///
+    /// # Errors
+    /// As [`Site::call`].
+    pub fn try_run(
+        &self,
+        host: &str,
+        line: Vec<String>,
+        input: &str,
+        seconds: u64,
+    ) -> Result<CommandFact> {
+        let command = Command {
+            line,
+            input: input.to_owned(),
+            environment: BTreeMap::new(),
+            seconds,
+        };
+        match self.call(host, Request::Run(command))? {
+            Answer::Ended(end) => Ok(end),
+            _ => bail!("a command on {host} has no end"),
         }
     }
 

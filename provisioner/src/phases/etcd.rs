@@ -16,7 +16,7 @@ use super::Phase;
 use super::record::Record;
 use crate::component::Content;
 use crate::execute::Site;
-use crate::facts::{CommandFact, Facts, FileFact};
+use crate::facts::{Facts, FileFact};
 use crate::plan::{Action, Plan, Seen, Step, View};
 use crate::render::etcd::{DATA, MEMBER, etcdctl, peer_url};
 use crate::render::flannel;
@@ -160,15 +160,9 @@ pub(super) fn value<'a>(view: &'a View<'_>, question: &str) -> Option<&'a str> {
     view.answer(question).map(|it| it.trim_end_matches('\n'))
 }
 
-fn answer<'a>(facts: &'a Facts, question: &str) -> Option<&'a CommandFact> {
-    let answer = facts.commands.get(question)?;
-    (answer.status == Some(0)).then_some(answer)
-}
-
 /// The member list, if etcd answers on this host.
 fn members_by(facts: &Facts) -> Option<Vec<Member>> {
-    let answer = answer(facts, "etcd-members")?;
-    let list: Members = serde_json::from_str(&answer.stdout).ok()?;
+    let list: Members = serde_json::from_str(facts.answer("etcd-members")?).ok()?;
     Some(list.members)
 }
 
@@ -186,7 +180,7 @@ pub fn is_joining(facts: &Facts) -> bool {
 }
 
 fn status(facts: &Facts) -> Option<Status> {
-    understand(&answer(facts, "etcd-status")?.stdout)
+    understand(facts.answer("etcd-status")?)
 }
 
 fn understand(answer: &str) -> Option<Status> {
@@ -317,8 +311,7 @@ fn begin(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 fn change_members(phase: &Phase, view: &View<'_>, plan: &mut Plan, members: &[Member]) {
     let (mut stopped, mut learners, mut well, mut newcomers) = (vec![], vec![], vec![], vec![]);
     for seen in view.masters() {
-        let active = seen.facts.units.get("etcd.service");
-        let active = active.is_some_and(|unit| unit.state == "active");
+        let active = seen.facts.is_active("etcd.service");
         match own(members, seen.host) {
             Some(own) if own.name.is_empty() || !has_data(seen.facts) => newcomers.push(seen),
             // etcd before 3.5.31 takes a learner for a voter once its address was changed.

@@ -63,8 +63,7 @@ pub fn current(answer: Option<&str>) -> Option<IngressController> {
 /// The same, by what one host says.
 #[must_use]
 pub fn current_of(facts: &Facts) -> Option<IngressController> {
-    let answer = facts.commands.get("ingress")?;
-    current((answer.status == Some(0)).then_some(answer.stdout.as_str()))
+    current(facts.answer("ingress"))
 }
 
 /// The same while no API server answers: whose image hosts have.

@@ -122,13 +122,15 @@ pub fn blocking_budgets<'a>(view: &'a View<'_>) -> impl Iterator<Item = &'a str>
 
 /// What goes with a node: its pods, and for good what they keep on its disk.
 fn lost_with(view: &View<'_>, node: &str) -> String {
-    let lines = view.answer("claims").unwrap_or_default().lines();
-    let claims = lines.filter_map(|line| line.split_once(' '));
+    let pods = "its pods, which begin anew on other workers";
+    let Some(claims) = view.answer("claims") else {
+        return format!("{pods}, and FOR GOOD what its volumes hold, of which no API server tells");
+    };
+    let claims = claims.lines().filter_map(|line| line.split_once(' '));
     let claims: Vec<&str> = claims
         .filter(|(its, _)| *its == node)
         .map(|(_, claim)| claim)
         .collect();
-    let pods = "its pods, which begin anew on other workers";
     match claims.as_slice() {
         [] => pods.to_owned(),
         claims => format!("{pods}, and FOR GOOD the data of {}", claims.join(", ")),

@@ -90,7 +90,7 @@ pub fn of(component: &Component, facts: &Facts, known: &Known) -> Option<Change>
     }
     if let Some(unit) = component.unit {
         let state = facts.units.get(unit);
-        let active = state.is_some_and(|it| it.state == "active");
+        let active = facts.is_active(unit);
         if found && !active && change.reasons.is_empty() {
             let state = state.map_or("unknown", |it| it.state.as_str());
             change.reasons.push(format!("{unit} is {state}"));

@@ -114,10 +114,7 @@ impl<'a> View<'a> {
     /// What the first master says to a question that can answer it.
     #[must_use]
     pub fn answer(&self, question: &str) -> Option<&str> {
-        self.masters()
-            .filter_map(|seen| seen.facts.commands.get(question))
-            .find(|answer| answer.status == Some(0))
-            .map(|answer| answer.stdout.as_str())
+        self.masters().find_map(|seen| seen.facts.answer(question))
     }
 
     /// Those that still have their old address beside the new one, from which they go on to speak to the others.

@@ -6,9 +6,9 @@ use std::path::Path;
 use config::cluster::ClusterSpec;
 
 use super::{LEAST_FREE_BYTES, MOST_SKEW_MS, problems};
-use crate::facts::{CommandFact, Facts};
+use crate::facts::{CommandFact, Facts, UnitFact};
 use crate::phases::record;
-use crate::plan::View;
+use crate::plan::{self, View};
 use crate::stack::Stack;
 
 const FILE: &str = "\
@@ -107,16 +107,60 @@ fn whatever_is_wrong_with_a_machine_is_told_of() {
     }
 }
 
+fn succeeded(stdout: String) -> CommandFact {
+    CommandFact {
+        status: Some(0),
+        stdout,
+        stderr: String::new(),
+    }
+}
+
+#[test]
+fn what_no_api_server_tells_is_not_passed_over_in_silence() {
+    let made = spec(&FILE.replace("workers: [", "workers: [{name: w2, address: 10.0.0.12}, "));
+    let hosts = with_view(&made, &healthy(&made), |view| record::list(view, &[]));
+    let shrunk = spec(FILE);
+    let mut facts = healthy(&shrunk);
+    let master = facts.get_mut("m1").unwrap();
+    let runs = UnitFact {
+        state: "active".to_owned(),
+        enabled: true,
+        since: 1,
+    };
+    master
+        .units
+        .insert("kube-apiserver.service".to_owned(), runs);
+    master.commands.insert("hosts".to_owned(), succeeded(hosts));
+    for question in ["nodes", "budgets", "manifests"] {
+        master
+            .commands
+            .insert(question.to_owned(), succeeded(String::new()));
+    }
+    let warns_of_loss = |facts: &BTreeMap<String, Facts>| {
+        let steps = with_view(&shrunk, facts, plan::of).steps;
+        serde_json::to_string(&steps).unwrap().contains("FOR GOOD")
+    };
+    let problems = told(&shrunk, &facts);
+    assert!(
+        matches!(&problems[..], [(false, it)] if it.contains("the cluster's claims:")),
+        "{problems:?}"
+    );
+    assert!(warns_of_loss(&facts));
+
+    let master = facts.get_mut("m1").unwrap();
+    master
+        .commands
+        .insert("claims".to_owned(), succeeded(String::new()));
+    assert_eq!(told(&shrunk, &facts), []);
+    assert!(!warns_of_loss(&facts));
+}
+
 #[test]
 fn what_a_running_cluster_keeps_cannot_be_changed_in_its_file() {
     let made = spec(FILE);
     let mut facts = healthy(&made);
     // As a master has it once the first apply has ended.
-    let answer = CommandFact {
-        status: Some(0),
-        stdout: with_view(&made, &facts, |view| record::list(view, &[])),
-        stderr: String::new(),
-    };
+    let answer = succeeded(with_view(&made, &facts, |view| record::list(view, &[])));
     let master = facts.get_mut("m1").unwrap();
     master.commands.insert("hosts".to_owned(), answer);
     assert_eq!(told(&made, &facts), []);
