@@ -835,7 +835,7 @@ sort_out() {
     if [ "$needs" = without-root ]; then within_limit "$@"; else in_namespaces "$@"; fi
 }
 
-# A test that hangs is to fail by itself, and not with all that comes after it. The longest program takes 8 minutes, and the
+# A test that hangs is to fail by itself, and not with all that comes after it. The longest program takes 14 minutes, and the
 # longest drill 20.
 within_limit() { timeout --foreground --verbose 30m "$@"; }
 
