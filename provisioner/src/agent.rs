@@ -136,9 +136,10 @@ impl Agent {
             Request::Lacks(items) => return Ok(Answer::Lacks(store::lacks(&self.tree, items)?)),
             Request::Put {
                 sha256,
+                blake3,
                 bytes,
                 program,
-            } => self.put(&sha256, bytes, program)?,
+            } => self.put(&sha256, blake3.as_deref(), bytes, program)?,
             Request::Write(files) => {
                 self.may_change()?;
                 let written = files::write(&self.tree, &files);
@@ -206,7 +207,7 @@ impl Agent {
         }
     }
 
-    fn put(&self, sha256: &str, mut left: u64, program: bool) -> Result<()> {
+    fn put(&self, sha256: &str, blake3: Option<&str>, mut left: u64, program: bool) -> Result<()> {
         let mut chunk = || {
             if left == 0 {
                 return None;
@@ -220,7 +221,7 @@ impl Agent {
         };
         let taken = self
             .may_change()
-            .and_then(|()| store::put(&self.tree, sha256, program, &mut chunk));
+            .and_then(|()| store::put(&self.tree, sha256, blake3, program, &mut chunk));
         // They are on their way, wanted or not.
         while chunk().is_some() {}
         taken
@@ -273,6 +274,7 @@ mod tests {
         // Refused, and its bytes are no requests.
         let put = Request::Put {
             sha256: "0".repeat(64),
+            blake3: None,
             bytes: 1_000_000,
             program: false,
         };

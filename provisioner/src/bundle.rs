@@ -4,6 +4,7 @@
 //! official releases, and [`create`] out of those that somebody has downloaded.
 
 mod archive;
+mod checked;
 mod create;
 mod fetch;
 mod image;
@@ -19,6 +20,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
+pub use checked::Checked;
 pub use create::{CreateError, Created, create};
 pub use fetch::{Downloads, Mirrors, Order, fetch};
 pub use manifest::{Item, MANIFEST};
@@ -142,15 +144,29 @@ impl Bundle {
     /// Holds every item against its SHA-256, and looks for what no manifest names. Reads everything once.
     #[must_use]
     pub fn verify(&self) -> Vec<Problem> {
-        self.verify_those(|_| true)
+        self.problems(|_| true, |item| self.reader(item).and_then(sha256::of_all))
     }
 
-    /// The same, without reading other items than those.
+    /// The same, without reading other items than those, and sooner with those that were checked before.
     #[must_use]
-    pub fn verify_those(&self, are_wanted: impl Fn(&Item) -> bool) -> Vec<Problem> {
+    pub fn verify_those(
+        &self,
+        are_wanted: impl Fn(&Item) -> bool,
+        checked: &Checked,
+    ) -> Vec<Problem> {
+        self.problems(are_wanted, |item| {
+            checked.sha256(&item.sha256, || self.reader(item))
+        })
+    }
+
+    fn problems(
+        &self,
+        are_wanted: impl Fn(&Item) -> bool,
+        sha256: impl Fn(&Item) -> io::Result<String>,
+    ) -> Vec<Problem> {
         let mut problems = Vec::new();
         for item in self.items.iter().filter(|it| are_wanted(it)) {
-            let reason = match self.reader(item).and_then(sha256::of_all) {
+            let reason = match sha256(item) {
                 Ok(found) if found == item.sha256 => continue,
                 Ok(found) => format!("has the SHA-256 {found}, not {}", item.sha256),
                 Err(error) => error.to_string(),

@@ -25,4 +25,5 @@ pub mod remote;
 pub mod render;
 pub mod sha256;
 pub mod stack;
+mod state_home;
 pub mod survey;

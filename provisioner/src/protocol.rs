@@ -34,10 +34,12 @@ pub enum Request {
     Unlock,
     /// Which of these items the host's store lacks, or holds damaged.
     Lacks(Vec<String>),
-    /// An item for the store. `bytes` bytes follow; the agent refuses them if their SHA-256 is another.
+    /// An item for the store. `bytes` bytes follow; the agent refuses them if they have another sum.
     Put {
         /// SHA-256, hexadecimal: its name in the store.
         sha256: String,
+        /// The BLAKE3 of bytes that had this SHA-256, which is then held against them in its place.
+        blake3: Option<String>,
         /// Its size.
         bytes: u64,
         /// Whether it is a program.

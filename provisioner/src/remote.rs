@@ -134,13 +134,14 @@ impl Remote {
         self.answer(&lines, told)
     }
 
-    /// Sends an item for the host's store: `size` bytes.
+    /// Sends an item for the host's store: `size` bytes, as [`Request::Put`] says.
     ///
     /// # Errors
     /// As [`Remote::call`], or if `content` ends too soon; the connection cannot be used any more then.
     pub fn put(
         &self,
         sha256: &str,
+        blake3: Option<String>,
         program: bool,
         size: u64,
         mut content: impl Read,
@@ -148,6 +149,7 @@ impl Remote {
         let lines = held(&self.lines);
         let request = Request::Put {
             sha256: sha256.to_owned(),
+            blake3,
             bytes: size,
             program,
         };

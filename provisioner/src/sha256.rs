@@ -15,13 +15,19 @@ pub fn of(bytes: impl AsRef<[u8]>) -> String {
 ///
 /// # Errors
 /// If it cannot be read.
-pub fn of_all(mut reader: impl Read) -> io::Result<String> {
+pub fn of_all(reader: impl Read) -> io::Result<String> {
     let mut sum = Sum::default();
+    pieces(reader, |piece| sum.add(piece))?;
+    Ok(sum.finish())
+}
+
+/// Hands over all that `reader` has, in pieces of a size that is good for sums.
+pub(crate) fn pieces(mut reader: impl Read, mut take: impl FnMut(&[u8])) -> io::Result<()> {
     let mut buffer = vec![0; 256 << 10];
     loop {
         match reader.read(&mut buffer) {
-            Ok(0) => return Ok(sum.finish()),
-            Ok(read) => sum.add(&buffer[..read]),
+            Ok(0) => return Ok(()),
+            Ok(read) => take(&buffer[..read]),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }

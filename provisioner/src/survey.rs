@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, bail};
 use config::ConfigErrors;
 use config::cluster::{ClusterSpec, IngressController};
 
-use crate::bundle::Bundle;
+use crate::bundle::{Bundle, Checked};
 use crate::execute::Site;
 use crate::facts::{Facts, Query};
 use crate::phases::ingress;
@@ -19,6 +19,7 @@ use crate::plan::{self, Action, Plan, Step, View, view};
 use crate::preflight::{self, Problem};
 use crate::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::stack::{self, Stack};
+use crate::state_home;
 
 /// How long a question may take that is asked by itself.
 const RETRY_SECONDS: u64 = 15;
@@ -201,7 +202,10 @@ impl Wanted {
         if sent.is_empty() {
             return Vec::new();
         }
-        let damages = self.bundle.verify_those(|it| sent.contains(&it.name));
+        let checked = Checked::at(state_home::checked());
+        let damages = self
+            .bundle
+            .verify_those(|it| sent.contains(&it.name), &checked);
         damages
             .into_iter()
             .map(|damage| Problem {

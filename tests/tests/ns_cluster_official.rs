@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
@@ -20,6 +21,24 @@ use harness::cluster::provisioned::{ClusterPlan, Person, Site, ZONE, shop};
 use harness::program;
 use harness::tool::Tool;
 use harness::wait;
+
+/// One byte of a program that `plan` has checked.
+fn damage_is_named_in_what_was_whole_before(site: &Site) {
+    let notes = fs::read_dir(site.home.join("state/gatehouse/checked")).unwrap();
+    assert_ne!(notes.count(), 0);
+    let kubelet = fs::File::options()
+        .write(true)
+        .open(site.bundle.join("kubelet"));
+    let kubelet = kubelet.unwrap();
+    kubelet.write_all_at(b"\x7fELG", 0).unwrap();
+    let said = site.provision(&["apply", "--yes"], 1).unwrap().stderr;
+    assert!(
+        said.contains("the bundle: kubelet has the SHA-256"),
+        "{said}"
+    );
+    assert!(said.contains("Nothing was changed."), "{said}");
+    kubelet.write_all_at(b"\x7fELF", 0).unwrap();
+}
 
 /// From F5's to ingress-nginx and back, while somebody reads pages.
 fn another_ingress_controller_takes_over(site: &Site, person: &Person) {
@@ -223,6 +242,7 @@ fn official_releases_become_a_current_cluster() {
     site.write_cluster(&plan).unwrap();
     let before = site.traces("m1").unwrap();
     site.provision(&["plan"], 2).unwrap();
+    damage_is_named_in_what_was_whole_before(&site);
     site.provision(&["apply", "--yes"], 0).unwrap();
     // The page comes through the router, and so by a NodePort.
     site.load_shop(&["m1"]).unwrap();

@@ -231,7 +231,9 @@ fn a_reset_leaves_files_and_rules_as_they_were() {
     let lacks = ask(&remote, Request::Lacks(vec![item.clone()]));
     assert!(matches!(lacks, Answer::Lacks(it) if it == [item.clone()]));
     let size = UNTIDY.len() as u64;
-    remote.put(&item, true, size, UNTIDY.as_bytes()).unwrap();
+    remote
+        .put(&item, None, true, size, UNTIDY.as_bytes())
+        .unwrap();
     let link = NewFile {
         path: "/opt/gatehouse/bin/untidy".into(),
         mode: 0,

@@ -323,7 +323,7 @@ mod tests {
         };
         assert!(write(&tree, std::slice::from_ref(&link)).is_err());
         let mut chunks = vec![b"c".to_vec(), b"ab".to_vec()];
-        store::put(&tree, sha256, true, || chunks.pop()).unwrap();
+        store::put(&tree, sha256, None, true, || chunks.pop()).unwrap();
         assert!(store::lacks(&tree, vec![sha256.into()]).unwrap().is_empty());
         assert_eq!(
             write(&tree, std::slice::from_ref(&link)).unwrap(),
@@ -340,8 +340,8 @@ mod tests {
         fs::write(tree.at(&layout::item(sha256)).unwrap(), "abd").unwrap();
         assert_eq!(store::lacks(&tree, vec![sha256.into()]).unwrap(), [sha256]);
         let mut chunks = vec![b"abd".to_vec()];
-        assert!(store::put(&tree, sha256, true, || chunks.pop()).is_err());
-        assert!(store::put(&tree, "../../etc/passwd", true, || None).is_err());
+        assert!(store::put(&tree, sha256, None, true, || chunks.pop()).is_err());
+        assert!(store::put(&tree, "../../etc/passwd", None, true, || None).is_err());
         let items = fs::read_dir(tree.at(crate::layout::STORE).unwrap()).unwrap();
         assert_eq!(items.count(), 1, "something was left behind");
     }

@@ -60,14 +60,10 @@ fn read(input: &mut impl BufRead, sender: &SyncSender<Incoming>) -> io::Result<(
             return Ok(());
         }
         while bytes > 0 {
-            let most = usize::try_from(bytes).map_or(CHUNK, |it| it.min(CHUNK));
-            let mut chunk = vec![0; most];
-            let read = input.read(&mut chunk)?;
-            if read == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            chunk.truncate(read);
-            bytes -= read as u64;
+            let size = usize::try_from(bytes).map_or(CHUNK, |it| it.min(CHUNK));
+            let mut chunk = vec![0; size];
+            input.read_exact(&mut chunk)?;
+            bytes -= size as u64;
             if sender.send(Incoming::Bytes(chunk)).is_err() {
                 return Ok(());
             }

@@ -35,10 +35,11 @@ pub(crate) fn lacks(tree: &Tree, wanted: Vec<String>) -> Result<Vec<String>> {
     Ok(lacks)
 }
 
-/// Takes an item in. `chunk` gives its bytes piece by piece, `None` after the last.
+/// Takes an item in if it has this BLAKE3 or, without one, its SHA-256. `chunk` gives its bytes piece by piece, `None` after the last.
 pub(crate) fn put(
     tree: &Tree,
     sha256: &str,
+    blake3: Option<&str>,
     program: bool,
     mut chunk: impl FnMut() -> Option<Vec<u8>>,
 ) -> Result<()> {
@@ -53,14 +54,21 @@ pub(crate) fn put(
             .create_new(true)
             .mode(0o600)
             .open(&aside)?;
-        let mut sum = Sum::default();
+        let (mut sum, mut quick) = (Sum::default(), blake3::Hasher::new());
         while let Some(bytes) = chunk() {
-            sum.add(&bytes);
+            if blake3.is_some() {
+                quick.update(&bytes);
+            } else {
+                sum.add(&bytes);
+            }
             file.write_all(&bytes)?;
         }
-        let found = sum.finish();
-        if found != sha256 {
-            bail!("what arrived has the SHA-256 {found}");
+        let (kind, wanted, found) = match blake3 {
+            Some(wanted) => ("BLAKE3", wanted, quick.finalize().to_string()),
+            None => ("SHA-256", sha256, sum.finish()),
+        };
+        if found != wanted {
+            bail!("what arrived has the {kind} {found}, not {wanted}");
         }
         let mode = if program { 0o755 } else { 0o644 };
         file.set_permissions(Permissions::from_mode(mode))?;
@@ -96,4 +104,27 @@ fn place(tree: &Tree, sha256: &str) -> Result<std::path::PathBuf> {
         bail!("`{sha256}` is no SHA-256");
     }
     tree.at(&layout::item(sha256))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_has_another_blake3_than_announced_is_not_taken_in() {
+        let folder = tempfile::tempdir().unwrap();
+        let tree = Tree::new(folder.path());
+        let (sha256, blake3) = (sha256::of("abc"), blake3::hash(b"abc").to_string());
+        let send = |pieces: &[&str]| {
+            let mut pieces = pieces.iter().map(|it| it.as_bytes().to_vec());
+            put(&tree, &sha256, Some(&blake3), false, || pieces.next())
+        };
+        for wrong in [&["ab", "d"][..], &["ab"], &[]] {
+            let refused = format!("{:#}", send(wrong).unwrap_err());
+            assert!(refused.ends_with(&format!("not {blake3}")), "{refused}");
+            assert!(!has(&tree, &sha256).unwrap());
+        }
+        send(&["ab", "c"]).unwrap();
+        assert!(lacks(&tree, vec![sha256]).unwrap().is_empty());
+    }
 }

@@ -15,6 +15,7 @@ use crate::phases::record::Record;
 use crate::pki::rotation::{self, Step};
 use crate::plan::View;
 use crate::progress::Display;
+use crate::state_home;
 use crate::survey::Wanted;
 
 /// How often hosts are looked at anew after everything was done. Only what was hidden by a part that did not run, such as
@@ -71,7 +72,7 @@ impl ApplyArgs {
 pub(super) fn run(args: &ApplyArgs) -> Result<u8> {
     let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
     let display = Display::new(io::stderr().is_terminal())?;
-    let place = Journal::place(&wanted.spec.name);
+    let place = state_home::journal(&wanted.spec.name);
     if let Some(left) = Journal::left_at(&place) {
         let (state, host, what) = (&left.state, &left.host, &left.what);
         display.line(&format!("The last run ended early. Its last step was: {host}: {what} ({state}). This one goes on."));

@@ -39,17 +39,6 @@ pub struct Entry {
 }
 
 impl Journal {
-    /// Where the journal of a cluster lies: below `XDG_STATE_HOME`, or `~/.local/state`.
-    #[must_use]
-    pub fn place(cluster: &str) -> PathBuf {
-        let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
-        let home = || PathBuf::from(std::env::var_os("HOME").unwrap_or_else(|| "/root".into()));
-        let state = state
-            .filter(|path| path.is_absolute())
-            .unwrap_or_else(|| home().join(".local/state"));
-        state.join("gatehouse").join(format!("{cluster}.journal"))
-    }
-
     /// The step at which the last run ended without finishing, if it did.
     #[must_use]
     pub fn left_at(path: &Path) -> Option<Entry> {

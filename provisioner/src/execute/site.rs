@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail};
 use config::cluster::{ClusterSpec, Host};
 
-use crate::bundle::Bundle;
+use crate::bundle::{Bundle, Checked};
 use crate::component::{Probe, Shared};
 use crate::edge::Edge;
 use crate::facts::{CommandFact, Facts, Machine, Query};
@@ -21,6 +21,7 @@ use crate::remote::{Client, Failure, Remote};
 use crate::render::admin::kubectl;
 use crate::render::api_answers;
 use crate::render::etcd::etcdctl;
+use crate::state_home;
 
 /// How long API servers may be too busy to answer.
 const API_PATIENCE: Duration = Duration::from_secs(60);
@@ -442,6 +443,7 @@ impl<'a> Site<'a> {
         let Answer::Lacks(lacking) = self.call(host, Request::Lacks(hashes))? else {
             bail!("{host} does not say what its store lacks");
         };
+        let checked = Checked::at(state_home::checked());
         for (index, name) in items.iter().enumerate() {
             let item = bundle.item(name);
             let item = item.with_context(|| format!("the bundle lacks {name}"))?;
@@ -449,7 +451,10 @@ impl<'a> Site<'a> {
                 let count = items.len();
                 self.say(host, &format!("{}/{count} {name}", index + 1));
                 let bytes = bundle.reader(item)?;
-                remote.put(&item.sha256, item.is_program(), item.bytes, bytes)?;
+                let blake3 = checked.blake3(&item.sha256);
+                remote
+                    .put(&item.sha256, blake3, item.is_program(), item.bytes, bytes)
+                    .with_context(|| name.clone())?;
             }
         }
         Ok(())
@@ -461,7 +466,7 @@ impl<'a> Site<'a> {
     /// As [`Site::send`].
     pub fn put(&self, host: &str, sha256: &str, bytes: u64, content: impl Read) -> Result<()> {
         let remote = self.remote(host)?;
-        Ok(remote.put(sha256, false, bytes, content)?)
+        Ok(remote.put(sha256, None, false, bytes, content)?)
     }
 
     /// The cluster's key material: what the first master has that has all of it, or made now where no master has any.
