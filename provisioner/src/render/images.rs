@@ -5,7 +5,7 @@ use config::cluster::Runtime;
 use super::{Context, empty, item};
 use crate::component::{Component, File};
 use crate::layout;
-use crate::stack::ingress;
+use crate::stack::{Stack, ingress, numbers};
 
 /// What an image is called, by its item in the bundle. Empty if the bundle does not say.
 pub(super) fn reference<'a>(context: &Context<'a>, item: &str) -> &'a str {
@@ -19,16 +19,9 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         names.extend(["images/linkerd-controller.tar", "images/linkerd-proxy.tar"]);
     }
     let load = |name: &&str| {
-        let line = match context.stack.runtime {
-            Runtime::Docker => vec![layout::program("docker"), "load".into(), "--input".into()],
-            Runtime::Containerd => vec![
-                layout::program("ctr"),
-                "--namespace=k8s.io".into(),
-                "images".into(),
-                "import".into(),
-            ],
-        };
-        line.into_iter().chain([layout::program(name)]).collect()
+        let mut line = import(context.stack);
+        line.push(layout::program(name));
+        line
     };
     Component {
         commands: names.iter().map(load).collect(),
@@ -41,4 +34,21 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             .collect(),
         ..empty("images")
     }
+}
+
+/// The command that takes an image in, but for its file.
+fn import(stack: &Stack) -> Vec<String> {
+    let containerd = stack.versions.get("ctr").and_then(|it| numbers(it));
+    let (program, arguments): (_, &[&str]) = match stack.runtime {
+        Runtime::Docker => ("docker", &["load", "--input"]),
+        // Else it goes through the transfer service, which takes half as long again. Before 2.0 that is not the default.
+        Runtime::Containerd if containerd.is_some_and(|it| it.major >= 2) => (
+            "ctr",
+            &["--namespace=k8s.io", "images", "import", "--local"],
+        ),
+        Runtime::Containerd => ("ctr", &["--namespace=k8s.io", "images", "import"]),
+    };
+    let mut line = vec![layout::program(program)];
+    line.extend(arguments.iter().map(|&it| it.to_owned()));
+    line
 }

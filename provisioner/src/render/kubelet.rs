@@ -14,6 +14,9 @@ use crate::component::{Authority, Component, Probe, Shared, Trace};
 /// The first minor release whose configuration has `failCgroupV1`.
 const FAIL_CGROUP_V1: u16 = 31;
 
+/// The first whose kubelet tells at once that it has become ready (kubernetes/kubernetes#112618).
+const TELLS_AT_ONCE: u16 = 26;
+
 const CONFIG: &str = "/etc/kubernetes/kubelet.yaml";
 
 pub(super) fn component(context: &Context<'_>) -> Component {
@@ -134,6 +137,11 @@ fn config(context: &Context<'_>, stem: &str) -> String {
     if context.stack.kubernetes.minor >= FAIL_CGROUP_V1 {
         // As with swap, preflight is who refuses such a host.
         config["failCgroupV1"] = false.into();
+    }
+    if context.stack.kubernetes.minor < TELLS_AT_ONCE {
+        // It finds out at its next look, by default 10 s later. Only what has changed is told so often; the rest as by default.
+        config["nodeStatusUpdateFrequency"] = "2s".into();
+        config["nodeStatusReportFrequency"] = "5m".into();
     }
     yaml::document(&config)
 }

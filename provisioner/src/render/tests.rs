@@ -301,3 +301,28 @@ fn kubelet_and_runtime_agree_on_the_cgroup_driver_and_a_node_keeps_its_own() {
         }
     }
 }
+
+#[test]
+fn an_old_kubelet_looks_at_its_node_often_and_tells_as_seldom_as_a_new_one() {
+    for (minor, looks_often) in [(20, true), (25, true), (26, false)] {
+        let cluster = Cluster::new(SINGLE, minor, None);
+        let (_, _, components) = &cluster.hosts()[0];
+        let config = texts(components)["/etc/kubernetes/kubelet.yaml"];
+        for field in ["nodeStatusUpdateFrequency", "nodeStatusReportFrequency"] {
+            assert_eq!(config.contains(field), looks_often, "1.{minor}: {config}");
+        }
+    }
+}
+
+#[test]
+fn only_a_ctr_that_would_take_the_transfer_service_is_told_not_to() {
+    for (version, is_told) in [("1.6.20", false), ("1.7.28", false), ("2.1.9", true)] {
+        let mut cluster = Cluster::new(SINGLE, 34, None);
+        cluster.stack.versions = [("ctr".to_owned(), version.to_owned())].into();
+        let (_, _, components) = &cluster.hosts()[0];
+        let images = components.iter().find(|it| it.name == "images").unwrap();
+        let told = |line: &Vec<String>| line.iter().any(|it| it == "--local");
+        let told: BTreeSet<bool> = images.commands.iter().map(told).collect();
+        assert_eq!(told, [is_told].into(), "{version}");
+    }
+}
