@@ -182,10 +182,8 @@ fn remembered(hosts: &[Seen<'_>]) -> impl Iterator<Item = Record> {
 }
 
 fn records(hosts: &[Seen<'_>]) -> impl Iterator<Item = Records> {
-    let answers = hosts
-        .iter()
-        .filter_map(|seen| seen.facts.commands.get("hosts"));
-    answers.filter_map(|answer| serde_json::from_str(&answer.stdout).ok())
+    let answers = hosts.iter().filter_map(|seen| seen.facts.answer("hosts"));
+    answers.filter_map(|answer| serde_json::from_str(answer).ok())
 }
 
 /// What a running cluster cannot change: certificates, pods' and Services' addresses and data on its hosts rest on it.
@@ -215,10 +213,7 @@ pub fn reached(view: &View<'_>) -> Option<u16> {
 
 fn release(view: &View<'_>) -> String {
     let Version { major, minor, .. } = view.spec.version;
-    let runs = |seen: &Seen<'_>| {
-        let answer = seen.facts.commands.get("version")?;
-        Some(admin::version(&answer.stdout)?.minor)
-    };
+    let runs = |seen: &Seen<'_>| Some(admin::version(seen.facts.answer("version")?)?.minor);
     match reached(view) {
         Some(old) if !view.masters().all(|seen| runs(seen) == Some(minor)) => {
             format!("{major}.{old}")
