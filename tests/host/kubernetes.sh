@@ -10,23 +10,33 @@ KUBERNETES_SHA256=b83c0780efb182d928dc63d46488a847f161f04e40a94b96bf5247dd671ecd
 
 kubernetes_folder() { echo "${GATEHOUSE_KUBE_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/gatehouse/kubernetes-$KUBERNETES_VERSION}"; }
 
-has_kubernetes() {
-    for name in $KUBERNETES_BINARIES; do [ -x "$(kubernetes_folder)/$name" ] || return 1; done
+# has_programs FOLDER PROGRAMS
+has_programs() {
+    for program in $2; do [ -x "$1/$program" ] || return 1; done
 }
 
-# Makes them unless they are there. The folder gets its name last, so that half a build is none.
+# Makes them unless they are there.
 build_kubernetes() {
-    folder=$(kubernetes_folder)
-    if has_kubernetes; then echo "$folder" && return; fi
-    [ -z "${GATEHOUSE_KUBE_DIR-}" ] || die "GATEHOUSE_KUBE_DIR=$folder lacks one of: $KUBERNETES_BINARIES"
+    [ -z "${GATEHOUSE_KUBE_DIR-}" ] || has_programs "$GATEHOUSE_KUBE_DIR" "$KUBERNETES_BINARIES" ||
+        die "GATEHOUSE_KUBE_DIR=$GATEHOUSE_KUBE_DIR lacks one of: $KUBERNETES_BINARIES"
+    build_once "$(kubernetes_folder)" "$KUBERNETES_BINARIES" 13
+}
+
+# What the provisioner is measured beside, of the same sources. No other test waits for it.
+build_kubeadm() { build_once "${XDG_CACHE_HOME:-$HOME/.cache}/gatehouse/kubeadm-$KUBERNETES_VERSION" kubeadm 4; }
+
+# build_once FOLDER PROGRAMS MINUTES. The folder gets its name last, so that half a build is none.
+build_once() {
+    folder=$1 names=$2
+    if has_programs "$folder" "$names"; then echo "$folder" && return; fi
     mkdir -p "${folder%/*}" || return
     exec 8>"$folder.lock"
     flock --nonblock 8 || { say "waits for $folder, which is being built" && flock 8; }
-    if ! has_kubernetes; then
-        say "builds Kubernetes $KUBERNETES_VERSION from Debian's source package: once, some 13 minutes on two cores"
+    if ! has_programs "$folder" "$names"; then
+        say "builds $names of Kubernetes $KUBERNETES_VERSION from Debian's source package: once, some $3 minutes on two cores"
         work=$folder.partial
         rm -rf "$work" "$folder"
-        if ! { mkdir -p "$work" && (cd "$work" && kubernetes_from_source) && mv "$work/bin" "$folder"; }; then
+        if ! { mkdir -p "$work" && (cd "$work" && kubernetes_from_source "$names") && mv "$work/bin" "$folder"; }; then
             exec 8>&-
             return 1
         fi
@@ -36,8 +46,9 @@ build_kubernetes() {
     echo "$folder"
 }
 
-# In an empty folder. Ends with bin/ there.
+# kubernetes_from_source PROGRAMS: in an empty folder. Ends with bin/ there.
 kubernetes_from_source() {
+    names=$1
     # A list of sources of its own: the machine's stays as it is.
     mkdir -p apt/lists/partial apt/cache || return
     key=/usr/share/keyrings/debian-archive-keyring.gpg mirror=${GATEHOUSE_MIRROR:-http://deb.debian.org/debian}
@@ -48,13 +59,24 @@ kubernetes_from_source() {
     echo "$KUBERNETES_SHA256  $(ls ./*.orig.tar.gz)" | sha256sum --check || return
     mkdir -p go/src/k8s.io && tar -xzf ./*.orig.tar.gz -C go/src/k8s.io || return
     mv "go/src/k8s.io/kubernetes-$KUBERNETES_VERSION" go/src/k8s.io/kubernetes && cd go/src/k8s.io/kubernetes || return
+    mend_reflect2 || return
     # shellcheck disable=SC2086 # one target a word
     env -u GOROOT -u GOFLAGS PATH="/usr/lib/go-1.19/bin:$PATH" GOPATH="$OLDPWD/go" GOCACHE="$OLDPWD/build" \
         GOPROXY=off CGO_ENABLED=0 KUBE_GIT_VERSION="v$KUBERNETES_VERSION" KUBE_GIT_COMMIT=debian \
         KUBE_GIT_TREE_STATE=clean KUBE_GIT_MAJOR=1 KUBE_GIT_MINOR=20 \
-        make GOLDFLAGS='-s -w' WHAT="$(printf 'cmd/%s ' $KUBERNETES_BINARIES)" || return
+        make GOLDFLAGS='-s -w' WHAT="$(printf 'cmd/%s ' $names)" || return
     cd "$OLDPWD" && mkdir bin || return
-    for name in $KUBERNETES_BINARIES; do cp -L "go/src/k8s.io/kubernetes/_output/bin/$name" bin/ || return; done
+    for program in $names; do cp -L "go/src/k8s.io/kubernetes/_output/bin/$program" bin/ || return; done
+}
+
+# This library calls a function inside Go as it was before 1.18. Since then the caller has to bring the memory for a map's iterator,
+# twelve words; without it Go writes wherever a register points, and kubeadm crashes.
+mend_reflect2() {
+    reflect2=vendor/github.com/modern-go/reflect2
+    sed -i -e 's/^\(func mapiterinit(.*\)) \*hiter$/\1, it *hiter)/' \
+        -e 's|// rest fields are ignored|pointers [6]unsafe.Pointer; rest [4]uintptr|' "$reflect2/unsafe_link.go" &&
+        sed -i -e '/) UnsafeIterate(/a it := new(hiter); mapiterinit(type2.rtype, *(*unsafe.Pointer)(obj), it)' \
+            -e 's/^\(\s*hiter: *\)mapiterinit.*/\1it,/' "$reflect2/unsafe_map.go"
 }
 
 # What clusters are upgraded to, and a current one: conda-forge has built them, for x86 alone. Where they cannot be had, clusters
