@@ -384,6 +384,7 @@ drills() {
     . "$root/tests/host/qemu.sh"
     stage 'root of a virtual machine' qemu_root
     stage 'Kubernetes from its sources' build_kubernetes
+    stage 'kubeadm from the same' build_kubeadm
     stage 'later releases of Kubernetes' fetch_later_kubernetes
     stage 'programs beside Kubernetes' build_parts
     [ "$failed" = 0 ] || finish
@@ -598,10 +599,10 @@ provisioner_page() {
         cat "$found"/provisioner-use-*.md; } >"$found/provisioner-changes.md"
     { printf '| mishap | what is said | what mends it |\n|---|---|---|\n'
         cat "$found"/provisioner-mishap-*.md; } >"$found/provisioner-mishaps.md"
-    counted provisioner-changes provisioner-mishaps provisioner-kubeadm || return
-    cp "$found/provisioner-kubeadm.svg" docs/results/ || return
-    { printf '| | nodes ready | all done | kubeadm | ratio until ready | ratio until done |\n|---|---|---|---|---|---|\n'
-        cat "$found/provisioner-kubeadm.md"; } >"$found/provisioner-beside.md"
+    counted provisioner-changes provisioner-mishaps provisioner-kubeadm provisioner-kubeadm-current || return
+    cp "$found"/provisioner-kubeadm*.svg docs/results/ || return
+    { printf '| Kubernetes | | nodes ready | all done | kubeadm | ratio until ready | ratio until done |\n|---|---|---|---|---|---|---|\n'
+        cat "$found/provisioner-kubeadm.md" "$found/provisioner-kubeadm-current.md"; } >"$found/provisioner-beside.md"
     {
         echo '# Drills on clusters and their provisioner'
         written_by 'test drills'

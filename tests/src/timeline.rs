@@ -23,9 +23,9 @@ const COLOURS: [&str; 4] = ["#4e79a7", "#a0cbe8", "#f28e2b", "#ffbe7d"];
 
 /// Draws each list below its title.
 #[must_use]
-pub fn svg(charts: &[(&str, Vec<Step>)]) -> String {
+pub fn svg(charts: &[(String, Vec<Step>)]) -> String {
     let begin = |steps: &[Step]| steps.iter().map(|it| it.begins).fold(f64::MAX, f64::min);
-    let long = |(_, steps): &(&str, Vec<Step>)| {
+    let long = |(_, steps): &(String, Vec<Step>)| {
         steps.iter().map(|it| it.ends).fold(0.0, f64::max) - begin(steps)
     };
     let seconds = charts.iter().map(long).fold(1.0, f64::max);
@@ -121,8 +121,8 @@ mod tests {
             ends,
         };
         let drawn = svg(&[
-            ("one", vec![step("m", 100.0, 110.0)]),
-            ("two", vec![step("m", 7.0, 12.0)]),
+            ("one".to_owned(), vec![step("m", 100.0, 110.0)]),
+            ("two".to_owned(), vec![step("m", 7.0, 12.0)]),
         ]);
         assert!(
             drawn.contains(r#"<rect x="150.0" y="34" width="900.0""#),

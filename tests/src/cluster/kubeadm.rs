@@ -5,9 +5,10 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use serde_json::json;
 
+use crate::cluster::bundle;
 use crate::cluster::images::Image;
 use crate::cluster::parts::{self, Parts};
 use crate::folder;
@@ -28,133 +29,113 @@ const CONTAINERD: &str = r#"version = 2
 "#;
 const CONTAINERD_UNIT: &str = "[Service]\nType=notify\nExecStart=/usr/local/bin/containerd\nDelegate=yes\nKillMode=process\n\
      [Install]\nWantedBy=multi-user.target\n";
+const DOCKER: &str = r#"{"bridge": "none", "iptables": false}"#;
+const DOCKER_UNIT: &str = "[Service]\nType=notify\nExecStart=/usr/local/bin/dockerd\nDelegate=yes\nKillMode=process\n\
+     [Install]\nWantedBy=multi-user.target\n";
 const KUBELET_UNIT: &str = "[Service]\nEnvironmentFile=-/var/lib/kubelet/kubeadm-flags.env\n\
      ExecStart=/usr/local/bin/kubelet --bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf \
      --kubeconfig=/etc/kubernetes/kubelet.conf --config=/var/lib/kubelet/config.yaml $KUBELET_KUBEADM_ARGS\n\
      Restart=always\nRestartSec=1\n[Install]\nWantedBy=multi-user.target\n";
+/// Images that workers run as well.
+const EVERYWHERE: [&str; 2] = ["pause", "kube-proxy"];
+/// What kube-proxy writes its rules with.
+const NFT: &str = "/usr/sbin/nft";
+
+/// What both tools run a version of Kubernetes with.
+#[derive(Clone, Copy, Debug)]
+pub struct Stack {
+    /// The container runtime that both take by default.
+    pub runtime: &'static str,
+    /// The mode of kube-proxy.
+    pub proxy: &'static str,
+    /// The version of kubeadm's configuration.
+    api: &'static str,
+    /// Programs beside containerd's.
+    programs: &'static [&'static str],
+}
+
+impl Stack {
+    fn of(version: &str) -> Result<Self> {
+        match parts::minor(version)? {
+            20 | 21 => Ok(Self {
+                runtime: "docker",
+                proxy: "iptables",
+                api: "kubeadm.k8s.io/v1beta2",
+                programs: &["dockerd", "docker", "docker-proxy"],
+            }),
+            31.. => Ok(Self {
+                runtime: "containerd",
+                proxy: "nftables",
+                api: "kubeadm.k8s.io/v1beta4",
+                programs: &[],
+            }),
+            minor => bail!("there is no configuration for kubeadm 1.{minor}"),
+        }
+    }
+}
 
 /// Where it is typed.
 #[derive(Debug)]
 pub struct Kubeadm {
     folder: PathBuf,
+    /// What it makes clusters of.
+    pub stack: Stack,
 }
 
 impl Kubeadm {
-    /// Puts what hosts get into this folder, from the programs of [`bundle::programs`](super::bundle::programs).
+    /// Puts what hosts get into this folder: the programs that a bundle of this Kubernetes has.
     ///
     /// # Errors
     /// If something is missing.
-    pub fn new(
-        folder: &Path,
-        kubernetes: &Path,
-        programs: &BTreeMap<String, PathBuf>,
-    ) -> Result<Self> {
-        let parts = Parts::get()?;
-        let version = format!("v{}", parts::version(kubernetes)?);
-        let by_item: BTreeMap<&str, (&str, &PathBuf)> = programs
-            .iter()
-            .filter_map(|(place, file)| {
-                let mut words = place.splitn(3, '/').skip(1);
-                let version = words.next()?;
-                Some((words.next()?, (version, file)))
-            })
-            .collect();
-        let program = |item: &str| by_item.get(item).with_context(|| format!("no {item}"));
-        let (etcd, _) = program("etcd")?;
-        let config = config(&version, etcd);
-        let file = folder.join("kubeadm.yaml");
-        folder::write(&file, &config)?;
-        let images = Tool::new(&kubernetes.join("kubeadm").to_string_lossy())
-            .args(["config", "images", "list", "--config"])
-            .args([&file])
-            .succeed()?;
-        let mut found = BTreeMap::new();
-        for reference in images.lines() {
-            let name = reference
-                .rsplit('/')
-                .next()
-                .and_then(|it| it.split(':').next());
-            let name = name.context("an image has a name")?;
-            let image =
-                match name {
-                    "coredns" => continue,
-                    "pause" => Image::pause(&parts)?.named(reference),
-                    _ => {
-                        let path = format!("/usr/bin/{name}");
-                        let image =
-                            Image::new(reference, &[]).program(&parts, program(name)?.1, &path)?;
-                        match name {
-                            "kube-proxy" => image
-                                .link("/usr/local/bin/kube-proxy", &path)
-                                .program(&parts, Path::new("/usr/sbin/nft"), "/usr/sbin/nft")?,
-                            _ => image,
-                        }
-                    }
-                };
-            found.insert(name.to_owned(), image);
-        }
-        let pause = found
-            .get("pause")
-            .context("no pause image")?
-            .name()
-            .to_owned();
-        for (kind, names) in [
-            ("worker", &["pause", "kube-proxy"][..]),
-            (
-                "master",
-                &[
-                    "pause",
-                    "kube-proxy",
-                    "etcd",
-                    "kube-apiserver",
-                    "kube-controller-manager",
-                    "kube-scheduler",
-                ],
-            ),
-        ] {
+    pub fn new(folder: &Path, kubernetes: &Path) -> Result<Self> {
+        let version = parts::version(kubernetes)?;
+        let stack = Stack::of(&version)?;
+        let mut programs = bundle::programs(kubernetes)?;
+        let kubeadm = parts::kubeadm(kubernetes)?;
+        programs.insert(format!("kubernetes/{version}/kubeadm"), kubeadm);
+        let programs = Programs(programs);
+        let config = config(stack, &version, programs.find("etcd")?.0);
+        folder::write(&folder.join("kubeadm.yaml"), &config)?;
+        let images = images(&programs, &folder.join("kubeadm.yaml"))?;
+        let pause = images.get("pause").context("no pause image")?.name();
+        let containerd = CONTAINERD.replace("PAUSE", pause);
+        let (settings, text, unit) = match stack.runtime {
+            "docker" => ("etc/docker/daemon.json", DOCKER, DOCKER_UNIT),
+            _ => ("etc/containerd/config.toml", &*containerd, CONTAINERD_UNIT),
+        };
+        for kind in ["master", "worker"] {
             let root = folder.join(kind);
             let put = |path: &str, text: &str| folder::write(&place(&root, path)?, text);
             put("etc/kubeadm.yaml", &config)?;
+            put(settings, text)?;
             put(
-                "etc/containerd/config.toml",
-                &CONTAINERD.replace("PAUSE", &pause),
+                &format!("etc/systemd/system/{}.service", stack.runtime),
+                unit,
             )?;
-            put("etc/systemd/system/containerd.service", CONTAINERD_UNIT)?;
             put("etc/systemd/system/kubelet.service", KUBELET_UNIT)?;
             put("etc/cni/net.d/10-pods.conflist", &network())?;
-            for item in [
-                "containerd",
-                "containerd-shim-runc-v2",
-                "ctr",
-                "runc",
-                "kubelet",
-                "kubectl",
-            ] {
-                install(
-                    program(item)?.1,
-                    &place(&root, &format!("usr/local/bin/{item}"))?,
-                )?;
+            let mut items = vec!["containerd", "containerd-shim-runc-v2", "ctr", "runc"];
+            items.extend(stack.programs);
+            items.extend(["kubelet", "kubeadm"]);
+            items.extend((kind == "master").then_some("kubectl"));
+            for item in items {
+                let to = place(&root, &format!("usr/local/bin/{item}"))?;
+                install(programs.find(item)?.1, &to)?;
             }
-            install(
-                &kubernetes.join("kubeadm"),
-                &place(&root, "usr/local/bin/kubeadm")?,
-            )?;
             for item in ["bridge", "host-local", "loopback", "portmap"] {
-                install(
-                    program(&format!("cni/{item}"))?.1,
-                    &place(&root, &format!("opt/cni/bin/{item}"))?,
-                )?;
+                let to = place(&root, &format!("opt/cni/bin/{item}"))?;
+                install(programs.find(&format!("cni/{item}"))?.1, &to)?;
             }
-            for name in names {
-                let image = found
-                    .get(*name)
-                    .with_context(|| format!("no image {name}"))?;
-                image.save(&place(&root, &format!("var/tmp/images/{name}.tar"))?)?;
+            for (name, image) in &images {
+                if kind == "master" || EVERYWHERE.contains(&name.as_str()) {
+                    image.save(&place(&root, &format!("var/tmp/images/{name}.tar"))?)?;
+                }
             }
         }
         folder::write(&folder.join("kubeadm.sh"), SCRIPT)?;
         Ok(Self {
             folder: folder.to_owned(),
+            stack,
         })
     }
 
@@ -162,17 +143,24 @@ impl Kubeadm {
     ///
     /// # Errors
     /// If it fails.
-    pub fn run(&self, prepare: impl Fn(Tool) -> Tool, line: &[&str]) -> Result<Vec<Step>> {
+    pub fn run(
+        &self,
+        prepare: impl Fn(Tool) -> Tool,
+        ssh_config: &Path,
+        line: &[&str],
+    ) -> Result<Vec<Step>> {
+        fs::copy(ssh_config, self.folder.join("ssh_config"))?;
         let steps = self.folder.join("steps");
         folder::write(&steps, "")?;
-        let script = Tool::new("bash").args(["kubeadm.sh"]).args(line);
+        let script = Tool::new("bash").args(["kubeadm.sh", self.stack.runtime]);
+        let script = script.args(line);
         prepare(script.folder(&self.folder)).succeed()?;
         let text = fs::read_to_string(&steps)?;
         text.lines()
             .map(|line| {
                 let words: Vec<&str> = line.split('\t').collect();
                 let [host, what, begins, ends] = words[..] else {
-                    anyhow::bail!("no step: {line}");
+                    bail!("no step: {line}");
                 };
                 Ok(Step {
                     host: host.to_owned(),
@@ -183,6 +171,49 @@ impl Kubeadm {
             })
             .collect()
     }
+}
+
+/// Files by their place among releases: `etcd/3.5.30/etcd`.
+struct Programs(BTreeMap<String, PathBuf>);
+
+impl Programs {
+    /// The version of an item, and where it is.
+    fn find(&self, item: &str) -> Result<(&str, &Path)> {
+        let found = self.0.iter().find_map(|(place, file)| {
+            let (_, rest) = place.split_once('/')?;
+            let (version, name) = rest.split_once('/')?;
+            (name == item).then_some((version, file.as_path()))
+        });
+        found.with_context(|| format!("no {item}"))
+    }
+}
+
+/// Those that kubeadm asks for with this configuration, by their last names.
+fn images(programs: &Programs, config: &Path) -> Result<BTreeMap<String, Image>> {
+    let parts = Parts::get()?;
+    let references = Tool::new(&programs.find("kubeadm")?.1.to_string_lossy())
+        .args(["config", "images", "list", "--config"])
+        .args([config])
+        .succeed()?;
+    let mut images = BTreeMap::new();
+    for reference in references.lines() {
+        let name = reference.rsplit('/').next();
+        let name = name.and_then(|it| it.split(':').next());
+        let name = name.context("an image has a name")?;
+        let with =
+            |path: &str| Image::new(reference, &[]).program(&parts, programs.find(name)?.1, path);
+        let image = match name {
+            // It is never started. If it were missing, kubeadm would lose time looking for it.
+            "coredns" => Image::new(reference, &[]),
+            "pause" => Image::pause(&parts)?.named(reference),
+            "kube-proxy" => {
+                with("/usr/local/bin/kube-proxy")?.program(&parts, Path::new(NFT), NFT)?
+            }
+            _ => with(&format!("/usr/bin/{name}"))?,
+        };
+        images.insert(name.to_owned(), image);
+    }
+    Ok(images)
 }
 
 fn place(root: &Path, path: &str) -> Result<PathBuf> {
@@ -199,33 +230,38 @@ fn install(program: &Path, place: &Path) -> Result<()> {
     )?)
 }
 
-fn config(kubernetes: &str, etcd: &str) -> String {
+fn config(stack: Stack, kubernetes: &str, etcd: &str) -> String {
+    // Both as the provisioner tells them on machines like these.
+    let mut kubelet = json!({
+        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "kind": "KubeletConfiguration",
+        "failSwapOn": false,
+    });
+    if stack.runtime == "containerd" {
+        kubelet["failCgroupV1"] = false.into();
+    }
+    let proxy = json!({
+        "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
+        "kind": "KubeProxyConfiguration",
+        "mode": stack.proxy,
+        "conntrack": {"maxPerCore": 0, "min": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s"},
+    });
     let documents = [
         json!({
-            "apiVersion": "kubeadm.k8s.io/v1beta4",
+            "apiVersion": stack.api,
             "kind": "InitConfiguration",
             "bootstrapTokens": [{"token": "abcdef.0123456789abcdef"}],
         }),
         json!({
-            "apiVersion": "kubeadm.k8s.io/v1beta4",
+            "apiVersion": stack.api,
             "kind": "ClusterConfiguration",
-            "kubernetesVersion": kubernetes,
+            "kubernetesVersion": format!("v{kubernetes}"),
             "imageRepository": REPOSITORY,
             "etcd": {"local": {"imageTag": format!("{etcd}-0")}},
             "networking": {"podSubnet": "10.245.0.0/16"},
         }),
-        // As the provisioner tells them on machines with the first version of control groups.
-        json!({
-            "apiVersion": "kubelet.config.k8s.io/v1beta1",
-            "kind": "KubeletConfiguration",
-            "failCgroupV1": false,
-            "failSwapOn": false,
-        }),
-        json!({
-            "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
-            "kind": "KubeProxyConfiguration",
-            "mode": "nftables",
-        }),
+        kubelet,
+        proxy,
     ];
     documents.map(|it| it.to_string()).join("\n---\n")
 }

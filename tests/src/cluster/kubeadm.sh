@@ -1,8 +1,11 @@
 #!/bin/bash
 # How somebody installs Kubernetes with kubeadm who loses no time: hosts are prepared at once, with programs and images from here.
-#     kubeadm.sh create MASTER WORKER | add MASTER WORKER | again MASTER
+#     kubeadm.sh docker|containerd create MASTER WORKER | add MASTER WORKER | again MASTER | check MASTER
 # Hosts are addresses. `steps` gets a line for each step: host, what, when it began and ended.
 set -euo pipefail
+
+runtime=$1
+shift
 
 on() { ssh -F ssh_config -l root "$@"; }
 
@@ -16,11 +19,14 @@ step() {
 # Pods' networks are told apart by the last number of their host. By its default route kubeadm knows a host's address.
 unpack() {
     tar -C "$2" -c . | on "$1" "tar -x --no-same-owner -C / && sed -i 's/HOST/${1##*.}/' /etc/cni/net.d/10-pods.conflist &&
-        sysctl -qw net.ipv4.ip_forward=1 && ip route replace default dev eth0 && systemctl daemon-reload && systemctl enable --quiet --now containerd && systemctl enable --quiet kubelet"
+        sysctl -qw net.ipv4.ip_forward=1 && ip route replace default dev eth0 && systemctl daemon-reload && systemctl enable --quiet --now $runtime && systemctl enable --quiet kubelet"
 }
 
-# shellcheck disable=SC2016 # for the shell of the host
-load() { on "$1" 'for image in /var/tmp/images/*; do ctr --namespace k8s.io images import "$image"; done && rm -r /var/tmp/images'; }
+load() {
+    local import='ctr --namespace k8s.io images import --local'
+    [ "$runtime" = containerd ] || import='docker load --input'
+    on "$1" "ls /var/tmp/images/* | xargs -n 1 -P 0 $import && rm -r /var/tmp/images"
+}
 
 prepare() {
     step "$1" 'send programs and images' unpack "$1" "$2"
@@ -31,15 +37,20 @@ join() {
     on "$2" "kubeadm join $1:6443 --token abcdef.0123456789abcdef --discovery-token-unsafe-skip-ca-verification --ignore-preflight-errors all"
 }
 
-# There is no overlay network, which costs time: each host has a route to the pods of the others.
+# There is no overlay network, which costs time: each host has a route to the pods of the other.
 connect() {
-    for host in "${@:2}"; do
-        on "$1" "ip route replace 10.245.${host##*.}.0/24 via $host"
-        on "$host" "ip route replace 10.245.${1##*.}.0/24 via $1"
-    done
+    on "$1" "ip route replace 10.245.${2##*.}.0/24 via $2"
+    on "$2" "ip route replace 10.245.${1##*.}.0/24 via $1"
 }
 
 ready() { on "$1" 'kubectl --kubeconfig /etc/kubernetes/admin.conf wait --for condition=Ready node --all --timeout 120s'; }
+
+take_in() {
+    connect "$1" "$2" &
+    step "$2" 'kubeadm join' join "$1" "$2"
+    wait $!
+    step "$1" 'wait until nodes are ready' ready "$1"
+}
 
 case $1 in
     create)
@@ -47,15 +58,13 @@ case $1 in
         prepare "$3" worker
         wait $!
         step "$2" 'kubeadm init' on "$2" 'kubeadm init --config /etc/kubeadm.yaml --ignore-preflight-errors all --skip-phases addon/coredns'
-        step "$3" 'kubeadm join' join "$2" "$3"
-        connect "$2" "$3"
-        step "$2" 'wait until nodes are ready' ready "$2" ;;
+        take_in "$2" "$3" ;;
     add)
         prepare "$3" worker
-        step "$3" 'kubeadm join' join "$2" "$3"
-        connect "$2" "$3"
-        step "$2" 'wait until nodes are ready' ready "$2" ;;
+        take_in "$2" "$3" ;;
     again)
         version=$(on "$2" kubeadm version -o short)
-        step "$2" 'kubeadm upgrade apply' on "$2" "kubeadm upgrade apply $version --yes --ignore-preflight-errors all"
+        step "$2" 'kubeadm upgrade apply' on "$2" "kubeadm upgrade apply $version --yes --ignore-preflight-errors all" ;;
+    check)
+        on "$2" 'kubectl --kubeconfig /etc/kubernetes/admin.conf --namespace kube-system rollout status daemonset/kube-proxy --timeout 120s'
 esac

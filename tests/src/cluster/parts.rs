@@ -94,6 +94,19 @@ pub fn kubernetes() -> Result<PathBuf> {
     Ok(folder)
 }
 
+/// kubeadm of the Kubernetes in a folder: the one in there, or what `./x` has built of the same version.
+///
+/// # Errors
+/// If there is none.
+pub fn kubeadm(folder: &Path) -> Result<PathBuf> {
+    let built = cache()?.join(format!("kubeadm-{}", version(folder)?));
+    let mut places = [folder, &built].map(|it| it.join("kubeadm")).into_iter();
+    places.find(|it| it.is_file()).with_context(|| {
+        let folder = folder.display();
+        format!("there is no kubeadm for {folder}: `./x test drills` builds one")
+    })
+}
+
 /// The version of the Kubernetes in a folder: `1.20.2`.
 ///
 /// # Errors
