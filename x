@@ -60,7 +60,7 @@ and says which, takes rustup's Rust where it is new enough, and otherwise instal
   test drills     Every change of a cluster's life in full, on up to six real hosts: masters and workers come and go, versions,
                   authorities, sizes and addresses change, while people use the cluster, and provisioners, leaders of etcd,
                   hosts, links and disks fail. One worker boots Debian's own kernel in QEMU. Writes
-                  docs/results/provisioner.md. Root, x86; some 95 minutes once everything is built, on a machine that has
+                  docs/results/provisioner.md. Root, x86; some two hours once everything is built, on a machine that has
                   nothing else to do.
 
   package         Makes Debian packages of the router, the node guard and the provisioner, in target/packages/release: with
@@ -622,13 +622,14 @@ One after the other, in a cluster that begins with three masters and a worker. A
 before is there.
 TEXT
         section 'Beside kubeadm' provisioner-beside <<'TEXT'
-The same programs of a current Kubernetes, on the same machine, one tool after the other, from bare hosts on: medians of five runs,
-with the least and the greatest ratio. kubeadm is done once all nodes are ready. `provisioner apply` has an encrypted etcd with
-accounts and node guards by then, and goes on with DNS, the ingress controller and routes. A script prepares kubeadm's hosts at the
-same time, and routes between hosts are its pods' network. "Once more" is `apply` again, and `kubeadm upgrade apply` with the same
-version.
+The same programs, on the same machine, one tool after the other, from bare hosts on: medians of five runs, with the least and the
+greatest ratio. Both take Docker with Kubernetes 1.20, and containerd with a current one. kubeadm is done once all nodes are ready.
+`provisioner apply` has an encrypted etcd with accounts and node guards by then, goes on with DNS, the ingress controller and routes, and
+looks at all hosts again. "Once more" is `apply` again, and `kubeadm upgrade apply` with the same version.
 
-![Where the time goes](provisioner-kubeadm.svg)
+A script (`tests/src/cluster/kubeadm.sh`) prepares kubeadm's hosts at the same time, and routes between hosts are its pods' network.
+Nobody waits for its kube-proxy, a pod that Docker does not start where the machine lacks `CAP_SYS_RESOURCE`. Where the time of the
+last run goes: [with 1.20](provisioner-kubeadm.svg), and [with a current Kubernetes](provisioner-kubeadm-current.svg).
 TEXT
     } >docs/results/provisioner.md
 }
