@@ -23,7 +23,7 @@ build_kubernetes() {
 }
 
 # What the provisioner is measured beside, of the same sources. No other test waits for it.
-build_kubeadm() { build_once "${XDG_CACHE_HOME:-$HOME/.cache}/gatehouse/kubeadm-$KUBERNETES_VERSION" kubeadm 4; }
+build_kubeadm() { build_once "${XDG_CACHE_HOME:-$HOME/.cache}/gatehouse/kubeadm-$KUBERNETES_VERSION" kubeadm 7; }
 
 # build_once FOLDER PROGRAMS MINUTES. The folder gets its name last, so that half a build is none.
 build_once() {
