@@ -19,7 +19,9 @@ const LEFT: f64 = 150.0;
 const WIDTH: f64 = 900.0;
 const ROW: f64 = 34.0;
 /// One after the other, so that neighbours differ.
-const COLOURS: [&str; 4] = ["#4e79a7", "#a0cbe8", "#f28e2b", "#ffbe7d"];
+const COLOURS: [&str; 4] = ["#86afd6", "#c6dff0", "#f5a556", "#ffd9b0"];
+/// Few bars are wide enough for their names, so the longest ones of a chart are named below it.
+const NAMED: usize = 4;
 
 /// Draws each list below its title.
 #[must_use]
@@ -74,6 +76,13 @@ pub fn svg(charts: &[(String, Vec<Step>)]) -> String {
             }
             top += ROW;
         }
+        let _ = writeln!(
+            text,
+            r#"<text x="{LEFT}" y="{:.0}" font-size="11">{}</text>"#,
+            top + 6.0,
+            escaped(&longest(steps))
+        );
+        top += 12.0;
     }
     let step = [1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0];
     let step = step
@@ -100,6 +109,15 @@ pub fn svg(charts: &[(String, Vec<Step>)]) -> String {
         LEFT + WIDTH + 40.0,
         top + 24.0
     )
+}
+
+/// `longest: m1 install etcd 3.0 s; w1 install kubelet 1.2 s`
+fn longest(steps: &[Step]) -> String {
+    let mut steps: Vec<(f64, &Step)> = steps.iter().map(|it| (it.ends - it.begins, it)).collect();
+    steps.sort_by(|a, b| b.0.total_cmp(&a.0));
+    let named = steps.iter().take(NAMED);
+    let named = named.map(|(took, Step { host, what, .. })| format!("{host} {what} {took:.1} s"));
+    format!("longest: {}", named.collect::<Vec<_>>().join("; "))
 }
 
 fn escaped(text: &str) -> String {
@@ -129,9 +147,11 @@ mod tests {
             "{drawn}"
         );
         assert!(
-            drawn.contains(r#"<rect x="150.0" y="102" width="450.0""#),
+            drawn.contains(r#"<rect x="150.0" y="114" width="450.0""#),
             "{drawn}"
         );
+        let both = [step("m", 0.0, 1.0), step("w", 0.5, 3.0)];
+        assert_eq!(longest(&both), "longest: w a < b 2.5 s; m a < b 1.0 s");
         assert!(drawn.contains("a &lt; b") && !drawn.contains("a < b"));
     }
 }
