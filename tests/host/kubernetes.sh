@@ -70,7 +70,8 @@ kubernetes_from_source() {
 }
 
 # This library calls a function inside Go as it was before 1.18. Since then the caller has to bring the memory for a map's iterator,
-# twelve words; without it Go writes wherever a register points, and kubeadm crashes.
+# twelve words; without it Go writes wherever a register points, and kubeadm crashes. Its `unsafe.Pointer` is sound here:
+# eight pointers and four plain words are `hiter` of Go 1.19's runtime/map.go, and no other Go builds it.
 mend_reflect2() {
     reflect2=vendor/github.com/modern-go/reflect2
     sed -i -e 's/^\(func mapiterinit(.*\)) \*hiter$/\1, it *hiter)/' \

@@ -77,7 +77,7 @@ mod tests {
 
     use super::*;
 
-    /// Of "abc", as `b3sum` says it.
+    /// Of "abc".
     const BLAKE3: &str = "6437b3ac38465133ffb63b75273a8db548c558465d79db03fd359c6cd5bd9d85";
 
     fn sum(checked: &Checked, bytes: &str) -> String {
