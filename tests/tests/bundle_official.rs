@@ -89,6 +89,31 @@ fn well(output: &Output) {
 }
 
 #[test]
+fn the_list_takes_the_versions_that_bundles_are_made_of() {
+    let provisioner = program::binary("provisioner").unwrap();
+    let list = |version: &[&str]| {
+        let list = Tool::new(&provisioner.to_string_lossy()).args(["bundle", "list"]);
+        list.args(version).run().unwrap()
+    };
+    for (version, shown) in [
+        (&[][..], "1.37.x"),
+        (&["1.36"], "1.36.x"),
+        (&["1.38.1"], "1.38.1"),
+    ] {
+        let table = list(version);
+        well(&table);
+        let address = format!("https://dl.k8s.io/release/v{shown}/");
+        assert!(table.stdout.contains(&address), "{}", table.stdout);
+    }
+    for wrong in ["1", "1.", "1.+37", "1.037", "2.37", "2.37.0", "1.37.2.1"] {
+        let refused = list(&[wrong]);
+        assert_eq!(refused.status.code(), Some(2), "{wrong}");
+        assert!(refused.stderr.contains("write 1.37, or 1.37.2"), "{wrong}");
+    }
+    assert!(list(&["1.31"]).stderr.contains("1.32 and newer"));
+}
+
+#[test]
 fn a_bundle_is_made_of_official_releases_and_again_without_them() {
     let scene = Scene::new();
     let files = scene.makers.files();

@@ -19,7 +19,7 @@ use serde_json::Value;
 pub use self::downloads::{Downloads, Mirrors};
 use super::create::{Created, create};
 use super::manifest::check_word;
-use crate::stack::official::{self, Download, LINKERD, Place, Release};
+use crate::stack::official::{self, Download, Kubernetes, LINKERD, Place, Release};
 
 /// How many files come at once.
 const AT_ONCE: usize = 4;
@@ -27,8 +27,8 @@ const AT_ONCE: usize = 4;
 /// Which releases.
 #[derive(Clone, Debug)]
 pub struct Order {
-    /// `1.37` for its newest patch, or `1.37.2`.
-    pub kubernetes: String,
+    /// What the others go with.
+    pub kubernetes: Kubernetes,
     /// Versions of other components, in place of those that are known to go with it.
     pub versions: BTreeMap<String, String>,
 }
@@ -38,15 +38,15 @@ pub struct Order {
 /// # Errors
 /// A version does not exist, a file is missing or is not what its makers published, or the bundle cannot be written.
 pub fn fetch(order: &Order, downloads: &Downloads, output: &Path) -> Result<Created> {
-    for version in order.versions.values().chain([&order.kubernetes]) {
+    for version in order.versions.values() {
         check_word(version).map_err(|reason| anyhow!("the version {version:?} {reason}"))?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let kubernetes = runtime.block_on(patch(downloads, &order.kubernetes))?;
-    let mut releases =
-        official::releases(kubernetes, &order.versions).map_err(anyhow::Error::msg)?;
+    let kubernetes = runtime.block_on(patch(downloads, order.kubernetes))?;
+    let mut releases = official::releases(Kubernetes::Patch(kubernetes), &order.versions)
+        .map_err(anyhow::Error::msg)?;
     releases.retain(|it| it.component != LINKERD || order.versions.contains_key(LINKERD));
     let folder = downloads.room()?;
     runtime.block_on(
@@ -60,13 +60,11 @@ pub fn fetch(order: &Order, downloads: &Downloads, output: &Path) -> Result<Crea
 }
 
 /// The version that is meant.
-async fn patch(downloads: &Downloads, version: &str) -> Result<Version> {
-    let wrong = || anyhow!("{version:?} is no version of Kubernetes: write 1.37, or 1.37.2");
-    if let Ok(whole) = Version::parse(version) {
-        return Ok(whole);
-    }
-    let minor = version.strip_prefix("1.").and_then(|it| it.parse().ok());
-    let address = official::newest(minor.ok_or_else(wrong)?);
+async fn patch(downloads: &Downloads, kubernetes: Kubernetes) -> Result<Version> {
+    let address = match kubernetes {
+        Kubernetes::Patch(version) => return Ok(version),
+        Kubernetes::Minor(minor) => official::newest(minor),
+    };
     let text = downloads.text(&address).await?;
     let newest = text.trim().trim_start_matches('v');
     Version::parse(newest).map_err(|_| anyhow!("{address}: says {newest:?}, which is no version"))

@@ -5,14 +5,13 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use config::cluster::Version;
 use daemon::{output, table};
 use indicatif::HumanBytes;
 use reqwest::Url;
 use serde_json::json;
 
 use crate::bundle::{self, Bundle, Downloads, Item, LeftOut, Order, Problem};
-use crate::stack::official::{self, Place, Release};
+use crate::stack::official::{self, Kubernetes, Place, Release};
 
 /// How many files that were left out are named.
 const NAMED: usize = 10;
@@ -79,7 +78,7 @@ struct CreateArgs {
     releases: Option<PathBuf>,
     /// Official releases for this Kubernetes: 1.37.2, or 1.37 for its newest patch
     #[arg(long, value_name = "VERSION")]
-    kubernetes: Option<String>,
+    kubernetes: Option<Kubernetes>,
     /// Another version of a component than `bundle list` shows: etcd=3.5.34; can be repeated
     #[arg(long = "with", value_name = "COMPONENT=VERSION", requires = "kubernetes", value_parser = pair)]
     versions: Vec<(String, String)>,
@@ -104,9 +103,9 @@ struct CreateArgs {
 
 #[derive(Debug, Args)]
 struct ListArgs {
-    /// The Kubernetes: 1.37.2
-    #[arg(value_name = "VERSION", value_parser = Version::parse)]
-    kubernetes: Version,
+    /// The Kubernetes: 1.37.2, or 1.37 with an x for its newest patch, which `bundle create` looks up
+    #[arg(value_name = "VERSION", default_value = "1.37")]
+    kubernetes: Kubernetes,
     /// Write JSON
     #[arg(long)]
     json: bool,
@@ -131,11 +130,11 @@ pub(super) fn run(args: &BundleArgs) -> anyhow::Result<u8> {
 }
 
 fn create(args: &CreateArgs) -> anyhow::Result<u8> {
-    let created = match (&args.releases, &args.kubernetes) {
+    let created = match (&args.releases, args.kubernetes) {
         (Some(releases), _) => bundle::create(releases, &args.output)?,
         (None, kubernetes) => {
             let order = Order {
-                kubernetes: kubernetes.clone().unwrap_or_default(),
+                kubernetes: kubernetes.context("name a folder of releases, or --kubernetes")?,
                 versions: args.versions.iter().cloned().collect(),
             };
             bundle::fetch(&order, &downloads(args)?, &args.output)?

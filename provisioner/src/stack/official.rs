@@ -1,15 +1,45 @@
 //! Official releases: which versions make a cluster together, and where their makers have them. Looked up in 2026.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
 
 use config::cluster::Version;
 use serde::Serialize;
 
-use super::at;
-
 /// The oldest minor release of Kubernetes that official releases are packed for. Before, kube-proxy runs `conntrack`, which
 /// its makers have as sources only.
 const OLDEST: u16 = super::WITHOUT_CONNTRACK;
+
+/// The Kubernetes that somebody asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kubernetes {
+    /// `1.37`: the newest patch of this minor release, which only its makers know.
+    Minor(u16),
+    /// `1.37.2`.
+    Patch(Version),
+}
+
+impl FromStr for Kubernetes {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match (Version::parse(text), Version::parse(&format!("{text}.0"))) {
+            (Ok(whole), _) if whole.major == 1 => Ok(Self::Patch(whole)),
+            (_, Ok(first)) if first.major == 1 => Ok(Self::Minor(first.minor)),
+            _ => Err("that is no version of Kubernetes: write 1.37, or 1.37.2"),
+        }
+    }
+}
+
+impl fmt::Display for Kubernetes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Minor(minor) => write!(f, "1.{minor}.x"),
+            Self::Patch(version) => version.fmt(f),
+        }
+    }
+}
 
 /// A release of one component.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -225,10 +255,11 @@ pub fn newest(minor: u16) -> String {
 /// # Errors
 /// There are none for a Kubernetes so old, or a component that was chosen is none of these.
 pub fn releases(
-    kubernetes: Version,
+    kubernetes: Kubernetes,
     chosen: &BTreeMap<String, String>,
 ) -> Result<Vec<Release>, String> {
-    if kubernetes < at(1, OLDEST, 0) {
+    let (Kubernetes::Minor(minor) | Kubernetes::Patch(Version { minor, .. })) = kubernetes;
+    if minor < OLDEST {
         return Err(format!(
             "official releases are packed for Kubernetes 1.{OLDEST} and newer; for {kubernetes} unpack them into folders of \
              your own (`provisioner bundle create --help`)"
@@ -302,7 +333,7 @@ mod tests {
     use config::cluster::ClusterSpec;
 
     use super::*;
-    use crate::stack::Stack;
+    use crate::stack::{Stack, at};
 
     #[test]
     fn they_hold_all_that_a_current_cluster_needs_and_go_together() {
@@ -311,7 +342,7 @@ mod tests {
         spec.runtime = None;
         for minor in [OLDEST, 36, 38] {
             spec.version = at(1, minor, 1);
-            let releases = releases(spec.version, &BTreeMap::new()).unwrap();
+            let releases = releases(Kubernetes::Patch(spec.version), &BTreeMap::new()).unwrap();
             let versions = releases.iter().flat_map(|it| {
                 it.items
                     .iter()
@@ -331,7 +362,7 @@ mod tests {
     #[test]
     fn addresses_are_whole_and_a_chosen_version_stands_in_them() {
         let chosen = [("etcd".to_owned(), "3.5.99".to_owned())].into();
-        let releases = releases(at(1, 37, 2), &chosen).unwrap();
+        let releases = releases(Kubernetes::Patch(at(1, 37, 2)), &chosen).unwrap();
         let mut texts = Vec::new();
         for release in &releases {
             match &release.place {
@@ -365,12 +396,12 @@ mod tests {
     fn what_is_not_there_is_named() {
         let wrong = [("etcdd".to_owned(), "1".to_owned())].into();
         assert!(
-            releases(at(1, 37, 0), &wrong)
+            releases(Kubernetes::Minor(37), &wrong)
                 .unwrap_err()
                 .contains("\"etcdd\"; there are kubernetes, etcd,")
         );
         assert!(
-            releases(at(1, 20, 2), &BTreeMap::new())
+            releases(Kubernetes::Patch(at(1, 20, 2)), &BTreeMap::new())
                 .unwrap_err()
                 .contains("1.32 and newer")
         );
