@@ -9,8 +9,6 @@
 use std::fs;
 use std::net::IpAddr;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::Release;
 use harness::cluster::provisioned::objects::ledger;
@@ -42,12 +40,6 @@ fn is_kept(person: &Person) {
     .unwrap();
 }
 
-fn verify(site: &Site, backup: &str) {
-    let line = ["backup", "verify", backup, "--identity", "backup.key"];
-    let told = site.provision(&line, 0).unwrap().stdout;
-    assert!(told.starts_with("whole: acme-7 "), "{told}");
-}
-
 #[test]
 fn versions_sizes_and_addresses_change_while_people_use_it() {
     let (old, new) = (
@@ -55,11 +47,8 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
         Bundle::next().unwrap(),
     );
     let mut site = Site::start("changes", &["m1", "w1", "w2"], old.folder()).unwrap();
-    let public = site.write_cluster(&plan()).and_then(|_| {
-        let key = ["backup", "key", "--output", "backup.key"];
-        site.provision(&key, 0)
-    });
-    site.write("backup.pub", &public.unwrap().stdout).unwrap();
+    site.write_cluster(&plan()).unwrap();
+    site.make_backup_key().unwrap();
     site.edit_cluster("{name: w2,", "{name: w2, size: medium,")
         .unwrap();
     apply(&site);
@@ -100,15 +89,12 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
     let kept = ["backup", "create", "--kept", "--recipients", "backup.pub"];
     let to = ["--output", "before.backup"];
     site.provision(&[&kept[..], &to].concat(), 0).unwrap();
-    verify(&site, "before.backup");
-    // Others are taken by the masters themselves.
-    let take = ["systemctl", "start", "gatehouse-backup.service"];
-    site.host("m1").succeed(&take).unwrap();
-    let read = "base64 /var/backups/gatehouse/acme-7-*.backup";
-    let taken = site.host("m1").succeed(&["sh", "-c", read]).unwrap();
-    let taken = STANDARD.decode(taken.replace('\n', "")).unwrap();
-    fs::write(site.home.join("by-itself.backup"), taken).unwrap();
-    verify(&site, "by-itself.backup");
+    site.verify_backup("before.backup").unwrap();
+    // Others are taken by the masters themselves, each beside the ones before.
+    site.start_backup("m1").unwrap();
+    site.start_backup("m1").unwrap();
+    let taken = site.verify_backups_on("m1", "/var/backups/gatehouse");
+    assert!(taken.unwrap() >= 2);
 
     // A worker of another size.
     site.edit_cluster("size: medium, ", "").unwrap();

@@ -60,18 +60,16 @@ fn a_backup_brings_a_cluster_back_on_its_hosts_and_on_bare_ones() {
     person.kubectl(&word).unwrap();
     person.kubectl(&["create", "configmap", "kept"]).unwrap();
 
-    let public = site.provision(&["backup", "key", "--output", "backup.key"], 0);
-    site.write("backup.pub", &public.unwrap().stdout).unwrap();
+    site.make_backup_key().unwrap();
     let to = ["--recipients", "backup.pub", "--output", "acme-7.backup"];
     let told = site.provision(&[&["backup", "create"], &to[..]].concat(), 0);
     println!("{}", told.unwrap().stderr);
-    let backup = ["acme-7.backup", "--identity", "backup.key"];
-    let verified = site.provision(&[&["backup", "verify"], &backup[..]].concat(), 0);
-    assert!(verified.unwrap().stdout.starts_with("whole: acme-7 "));
+    site.verify_backup("acme-7.backup").unwrap();
 
     person.kubectl(&["create", "configmap", "later"]).unwrap();
     person.kubectl(&["delete", "configmap", "kept"]).unwrap();
     person.kubectl(&["delete", "secret", "kept"]).unwrap();
+    let backup = ["acme-7.backup", "--identity", "backup.key"];
     let restore = [&["restore", "--yes"], &backup[..]].concat();
     site.provision(&restore, 0).unwrap();
     is_as_it_was(&site, &person);

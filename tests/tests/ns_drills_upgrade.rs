@@ -35,8 +35,7 @@ fn an_upgrade_there_and_back_and_there_again() {
     site.settled().unwrap();
 
     // The way back: what was kept before the upgrade, under the Kubernetes of before. etcd stays the newer one.
-    let public = site.provision(&["backup", "key", "--output", "backup.key"], 0);
-    site.write("backup.pub", &public.unwrap().stdout).unwrap();
+    site.make_backup_key().unwrap();
     let kept = ["backup", "create", "--kept", "--recipients", "backup.pub"];
     let to = ["--output", "before.backup"];
     site.provision(&[&kept[..], &to].concat(), 0).unwrap();

@@ -1,6 +1,7 @@
 //! A cluster as the provisioner makes it: bare Debian hosts, a router with its registry in front of them, and an operator's
 //! machine with `cluster.yaml`, SSH keys and the bundle. All of it on one segment, with a stranger.
 
+mod backups;
 mod kills;
 pub mod objects;
 mod people;
