@@ -1,13 +1,14 @@
 //! Backups of a cluster: what etcd holds, the keys without which nobody reads it, and `cluster.yaml`.
 //!
 //! ```text
-//! take: a master's etcd --snapshot, piece by piece--> archive (tar) --age--> a file, or another program
+//! take: a master's etcd --snapshot, piece by piece--> archive (tar) --age--> destination: a file, or another program
 //! trial: archive --> an etcd of one's own on loopback     restore: archive --> every master
 //! ```
 //!
 //! Nothing of it lies unencrypted on the operator's machine, but for the moments of a [`trial`].
 
 pub mod archive;
+pub mod destination;
 pub mod restore;
 pub mod take;
 pub mod trial;

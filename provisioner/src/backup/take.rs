@@ -22,7 +22,7 @@ use crate::protocol::{Answer, NewFile, Request, Source};
 use crate::render::admin;
 
 /// Where a master puts snapshots until they have been sent. Mode 0600, as etcdctl makes them.
-const FOLDER: &str = "/var/lib/gatehouse";
+const FOLDER: &str = layout::STATE;
 /// The one that is kept before changes; beside it lies its description.
 const KEPT: &str = "/var/lib/etcd/before-change.db";
 

@@ -1,8 +1,6 @@
 //! `provisioner backup` and `provisioner restore`.
 
-use std::fs::{self, DirBuilder};
 use std::io::{self, IsTerminal as _, Write};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -18,15 +16,13 @@ use daemon::timestamp::rfc3339;
 use super::apply::{self, Anew, ApplyArgs, agreed};
 use super::{ClusterArgs, FAILED, OK};
 use crate::backup::archive::Manifest;
-use crate::backup::{restore, take, trial};
+use crate::backup::{destination, restore, take, trial};
 use crate::bundle::Bundle;
 use crate::execute::Site;
+use crate::layout;
 use crate::phases::{etcd, record};
 use crate::progress::Display;
 use crate::survey::{read_as, read_spec};
-
-/// How many backups stay in a folder.
-const KEPT: usize = 7;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -79,6 +75,9 @@ struct CreateArgs {
     /// On the master of this name: takes it there, if that one leads etcd, and else does nothing
     #[arg(long, value_name = "HOST", hide = true)]
     here: Option<String>,
+    /// There: hands it to the program that `backup.command` names
+    #[arg(long, requires = "here", conflicts_with_all = ["output", "folder"], hide = true)]
+    to_command: bool,
     /// Not of how everything is, but of how it was before etcd's members or a version changed last
     #[arg(long)]
     kept: bool,
@@ -142,17 +141,8 @@ fn create(args: &CreateArgs) -> Result<u8> {
         Ok((ClusterSpec::parse(text, file)?, text.to_owned()))
     })?;
     let recipients = recipients(&args.recipients)?;
-    let place = args.folder.as_ref().map(|folder| {
-        let now = rfc3339(SystemTime::now());
-        folder.join(format!("{}-{now}.backup", spec.name))
-    });
-    if let Some(folder) = &args.folder {
-        let mut builder = DirBuilder::new();
-        let made = builder.recursive(true).mode(0o700).create(folder);
-        made.with_context(|| folder.display().to_string())?;
-    }
-    let place = place.as_ref().or(args.output.as_ref());
-    if place.is_none() && io::stdout().is_terminal() {
+    let has_destination = args.output.is_some() || args.folder.is_some() || args.to_command;
+    if !has_destination && io::stdout().is_terminal() {
         bail!("a backup is nothing to look at: give --output FILE, or pipe it to a program");
     }
     let display = Display::new(false)?;
@@ -175,36 +165,18 @@ fn create(args: &CreateArgs) -> Result<u8> {
         true => take::take_kept(&site, text, &recipients, output),
         false => take::take(&site, text, &recipients, output),
     };
-    let manifest = match place {
-        None => take(&mut io::stdout().lock())?,
-        Some(place) => {
-            let name = || place.display().to_string();
-            let mut file = Replacement::begin(place, 0o600).with_context(name)?;
-            let manifest = take(&mut file)?;
-            file.finish().with_context(name)?;
-            if let Some(folder) = &args.folder {
-                forget_old(folder, &spec.name).with_context(|| folder.display().to_string())?;
-            }
-            manifest
-        }
+    let manifest = if let Some(file) = &args.output {
+        destination::file(file, take)?
+    } else if let Some(folder) = &args.folder {
+        destination::folder(folder, &spec.name, SystemTime::now(), take)?
+    } else if args.to_command {
+        let command = spec.backup.as_ref().map_or(&[][..], |it| &it.command);
+        destination::program(command, Path::new(layout::STATE), take)?
+    } else {
+        take(&mut io::stdout().lock())?
     };
     output::complain(&format!("{}\n", told(&manifest)));
     Ok(OK)
-}
-
-/// Names of this cluster's backups tell their age.
-fn forget_old(folder: &Path, cluster: &str) -> io::Result<()> {
-    let mut own = Vec::new();
-    for entry in fs::read_dir(folder)? {
-        let path = entry?.path();
-        let name = path.file_name().and_then(|it| it.to_str());
-        let rest = name.and_then(|it| it.strip_prefix(cluster)?.strip_prefix("-2"));
-        if rest.is_some_and(|it| it.ends_with(".backup")) {
-            own.push(path);
-        }
-    }
-    own.sort();
-    own.iter().rev().skip(KEPT).try_for_each(fs::remove_file)
 }
 
 fn recipients(file: &Path) -> Result<Vec<Box<dyn Recipient + Send>>> {

@@ -6,28 +6,24 @@ use crate::layout;
 
 const CLUSTER: &str = "/etc/gatehouse/cluster.yaml";
 const RECIPIENTS: &str = "/etc/gatehouse/backup.pub";
-const TIMER: &str = "gatehouse-backup.timer";
+/// The unit that starts them.
+pub const TIMER: &str = "gatehouse-backup.timer";
 /// Stays when the cluster goes: it may be all that is left.
 const FOLDER: &str = "/var/backups/gatehouse";
 
 pub(super) fn component(context: &Context<'_>) -> Component {
     let backup = context.spec.backup.as_ref();
     let every = backup.map_or(0, |it| it.every.as_secs().max(1));
-    let command = backup.map_or(&[][..], |it| &it.command);
     let program = layout::program("provisioner");
-    let take = format!(
-        "{program} backup create --here {} --file {CLUSTER} --recipients {RECIPIENTS}",
+    // The command is read from the cluster's file, since everybody may read a unit.
+    let destination = match backup.is_some_and(|it| !it.command.is_empty()) {
+        true => "--to-command".to_owned(),
+        false => format!("--folder {FOLDER}"),
+    };
+    let start = format!(
+        "{program} backup create --here {} --file {CLUSTER} --recipients {RECIPIENTS} {destination}",
         context.host.name
     );
-    let start = match command {
-        [] => format!("{take} --folder {FOLDER}"),
-        // What was cut off is no success, whatever the other program makes of it.
-        words => {
-            let words: Vec<String> = words.iter().map(|it| unit::quoted(it)).collect();
-            let pipe = unit::quoted(&format!("{take} | \"$@\""));
-            format!("/bin/bash -o pipefail -c {pipe} bash {}", words.join(" "))
-        }
-    };
     let service = format!(
         "[Unit]\n\
          Description=Backup of the cluster\n\

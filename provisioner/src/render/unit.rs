@@ -139,7 +139,7 @@ pub(super) fn service(
 }
 
 /// A word as `ExecStart=` takes it (systemd.service(5), "Command lines").
-pub(super) fn quoted(word: &str) -> String {
+fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_=./:,@+*[]".contains(c);
     if word.chars().all(plain) && !word.is_empty() {
         return word.to_owned();
