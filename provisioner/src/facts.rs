@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::component::Authority;
+use crate::layout;
 
 /// Who listens on a port without being a process: the kernel itself, or a program that ends at this moment.
 pub const KERNEL: &str = "the kernel";
@@ -64,6 +65,14 @@ impl Facts {
     #[must_use]
     pub fn is_active(&self, unit: &str) -> bool {
         self.units.get(unit).is_some_and(|it| it.state == "active")
+    }
+
+    /// Whether a unit that the provisioner has installed runs, or will after the next boot.
+    #[must_use]
+    pub fn runs_own(&self, unit: &str) -> bool {
+        let is_enabled = self.units.get(unit).is_some_and(|it| it.enabled);
+        (is_enabled || self.is_active(unit))
+            && self.receipt.contains(&format!("{}/{unit}", layout::UNITS))
     }
 }
 

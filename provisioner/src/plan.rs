@@ -94,6 +94,8 @@ pub enum Action {
     Send(Vec<String>),
     /// A component is brought up to date and started.
     Component(Box<Component>, Change),
+    /// A unit is stopped, and starts at boot no more.
+    Stop(&'static str),
     /// The membership of etcd changes.
     Etcd(phases::etcd::Change),
     /// Objects are applied to the cluster.

@@ -71,6 +71,7 @@ pub fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
         };
         machine(seen, now_ms, &mut wrong);
         taken_ports(view, seen, &mut wrong);
+        switched_off(view, seen, &mut wrong);
     }
     problems.extend(lost_keys(view));
     problems.extend(lost_etcd(view));
@@ -245,6 +246,23 @@ fn taken_ports(view: &View<'_>, seen: &Seen<'_>, wrong: &mut impl FnMut(bool, St
             ours(program) || program.starts_with("kube") || program.starts_with("provisioner");
         if !ends && !is_ours {
             wrong(true, format!("port {port} is taken by {program}"));
+        }
+    }
+}
+
+/// Parts that the file asks for no more, and that `apply` does not stop: without the guard the host is open, and without the
+/// registrar nobody reaches it.
+fn switched_off(view: &View<'_>, seen: &Seen<'_>, wrong: &mut impl FnMut(bool, String)) {
+    for (name, unit) in [
+        ("nodeguard", render::nodeguard::UNIT),
+        ("registrar", render::registrar::UNIT),
+    ] {
+        let mut parts = view.stack.parts(view.spec, seen.role);
+        if !parts.any(|it| it.name == name) && seen.facts.runs_own(unit) {
+            let what = format!(
+                "the file asks for no {name} here, but {unit} goes on with what it was told last, and learns of no new host"
+            );
+            wrong(false, what);
         }
     }
 }

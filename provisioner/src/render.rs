@@ -2,7 +2,7 @@
 
 pub mod admin;
 mod api_server;
-mod backup;
+pub mod backup;
 mod cgroups;
 mod containerd;
 mod controller_manager;

@@ -42,6 +42,39 @@ fn is_as_it_was(site: &Site, person: &Person) {
     site.provision(&["plan"], 0).unwrap();
 }
 
+/// It fails if it is given a password that has been changed on the way. The file has its name only when it is complete.
+const COMMAND: &str = r#"backup:
+  recipients: backup.pub
+  command: [sh, -c, 'test "$0" = "s3cret \$HOME %h" && cat >/srv/new && mv /srv/new /srv/$$.backup', "s3cret $HOME %h"]
+"#;
+
+/// Masters that do not lead etcd have no backup, and must not give the program an empty one in place of the last.
+fn a_program_gets_whole_backups_only(site: &Site) {
+    let masters = ["m1", "m2", "m3"];
+    let more = COMMAND.to_owned();
+    site.write_cluster(&ClusterPlan { more, ..plan(3) })
+        .unwrap();
+    site.provision(&["apply", "--yes"], 0).unwrap();
+    // The lead may pass to one that has had its turn.
+    wait::until_true("a backup by the leader", || {
+        let taken = masters.map(|master| {
+            site.start_backup(master).unwrap();
+            site.verify_backups_on(master, "/srv").unwrap()
+        });
+        taken != [0; 3]
+    })
+    .unwrap();
+    let show = ["systemctl", "cat", "gatehouse-backup.service"];
+    let unit = site.host("m1").succeed(&show).unwrap();
+    assert!(!unit.contains("s3cret"), "everybody may read {unit}");
+
+    site.write_cluster(&plan(3)).unwrap();
+    site.provision(&["apply", "--yes"], 0).unwrap();
+    let timer = ["systemctl", "is-active", "gatehouse-backup.timer"];
+    assert_eq!(site.host("m1").run(&timer).unwrap().stdout, "inactive\n");
+    site.provision(&["plan"], 0).unwrap();
+}
+
 #[test]
 fn a_backup_brings_a_cluster_back_on_its_hosts_and_on_bare_ones() {
     let bundle = Bundle::get(Release::Newer).unwrap();
@@ -65,6 +98,7 @@ fn a_backup_brings_a_cluster_back_on_its_hosts_and_on_bare_ones() {
     let told = site.provision(&[&["backup", "create"], &to[..]].concat(), 0);
     println!("{}", told.unwrap().stderr);
     site.verify_backup("acme-7.backup").unwrap();
+    a_program_gets_whole_backups_only(&site);
 
     person.kubectl(&["create", "configmap", "later"]).unwrap();
     person.kubectl(&["delete", "configmap", "kept"]).unwrap();

@@ -1,12 +1,19 @@
 //! API server, controller manager and scheduler, on one master after the other: another one answers meanwhile.
 
 use super::Phase;
-use crate::plan::{Plan, View};
+use crate::plan::{Action, Plan, Step, View};
+use crate::render::backup::TIMER;
 
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let first = plan.steps.len();
     for seen in view.masters() {
         plan.components(phase, view, seen);
+        if view.spec.backup.is_none() && seen.facts.runs_own(TIMER) {
+            let (host, what) = (&seen.host.name, "stop taking backups");
+            let reason = "the file asks for none; those that were taken stay";
+            let step = Step::new(phase.name, host, what, reason, Action::Stop(TIMER));
+            plan.steps.push(step);
+        }
     }
     for step in &mut plan.steps[first..] {
         step.alone = true;

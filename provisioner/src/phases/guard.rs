@@ -6,7 +6,7 @@ use crate::render::nodeguard;
 
 /// Lets everybody in who is there or comes: first where a guard is running already.
 pub(super) fn plan_arrivals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
-    let guarded = |seen: &Seen<'_>| seen.facts.is_active("nodeguard.service");
+    let guarded = |seen: &Seen<'_>| seen.facts.is_active(nodeguard::UNIT);
     for first in [true, false] {
         for seen in view.hosts.iter().filter(|seen| guarded(seen) == first) {
             plan.components(phase, view, seen);

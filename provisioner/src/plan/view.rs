@@ -10,7 +10,7 @@ use crate::component::{Component, Content, Shared};
 use crate::facts::{Facts, FileFact, Query};
 use crate::layout;
 use crate::phases::{addons, etcd, ingress, mesh, nodes, record, registry, sizes};
-use crate::render::{self, CgroupDriver, Context, Peer, Texts};
+use crate::render::{self, CgroupDriver, Context, Peer, Texts, backup, nodeguard, registrar};
 use crate::stack::Stack;
 
 /// What should be, beside what is.
@@ -189,6 +189,12 @@ pub fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> Query {
         query
             .sysctls
             .extend(sysctls.map(|&(name, _)| name.to_owned()));
+    }
+    // They may be there from when the file asked for them.
+    for unit in [backup::TIMER, nodeguard::UNIT, registrar::UNIT].map(str::to_owned) {
+        if !query.units.contains(&unit) {
+            query.units.push(unit);
+        }
     }
     files.extend(
         wanted_items(&components)

@@ -221,3 +221,28 @@ fn a_current_kubernetes_needs_workers_with_cgroup_v2_unless_the_file_allows_othe
         }
     }
 }
+
+#[test]
+fn a_guard_or_registrar_that_is_switched_off_and_goes_on_is_told_of() {
+    let off = spec(&format!("{FILE}components: {{nodeguard: false}}\n"));
+    for unit in ["nodeguard.service", "gatehouse-registrar.service"] {
+        let mut facts = healthy(&off);
+        let own = facts.get_mut("w1").unwrap();
+        let fact = UnitFact {
+            enabled: true,
+            ..UnitFact::default()
+        };
+        own.units.insert(unit.to_owned(), fact);
+        // Somebody else has installed it.
+        assert_eq!(told(&off, &facts), []);
+
+        let own = facts.get_mut("w1").unwrap();
+        own.receipt.push(format!("/etc/systemd/system/{unit}"));
+        let [(false, what)] = &told(&off, &facts)[..] else {
+            panic!("one warning of {unit}");
+        };
+        assert!(what.starts_with("w1: ") && what.contains(unit), "{what}");
+        let is_wanted = told(&spec(FILE), &facts).is_empty();
+        assert_eq!(is_wanted, unit == "nodeguard.service");
+    }
+}

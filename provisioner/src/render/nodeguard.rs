@@ -8,6 +8,8 @@ use super::{Context, empty, item, live, unit, unit_file, yaml};
 use crate::component::{Component, Trace};
 use crate::layout;
 
+/// Its unit.
+pub const UNIT: &str = "nodeguard.service";
 const CONFIG: &str = "/etc/nodeguard/nodeguard.yaml";
 
 /// The guard's program, with this host's configuration.
@@ -40,15 +42,15 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                 )),
             ),
             unit_file(
-                "nodeguard.service",
+                UNIT,
                 // Enabled and disabled together.
                 unit::ours(include_str!("../../../nodeguard/systemd/nodeguard.service"))
                     + "Also=nodeguard-boot.service\n",
             ),
         ],
-        unit: Some("nodeguard.service"),
+        unit: Some(UNIT),
         // It says so itself once everything is enforced; `nodeguard status` also minds what could be better.
-        ready: Some(unit::active("nodeguard.service")),
+        ready: Some(unit::active(UNIT)),
         leaves: vec![
             Trace::Undo(command(&["teardown"])),
             Trace::Folder("/var/lib/nodeguard".to_owned()),

@@ -348,6 +348,7 @@ impl World {
             }
             Action::Ingress(_) => ensure(self.answers_etcd(), "no API server")?,
             Action::Mesh(_) => return Err("nobody asked for a service mesh".to_owned()),
+            Action::Stop(unit) => return Err(format!("nobody has switched off {unit}")),
             Action::Resize => return Err("no host gets another size".to_owned()),
             Action::Registry(_) => return Err("there is no registry".to_owned()),
             Action::Reset => {
