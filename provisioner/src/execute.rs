@@ -116,10 +116,7 @@ fn act(site: &Site<'_>, step: &Step) -> Result<()> {
     match &step.action {
         Action::Send(items) => site.send(host, items),
         Action::Component(component, change) => install(site, host, component, change),
-        Action::Stop(unit) => {
-            let (name, action) = ((*unit).to_owned(), UnitAction::Stop);
-            site.call(host, Request::Unit { name, action }).map(drop)
-        }
+        Action::Stop(unit) => site.stop(host, unit),
         Action::Etcd(change) => etcd::run(site, host, change),
         Action::Manifest(manifest) => addons::run(site, manifest),
         Action::Ingress(change) => ingress::run(site, host, *change),

@@ -9,7 +9,6 @@ use age::{Recipient, pq};
 use anyhow::{Context as _, Result, bail};
 use clap::{Args, Subcommand};
 use config::cluster::ClusterSpec;
-use daemon::files::Replacement;
 use daemon::output;
 use daemon::timestamp::rfc3339;
 
@@ -121,15 +120,14 @@ pub(super) fn run(args: &BackupArgs) -> Result<u8> {
             if output.symlink_metadata().is_ok() {
                 bail!("{} is there already, and backups may need it", name());
             }
-            let mut file = Replacement::begin(output, 0o600).with_context(name)?;
             let text = format!(
                 "# {}\n{}\n",
                 key.to_public(),
                 key.to_string().expose_secret()
             );
-            file.write_all(text.as_bytes())
-                .and_then(|()| file.finish())
-                .with_context(name)?;
+            destination::file(output, |it| {
+                it.write_all(text.as_bytes()).with_context(name)
+            })?;
             output::print(&format!("{}\n", key.to_public()))?;
             Ok(OK)
         }
