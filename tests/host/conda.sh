@@ -1,4 +1,4 @@
-# shellcheck shell=sh
+# shellcheck shell=sh disable=SC2154 # cache is that of ./x
 # Programs that come from conda-forge's packages, for x86 alone: each is pinned by its SHA-256, and unpacked into a folder that
 # outlives this checkout. Read by ./x.
 set -eu
@@ -8,7 +8,8 @@ set -eu
 conda_forge() (
     folder=$1 strip=$2 pattern=$3 work=$1.partial
     shift 3
-    [ "$(uname -m)" = x86_64 ] && mkdir -p "${folder%/*}" || exit
+    [ "$(uname -m)" = x86_64 ] || die "${folder##*/}: conda-forge's pinned build is for x86_64, and this is $(uname -m)"
+    mkdir -p "${folder%/*}" || exit
     exec 6>"$folder.lock"
     flock 6
     [ ! -d "$folder" ] || exit 0
@@ -17,20 +18,22 @@ conda_forge() (
     for package; do
         address=https://conda.anaconda.org/conda-forge/${package%:*}
         file=${address##*/}
-        curl --fail --location --silent --show-error --connect-timeout 10 --retry 5 --remote-name "$address" &&
-            echo "${package#*:}  $file" | sha256sum --check || exit
+        curl --fail --location --silent --show-error --connect-timeout 10 --retry 5 --remote-name "$address" ||
+            die "cannot download $address: check the network and try again"
+        echo "${package#*:}  $file" | sha256sum --check --status || die "$address does not have the pinned SHA-256: check your proxy"
         case $file in
             # An archive of archives.
             *.conda) bsdtar -xOf "$file" 'pkg-*' ;;
             *) cat "$file" ;;
         esac | bsdtar -x --no-same-owner --strip-components "$strip" -C files -f - "$pattern" || exit
+        rm "$file"
     done
     mv files "$folder"
 )
 
 # Puts the Rust project's own build first in PATH, the one that rustup installs. Debian's takes half as long again to compile.
 official_rust() {
-    rust=${XDG_CACHE_HOME:-$HOME/.cache}/gatehouse/rust-1.96.0
+    rust=$cache/rust-1.96.0
     [ -d "$rust" ] || say "fetches Rust from conda-forge, 200 MB, into $rust"
     # bin and lib, without the manuals.
     conda_forge "$rust" 0 '[bl]i[nb]' \

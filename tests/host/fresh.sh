@@ -3,16 +3,14 @@
 set -eu
 
 fresh() {
-    [ "$(id -u)" = 0 ] || exec sudo --preserve-env "$root/x" test fresh "$@"
+    [ "$(id -u)" = 0 ] || { hand_over; exec_as_root "$root/x" test fresh "$@"; }
     [ $# -gt 0 ] || set -- './x demo' './x test'
-    begin
     set_up debootstrap:debootstrap git:git
     [ -z "$(git status --porcelain)" ] || say 'only what is committed is tried: this folder holds more'
     fresh=$(mktemp -d /var/tmp/gatehouse-fresh.XXXXXX)
     devices=$(stat -c '%n %A %u:%g' /dev/*)
     stage debootstrap bare_root "$fresh/base"
-    [ "$failed" = 1 ] || stage clone git clone --quiet --no-hardlinks "$root" "$fresh/base/root/gatehouse"
-    [ "$failed" = 0 ] || finish
+    stage clone git clone --quiet --no-hardlinks "$root" "$fresh/base/root/gatehouse"
     same_network "$fresh/base"
     echo "made by ./x test fresh" >"$fresh/base/bare-root"
     for command; do

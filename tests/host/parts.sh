@@ -1,4 +1,4 @@
-# shellcheck shell=sh disable=SC2154 # the functions are those of ./x
+# shellcheck shell=sh disable=SC2154 # root, cache and the functions are those of ./x
 # The programs that clusters of the tests run beside Kubernetes' own (kubernetes.sh), unpacked from Debian's packages and
 # never installed: the machine keeps its kubectl, and no server starts. Read by ./x, whose functions it uses.
 #
@@ -9,20 +9,32 @@ set -eu
 # Debian 12: what the hosts run, with the libraries that a minimal root lacks.
 PARTS_STABLE='etcd-server etcd-client containerd runc containernetworking-plugins docker.io kubernetes-client busybox-static
     nginx nginx-common libssl3 libpcre2-8-0 zlib1g libcrypt1 conntrack libnetfilter-conntrack3 libnfnetlink0 libmnl0'
-# Debian 14 before and after its release. Its Go programs run on Debian 12.
-PARTS_NEWER='etcd-server etcd-client kubectl containerd'
+# Debian 14 before and after its release, with the versions that the tests passed with. Its Go programs run on Debian 12. The
+# archive keeps only the latest version of a package, so another one is used too, and named whenever tests run.
+PARTS_NEWER='etcd-server=3.5.30 etcd-client=3.5.30 kubectl=1.36.4 containerd=2.1.9'
 # Before 3.5.20 a promoted learner is not stored as a voter; Debian 13 has 3.5.16.
 PARTS_NEWER_ETCD=3.5.30
 
+# Names each package of the newer suite whose upstream version is not the tested one.
+untested_parts() {
+    parts=$(parts_folder) && [ -d "$parts" ] || return 0
+    for tested in $PARTS_NEWER; do
+        offered=$(sed -n "s/^${tested%=*} //p" "$parts/newer/packages")
+        case ${offered#*:} in "${tested#*=}"[-+~]*) continue ;; esac
+        echo "x: Debian forky has ${tested%=*} $offered; the tests passed with ${tested#*=}. Suspect it if a test that runs it fails;" \
+            "if none does, update PARTS_NEWER in tests/host/parts.sh"
+    done
+}
+
 parts_folder() {
     recipe=$(sha256sum "$root/tests/host/parts.sh" | cut -c 1-12) || return
-    echo "${XDG_CACHE_HOME:-$HOME/.cache}/gatehouse/parts-$recipe"
+    echo "$cache/parts-$recipe"
 }
 
 # Makes it unless it is there. It gets its name last, so that half of it is none.
 build_parts() {
     parts=$(parts_folder) || return
-    if [ -d "$parts" ]; then echo "$parts" && return; fi
+    if [ -d "$parts" ]; then return; fi
     mkdir -p "${parts%/*}" || return
     exec 7>"$parts.lock"
     flock 7
@@ -36,7 +48,6 @@ build_parts() {
         fi
     fi
     exec 7>&-
-    echo "$parts"
 }
 
 # In an empty folder. A list of sources and a state of its own: the machine's stay as they are, and do not matter.
@@ -54,6 +65,11 @@ unpack_parts() {
     # shellcheck disable=SC2086
     unpack_suite newer forky $PARTS_NEWER -- "$@" || return
     rm -rf apt
+    for program in 'etcd --version' 'etcdctl version' 'kubectl version --client' 'containerd --version'; do
+        # shellcheck disable=SC2086 # a command and its arguments
+        newer/usr/bin/$program >/dev/null ||
+            { echo "x: ${program%% *} from Debian forky does not start here. Unpacked: $(paste -sd, newer/packages). Tested: $PARTS_NEWER"; return 1; }
+    done
     found=$(newer/usr/bin/etcd --version | sed -n 's/^etcd Version: //p') || return
     at_least "$found" "$PARTS_NEWER_ETCD" || { echo "x: etcd $found is older than $PARTS_NEWER_ETCD"; return 1; }
 }
@@ -63,7 +79,7 @@ unpack_suite() {
     into=$PWD/$1 suite=$2
     shift 2
     packages=
-    while [ "$1" != -- ]; do packages="$packages $1/$suite" && shift; done
+    while [ "$1" != -- ]; do packages="$packages ${1%=*}/$suite" && shift; done
     shift
     mkdir "$into" apt/packages || return
     # shellcheck disable=SC2086 # one package a word

@@ -4,11 +4,11 @@ set -eu
 
 # Makes it unless it is there already: the root of real hosts, with what Debian's cloud images boot. A copy of both recipes marks it.
 qemu_root() (
-    . "$root/tests/host/root.sh"
     HOST_PACKAGES="$HOST_PACKAGES linux-image-cloud-amd64 apparmor"
     hosts=$target/hosts
     recipe=$hosts/qemu-recipe
-    mkdir -p "$hosts" && cat "$root/tests/host/root.sh" "$root/tests/host/qemu.sh" >"$recipe" || return
+    mkdir -p "$hosts" && exec 9>"$hosts/qemu.lock" && flock 9 || return
+    cat "$root/tests/host/root.sh" "$root/tests/host/qemu.sh" >"$recipe" || return
     if cmp -s "$recipe" "$hosts/qemu/gatehouse-host-root"; then return; fi
     rm -rf --one-file-system "$hosts/qemu"
     make_host_root "$hosts/qemu"

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use crate::cluster::images::Image;
-use crate::cluster::parts::{self, Parts, Release};
+use crate::cluster::parts::{self, Kubernetes, Parts, Release};
 use crate::folder::Folder;
 use crate::program;
 use crate::tool::Tool;
@@ -107,63 +107,45 @@ pub struct Bundle {
 }
 
 impl Bundle {
-    /// The one below the folder that cargo builds in, made anew if anything that goes into it has changed. With the etcd of
-    /// this release; 3.4 is what clusters are upgraded from.
+    /// The current Kubernetes and the newer etcd.
+    ///
+    /// # Errors
+    /// As [`Bundle::of`].
+    pub fn current() -> Result<Self> {
+        Self::of(Kubernetes::Current, Release::Newer)
+    }
+
+    /// This Kubernetes with the etcd of this Debian, below cargo's target directory. It is packed again if anything that goes
+    /// into it has changed.
     ///
     /// # Errors
     /// If a part of it is missing, with the command that makes it.
-    pub fn get(etcd: Release) -> Result<Self> {
-        let name = format!("{etcd:?}").to_lowercase();
-        Self::made_of(&name, &Sources::find(etcd, &parts::kubernetes()?)?)
-    }
-
-    /// What clusters are upgraded to: the newer etcd, and the next minor release of Kubernetes where there is one.
-    ///
-    /// # Errors
-    /// As [`Bundle::get`].
-    pub fn next() -> Result<Self> {
-        match parts::next_kubernetes()? {
-            Some(next) => Self::made_of("next", &Sources::find(Release::Newer, &next)?),
-            None => Self::get(Release::Newer),
-        }
-    }
-
-    /// One with this current Kubernetes.
-    ///
-    /// # Errors
-    /// As [`Bundle::get`].
-    pub fn current(kubernetes: &Path) -> Result<Self> {
-        Self::made_of("current", &Sources::find(Release::Newer, kubernetes)?)
-    }
-
-    fn made_of(name: &str, sources: &Sources) -> Result<Self> {
+    pub fn of(kubernetes: Kubernetes, etcd: Release) -> Result<Self> {
+        let sources = Sources::find(etcd, &kubernetes.directory()?)?;
+        let name = format!("{kubernetes:?}-{etcd:?}").to_lowercase();
         let place = program::build_folder()?.join("bundles").join(name);
         fs::create_dir_all(&place)?;
+        // Without this turn, a test that lost the race to pack would wait for the winner's whole test.
+        let turn = File::open(&place)?;
+        turn.lock()?;
         let lock = File::create(place.join("lock"))?;
+        let (folder, stamp) = (place.join("bundle"), place.join("made-of"));
         let wanted = sources.fingerprint()?;
-        let folder = place.join("bundle");
-        let fits = || fs::read_to_string(place.join("made-of")).is_ok_and(|it| it == wanted);
-        loop {
-            lock.lock_shared()?;
-            if fits() {
-                return Ok(Self {
-                    folder,
-                    _lock: lock,
-                });
-            }
-            lock.unlock()?;
+        if !fs::read_to_string(&stamp).is_ok_and(|it| it == wanted) {
             lock.lock()?;
-            // Somebody may have been faster.
-            if !fits() {
-                let _ = fs::remove_file(place.join("made-of"));
-                if folder.exists() {
-                    fs::remove_dir_all(&folder)?;
-                }
-                sources.pack(&folder)?;
-                fs::write(place.join("made-of"), &wanted)?;
+            let _ = fs::remove_file(&stamp);
+            if folder.exists() {
+                fs::remove_dir_all(&folder)?;
             }
+            sources.pack(&folder)?;
+            fs::write(&stamp, &wanted)?;
             lock.unlock()?;
         }
+        lock.lock_shared()?;
+        Ok(Self {
+            folder,
+            _lock: lock,
+        })
     }
 
     /// Where it is.

@@ -91,7 +91,7 @@ impl Kubeadm {
         let version = parts::version(kubernetes)?;
         let stack = Stack::of(&version)?;
         let mut programs = bundle::programs(kubernetes)?;
-        let kubeadm = parts::kubeadm(kubernetes)?;
+        let kubeadm = kubernetes.join("kubeadm");
         programs.insert(format!("kubernetes/{version}/kubeadm"), kubeadm);
         let programs = Programs(programs);
         let config = config(stack, &version, programs.find("etcd")?.0);

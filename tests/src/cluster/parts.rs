@@ -1,4 +1,4 @@
-//! Debian's packages, unpacked by `tests/host/parts.sh` into a cache that outlives the checkout.
+//! Debian's packages and releases of Kubernetes, unpacked by `./x kubernetes` into a cache that outlives the checkout.
 
 use std::path::{Path, PathBuf};
 
@@ -76,35 +76,38 @@ impl Parts {
     }
 }
 
-/// The folder of the five programs of Kubernetes itself: `GATEHOUSE_KUBE_DIR`, or where `./x` puts them.
-///
-/// # Errors
-/// If they have not been built.
-pub fn kubernetes() -> Result<PathBuf> {
-    let folder = match std::env::var_os("GATEHOUSE_KUBE_DIR") {
-        Some(folder) => folder.into(),
-        None => cache()?.join("kubernetes-1.20.2"),
-    };
-    if !folder.join("kubelet").is_file() {
-        bail!(
-            "there is no Kubernetes in {}: `./x kubernetes` builds it",
-            folder.display()
-        );
-    }
-    Ok(folder)
+/// A release of Kubernetes that `tests/host/kubernetes.sh` downloads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kubernetes {
+    /// What tests, the demo and the playground run. `GATEHOUSE_KUBE_DIR` names another.
+    Current,
+    /// The minor release before it, which upgrades start from. `GATEHOUSE_KUBE_PREVIOUS_DIR` names another.
+    Previous,
+    /// One whose kubelet still has dockershim. `GATEHOUSE_KUBE_DOCKER_DIR` names another.
+    Docker,
 }
 
-/// kubeadm of the Kubernetes in a folder: the one in there, or what `./x` has built of the same version.
-///
-/// # Errors
-/// If there is none.
-pub fn kubeadm(folder: &Path) -> Result<PathBuf> {
-    let built = cache()?.join(format!("kubeadm-{}", version(folder)?));
-    let mut places = [folder, &built].map(|it| it.join("kubeadm")).into_iter();
-    places.find(|it| it.is_file()).with_context(|| {
-        let folder = folder.display();
-        format!("there is no kubeadm for {folder}: `./x test drills` builds one")
-    })
+impl Kubernetes {
+    /// The directory with its binaries.
+    ///
+    /// # Errors
+    /// If it has not been downloaded.
+    pub fn directory(self) -> Result<PathBuf> {
+        let (variable, version) = match self {
+            Self::Current => ("GATEHOUSE_KUBE_DIR", "1.34.3"),
+            Self::Previous => ("GATEHOUSE_KUBE_PREVIOUS_DIR", "1.33.4"),
+            Self::Docker => ("GATEHOUSE_KUBE_DOCKER_DIR", "1.20.3"),
+        };
+        let directory = match std::env::var_os(variable).filter(|it| !it.is_empty()) {
+            Some(directory) => directory.into(),
+            None => cache()?.join(format!("kubernetes-{version}")),
+        };
+        if !directory.join("kubelet").is_file() {
+            let directory = directory.display();
+            bail!("{directory} has no kubelet: run `./x kubernetes`, or set {variable}");
+        }
+        Ok(directory)
+    }
 }
 
 /// The version of the Kubernetes in a folder: `1.20.2`.
@@ -126,38 +129,6 @@ pub fn version(folder: &Path) -> Result<String> {
 pub fn minor(version: &str) -> Result<u16> {
     let minor = version.split('.').nth(1).and_then(|it| it.parse().ok());
     minor.with_context(|| format!("{version:?} is no version of Kubernetes"))
-}
-
-/// Those of the minor release after it, for upgrades: `GATEHOUSE_KUBE_NEXT_DIR`, or what `./x` has found. `None`: nobody has it.
-///
-/// # Errors
-/// If there is no home.
-pub fn next_kubernetes() -> Result<Option<PathBuf>> {
-    if let Some(folder) = std::env::var_os("GATEHOUSE_KUBE_NEXT_DIR") {
-        return Ok(Some(folder.into()));
-    }
-    let folder = cache()?.join("kubernetes-1.21.2");
-    let is_next = std::env::var_os("GATEHOUSE_KUBE_DIR").is_none() && folder.is_dir();
-    Ok(is_next.then_some(folder))
-}
-
-/// Those of a current release, for the containerd stack: `GATEHOUSE_KUBE_DIR` if it has one, or what `./x` has fetched.
-///
-/// # Errors
-/// If there is none.
-pub fn current_kubernetes() -> Result<PathBuf> {
-    let named = std::env::var_os("GATEHOUSE_KUBE_DIR").map(PathBuf::from);
-    for folder in named
-        .into_iter()
-        .chain([cache()?.join("kubernetes-1.34.3")])
-    {
-        if folder.is_dir() && minor(&version(&folder)?)? >= 32 {
-            return Ok(folder);
-        }
-    }
-    bail!(
-        "there is no current Kubernetes: `./x kubernetes` fetches one for x86, and GATEHOUSE_KUBE_DIR names any other"
-    )
 }
 
 fn cache() -> Result<PathBuf> {

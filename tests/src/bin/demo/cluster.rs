@@ -30,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 pub(crate) fn play(inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
     report.heading("Three bare hosts, the edge, and an operator");
     report.line("packs what clusters are installed from, if that has changed: half a minute");
-    let bundle = Bundle::get(Release::Newer)?;
+    let bundle = Bundle::current()?;
     let began = Instant::now();
     let names = [&[MASTER], &WORKERS[..]].concat();
     let site = Site::start("demo", &names, bundle.folder())?;
@@ -67,7 +67,7 @@ pub(crate) fn play(inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
 fn acts(site: &Site, report: &mut Report) -> Result<()> {
     let before = traces(site)?;
     apply(site, report)?;
-    let person = site.person(NAME, Release::Stable)?;
+    let person = site.person(NAME, Release::Newer)?;
     nodes(&person, report)?;
     shop(site, &person, report)?;
     stranger(site, report)?;

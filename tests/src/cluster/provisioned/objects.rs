@@ -5,7 +5,6 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 
 use crate::ca::Leaf;
-use crate::cluster::parts;
 
 /// Pods that answer with their names, and a Service before them.
 #[must_use]
@@ -51,17 +50,7 @@ pub fn ledger(name: &str, node: &str) -> String {
 #[must_use]
 pub fn disruption_budget(name: &str, least: u32) -> String {
     let spec = json!({"minAvailable": least, "selector": {"matchLabels": {"app": name}}});
-    // The first of them came with 1.21, and the other one went with 1.25.
-    let version = if parts::kubernetes()
-        .and_then(|it| parts::version(&it))
-        .and_then(|it| parts::minor(&it))
-        .is_ok_and(|it| it > 20)
-    {
-        "policy/v1"
-    } else {
-        "policy/v1beta1"
-    };
-    json!({"apiVersion": version, "kind": "PodDisruptionBudget", "metadata": {"name": name}, "spec": spec})
+    json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": name}, "spec": spec})
         .to_string()
 }
 

@@ -78,7 +78,7 @@ impl Storm {
             let token = made["token"].as_str().context("a new token")?;
             let token_file = format!("token-{tenant}");
             folder::write_secret(&home.join(&token_file), token)?;
-            let mut command = Command::new(binary("registrars")?);
+            let mut command = Command::new(binary("examples/registrars")?);
             let checked = SocketAddr::new(host.v4, CHECKED);
             command.arg(&storm.gate).arg(checked.to_string());
             for instance in 1..=plan.instances {

@@ -4,7 +4,6 @@
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -33,10 +32,8 @@ const AIMS: [(Transport, u16); 4] = [
 /// An address that the worker has for moments; the stranger knows where it will be.
 pub const MOMENTARY: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 99);
 
-/// One flood at a time: two would share the two cores, and each would take twice as long.
-static TURN: Mutex<()> = Mutex::new(());
 /// What was measured so far.
-static RESULTS: Mutex<Rows> = Mutex::new(Rows::new(
+static RESULTS: Rows = Rows::new(
     "nodeguard-floods",
     &[
         "what",
@@ -49,7 +46,7 @@ static RESULTS: Mutex<Rows> = Mutex::new(Rows::new(
         "delivered",
         "seconds",
     ],
-));
+);
 
 /// A scene with counters of its own, before and behind the guard.
 #[derive(Debug)]
@@ -58,7 +55,6 @@ pub struct Range {
     pub scene: Scene,
     /// Whether the stranger also aims at [`MOMENTARY`].
     pub is_momentary_aimed_at: bool,
-    _turn: MutexGuard<'static, ()>,
 }
 
 /// What is counted.
@@ -92,7 +88,7 @@ struct Flooded<T> {
 }
 
 impl Range {
-    /// A range without a daemon; the guard's files are not written yet. Waits until no other is there.
+    /// A range without a daemon; the guard's files are not written yet.
     ///
     /// # Errors
     /// As [`Scene::new`], and if the stranger does not reach the worker.
@@ -100,7 +96,6 @@ impl Range {
     /// # Panics
     /// If nft does not take what is to count.
     pub fn new(label: &str) -> Result<Self> {
-        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let scene = Scene::new(label)?;
         // Not of family inet: some of what is done here flushes that.
         for (family, address, peer) in [
@@ -148,7 +143,6 @@ impl Range {
         Ok(Self {
             scene,
             is_momentary_aimed_at: false,
-            _turn: turn,
         })
     }
 
@@ -335,8 +329,6 @@ impl Range {
             flooded.slowest,
         );
         RESULTS
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
             .add(row)
             .expect("the folder of results can be written to");
         assert_eq!(through, 0, "{what}: strangers got through");

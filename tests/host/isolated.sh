@@ -1,0 +1,46 @@
+#!/bin/sh
+# Cargo's target runner: `isolated.sh BINARY ARGUMENT...`, once for each test. A test of tests/ runs as root in mount, network and
+# PID namespaces of its own, and fails if it leaves anything there. Every other test runs as it is.
+set -eu
+
+case "${CARGO_PKG_NAME-} $* " in
+    *' --list '*) exec "$@" ;;
+    'gatehouse-tests '*) ;;
+    *) exec "$@" ;;
+esac
+[ "$(id -u)" = 0 ] || exec sudo --preserve-env "$0" "$@"
+[ $$ = 1 ] || exec unshare --mount --net --pid --uts --ipc --propagation private --fork --kill-child --mount-proc "$0" "$@"
+
+root=${0%/tests/host/*}
+PATH=$PATH:/usr/sbin:/sbin
+. "$root/tests/host/leftovers.sh"
+
+# own_tmp PATH...: a /tmp of our own, in which these paths are still there.
+own_tmp() {
+    mkdir /dev/shm/kept
+    for path in "$@"; do
+        case $path in /tmp/?*) top=${path#/tmp/} top=${top%%/*} ;; *) continue ;; esac
+        if [ -e "/dev/shm/kept/$top" ] || [ ! -d "/tmp/$top" ]; then continue; fi
+        mkdir "/dev/shm/kept/$top"
+        mount --bind "/tmp/$top" "/dev/shm/kept/$top"
+    done
+    mount -t tmpfs -o mode=1777 tmpfs /tmp
+    for kept in /dev/shm/kept/*; do
+        [ -d "$kept" ] || continue
+        mkdir "/tmp/${kept##*/}"
+        mount --move "$kept" "/tmp/${kept##*/}"
+        rmdir "$kept"
+    done
+    rmdir /dev/shm/kept
+    # Not the one below the new /tmp.
+    cd "$PWD"
+}
+
+mkdir -p /run/netns
+mount -t tmpfs tmpfs /run/netns
+mount -t sysfs sysfs /sys
+mount -t tmpfs -o mode=1777 tmpfs /dev/shm
+ip link set lo up
+own_tmp "$root" "$1" "${XDG_CACHE_HOME:-$HOME}" "${GATEHOUSE_KUBE_DIR-}" "${GATEHOUSE_KUBE_PREVIOUS_DIR-}" \
+    "${GATEHOUSE_KUBE_DOCKER_DIR-}"
+nothing_left_by env -u TMPDIR "$@"

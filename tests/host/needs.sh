@@ -1,0 +1,103 @@
+# shellcheck shell=sh disable=SC2154 # root, target, scratch and the functions are those of ./x
+# What tests, the cluster demo and the playground need, by name, and how each need is met. Read by ./x.
+set -eu
+
+# prepare NEEDS CARGO_ARGUMENT...: installs packages, then builds with these arguments while the rest is downloaded.
+prepare() {
+    needs=$1
+    shift
+    # shellcheck disable=SC2046,SC2086 # lists of words
+    set_up conda-forge:rust $NEEDS_BUILD $(packages_for $needs)
+    case " $needs " in *' rustfmt '*) check_format ;; esac
+    # shellcheck disable=SC2086
+    in_background "$root/x" download $needs
+    # Always the default selection of crates: cargo unifies features per selection, so `--package` would build most crates again.
+    stage build quick_cargo build --locked "$@"
+    # shellcheck disable=SC2086
+    stage downloads download $needs
+    case " $needs " in *' second-guard '*) stage 'second node guard' build_other_nodeguard ;; esac
+    case " $needs " in *' debs '*) stage 'two versions of each package' build_packages_to_upgrade ;; esac
+}
+
+only_download() {
+    # shellcheck disable=SC2046 # a list of words
+    set_up $(packages_for "$@")
+    stage downloads download "$@"
+    finish
+}
+
+# packages_for NEED...: Debian packages, in the form that set_up takes.
+packages_for() {
+    for need; do
+        case $need in
+            nextest | kubernetes*) echo "$NEEDS_CONDA" ;;
+            edge) echo "$NEEDS_EDGE faketime:faketime" ;;
+            etcd) echo "$NEEDS_ETCD" ;;
+            guard) echo "$NEEDS_GUARD" ;;
+            hosts) echo "$NEEDS_HOSTS" ;;
+            qemu) echo "$NEEDS_QEMU" ;;
+            bpf | second-guard) echo "$NEEDS_BPF" ;;
+            benches) echo "$NEEDS_BENCHES" ;;
+            debs) echo "$NEEDS_PACKAGES" ;;
+            schemathesis | checkov) echo 'python3-venv:/usr/lib/python3*/ensurepip/__main__.py' ;;
+            *:*) echo "$need" ;;
+        esac
+    done
+}
+
+# download NEED...: each is made once, under a lock, so a second call waits for the first.
+download() {
+    for need; do
+        case $need in
+            nextest) tool cargo-nextest "$NEXTEST" ;;
+            hosts) as_root_x make-host-root ;;
+            qemu) qemu_root ;;
+            parts) build_parts ;;
+            kubernetes*) fetch_kubernetes "$need" ;;
+            schemathesis | checkov) python_tool "$need" ;;
+        esac || return
+    done
+}
+
+# Our own functions as root, and with what our environment says of mirrors, proxies and where to build.
+as_root_x() {
+    if [ "$(id -u)" = 0 ]; then "$root/x" "$@"; else sudo --preserve-env "$root/x" "$@"; fi
+}
+
+# A second build of the node guard, with other BPF instructions: what an upgrade is tested with. The first one's libraries
+# serve it as well: with a test among what is built, cargo wants them with the same features.
+build_other_nodeguard() {
+    if [ ! -d "$target/other" ]; then
+        mkdir -p "$target/other/debug/deps"
+        cp -a "$target/debug/.fingerprint" "$target/debug/build" "$target/other/debug"
+        cp -a "$target"/debug/deps/lib* "$target/other/debug/deps"
+    fi
+    ebpf/build.sh other "$target/other.bpf.o" &&
+        NODEGUARD_BPF_OBJECT=$target/other.bpf.o cargo build --locked --bin nodeguard --test planes_agree \
+            --target-dir "$target/other"
+}
+
+# Two versions, so that there is something to upgrade from: of the node guard the other build.
+build_packages_to_upgrade() {
+    earlier=$target/other/programs
+    mkdir -p "$earlier"
+    ln -sf "$target/debug/router" "$target/debug/provisioner" "$target/other/debug/nodeguard" "$earlier"
+    # They are installed once, on this machine.
+    export DPKG_DEB_COMPRESSOR_TYPE=none
+    debian/build.sh "$earlier" 0.0.1 "$target/packages/before" &&
+        debian/build.sh "$target/debug" 0.0.2 "$target/packages/now"
+}
+
+# python_tool NAME: with every version and hash pinned. A copy of the list marks it as finished. Some leave files in TMPDIR.
+python_tool() (
+    TMPDIR=$scratch
+    export TMPDIR
+    tool_home=$target/tools/$1 pinned=$root/tests/$1/requirements.txt
+    mkdir -p "$target/tools" && exec 5>"$tool_home.lock" && flock 5 || return
+    if cmp -s "$pinned" "$tool_home/requirements.txt" && [ -x "$tool_home/bin/python" ]; then return; fi
+    rm -rf "$tool_home"
+    # Debian's own python3, whose venv was installed, whichever comes first in PATH.
+    /usr/bin/python3 -m venv "$tool_home" &&
+        "$tool_home/bin/pip" --disable-pip-version-check --quiet install --require-hashes --requirement "$pinned" &&
+        "$tool_home/bin/$1" --version && cp "$pinned" "$tool_home/requirements.txt"
+)

@@ -1,0 +1,7 @@
+//! Real clusters behind the router and the guard. Life-cycle scenarios are in `long`.
+
+#![allow(clippy::unwrap_used, reason = "a test may be blunt")]
+
+mod single;
+mod tenants;
+mod walkthrough;

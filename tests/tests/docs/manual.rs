@@ -1,0 +1,186 @@
+//! The manual says what is: each link leads somewhere, each command is known, each metric is listed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Instant, SystemTime};
+
+use harness::program;
+use harness::tool::Tool;
+use nodeguard::metrics::{Numbers, render};
+use router::observe::metrics::{Metrics, RegistrarMetrics};
+use serde_json::json;
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// Every page with its text.
+fn pages() -> Vec<(PathBuf, String)> {
+    let folders = ["", "docs", "docs/results"].map(|it| root().join(it));
+    let files = folders.iter().flat_map(|it| fs::read_dir(it).unwrap());
+    let pages = files.map(|it| it.unwrap().path());
+    pages
+        .filter(|it| it.extension().is_some_and(|it| it == "md"))
+        .map(|it| (it.clone(), fs::read_to_string(it).unwrap()))
+        .collect()
+}
+
+/// What a heading is reached by, as GitHub and GitLab have it.
+fn anchors(page: &str) -> BTreeSet<String> {
+    let headings = page.lines().filter(|it| it.starts_with('#'));
+    let anchor = |heading: &str| {
+        let text = heading.trim_start_matches('#').trim().to_lowercase();
+        let kept = text
+            .chars()
+            .filter(|it| it.is_alphanumeric() || " -_".contains(*it));
+        kept.map(|it| if it == ' ' { '-' } else { it }).collect()
+    };
+    headings.map(anchor).collect()
+}
+
+#[test]
+fn every_link_leads_somewhere() {
+    for (page, text) in pages() {
+        for link in text
+            .split("](")
+            .skip(1)
+            .filter_map(|it| it.split(')').next())
+        {
+            if link.contains("://") {
+                continue;
+            }
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = match file {
+                "" => page.clone(),
+                file => page.with_file_name(file),
+            };
+            assert!(target.exists(), "{}: {link}", page.display());
+            let known =
+                anchor.is_empty() || anchors(&fs::read_to_string(target).unwrap()).contains(anchor);
+            assert!(known, "{}: {link}", page.display());
+        }
+    }
+}
+
+/// ARCHITECTURE.md leads through the house: a module's path is that within the program whose section it stands in.
+#[test]
+fn every_path_of_the_architecture_is_there() {
+    let text = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
+    let mut program = "";
+    let mut count = 0;
+    for line in text.lines() {
+        if let Some(heading) = line.strip_prefix("## ") {
+            program = heading.split([':', ' ']).next().unwrap();
+        }
+        let quoted = line.split('`').skip(1).step_by(2);
+        for path in quoted.filter(|it| it.contains('/') && !it.contains(['*', ' '])) {
+            for path in alternatives(path) {
+                let within = root().join(program).join("src").join(&path);
+                let exists = [root().join(&path), within]
+                    .iter()
+                    .any(|it| it.exists() || it.with_extension("rs").exists());
+                assert!(exists, "{program}: {path}");
+                count += 1;
+            }
+        }
+    }
+    assert!(count > 60, "{count}");
+}
+
+/// `a/{b,c}` is two paths.
+fn alternatives(path: &str) -> Vec<String> {
+    let Some((before, rest)) = path.split_once('{') else {
+        return vec![path.to_owned()];
+    };
+    let (names, after) = rest.split_once('}').unwrap();
+    let names = names.split(',');
+    names.map(|it| format!("{before}{it}{after}")).collect()
+}
+
+/// The commands of a page's code blocks, in words: without comments, and quotes around patterns.
+fn commands(page: &str) -> impl Iterator<Item = Vec<String>> {
+    let blocks = page.split("\n```").skip(1).step_by(2);
+    let lines = blocks.flat_map(|it| it.lines().skip(1));
+    let lines = lines.map(|it| it.split(" #").next().unwrap());
+    let commands = lines.flat_map(|it| it.split("&&").flat_map(|it| it.split(" ; ")));
+    commands.map(|it| {
+        let words = it.split_whitespace();
+        let words = words.take_while(|it| *it != "&" && !it.starts_with('>'));
+        words.map(|it| it.trim_matches('\'').to_owned()).collect()
+    })
+}
+
+#[test]
+fn every_command_is_known() {
+    let programs = ["router", "nodeguard", "provisioner"];
+    let programs = programs.map(|it| (it, program::binary(it).unwrap()));
+    let programs = BTreeMap::from(programs);
+    let mut count = 0;
+    for (page, text) in pages() {
+        for command in commands(&text) {
+            let Some(program) = command.first().and_then(|it| programs.get(&**it)) else {
+                continue;
+            };
+            // Everything before it is looked at, and nothing is done.
+            let asked = Tool::new(&program.to_string_lossy())
+                .args(command[1..].iter().map(String::as_str).chain(["--help"]))
+                .run()
+                .unwrap();
+            let said = &asked.stderr;
+            assert!(
+                asked.status.success(),
+                "{}: {command:?}: {said}",
+                page.display()
+            );
+            count += 1;
+        }
+    }
+    assert!(count > 30, "{count}");
+}
+
+#[test]
+fn the_registrys_api_is_described_as_it_is_served() {
+    let file = root().join("docs/openapi.json");
+    let served = serde_json::to_string_pretty(&registry::api::document()).unwrap() + "\n";
+    if std::env::var_os("UPDATE_SCHEMAS").is_some_and(|value| value == "1") {
+        fs::write(&file, &served).unwrap();
+    }
+    let is_current = fs::read_to_string(file).unwrap_or_default() == served;
+    let update = "UPDATE_SCHEMAS=1 cargo test -p gatehouse-tests --test manual";
+    assert!(is_current, "docs/openapi.json is stale: run {update}");
+}
+
+#[test]
+fn every_metric_is_listed() {
+    let status = json!({
+        "node": "w1", "cluster": "acme", "role": "worker", "health": "ok", "problems": [], "drops": [],
+        "daemon": null,
+        "policy": {"origin": "files", "applied": 0, "nodes": 1, "routers": 1, "peers": 2, "ports": []},
+        "nftables": {"enforcing": true, "owned": true},
+        "bpf": {"loaded": true, "devices": []},
+    });
+    let numbers = Numbers {
+        status: &serde_json::from_value(status).unwrap(),
+        drops: &BTreeMap::new(),
+        unparsed: &[],
+        lost_events: 0,
+        reloads: (0, 0),
+    };
+    let now = Instant::now();
+    let all = [
+        Metrics::new(SystemTime::now()).render(),
+        RegistrarMetrics::new(now).render(now),
+        render(&numbers),
+    ];
+    let manual = fs::read_to_string(root().join("docs/metrics.md")).unwrap();
+    let helps = all.iter().flat_map(|it| it.lines());
+    let metrics = helps.filter_map(|it| it.strip_prefix("# HELP ")?.split_once(' '));
+    let rows = metrics.map(|(name, meaning)| format!("| `{name}` | {meaning} |"));
+    let missing: Vec<String> = rows.filter(|it| !manual.contains(it)).collect();
+    assert!(
+        missing.is_empty(),
+        "docs/metrics.md lacks:\n{}",
+        missing.join("\n")
+    );
+}

@@ -1,0 +1,93 @@
+//! A worker as people have it: Debian 12 with its own kernel, which has modules to load, AppArmor, and control groups of version 2.
+//! Needs root; a part of `./x test drills`.
+
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use harness::cluster::bundle::Bundle;
+use harness::cluster::parts::Release;
+use harness::cluster::provisioned::objects::{ingress, web};
+use harness::cluster::provisioned::{ClusterPlan, Person, Site, ZONE, shop};
+use harness::wait;
+
+/// Its processor is emulated.
+const PATIENCE: Duration = Duration::from_secs(300);
+
+/// The shop answers through the router and is held to its limit, and the worker answers no stranger.
+fn serves(site: &Site, person: &Person) {
+    wait::until("the shop to open", PATIENCE, || {
+        person
+            .get(&shop("acme-7"))
+            .ok()
+            .filter(|it| it.ends_with(" 200"))
+    })
+    .unwrap();
+    // Version 1 has no file of this name.
+    let limit = [
+        "exec",
+        "deploy/shop",
+        "--",
+        "cat",
+        "/sys/fs/cgroup/memory.max",
+    ];
+    let limit = wait::until("a way into the shop", PATIENCE, || {
+        person.kubectl(&limit).ok()
+    });
+    assert_eq!(limit.unwrap().trim(), (64 << 20).to_string());
+
+    let worker = site.host("w1");
+    let scopes = ["systemctl", "list-units", "--no-legend", "cri-containerd-*"];
+    assert_ne!(
+        worker.succeed(&scopes).unwrap(),
+        "",
+        "systemd knows no container"
+    );
+    for port in [10250, 10256, 31380, 31390] {
+        let place = SocketAddr::new(worker.host().v4, port);
+        let knock = || TcpStream::connect_timeout(&place, Duration::from_secs(2)).is_ok();
+        assert!(
+            site.fleet.routers[0].host.namespace.run(knock),
+            "the router at {port}"
+        );
+        assert!(!site.stranger.namespace.run(knock), "a stranger at {port}");
+    }
+}
+
+#[test]
+fn a_worker_with_debians_kernel_serves_reboots_and_becomes_what_it_was() {
+    let bundle = Bundle::current().unwrap();
+    let mut site = Site::start("debian-kernel", &["m1"], bundle.folder()).unwrap();
+    site.add_virtual_machine("w1").unwrap();
+    site.write_cluster(&ClusterPlan::new(1, 1)).unwrap();
+    let before = site.traces("w1").unwrap();
+    eprintln!("{}", site.apply().unwrap());
+
+    site.load_shop(&["w1"]).unwrap();
+    let person = site.person("acme-7", Release::Newer).unwrap();
+    let limited = ["set", "resources", "deploy/shop", "--limits=memory=64Mi"];
+    for object in [
+        web("shop", 0),
+        ingress(&format!("shop-apps-acme-7.{ZONE}"), "shop"),
+    ] {
+        person.kubectl_with(&["apply", "-f", "-"], &object).unwrap();
+    }
+    person.kubectl(&limited).unwrap();
+    person
+        .kubectl(&["scale", "deploy/shop", "--replicas=1"])
+        .unwrap();
+    serves(&site, &person);
+
+    let worker = site.host("w1");
+    let boot = || worker.succeed(&["cat", "/proc/sys/kernel/random/boot_id"]);
+    let first = boot().unwrap();
+    worker.run(&["systemctl", "--no-block", "reboot"]).unwrap();
+    wait::until("another boot", PATIENCE, || {
+        boot().ok().filter(|it| *it != first)
+    })
+    .unwrap();
+    serves(&site, &person);
+    site.settled().unwrap();
+
+    site.provision(&["destroy", "--yes"], 0).unwrap();
+    site.is_as_before("w1", &before).unwrap();
+}

@@ -1,0 +1,13 @@
+//! Every change to a cluster, on up to six hosts, while its parts fail.
+
+#![allow(clippy::unwrap_used, reason = "a test may be blunt")]
+
+mod authorities;
+mod beside_kubeadm;
+mod debian_kernel;
+mod kubeadm;
+mod kubeadm_current;
+mod masters;
+mod mishaps;
+mod upgrade;
+mod workers;

@@ -1,0 +1,219 @@
+//! What goes wrong around a cluster is named, is mended by one command, and loses nothing. Needs root; a part of
+//! `./x test drills`.
+
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use harness::cluster::bundle::Bundle;
+use harness::cluster::parts::{Kubernetes, Release};
+use harness::cluster::provisioned::{ClusterPlan, Site, shop};
+use harness::hosts::faketime::Clock;
+use harness::hosts::namespace::Namespace;
+use harness::results;
+use harness::wait;
+use serde_json::json;
+
+const ETCD_DISK: &str = "mount -t tmpfs -o size=400m,mode=700 tmpfs /var/lib/etcd";
+
+/// Nobody reaches this host's member, and it reaches nobody.
+const CUT: &str = "nft add table inet cut
+    for way in input output; do
+        nft \"add chain inet cut $way { type filter hook $way priority -400; }\"
+        nft \"add rule inet cut $way tcp dport 2380 drop\"
+        nft \"add rule inet cut $way tcp sport 2380 drop\"
+    done";
+
+fn plan() -> ClusterPlan {
+    ClusterPlan::new(3, 1)
+}
+
+/// A line of the table of mishaps.
+fn note(name: &str, told: &str, mended: &str) {
+    let json = json!({"mishap": name, "told": told, "mended": mended});
+    let row = format!("| {name} | {told} | {mended} |\n");
+    let part = format!("provisioner-mishap-{}", name.replace(' ', "-"));
+    results::write(&part, &json, &row).unwrap();
+}
+
+/// The first line that has these words.
+fn line<'a>(said: &'a str, words: &str) -> &'a str {
+    let line = said.lines().find(|it| it.contains(words));
+    line.unwrap_or_else(|| panic!("no {words} in {said}"))
+        .trim()
+}
+
+/// A port from which everything takes a tenth of a second longer in each direction.
+fn slow_way(from: &Namespace, to: SocketAddr) -> u16 {
+    let listener = from.run(|| TcpListener::bind("127.0.0.1:0")).unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let from = from.clone();
+    thread::spawn(move || {
+        while let Ok((client, _)) = listener.accept() {
+            let Ok(server) = from.run(|| TcpStream::connect(to)) else {
+                continue;
+            };
+            let back = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            for (mut input, mut output) in [(client, server), back] {
+                thread::spawn(move || {
+                    let mut chunk = vec![0; 64 << 10];
+                    while let Ok(read @ 1..) = input.read(&mut chunk) {
+                        thread::sleep(Duration::from_millis(100));
+                        if output.write_all(&chunk[..read]).is_err() {
+                            break;
+                        }
+                    }
+                    let _ = output.shutdown(Shutdown::Write);
+                });
+            }
+        }
+    });
+    port
+}
+
+/// Lets a unit start only while a command succeeds; always again with `/bin/true`.
+fn start_only_if(site: &Site, host: &str, unit: &str, command: &str) {
+    let host = site.host(host);
+    let path = format!("/etc/systemd/system/{unit}.service.d/mishap.conf");
+    let text = format!("[Service]\nExecStartPre={command}\n");
+    host.write(&path, text.as_bytes(), 0o644).unwrap();
+    host.succeed(&["systemctl", "daemon-reload"]).unwrap();
+}
+
+/// The others go on without the newcomer, whose entry is cleared away before it joins again.
+fn a_member_never_starts(site: &Site, host: &str) {
+    start_only_if(site, host, "etcd", "/bin/false");
+    site.provision(&["apply", "--yes"], 1).unwrap();
+    site.kubectl("m1", &["create", "configmap", "meanwhile"])
+        .unwrap();
+    site.host(host)
+        .succeed(&["systemctl", "stop", "etcd"])
+        .unwrap();
+    start_only_if(site, host, "etcd", "/bin/true");
+    let plan = site.provision(&["plan"], 2).unwrap().stdout;
+    let told = line(&plan, "has never started");
+    note("a member that never starts", told, "mend the host, `apply`");
+    site.apply().unwrap();
+    site.settled().unwrap();
+}
+
+/// The upgrade stops there, the other worker serves on, and what is advised takes this one back.
+fn a_worker_fails_its_upgrade(site: &mut Site) {
+    const KUBELET: &str = "/opt/gatehouse/bin/kubelet";
+    let plan = ClusterPlan::new(1, 2);
+    site.add_host("w2").unwrap();
+    site.write_cluster(&plan).unwrap();
+    site.apply().unwrap();
+    let person = site.open_shop("acme-7", &["w1", "w2"]).unwrap();
+    let old = site.host("w1").succeed(&["readlink", KUBELET]).unwrap();
+    let is_old = format!("/usr/bin/test {KUBELET} -ef {old}");
+    start_only_if(site, "w1", "kubelet", &is_old);
+
+    let next = Bundle::current().unwrap();
+    next.folder().clone_into(&mut site.bundle);
+    site.write_cluster(&plan).unwrap();
+    let upgrade = || {
+        let refused = site.provision(&["apply", "--yes"], 1).unwrap().stderr;
+        assert_eq!(
+            site.host("w2").succeed(&["readlink", KUBELET]).unwrap(),
+            old
+        );
+        let (told, back) = line(&refused, "or go back").split_once(": ").unwrap();
+        site.host("w1").succeed(&["sh", "-c", back]).unwrap();
+        start_only_if(site, "w1", "kubelet", "/bin/true");
+        site.apply().unwrap();
+        note(
+            "a worker whose new kubelet does not start",
+            &format!("{told}: …"),
+            "that command; or mend the host, `apply`",
+        );
+    };
+    person
+        .meanwhile("upgrade-in-which-a-worker-fails", &shop("acme-7"), upgrade)
+        .unwrap();
+    site.settled().unwrap();
+}
+
+#[test]
+fn whatever_breaks_is_named_and_mended() {
+    let bundle = Bundle::of(Kubernetes::Previous, Release::Newer).unwrap();
+    let names = ["m1", "m2", "m3", "w1"];
+    let mut site = Site::start("drills-mishaps", &names, bundle.folder()).unwrap();
+    site.host("m1").succeed(&["sh", "-c", ETCD_DISK]).unwrap();
+    site.write_cluster(&plan()).unwrap();
+    site.apply().unwrap();
+    let person = site
+        .given("first", &["kubeconfig"], "acme-7", Release::Newer)
+        .unwrap();
+    person.kubectl(&["create", "configmap", "kept"]).unwrap();
+
+    let clock = Clock::new("operator", "+60", &site.home).unwrap();
+    let mut wrong = site.start_provisioner_at(&clock, &["plan"]).unwrap();
+    let end = wrong.wait(Duration::from_secs(60)).unwrap();
+    assert_eq!(end.code(), Some(1));
+    let refused = wrong.log();
+    let told = line(&refused, "its clock is");
+    note("clocks a minute apart", told, "set the clock");
+
+    let config = std::fs::read_to_string(site.home.join("ssh_config")).unwrap();
+    let address = site.host("m1").host().v4;
+    let port = slow_way(&site.fleet.client.namespace, SocketAddr::new(address, 22));
+    let slow = format!("Host {address}\n  HostName 127.0.0.1\n  Port {port}\n{config}");
+    site.write("ssh_config", &slow).unwrap();
+    let began = Instant::now();
+    site.provision(&["plan"], 0).unwrap();
+    let took = format!("`plan` took {} s", began.elapsed().as_secs());
+    note("SSH with 200 ms more to and fro", &took, "–");
+    site.write("ssh_config", &config).unwrap();
+
+    // A member that nobody reaches is lost for the others, and its host can be reset all the same.
+    site.host("m2").succeed(&["sh", "-ec", CUT]).unwrap();
+    site.remove_hosts(&["m2"]).unwrap();
+    wait::until_true("etcd to miss its member", || {
+        let plan = site.provisioner(&["plan"]).unwrap().run().unwrap();
+        plan.stdout.contains("take its lost member out of etcd")
+    })
+    .unwrap();
+    site.apply().unwrap();
+    site.settled().unwrap();
+    note(
+        "a member cut off from the others",
+        "take its lost member out of etcd",
+        "`apply`, without it in the file",
+    );
+    let heal = ["nft", "delete", "table", "inet", "cut"];
+    site.host("m2").succeed(&heal).unwrap();
+    site.write_cluster(&plan()).unwrap();
+    a_member_never_starts(&site, "m2");
+
+    // A host that is no more.
+    site.remove_hosts(&["m3"]).unwrap();
+    let place = site.hosts.iter().position(|it| it.host().name == "m3");
+    let mut dead = site.hosts.remove(place.unwrap());
+    dead.kill().unwrap();
+    let refused = site.provision(&["apply", "--yes"], 1).unwrap().stderr;
+    let told = line(&refused, "--abandon HOST");
+    let told = told.split(": m3").next().unwrap();
+    note("a dead master", told, "`apply --abandon m3`");
+    let abandon = ["apply", "--yes", "--abandon", "m3"];
+    site.provision(&abandon, 0).unwrap();
+    site.settled().unwrap();
+
+    // Nothing is changed while what etcd holds cannot be kept.
+    let fill = "cat /dev/zero >/var/lib/etcd/fill 2>/dev/null || :";
+    site.host("m1").succeed(&["sh", "-c", fill]).unwrap();
+    site.remove_hosts(&["m2"]).unwrap();
+    let refused = site.provision(&["apply", "--yes"], 1).unwrap().stderr;
+    let told = line(&refused, "no space left");
+    note("a full disk under etcd", told, "make room, `apply`");
+    site.host("m1")
+        .succeed(&["rm", "/var/lib/etcd/fill"])
+        .unwrap();
+    site.apply().unwrap();
+    site.settled().unwrap();
+
+    a_worker_fails_its_upgrade(&mut site);
+    let kept = site.kubectl("m1", &["get", "configmap", "kept"]);
+    assert!(kept.is_ok(), "{kept:?}");
+}

@@ -1,0 +1,135 @@
+//! What a cluster's secrets rest on is replaced: the key that encrypts them, the authorities, and all certificates after they
+//! have ended. Needs root.
+
+use harness::cluster::bundle::Bundle;
+use harness::cluster::parts::Release;
+use harness::cluster::provisioned::{ClusterPlan, Site};
+use harness::wait;
+
+/// What etcd holds of the secret `kept`, as text.
+const RAW: &str = "/opt/gatehouse/bin/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/pki/ca.crt \
+    --cert=/etc/etcd/pki/root.crt --key=/etc/etcd/pki/root.key get --print-value-only /registry/secrets/default/kept | tr -cd '[:print:]'";
+
+/// Signs every certificate on a host again, so that it ended yesterday. Keys stay, and so does what they are for.
+const END: &str = r#"
+    for key in $(find /etc/kubernetes /etc/etcd /etc/flannel -name '*.key' ! -name '*ca.key' ! -name 'service-accounts.key'); do
+        crt=${key%.key}.crt
+        for ca in /var/tmp/authorities/*.crt; do
+            openssl verify -CAfile "$ca" "$crt" >/dev/null 2>&1 || continue
+            openssl x509 -x509toreq -in "$crt" -signkey "$key" -copy_extensions copyall -out /var/tmp/request
+            openssl x509 -req -in /var/tmp/request -CA "$ca" -CAkey "${ca%.crt}.key" -days -1 -set_serial 7 \
+                -copy_extensions copyall -out /var/tmp/ended.crt
+            cat /var/tmp/ended.crt >"$crt"
+            break
+        done
+    done
+    rm -r /var/tmp/authorities /var/tmp/request /var/tmp/ended.crt
+    systemctl restart --no-block $(systemctl list-units --plain --no-legend 'kube*' 'etcd*' 'flanneld*' 'gatehouse-masters*' | cut -d ' ' -f 1)
+"#;
+
+fn end_all_certificates(site: &Site) {
+    let authorities = [
+        ("cluster", "/etc/kubernetes/pki/ca"),
+        ("etcd", "/etc/etcd/pki/ca"),
+        ("front-proxy", "/etc/kubernetes/pki/front-proxy-ca"),
+    ];
+    for host in &site.hosts {
+        for (name, stem) in authorities {
+            for ending in ["crt", "key"] {
+                let text = site
+                    .host("m1")
+                    .succeed(&["cat", &format!("{stem}.{ending}")]);
+                let place = format!("/var/tmp/authorities/{name}.{ending}");
+                host.write(&place, text.unwrap().as_bytes(), 0o600).unwrap();
+            }
+        }
+    }
+    for host in &site.hosts {
+        host.succeed(&["sh", "-ec", END]).unwrap();
+    }
+}
+
+#[test]
+fn secrets_get_a_new_key_and_ended_certificates_new_ones() {
+    let bundle = Bundle::current().unwrap();
+    let site = Site::start("certificates", &["m1", "w1"], bundle.folder()).unwrap();
+    let plan = ClusterPlan::new(1, 1);
+    site.write_cluster(&plan).unwrap();
+    site.provision(&["apply", "--yes"], 0).unwrap();
+    let person = site.person("acme-7", Release::Newer).unwrap();
+    let kept = [
+        "create",
+        "secret",
+        "generic",
+        "kept",
+        "--from-literal=word=password",
+    ];
+    person.kubectl(&kept).unwrap();
+    let read = || person.kubectl(&["get", "secret", "kept", "-o", "jsonpath={.data.word}"]);
+
+    // Routers take up a single master again some seconds after it was down.
+    let is_read = || {
+        wait::until_true("the secret to be read", || {
+            read().is_ok_and(|it| it == "cGFzc3dvcmQ=")
+        })
+        .unwrap();
+    };
+
+    let raw = || site.host("m1").succeed(&["sh", "-c", RAW]).unwrap();
+    assert!(
+        raw().starts_with("k8s:enc:secretbox:v1:key-1:"),
+        "{}",
+        raw()
+    );
+    site.provision(&["certs", "rotate-encryption", "--yes"], 0)
+        .unwrap();
+    assert!(
+        raw().starts_with("k8s:enc:secretbox:v1:key-2:"),
+        "{}",
+        raw()
+    );
+    is_read();
+    let known = site
+        .host("m1")
+        .succeed(&["cat", "/etc/kubernetes/pki/encryption.yaml"]);
+    assert!(
+        !known.unwrap().contains("key-1"),
+        "the old key is forgotten"
+    );
+
+    let authority = || {
+        site.host("m1")
+            .succeed(&["cat", "/etc/kubernetes/pki/ca.crt"])
+            .unwrap()
+    };
+    let old = authority();
+    site.provision(&["certs", "rotate-ca", "--finish", "--yes"], 1)
+        .unwrap();
+    site.provision(&["certs", "rotate-ca", "--yes"], 0).unwrap();
+    assert!(
+        authority().starts_with(&old),
+        "the old one signs until the end"
+    );
+    site.provision(&["certs", "rotate-ca", "--finish", "--yes"], 0)
+        .unwrap();
+    assert!(!authority().contains(&old), "the old one is forgotten");
+    is_read();
+
+    let status = ["certs", "status", "--metrics", "acme-7.prom"];
+    let well = site.provision(&status, 0).unwrap().stdout;
+    assert!(well.contains("/etc/kubernetes/pki/apiserver.crt"), "{well}");
+    end_all_certificates(&site);
+    wait::until_true("the API to be down", || read().is_err()).unwrap();
+    let ended = site.provision(&status, 1).unwrap().stdout;
+    assert!(ended.contains("has ended"), "{ended}");
+    println!(
+        "{}",
+        site.provision(&["certs", "renew", "--yes"], 0)
+            .unwrap()
+            .stderr
+    );
+    is_read();
+    site.provision(&status, 0).unwrap();
+    site.provision(&["status"], 0).unwrap();
+    site.provision(&["plan"], 0).unwrap();
+}

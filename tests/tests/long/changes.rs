@@ -1,0 +1,149 @@
+//! A cluster gets other versions, hosts of another size and other addresses while people use it. Needs root.
+
+#![allow(
+    clippy::print_stdout,
+    reason = "what the provisioner says tells why a page failed"
+)]
+
+use std::fs;
+use std::net::IpAddr;
+
+use harness::cluster::bundle::Bundle;
+use harness::cluster::parts::{Kubernetes, Release};
+use harness::cluster::provisioned::objects::ledger;
+use harness::cluster::provisioned::{ClusterPlan, Person, RESIZE, Site, shop};
+use harness::wait;
+
+fn plan() -> ClusterPlan {
+    ClusterPlan {
+        name: "acme-7",
+        masters: 1,
+        workers: 2,
+        runtime: "containerd",
+        more: format!(
+            "{RESIZE}backup: {{recipients: backup.pub}}\nvolumes: {{count: 1, size: 1GiB}}\n"
+        ),
+    }
+}
+
+fn apply(site: &Site) {
+    println!("{}", site.apply().unwrap());
+}
+
+/// What a pod has written to its volume is still there.
+fn is_kept(person: &Person) {
+    let read = ["exec", "ledger-0", "--", "cat", "/data/word"];
+    wait::until_true("the ledger to have its word", || {
+        person.kubectl(&read).is_ok_and(|it| it.trim() == "kept")
+    })
+    .unwrap();
+}
+
+#[test]
+fn versions_sizes_and_addresses_change_while_people_use_it() {
+    let (old, new) = (
+        Bundle::of(Kubernetes::Previous, Release::Stable).unwrap(),
+        Bundle::current().unwrap(),
+    );
+    let mut site = Site::start("changes", &["m1", "w1", "w2"], old.folder()).unwrap();
+    site.write_cluster(&plan()).unwrap();
+    site.make_backup_key().unwrap();
+    site.edit_cluster("{name: w2,", "{name: w2, size: medium,")
+        .unwrap();
+    apply(&site);
+    let person = site.open_shop("acme-7", &["w1", "w2"]).unwrap();
+    let shop = shop("acme-7");
+    person
+        .kubectl_with(&["apply", "-f", "-"], &ledger("ledger", "w2"))
+        .unwrap();
+    wait::until_true("the ledger to open", || {
+        let write = [
+            "exec",
+            "ledger-0",
+            "--",
+            "sh",
+            "-c",
+            "echo kept >/data/word",
+        ];
+        person.kubectl(&write).is_ok()
+    })
+    .unwrap();
+
+    // Another etcd, and another Kubernetes.
+    new.folder().clone_into(&mut site.bundle);
+    site.write_cluster(&plan()).unwrap();
+    site.edit_cluster("{name: w2,", "{name: w2, size: medium,")
+        .unwrap();
+    let planned = site.provision(&["plan"], 2).unwrap().stdout;
+    for step in ["keep a snapshot of etcd", "update etcd"] {
+        assert!(planned.contains(step), "{planned}");
+    }
+    person
+        .meanwhile("upgrade-of-a-single-master", &shop, || apply(&site))
+        .unwrap();
+    site.settled().unwrap();
+    is_kept(&person);
+
+    // The way back is what was kept before.
+    let kept = ["backup", "create", "--kept", "--recipients", "backup.pub"];
+    let to = ["--output", "before.backup"];
+    site.provision(&[&kept[..], &to].concat(), 0).unwrap();
+    site.verify_backup("before.backup").unwrap();
+    // Others are taken by the masters themselves, each beside the ones before.
+    site.start_backup("m1").unwrap();
+    site.start_backup("m1").unwrap();
+    let taken = site.verify_backups_on("m1", "/var/backups/gatehouse");
+    assert!(taken.unwrap() >= 2);
+
+    // A worker of another size.
+    site.edit_cluster("size: medium, ", "").unwrap();
+    // Nobody tells Services for a while which pods have gone.
+    let restart = ["systemctl", "restart", "kube-controller-manager.service"];
+    site.host("m1").succeed(&restart).unwrap();
+    person
+        .meanwhile("another-size-for-a-worker", &shop, || {
+            assert_eq!(site.apply_with_resizes().unwrap(), ["w2"]);
+        })
+        .unwrap();
+    site.settled().unwrap();
+    is_kept(&person);
+    // Without its host it would be lost, which is said before.
+    let file = site.home.join("cluster.yaml");
+    let before = fs::read(&file).unwrap();
+    site.remove_hosts(&["w2"]).unwrap();
+    let planned = site.provision(&["plan"], 2).unwrap().stdout;
+    assert!(planned.contains("default/data-ledger-0"), "{planned}");
+    fs::write(&file, before).unwrap();
+
+    // Other addresses for a master and a worker.
+    let mut moved = Vec::new();
+    for name in ["m1", "w1"] {
+        let old = site.host(name).host().v4;
+        let IpAddr::V4(v4) = old else { panic!("{old}") };
+        let new = IpAddr::V4((u32::from(v4) + 100).into());
+        site.add_address(name, new).unwrap();
+        site.edit_cluster(&format!("address: {old}}}"), &format!("address: {new}}}"))
+            .unwrap();
+        moved.push((name, old, new));
+    }
+    person
+        .meanwhile("other-addresses", &shop, || apply(&site))
+        .unwrap();
+    let planned = site.provision(&["plan"], 0).unwrap().stderr;
+    assert!(planned.contains("take that address away"), "{planned}");
+    for (name, old, new) in &moved {
+        // With the first address of a network the kernel removes the others.
+        let script = "ip address delete $0/24 dev eth0; ip address replace $1/24 dev eth0";
+        let line = ["sh", "-c", script, &old.to_string(), &new.to_string()];
+        site.host(name).succeed(&line).unwrap();
+    }
+    apply(&site);
+    wait::until_true("the shop at its new addresses", || {
+        person.get(&shop).is_ok_and(|it| it.ends_with(" 200"))
+    })
+    .unwrap();
+    site.settled().unwrap();
+    let nodes = site.kubectl("m1", &["get", "nodes", "-o", "wide"]).unwrap();
+    assert!(nodes.contains(&moved[1].2.to_string()), "{nodes}");
+    site.provision(&["destroy", "--yes"], 0).unwrap();
+}

@@ -1,0 +1,21 @@
+//! Scenarios that take minutes, one per module. `scenarios.txt` lists the paths that each one covers.
+
+#![allow(clippy::unwrap_used, reason = "a test may be blunt")]
+
+mod boots;
+mod certificates;
+mod changes;
+mod checkov;
+mod docker;
+mod floods;
+mod grows;
+mod killed;
+mod mutants;
+mod nft_floods;
+mod official;
+mod packages;
+mod restored;
+mod schemathesis;
+mod storm;
+#[path = "../clusters/walkthrough.rs"]
+mod walkthrough;

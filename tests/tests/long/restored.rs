@@ -1,0 +1,127 @@
+//! A cluster comes back from a backup: onto the hosts that it is on, and onto bare ones. Needs root.
+
+use harness::cluster::bundle::Bundle;
+use harness::cluster::parts::Release;
+use harness::cluster::provisioned::{ClusterPlan, Person, Site};
+use harness::wait;
+
+fn plan(masters: usize) -> ClusterPlan {
+    ClusterPlan::new(masters, 1)
+}
+
+/// What was there when the backup was taken is there, what came later is not, and everything works.
+fn is_as_it_was(site: &Site, person: &Person) {
+    let secret = ["get", "secret", "kept", "-o", "jsonpath={.data.word}"];
+    // "password", as Secrets hold it: without the key that encrypts them nobody reads it.
+    assert_eq!(person.kubectl(&secret).unwrap(), "cGFzc3dvcmQ=");
+    let found = person
+        .kubectl(&["get", "configmaps", "-o", "name"])
+        .unwrap();
+    assert!(found.contains("configmap/kept"), "{found}");
+    assert!(!found.contains("configmap/later"), "{found}");
+    // Controllers work on what is new, and do not wait for revisions that they have seen.
+    person.kubectl(&["create", "namespace", "after"]).unwrap();
+    wait::until_true("a controller to see a new namespace", || {
+        let account = ["get", "serviceaccount", "default", "--namespace=after"];
+        person.kubectl(&account).is_ok()
+    })
+    .unwrap();
+    let nodes = person.kubectl(&["get", "nodes"]).unwrap();
+    assert!(
+        nodes.contains("w1") && !nodes.contains("NotReady"),
+        "{nodes}"
+    );
+    // Hosts that were made anew have got other networks for pods than the backup says.
+    let dns = ["deployment/coredns", "--namespace=kube-system"];
+    let restart = [&["rollout", "restart"], &dns[..]].concat();
+    person.kubectl(&restart).unwrap();
+    let status = [&["rollout", "status", "--timeout=90s"], &dns[..]].concat();
+    person.kubectl(&status).unwrap();
+    site.provision(&["plan"], 0).unwrap();
+}
+
+/// It fails if it is given a password that has been changed on the way. The file has its name only when it is complete.
+const COMMAND: &str = r#"backup:
+  recipients: backup.pub
+  command: [sh, -c, 'test "$0" = "s3cret \$HOME %h" && cat >/srv/new && mv /srv/new /srv/$$.backup', "s3cret $HOME %h"]
+"#;
+
+/// Masters that do not lead etcd have no backup, and must not give the program an empty one in place of the last.
+fn a_program_gets_whole_backups_only(site: &Site) {
+    let masters = ["m1", "m2", "m3"];
+    let more = COMMAND.to_owned();
+    site.write_cluster(&ClusterPlan { more, ..plan(3) })
+        .unwrap();
+    site.provision(&["apply", "--yes"], 0).unwrap();
+    // The lead may pass to one that has had its turn.
+    wait::until_true("a backup by the leader", || {
+        let taken = masters.map(|master| {
+            site.start_backup(master).unwrap();
+            site.verify_backups_on(master, "/srv").unwrap()
+        });
+        taken != [0; 3]
+    })
+    .unwrap();
+    let show = ["systemctl", "cat", "gatehouse-backup.service"];
+    let unit = site.host("m1").succeed(&show).unwrap();
+    assert!(!unit.contains("s3cret"), "everybody may read {unit}");
+
+    site.write_cluster(&plan(3)).unwrap();
+    site.provision(&["apply", "--yes"], 0).unwrap();
+    let timer = ["systemctl", "is-active", "gatehouse-backup.timer"];
+    assert_eq!(site.host("m1").run(&timer).unwrap().stdout, "inactive\n");
+    site.provision(&["plan"], 0).unwrap();
+}
+
+#[test]
+fn a_backup_brings_a_cluster_back_on_its_hosts_and_on_bare_ones() {
+    let bundle = Bundle::current().unwrap();
+    let names = ["m1", "m2", "m3", "w1"];
+    let site = Site::start("restored", &names, bundle.folder()).unwrap();
+    site.write_cluster(&plan(3)).unwrap();
+    site.provision(&["apply", "--yes"], 0).unwrap();
+    let person = site.person("acme-7", Release::Newer).unwrap();
+    let word = [
+        "create",
+        "secret",
+        "generic",
+        "kept",
+        "--from-literal=word=password",
+    ];
+    person.kubectl(&word).unwrap();
+    person.kubectl(&["create", "configmap", "kept"]).unwrap();
+
+    site.make_backup_key().unwrap();
+    let to = ["--recipients", "backup.pub", "--output", "acme-7.backup"];
+    let told = site.provision(&[&["backup", "create"], &to[..]].concat(), 0);
+    println!("{}", told.unwrap().stderr);
+    site.verify_backup("acme-7.backup").unwrap();
+    a_program_gets_whole_backups_only(&site);
+
+    person.kubectl(&["create", "configmap", "later"]).unwrap();
+    person.kubectl(&["delete", "configmap", "kept"]).unwrap();
+    person.kubectl(&["delete", "secret", "kept"]).unwrap();
+    let backup = ["acme-7.backup", "--identity", "backup.key"];
+    let restore = [&["restore", "--yes"], &backup[..]].concat();
+    site.provision(&restore, 0).unwrap();
+    is_as_it_was(&site, &person);
+    let left = site
+        .host("m1")
+        .succeed(&["ls", "/opt/gatehouse/store", "/var/lib/gatehouse"]);
+    assert!(
+        !left.unwrap().contains("snapshot"),
+        "the host keeps no snapshot"
+    );
+
+    // A host that is reset is one that `apply` would set up again.
+    site.provision(&["reset", "w1", "--yes"], 0).unwrap();
+    let planned = site.provision(&["plan"], 2).unwrap().stdout;
+    assert!(planned.contains("install kubelet"), "{planned}");
+
+    // Of the whole cluster nothing but the backup is left, and there is one master less to lose.
+    site.provision(&["destroy", "--yes"], 0).unwrap();
+    site.write_cluster(&plan(1)).unwrap();
+    site.provision(&["apply", "--yes"], 0).unwrap();
+    site.provision(&restore, 0).unwrap();
+    is_as_it_was(&site, &person);
+}

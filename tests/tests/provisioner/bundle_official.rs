@@ -1,0 +1,223 @@
+//! Bundles of official releases, with mirrors in place of their makers' servers. What is in the files is small and made up.
+
+use std::fs;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use harness::cluster::images::Image;
+use harness::cluster::makers::{Makers, Stock};
+use harness::program;
+use harness::servers::backend::{Backend, Conversation};
+use harness::tool::{Output, Tool};
+use serde_json::Value;
+
+const KUBERNETES: &str = "1.37.2";
+
+/// The mirrors, and a folder with the provisioner and what is installed with it.
+struct Scene {
+    folder: tempfile::TempDir,
+    makers: Makers,
+}
+
+/// What passes for a program of this machine: some 100 kB that are hard to compress.
+fn made_up(name: &str) -> Vec<u8> {
+    let mut bytes = fs::read("/proc/self/exe").unwrap()[..64].to_vec();
+    while bytes.len() < 100_000 {
+        let next = digest(&SHA256, &bytes[bytes.len() - 32..]);
+        bytes.extend(next.as_ref());
+        bytes.extend(name.as_bytes());
+    }
+    bytes
+}
+
+fn provisioner(folder: &Path, arguments: &[&str]) -> Output {
+    Tool::new(&folder.join("bin/provisioner").to_string_lossy())
+        .args(arguments)
+        .folder(folder)
+        .environment("SSL_CERT_FILE", &folder.join("ca.pem").to_string_lossy())
+        .run()
+        .unwrap()
+}
+
+impl Scene {
+    fn new() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("bin")).unwrap();
+        for name in ["provisioner", "nodeguard", "router"] {
+            let place = folder.path().join("bin").join(name);
+            if name == "provisioner" {
+                fs::copy(program::binary(name).unwrap(), place).unwrap();
+            } else {
+                fs::write(place, made_up(name)).unwrap();
+            }
+        }
+        let list = provisioner(folder.path(), &["bundle", "list", KUBERNETES, "--json"]);
+        let stock = Stock {
+            program: &|item| Ok(made_up(item)),
+            image: &|item, file| Image::new(item, &[]).save(file),
+        };
+        let list = serde_json::from_str(&list.stdout).unwrap();
+        let makers = Makers::start(folder.path(), &list, &stock).unwrap();
+        let newest = makers.file("https://dl.k8s.io/release/stable-1.37.txt");
+        fs::write(newest, format!("v{KUBERNETES}")).unwrap();
+        Self { folder, makers }
+    }
+
+    fn at(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn provisioner(&self, arguments: &[&str]) -> Output {
+        provisioner(self.folder.path(), arguments)
+    }
+
+    /// Makes a bundle of what the mirrors have.
+    fn create(&self, files: &str, output: &str) -> Output {
+        let mirrors = self.makers.arguments(files);
+        let mut line = vec!["bundle", "create", "--kubernetes=1.37"];
+        line.extend(["--downloads=downloads", "--output", output]);
+        line.extend(mirrors.iter().map(String::as_str));
+        self.provisioner(&line)
+    }
+}
+
+fn well(output: &Output) {
+    assert!(output.status.success(), "{}", output.stderr);
+}
+
+#[test]
+fn the_list_takes_the_versions_that_bundles_are_made_of() {
+    let provisioner = program::binary("provisioner").unwrap();
+    let list = |version: &[&str]| {
+        let list = Tool::new(&provisioner.to_string_lossy()).args(["bundle", "list"]);
+        list.args(version).run().unwrap()
+    };
+    for (version, shown) in [
+        (&[][..], "1.37.x"),
+        (&["1.36"], "1.36.x"),
+        (&["1.38.1"], "1.38.1"),
+    ] {
+        let table = list(version);
+        well(&table);
+        let address = format!("https://dl.k8s.io/release/v{shown}/");
+        assert!(table.stdout.contains(&address), "{}", table.stdout);
+    }
+    for wrong in ["1", "1.", "1.+37", "1.037", "2.37", "2.37.0", "1.37.2.1"] {
+        let refused = list(&[wrong]);
+        assert_eq!(refused.status.code(), Some(2), "{wrong}");
+        assert!(refused.stderr.contains("write 1.37, or 1.37.2"), "{wrong}");
+    }
+    assert!(list(&["1.31"]).stderr.contains("1.32 and newer"));
+}
+
+#[test]
+fn a_bundle_is_made_of_official_releases_and_again_without_them() {
+    let scene = Scene::new();
+    let files = scene.makers.files();
+    well(&scene.create(&files, "one.tar"));
+    let found = scene.provisioner(&["bundle", "verify", "one.tar", "--json"]);
+    well(&found);
+    let found: Value = serde_json::from_str(&found.stdout).unwrap();
+    assert_eq!(found["versions"]["kubernetes"], KUBERNETES);
+    let mut items = found["items"].as_array().unwrap().iter();
+    let pause = items.find(|it| it["name"] == "images/pause.tar").unwrap();
+    let image = pause["image"].as_str().unwrap();
+    assert!(image.starts_with("registry.k8s.io/pause:"), "{image}");
+
+    // A machine without a network gets the folder, and makes the same.
+    let line = ["bundle", "create", "--kubernetes=1.37", "--from=downloads"];
+    well(&scene.provisioner(&[&line[..], &["--output=two.tar"]].concat()));
+    let one = fs::read(scene.at("one.tar")).unwrap();
+    assert!(one == fs::read(scene.at("two.tar")).unwrap());
+
+    // What is whole is not asked for again, and what is half there goes on where it ended.
+    let address = scene.makers.address_of("runc");
+    let (_, path) = address.split_once("://").unwrap();
+    let runc = scene.at("downloads").join(path);
+    let bytes = fs::read(&runc).unwrap();
+    fs::remove_file(&runc).unwrap();
+    let part = runc.with_file_name(format!("{}.part", path.rsplit('/').next().unwrap()));
+    fs::write(part, &bytes[..60_000]).unwrap();
+    let log = scene.at("access.log");
+    fs::write(&log, "").unwrap();
+    well(&scene.create(&files, "three.tar"));
+    let log = fs::read_to_string(log).unwrap().to_lowercase();
+    let of_files = log
+        .lines()
+        .filter(|it| !it.contains("sha256") && !it.contains(".txt"));
+    let of_files: Vec<&str> = of_files.collect();
+    assert_eq!(of_files.len(), 1, "{log}");
+    let rest = format!("http/1.1\" 206 {}", bytes.len() - 60_000);
+    assert!(of_files[0].contains(&rest), "{log}");
+    assert!(one == fs::read(scene.at("three.tar")).unwrap());
+}
+
+/// Sends some of a file and hangs up.
+fn cut(folder: &Path, conversation: &mut Conversation) -> std::io::Result<()> {
+    const MOST: usize = 40_000;
+    let Some(request) = conversation.request()? else {
+        return Ok(());
+    };
+    let request = String::from_utf8_lossy(&request).into_owned();
+    let path = request.split(' ').nth(1).unwrap_or_default();
+    let bytes = fs::read(folder.join(path.trim_start_matches('/')))?;
+    let range = request.to_lowercase();
+    let range = range.split_once("range: bytes=").map(|(_, range)| range);
+    let from = range.and_then(|it| it.split('-').next()?.parse().ok());
+    let rest = &bytes[from.unwrap_or(0)..];
+    let mut answer = match from {
+        None => "HTTP/1.1 200 OK\r\n".to_owned(),
+        Some(from) => format!(
+            "HTTP/1.1 206 Partial Content\r\nContent-Range: bytes {from}-{}/{}\r\n",
+            bytes.len() - 1,
+            bytes.len()
+        ),
+    };
+    answer += &format!(
+        "Content-Length: {}\r\nConnection: close\r\n\r\n",
+        rest.len()
+    );
+    let mut answer = answer.into_bytes();
+    answer.write_all(&rest[..rest.len().min(MOST)])?;
+    conversation.send(answer)
+}
+
+#[test]
+fn a_line_that_is_cut_again_and_again_is_enough() {
+    let scene = Scene::new();
+    let folder = scene.at("files");
+    let address = scene.makers.address.port(80);
+    let line = Backend::start(address, move |it| cut(&folder, it)).unwrap();
+    well(&scene.create(&format!("http://{address}"), "bundle.tar"));
+    well(&scene.provisioner(&["bundle", "verify", "bundle.tar"]));
+    assert!(line.count("range: bytes=40000-") > 0, "nothing was cut");
+}
+
+#[test]
+fn what_is_missing_or_another_file_is_named_and_makes_no_bundle() {
+    let scene = Scene::new();
+    let files = scene.makers.files();
+    let address = scene.makers.address_of("runc");
+    let (_, name) = address.rsplit_once('/').unwrap();
+    let path = scene.makers.file(address);
+    let good = fs::read(&path).unwrap();
+
+    fs::write(&path, made_up("another")).unwrap();
+    let output = scene.create(&files, "bundle.tar");
+    assert_eq!(output.status.code(), Some(1));
+    let said = "it is not used";
+    assert!(output.stderr.contains(said), "{}", output.stderr);
+    assert!(output.stderr.contains(name), "{}", output.stderr);
+
+    fs::remove_file(&path).unwrap();
+    let output = scene.create(&files, "bundle.tar");
+    assert_eq!(output.status.code(), Some(1));
+    assert!(output.stderr.contains("404 Not Found"), "{}", output.stderr);
+    assert!(output.stderr.contains(name), "{}", output.stderr);
+    assert!(!scene.at("bundle.tar").exists());
+
+    // Once it is there again, nothing keeps the bundle.
+    fs::write(&path, good).unwrap();
+    well(&scene.create(&files, "bundle.tar"));
+}

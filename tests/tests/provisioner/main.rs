@@ -1,0 +1,7 @@
+//! The parts of the provisioner that need no cluster.
+
+#![allow(clippy::unwrap_used, reason = "a test may be blunt")]
+
+mod agent;
+mod balance;
+mod bundle_official;

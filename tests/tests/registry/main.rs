@@ -1,0 +1,14 @@
+//! The route registry and its registrars, on the embedded store and on real etcd.
+
+#![allow(clippy::unwrap_used, reason = "a test may be blunt")]
+
+mod drills;
+mod embedded_store;
+mod etcd_store;
+mod registrar;
+mod restore;
+mod single_router;
+mod stolen;
+mod store_suite;
+mod tickets;
+mod units;

@@ -1,0 +1,23 @@
+//! The router, from outside: real clients in front of it, NGINX or a recording backend behind it.
+
+#![allow(clippy::unwrap_used, reason = "a test may be blunt")]
+
+mod cli;
+mod clocks;
+mod deadlines;
+mod early_answers;
+mod far_clients;
+mod forwarding;
+mod http2;
+mod http2_endpoints;
+mod redirect;
+mod refusals;
+mod reload;
+mod routing;
+mod separate_hosts;
+mod streaming;
+mod tls;
+mod two_routers;
+mod upgrade;
+mod upstream_answers;
+mod virtual_address;
