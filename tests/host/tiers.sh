@@ -55,7 +55,7 @@ subject() {
         provisioner) needs='edge hosts docker-registry:docker-registry' crates=provisioner binaries=provisioner ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner' ;;
         harness) needs='edge hosts parts' crates=tests binaries=router ;;
-        docs) needs='edge guard python3:python3' crates='' binaries='router nodeguard provisioner' ;;
+        docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner' ;;
         fast) needs='' crates='config daemon certificates registry-client registry router nodeguard provisioner' binaries='' ;;
         *) wrong "test: there is no '$1'. Choose one of: $SUBJECTS fast long drills fresh" ;;
     esac
@@ -67,9 +67,9 @@ one_subject() {
     filter='none()' targets=
     [ "$which" = fast ] || { require_root; filter="binary_id(=gatehouse-tests::$which)" targets="--test $which"; }
     for crate in $crates; do
-        # The crate tests has the subjects' own binaries too, and doubles with unit tests.
+        # The crate tests has the subjects' own binaries too, and helper binaries with unit tests.
         if [ "$crate" = tests ]; then
-            filter="$filter + (package(gatehouse-tests) - kind(test))" targets="$targets --bin dns --bin flanneld --bin ingress"
+            filter="$filter + (package(gatehouse-tests) - kind(test))" targets="$targets --bin dns --bin flanneld --bin ingress --bin stage"
             continue
         fi
         filter="$filter + package(=$(sed -n '/^name = /{s/.*"\(.*\)"/\1/p;q;}' "$crate/Cargo.toml"))"

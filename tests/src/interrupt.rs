@@ -4,17 +4,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Result, bail};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 static FLAG: OnceLock<Arc<AtomicBool>> = OnceLock::new();
 
-/// Turns SIGINT and SIGTERM into a flag that [`check`] reads.
+/// Turns SIGINT, SIGTERM and SIGHUP into a flag that [`check`] reads.
 ///
 /// # Errors
 /// If the handlers cannot be installed.
 pub fn watch() -> Result<()> {
     let flag = FLAG.get_or_init(Default::default);
-    signal_hook::flag::register(signal_hook::consts::SIGINT, Arc::clone(flag))?;
-    signal_hook::flag::register(signal_hook::consts::SIGTERM, Arc::clone(flag))?;
+    for signal in [SIGINT, SIGTERM, SIGHUP] {
+        signal_hook::flag::register(signal, Arc::clone(flag))?;
+    }
     Ok(())
 }
 
@@ -27,7 +29,7 @@ pub fn is_interrupted() -> bool {
 /// Fails once one of the signals came.
 ///
 /// # Errors
-/// After SIGINT or SIGTERM.
+/// After one of them.
 pub fn check() -> Result<()> {
     if is_interrupted() {
         bail!("interrupted");

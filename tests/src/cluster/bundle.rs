@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs::{self, File};
+use std::io::{Read, Seek, SeekFrom, Take};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 
 use crate::cluster::images::Image;
 use crate::cluster::parts::{self, Kubernetes, Parts, Release};
@@ -153,6 +154,29 @@ impl Bundle {
     pub fn folder(&self) -> &Path {
         &self.folder
     }
+}
+
+/// Opens a file of any bundle, be that a directory or a tar archive.
+///
+/// # Errors
+/// If the bundle does not have it.
+pub fn open_item(bundle: &Path, name: &str) -> Result<Take<File>> {
+    if bundle.is_dir() {
+        let file = File::open(bundle.join(name));
+        return Ok(file
+            .with_context(|| format!("open {name} in {}", bundle.display()))?
+            .take(u64::MAX));
+    }
+    let mut file = File::open(bundle)?;
+    for entry in tar::Archive::new(File::open(bundle)?).entries_with_seek()? {
+        let entry = entry?;
+        let path = entry.path()?;
+        if path.strip_prefix(".").unwrap_or(&path) == Path::new(name) {
+            file.seek(SeekFrom::Start(entry.raw_file_position()))?;
+            return Ok(file.take(entry.size()));
+        }
+    }
+    bail!("bundle {} has no {name}", bundle.display())
 }
 
 /// Programs of a cluster with this Kubernetes, by their place among releases: `etcd/3.5.30/etcd`.

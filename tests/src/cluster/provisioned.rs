@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
+use crate::cluster::bundle;
 use crate::cluster::images::Image;
 use crate::edge::fleet::door::API_PORT;
 use crate::edge::fleet::{Fleet, FleetPlan};
@@ -177,7 +178,8 @@ impl Site {
             plan.name,
             self.kubernetes()?,
             plan.runtime,
-            self.bundle.display(),
+            // Quoted, whatever characters the path has.
+            serde_json::to_string(&self.bundle)?,
             door.host.v4,
             door.host.v4,
             self.fleet.home().display(),
@@ -204,7 +206,7 @@ impl Site {
 
     /// The version of Kubernetes in the bundle.
     fn kubernetes(&self) -> Result<String> {
-        let manifest = std::fs::read_to_string(self.bundle.join("bundle.json"))?;
+        let manifest = std::io::read_to_string(bundle::open_item(&self.bundle, "bundle.json")?)?;
         let manifest: serde_json::Value = serde_json::from_str(&manifest)?;
         let items = manifest["items"].as_array();
         let mut items = items.into_iter().flatten();

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
+mod playground;
 mod single;
 mod tenants;
 mod walkthrough;

@@ -1,0 +1,93 @@
+//! Bare hosts, a router with its registry, a bundle and `cluster.yaml`, kept running. Needs root.
+//!
+//! - `stage playground` opens an operator's shell there; `./x playground` runs it.
+//! - `stage MASTERS WORKERS [SPARE...]` is for scripts. It prints an env file that ends with `# ready`, and then reads one
+//!   order from each line of its standard input until that closes. Each is answered by `# ok` or `# failed: WHY`.
+//! - `stage bundle` packs the tests' bundle and prints its path.
+
+#![forbid(unsafe_code)]
+#![allow(clippy::print_stdout, reason = "people and scripts read it")]
+
+mod arguments;
+mod orders;
+mod playground;
+mod script;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, ensure};
+use harness::cluster::bundle::Bundle;
+use harness::cluster::provisioned::{Site, ZONE};
+use harness::tool::Tool;
+use harness::{interrupt, program};
+
+use arguments::{Arguments, Layout};
+
+fn main() -> ExitCode {
+    let words: Vec<String> = std::env::args().skip(1).collect();
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let (error, status) = match Arguments::parse(&words).map(run) {
+        Ok(Ok(status)) => return status,
+        Ok(Err(error)) => (error, 1),
+        Err(error) => (error, 2),
+    };
+    eprintln!("error: {error:#}");
+    ExitCode::from(status)
+}
+
+fn run(arguments: Arguments) -> Result<ExitCode> {
+    match arguments {
+        Arguments::Bundle => println!("{}", Bundle::current()?.folder().display()),
+        Arguments::Send(order) => playground::send(&order)?,
+        Arguments::Script(layout) => {
+            let bundle = std::env::var_os("STAGE_USE_BUNDLE").map(PathBuf::from);
+            with_site(&layout, bundle.as_deref(), script::serve)?;
+        }
+        Arguments::Playground(layout, bundle) => {
+            println!("Booting {}", layout.hosts().join(", "));
+            return with_site(&layout, bundle.as_deref(), playground::open);
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Boots the hosts, and removes everything when `action` returns. Without a bundle, the tests' own is used.
+fn with_site<T>(
+    layout: &Layout,
+    bundle: Option<&Path>,
+    action: impl FnOnce(&mut Site) -> Result<T>,
+) -> Result<T> {
+    let is_root = nix::unistd::geteuid().is_root();
+    ensure!(is_root, "booting hosts needs root: run this with sudo");
+    interrupt::watch()?;
+    // Dropped after the site, so that nobody packs the bundle again meanwhile.
+    let packed;
+    let bundle = match bundle {
+        Some(path) => verified(path).with_context(|| format!("bundle {}", path.display()))?,
+        None => {
+            packed = Bundle::current()?;
+            packed.folder().to_owned()
+        }
+    };
+    let hosts = layout.hosts();
+    let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
+    let mut site = Site::start("stage", &hosts, &bundle)?;
+    let plan = layout.plan();
+    site.write_cluster(&plan)?;
+    let router = site.fleet.routers[0].host.v4;
+    let names = ["api", "shop-apps"].map(|it| format!("{it}-{}.{ZONE}", plan.name));
+    let names = format!("127.0.0.1 localhost\n{router} {}\n", names.join(" "));
+    site.write("hosts", &names)?;
+    action(&mut site)
+}
+
+/// The absolute path of a bundle that the provisioner accepts.
+fn verified(bundle: &Path) -> Result<PathBuf> {
+    let bundle = bundle.canonicalize()?;
+    Tool::new(&program::binary("provisioner")?.to_string_lossy())
+        .args(["bundle", "verify"])
+        .args([&bundle])
+        .succeed()?;
+    Ok(bundle)
+}
