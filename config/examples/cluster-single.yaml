@@ -2,7 +2,7 @@
 # A single plan: one host that is master and worker.
 name: trial
 plan: single
-version: "1.20.2"
+version: "1.34.3"
 masters:
   - name: trial-1
     address: 10.0.9.11

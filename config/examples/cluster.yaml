@@ -2,7 +2,7 @@
 # A clustered plan: three masters, two workers.
 name: acme-7
 plan: clustered           # 1 to 3 masters (two only in passing), 1 to 5 workers
-version: "1.20.2"
+version: "1.34.3"
 allow_cgroup_v1: false    # from 1.35 on, workers need control groups of version 2 unless this is true
 
 masters:
@@ -75,7 +75,7 @@ volumes:
   count: 4                # on each worker
   size: 20GiB             # what each is taken for
 
-runtime: docker           # or containerd; default: docker before Kubernetes 1.24, then containerd
+runtime: containerd       # or docker; default: docker before Kubernetes 1.24, then containerd
 bundle: bundle.tar        # or a folder; `provisioner bundle --help`
 
 # Where the cluster's names are leased and announced. Default: nowhere.
