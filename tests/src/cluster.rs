@@ -9,6 +9,7 @@ pub mod libraries;
 pub mod makers;
 pub mod parts;
 pub mod provisioned;
+pub mod wait;
 pub mod watch;
 
 use aws_lc_rs::digest::{SHA256, digest};

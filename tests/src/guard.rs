@@ -2,6 +2,7 @@
 
 pub mod flood;
 pub mod isolation;
+pub mod knock;
 pub mod nftables;
 pub mod real_host;
 pub mod worker;

@@ -26,6 +26,7 @@ pub mod results;
 pub mod servers;
 #[allow(unsafe_code)]
 mod spawn;
+pub mod stopwatch;
 pub mod timeline;
 pub mod tool;
 pub mod wait;

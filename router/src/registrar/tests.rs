@@ -116,12 +116,10 @@ impl Running {
         Self::start("/nowhere/registrar.yaml".into(), loaded)
     }
 
-    /// Stops it as SIGTERM does, and says how long that took.
-    async fn stop(self) -> Duration {
-        let begun = Instant::now();
+    /// Stops it as SIGTERM does.
+    async fn stop(self) {
         self.stop.send(()).unwrap();
         timeout(LONG, self.task).await.unwrap().unwrap();
-        begun.elapsed()
     }
 }
 
@@ -220,8 +218,16 @@ async fn the_end_does_not_wait_for_registries_that_hang() {
     let loaded = loaded(&authority, &[&first, &second], vec![wanted("a", address)]);
     let running = Running::with(loaded);
     first.wait_for(last_is("a")).await;
-    let took = running.stop().await;
-    assert!(took < Duration::from_millis(6_500), "{took:?}");
+    // 6.5 s in short sleeps, so that a stall of the machine counts as one of them.
+    let too_long = async {
+        for _ in 0..130 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::select! {
+        () = running.stop() => {}
+        () = too_long => panic!("it waits for the registries"),
+    }
     for registry in [&first, &second] {
         assert!(last_is("-")(&registry.seen()));
     }

@@ -11,9 +11,10 @@ use anyhow::Result;
 use nix::net::if_::if_nametoindex;
 use serde_json::Value;
 
-use crate::guard::{Guard, Peer};
+use crate::guard::{Guard, Peer, knock};
 use crate::hosts::namespace::{Host, Network};
 use crate::tool::{Output, Tool};
+use crate::wait::PATIENCE;
 
 /// An isolated port of a worker with a server behind it.
 pub const KUBELET: u16 = 10250;
@@ -21,8 +22,6 @@ pub const KUBELET: u16 = 10250;
 pub const OPEN: u16 = 4000;
 /// A repair is promised within a second; a busy machine may take longer.
 pub const MENDED: Duration = Duration::from_secs(5);
-/// How long a connection may take; one that is dropped takes all of it.
-const CONNECTING: Duration = Duration::from_millis(400);
 
 /// A worker, its master, and a stranger, on one switch.
 #[derive(Debug)]
@@ -79,13 +78,20 @@ impl Scene {
         Ok(scene)
     }
 
-    /// Whether `from` can connect to a port of the worker and is answered.
+    /// Whether `from` can connect to a port of the worker and is answered. Waits long for it: for the opposite, use
+    /// [`Scene::is_shut`].
     #[must_use]
     pub fn reaches(&self, from: &Host, to: IpAddr, port: u16) -> bool {
         from.namespace.run(|| {
             let to = SocketAddr::new(to, port);
-            TcpStream::connect_timeout(&to, CONNECTING).is_ok_and(|it| echoes(it, b"hello"))
+            TcpStream::connect_timeout(&to, PATIENCE).is_ok_and(|it| echoes(it, b"hello"))
         })
+    }
+
+    /// Whether a connection attempt from `from` goes unaccepted.
+    #[must_use]
+    pub fn is_shut(&self, from: &Host, to: IpAddr, port: u16) -> bool {
+        knock::is_shut(&from.namespace, SocketAddr::new(to, port))
     }
 
     /// Strangers are kept out of the isolated port, and nobody else is kept out of anything.
@@ -97,7 +103,7 @@ impl Scene {
         for to in [self.worker.v4, self.worker.v6] {
             assert!(self.reaches(&self.master, to, KUBELET), "the peer to {to}");
             assert!(self.reaches(&self.stranger, to, OPEN), "an open port");
-            assert!(!self.reaches(&self.stranger, to, KUBELET), "a stranger");
+            assert!(self.is_shut(&self.stranger, to, KUBELET), "a stranger");
         }
     }
 
@@ -109,7 +115,7 @@ impl Scene {
         let to = SocketAddr::new(self.worker.v4, KUBELET);
         let stream = from
             .namespace
-            .run(|| TcpStream::connect_timeout(&to, Duration::from_secs(5)))?;
+            .run(|| TcpStream::connect_timeout(&to, PATIENCE))?;
         stream.set_nodelay(true)?;
         Ok(stream)
     }
@@ -184,11 +190,11 @@ pub fn pinned_link(pin: &Path) -> Option<Value> {
     })
 }
 
-/// Whether what is sent comes back within a moment.
+/// Whether what is sent comes back.
 #[must_use]
 pub fn echoes(mut stream: TcpStream, bytes: &[u8]) -> bool {
     let mut back = vec![0; bytes.len()];
-    stream.set_read_timeout(Some(CONNECTING)).is_ok()
+    stream.set_read_timeout(Some(PATIENCE)).is_ok()
         && stream.write_all(bytes).is_ok()
         && stream.read_exact(&mut back).is_ok()
         && back == bytes

@@ -1,7 +1,7 @@
 //! The provisioner makes a cluster on one bare host; people use it through the router; and the host becomes what it was
 //! before. Needs root.
 
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use harness::cluster::bundle::Bundle;
@@ -9,9 +9,8 @@ use harness::cluster::images::Image;
 use harness::cluster::parts::{Parts, Release};
 use harness::cluster::provisioned::objects::{ingress, web};
 use harness::cluster::provisioned::{ClusterPlan, Person, Site};
-use harness::wait;
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use harness::cluster::wait;
+use harness::guard::knock;
 
 /// Everything that people do with kubectl, through the router and with the guard on.
 fn use_kubectl(person: &Person, port: u16) {
@@ -39,7 +38,7 @@ fn use_kubectl(person: &Person, port: u16) {
     let mut forward = person
         .start(&name, &["port-forward", "svc/shop", &forwarded])
         .unwrap();
-    wait::until("the forwarded port to answer", PATIENCE, || {
+    wait::until("the forwarded port to answer", || {
         person
             .get(&format!("http://localhost:{port}/"))
             .ok()
@@ -159,13 +158,7 @@ pub(crate) fn run(bundle: &Bundle, runtime: &'static str, silence: Duration) {
     for name in ["shop", "blog"] {
         old.kubectl_with(&["apply", "-f", "-"], &web(name, 1))
             .unwrap();
-        old.kubectl(&[
-            "rollout",
-            "status",
-            &format!("deploy/{name}"),
-            "--timeout=60s",
-        ])
-        .unwrap();
+        old.wait_for_rollout(&[&format!("deploy/{name}")]).unwrap();
     }
     let silent = [
         "exec",
@@ -188,10 +181,8 @@ pub(crate) fn run(bundle: &Bundle, runtime: &'static str, silence: Duration) {
     let url = "https://shop-apps-solo.k8s.example.org/";
     let page = |wanted: &str| {
         let what = format!("{url} to answer with {wanted}");
-        wait::until(&what, PATIENCE, || {
-            old.get(url).ok().filter(|it| it.contains(wanted))
-        })
-        .unwrap_or_else(|error| panic!("{error:#}: {:?}", old.get(url)))
+        wait::until(&what, || old.get(url).ok().filter(|it| it.contains(wanted)))
+            .unwrap_or_else(|error| panic!("{error:#}: {:?}", old.get(url)))
     };
     let host = "shop-apps-solo.k8s.example.org";
     for service in ["shop", "blog"] {
@@ -218,11 +209,8 @@ pub(crate) fn run(bundle: &Bundle, runtime: &'static str, silence: Duration) {
     // Strangers reach no isolated port, the router does.
     let address = site.host("m1").host().v4;
     for port in [2379, 2380, 8443, 10250, 10256, 10257, 10259, 31380, 31390] {
-        let knock = || {
-            TcpStream::connect_timeout(&SocketAddr::new(address, port), Duration::from_millis(500))
-        };
-        let stranger = site.stranger.namespace.run(knock);
-        assert!(stranger.is_err(), "a stranger reaches {port}");
+        let is_shut = knock::is_shut(&site.stranger.namespace, SocketAddr::new(address, port));
+        assert!(is_shut, "a stranger reaches {port}");
     }
 
     std::thread::sleep(silence.saturating_sub(silent_since.elapsed()));

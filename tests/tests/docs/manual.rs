@@ -147,7 +147,7 @@ fn the_registrys_api_is_described_as_it_is_served() {
         fs::write(&file, &served).unwrap();
     }
     let is_current = fs::read_to_string(file).unwrap_or_default() == served;
-    let update = "UPDATE_SCHEMAS=1 cargo test -p gatehouse-tests --test manual";
+    let update = "UPDATE_SCHEMAS=1 ./x test docs manual::";
     assert!(is_current, "docs/openapi.json is stale: run {update}");
 }
 

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::{Kubernetes, Release};
 use harness::cluster::provisioned::{ClusterPlan, Site, shop};
+use harness::cluster::wait;
 use harness::hosts::faketime::Clock;
 use harness::hosts::namespace::Namespace;
 use harness::results;
-use harness::wait;
 use serde_json::json;
 
 const ETCD_DISK: &str = "mount -t tmpfs -o size=400m,mode=700 tmpfs /var/lib/etcd";

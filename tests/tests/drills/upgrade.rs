@@ -4,7 +4,7 @@
 use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::{Kubernetes, Release};
 use harness::cluster::provisioned::{ClusterPlan, Site, shop};
-use harness::wait;
+use harness::cluster::wait;
 
 fn plan() -> ClusterPlan {
     ClusterPlan::new(3, 2)

@@ -33,10 +33,10 @@ fn workers_come_and_go_as_disruption_budgets_allow() {
     site.write_cluster(&plan(5, "")).unwrap();
     during("workers-1-to-5");
     site.load_shop(&["w2", "w3", "w4", "w5"]).unwrap();
-    for command in [&["restart"][..], &["status", "--timeout=90s"]] {
-        let rollout = [&["rollout"], command, &["deploy/shop"]].concat();
-        person.kubectl(&rollout).unwrap();
-    }
+    person
+        .kubectl(&["rollout", "restart", "deploy/shop"])
+        .unwrap();
+    person.wait_for_rollout(&["deploy/shop"]).unwrap();
 
     // No pod of the shop may leave: workers with one are skipped, the others go.
     let budget = disruption_budget("shop", 2);

@@ -5,20 +5,18 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use aya::programs::{SchedClassifier, TcAttachType};
 use harness::folder::Folder;
+use harness::guard::knock;
 use harness::hosts::namespace::{Host, Network};
+use harness::wait::PATIENCE;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, sendmsg, socket};
 use nodeguard::bpf::{Device, Flags, Mode, Plane, State, Tables, teardown};
 
 use crate::frames::*;
-
-/// How long a connection may take; one that is dropped takes all of it.
-const CONNECTING: Duration = Duration::from_millis(400);
 
 /// A node that serves an isolated port and an open one, a peer of it, and a stranger.
 pub(crate) struct Scene {
@@ -106,7 +104,7 @@ impl Scene {
 
     pub(crate) fn reaches(&self, from: &Host, to: IpAddr, port: u16) -> bool {
         let to = SocketAddr::new(to, port);
-        let connect = || TcpStream::connect_timeout(&to, CONNECTING);
+        let connect = || TcpStream::connect_timeout(&to, PATIENCE);
         from.namespace.run(connect).is_ok()
     }
 
@@ -115,7 +113,11 @@ impl Scene {
         for to in [self.node.v4, self.node.v6] {
             assert!(self.reaches(&self.peer, to, KUBELET), "the peer");
             assert!(self.reaches(&self.stranger, to, OPEN), "an open port");
-            assert!(!self.reaches(&self.stranger, to, KUBELET), "a stranger");
+            let kubelet = SocketAddr::new(to, KUBELET);
+            assert!(
+                knock::is_shut(&self.stranger.namespace, kubelet),
+                "a stranger"
+            );
         }
     }
 

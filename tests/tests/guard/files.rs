@@ -182,12 +182,10 @@ fn a_removed_peer_is_cut_at_once_and_an_added_one_waits_for_nothing() {
         scene.guard.files.peers.push(with);
         scene.guard.write_peers().unwrap();
         scene.guard.reload(false).unwrap().unwrap();
-        // A SYN that is lost is sent again after a second.
-        let began = Instant::now();
+        let drops = || ["bpf", "nftables"].map(|plane| scene.guard.dropped(plane).unwrap());
+        let before = drops();
         assert!(echoes(scene.connect(&scene.stranger).unwrap(), b"new"));
-        let took = began.elapsed();
-        println!("{bpf}: an added peer is answered after {took:?}");
-        assert!(took < Duration::from_millis(900), "{took:?}");
+        assert_eq!(drops(), before, "{bpf}: its first SYN was dropped");
         // The one that was cut goes on: nobody has told its ends.
         stream.set_read_timeout(Some(wait::PATIENCE)).unwrap();
         stream.read_exact(&mut back).unwrap();

@@ -52,22 +52,25 @@ fn a_peer_may_come_by_any_device_that_leads_back_to_it() {
             let route = format!("route add {address}/{prefix} dev cable");
             ip(&master.namespace, &route);
         }
-        let both = |wanted: bool| {
-            let reached = [worker.v4, worker.v6].map(|to| scene.reaches(master, to, KUBELET));
-            reached == [wanted; 2]
-        };
+        let both = [worker.v4, worker.v6];
         // IPv6 asks for link-local addresses first, and those are not ready for a second.
         wait::until_true("the cable", || scene.reaches(master, worker.v6, OPEN)).unwrap();
-        assert!(both(false), "{bpf}: nothing leads back by the cable");
+        assert!(
+            both.iter().all(|to| scene.is_shut(master, *to, KUBELET)),
+            "{bpf}: nothing leads back by the cable"
+        );
         for subnet in ["10.77.0.0/24", "fd77::/64"] {
             ip(
                 &worker.namespace,
                 &format!("route add {subnet} dev cable metric 4000"),
             );
         }
-        wait::until_true("the peer by the second way", || both(true)).unwrap();
+        wait::until_true("the peer by the second way", || {
+            both.iter().all(|to| scene.reaches(master, *to, KUBELET))
+        })
+        .unwrap();
         assert!(scene.reaches(&scene.master, worker.v4, KUBELET));
-        assert!(!scene.reaches(&scene.stranger, worker.v4, KUBELET));
+        assert!(scene.is_shut(&scene.stranger, worker.v4, KUBELET));
         scene.finish();
     }
 }
@@ -113,15 +116,17 @@ fn a_gateway_that_its_file_names_lets_peers_through_and_nobody_else() {
     }
     scene.guard.write().unwrap();
     scene.guard.start().unwrap();
-    let reaches = |from: &Host| scene.reaches(from, inner.v4, KUBELET);
-    assert!(!reaches(&scene.master), "a node is no gateway by itself");
+    assert!(
+        scene.is_shut(&scene.master, inner.v4, KUBELET),
+        "a node is no gateway by itself"
+    );
     scene.guard.files.more = "gateway_for: [10.88.0.0/24]\n".to_owned();
     scene.guard.write_configuration().unwrap();
     scene.guard.reload(false).unwrap().unwrap();
     let reaches = |from: &Host, to| scene.reaches(from, to, KUBELET);
     assert!(reaches(&scene.master, inner.v4));
     assert!(reaches(&inner, scene.worker.v4), "and back");
-    assert!(!reaches(&scene.stranger, inner.v4));
+    assert!(scene.is_shut(&scene.stranger, inner.v4, KUBELET));
     scene.finish();
 }
 
@@ -152,8 +157,8 @@ fn a_machine_on_a_bridge_of_the_node_is_as_good_as_one_on_the_switch() {
         reaches(&scene.master, scene.worker.v4),
         "the master the node"
     );
-    assert!(!reaches(&scene.stranger, inner.v4));
-    assert!(!reaches(&scene.stranger, scene.worker.v4));
+    assert!(scene.is_shut(&scene.stranger, inner.v4, KUBELET));
+    assert!(scene.is_shut(&scene.stranger, scene.worker.v4, KUBELET));
     scene.finish();
 }
 
@@ -189,7 +194,7 @@ fn an_address_that_no_file_names_is_told_of_until_the_peers_know_it() {
         }
     });
     assert!(scene.reaches(&scene.master, floating, KUBELET));
-    assert!(!scene.reaches(&scene.stranger, floating, KUBELET));
+    assert!(scene.is_shut(&scene.stranger, floating, KUBELET));
     scene.finish();
 }
 
@@ -201,7 +206,7 @@ fn whom_nftables_drops_is_named() {
     scene.guard.start().unwrap();
     let Host { v4, v6, .. } = scene.stranger;
     for (from, to) in [(v4, scene.worker.v4), (v6, scene.worker.v6)] {
-        assert!(!scene.reaches(&scene.stranger, to, KUBELET));
+        assert!(scene.is_shut(&scene.stranger, to, KUBELET));
         let source = format!("\"source\":\"{from}\"");
         let line = ["\"dropped\"", "\"port\":10250", &source];
         scene.guard.wait_for_log(&line).unwrap();
@@ -235,8 +240,8 @@ fn a_policy_of_another_format_leaves_what_was_ever_shut_shut() {
     assert!(scene.reaches(&scene.stranger, scene.worker.v4, OPEN));
     let boot = scene.guard.run(&["boot"]).unwrap();
     assert!(boot.stderr.contains("format 99"), "{}", boot.stderr);
-    assert!(!scene.reaches(&scene.stranger, scene.worker.v4, OPEN));
-    assert!(!scene.reaches(&scene.stranger, scene.worker.v4, KUBELET));
+    assert!(scene.is_shut(&scene.stranger, scene.worker.v4, OPEN));
+    assert!(scene.is_shut(&scene.stranger, scene.worker.v4, KUBELET));
     scene.finish();
 }
 
@@ -259,7 +264,7 @@ fn what_ipvs_redirects_to_an_isolated_port_is_judged_behind_it() {
     let arrives = |from: &Host| {
         let count = || scene.on_worker("nft list counter inet redirects arrived");
         let before = count();
-        let _ = scene.reaches(from, scene.worker.v4, OPEN);
+        let _ = scene.is_shut(from, scene.worker.v4, OPEN);
         count() != before
     };
     let mut around = Surroundings::default();

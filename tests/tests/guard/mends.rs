@@ -308,7 +308,7 @@ fn devices_and_addresses_are_followed() {
     });
     let meanwhile = scene.guard.dropped("nftables").unwrap();
     println!("nftables dropped {meanwhile} meanwhile");
-    assert!(!scene.reaches(&scene.stranger, added.into(), KUBELET));
+    assert!(scene.is_shut(&scene.stranger, added.into(), KUBELET));
     scene.on_worker(&format!("ip address delete {added}/24 dev eth0"));
     // Not the line of its coming, which has both words, too.
     let went = "\"went\":\"[10.77.0.99";

@@ -4,7 +4,7 @@
 use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::Release;
 use harness::cluster::provisioned::{ClusterPlan, Site};
-use harness::wait;
+use harness::cluster::wait;
 
 /// What etcd holds of the secret `kept`, as text.
 const RAW: &str = "/opt/gatehouse/bin/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/pki/ca.crt \

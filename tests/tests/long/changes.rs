@@ -12,7 +12,7 @@ use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::{Kubernetes, Release};
 use harness::cluster::provisioned::objects::ledger;
 use harness::cluster::provisioned::{ClusterPlan, Person, RESIZE, Site, shop};
-use harness::wait;
+use harness::cluster::wait;
 
 fn plan() -> ClusterPlan {
     ClusterPlan {

@@ -11,10 +11,11 @@ use harness::cluster::images::Image;
 use harness::cluster::parts::{Parts, Release};
 use harness::cluster::provisioned::objects::{ask, disruption_budget, ingress, web, webhook};
 use harness::cluster::provisioned::{ClusterPlan, Site};
-use harness::wait;
+use harness::cluster::wait;
+use harness::guard::knock;
+use harness::wait::PATIENCE;
 
 const HOST: &str = "shop-apps-acme-7.k8s.example.org";
-const PATIENCE: Duration = Duration::from_secs(90);
 
 fn plan(masters: usize, workers: usize) -> ClusterPlan {
     ClusterPlan::new(masters, workers)
@@ -22,13 +23,18 @@ fn plan(masters: usize, workers: usize) -> ClusterPlan {
 
 /// The first questions to the API get no processor and run out of time. Nothing is taken for missing because of that.
 fn a_busy_master_changes_no_plan(site: &Site) {
-    const STARVES: &str = "until pkill -STOP -x kubectl; do :; done; \
+    // Fails if the plan was done before any kubectl was caught.
+    const STARVES: &str = "until pkill -STOP -x kubectl; do ! rm /run/planned 2>/dev/null || exit 1; done; \
         timeout 2 sh -c 'while :; do pkill -STOP -x kubectl; done'; :";
-    let plan = site.provisioner(&["plan"]).unwrap();
-    let plan = thread::spawn(|| plan.run().unwrap());
-    site.host("m1").succeed(&["sh", "-c", STARVES]).unwrap();
-    let planned = plan.join().unwrap();
-    assert!(planned.status.success(), "{planned:?}");
+    let master = site.host("m1");
+    wait::until_true("a plan whose kubectl is stopped", || {
+        let starves = master.tool(&["sh", "-c", STARVES]).unwrap();
+        let starves = thread::spawn(|| starves.run().unwrap());
+        site.provision(&["plan"], 0).unwrap();
+        master.succeed(&["touch", "/run/planned"]).unwrap();
+        starves.join().unwrap().status.success()
+    })
+    .unwrap();
 }
 
 #[test]
@@ -52,9 +58,7 @@ fn a_cluster_grows_loses_a_master_and_shrinks_while_people_use_it() {
     person
         .kubectl_with(&["apply", "-f", "-"], &ingress(HOST, "shop"))
         .unwrap();
-    person
-        .kubectl(&["rollout", "status", "deploy/shop", "--timeout=60s"])
-        .unwrap();
+    person.wait_for_rollout(&["deploy/shop"]).unwrap();
     let url = format!("https://{HOST}/");
     wait::until_true("the shop to open", || {
         person.get(&url).is_ok_and(|it| it.ends_with(" 200"))
@@ -75,10 +79,10 @@ fn a_cluster_grows_loses_a_master_and_shrinks_while_people_use_it() {
     }
 
     // The shop's pods spread over both workers.
-    for command in [&["restart"][..], &["status", "--timeout=60s"]] {
-        let rollout = [&["rollout"], command, &["deploy/shop"]].concat();
-        person.kubectl(&rollout).unwrap();
-    }
+    person
+        .kubectl(&["rollout", "restart", "deploy/shop"])
+        .unwrap();
+    person.wait_for_rollout(&["deploy/shop"]).unwrap();
 
     // Every API server reaches a webhook that runs in a pod.
     let ca = Ca::new("webhook").unwrap();
@@ -86,9 +90,7 @@ fn a_cluster_grows_loses_a_master_and_shrinks_while_people_use_it() {
     for object in webhook("webhook", &leaf) {
         person.kubectl_with(&["apply", "-f", "-"], &object).unwrap();
     }
-    person
-        .kubectl(&["rollout", "status", "deploy/webhook", "--timeout=60s"])
-        .unwrap();
+    person.wait_for_rollout(&["deploy/webhook"]).unwrap();
     person.kubectl(&["create", "namespace", "asked"]).unwrap();
     person
         .kubectl(&["label", "namespace", "asked", "asked=yes"])
@@ -97,15 +99,11 @@ fn a_cluster_grows_loses_a_master_and_shrinks_while_people_use_it() {
         .kubectl_with(&["apply", "-f", "-"], &ask("webhook", ca.pem()))
         .unwrap();
     for master in ["m1", "m2", "m3"] {
-        wait::until(
-            &format!("the webhook to be asked by {master}"),
-            PATIENCE,
-            || {
-                let made = site.kubectl(master, &["create", "configmap", "x", "--namespace=asked"]);
-                made.err()
-                    .filter(|it| format!("{it:#}").contains("a pod says no"))
-            },
-        )
+        wait::until(&format!("the webhook to be asked by {master}"), || {
+            let made = site.kubectl(master, &["create", "configmap", "x", "--namespace=asked"]);
+            made.err()
+                .filter(|it| format!("{it:#}").contains("a pod says no"))
+        })
         .unwrap_or_else(|error| {
             let made = site.kubectl(master, &["create", "configmap", "y", "--namespace=asked"]);
             panic!("{error:#}: {made:?}")
@@ -138,9 +136,10 @@ fn a_cluster_grows_loses_a_master_and_shrinks_while_people_use_it() {
         .unwrap();
     host.boot().unwrap();
     site.hosts.push(host);
-    let well = || site.provision(&["status"], 0);
-    wait::until("the cluster to be well again", PATIENCE, || well().ok())
-        .unwrap_or_else(|error| panic!("{error:#}: {:?}", well()));
+    wait::until_ok("the cluster to be healthy", || {
+        site.provision(&["status"], 0)
+    })
+    .unwrap();
 
     // One worker less, but the shop's disruption budget allows no pod to leave: all stays as it was.
     let budget = |least: u32| {
@@ -170,13 +169,13 @@ fn a_cluster_grows_loses_a_master_and_shrinks_while_people_use_it() {
     let nodes = site.kubectl("m1", &["get", "nodes"]).unwrap();
     assert!(!nodes.contains("w2"), "{nodes}");
     let etcd = SocketAddr::new(site.host("m1").host().v4, 2379);
-    let knock = || TcpStream::connect_timeout(&etcd, Duration::from_millis(500)).is_ok();
+    let connects = || TcpStream::connect_timeout(&etcd, PATIENCE).is_ok();
     assert!(
-        !site.host("w2").host().namespace.run(knock),
+        knock::is_shut(&site.host("w2").host().namespace, etcd),
         "w2 still reaches etcd"
     );
     assert!(
-        site.host("w1").host().namespace.run(knock),
+        site.host("w1").host().namespace.run(connects),
         "w1 does not reach etcd"
     );
     assert!(site.units("w2").unwrap().trim().is_empty());

@@ -16,9 +16,9 @@ use harness::cluster::makers::{Makers, Stock};
 use harness::cluster::parts::{Kubernetes, Parts, Release};
 use harness::cluster::provisioned::objects::{ingress, web};
 use harness::cluster::provisioned::{ClusterPlan, Person, Site, ZONE, shop};
+use harness::cluster::wait;
 use harness::program;
 use harness::tool::Tool;
-use harness::wait;
 
 /// One byte of a program that `plan` has checked.
 fn damage_is_named_in_what_was_whole_before(site: &Site) {

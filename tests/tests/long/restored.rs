@@ -1,9 +1,10 @@
 //! A cluster comes back from a backup: onto the hosts that it is on, and onto bare ones. Needs root.
 
+use anyhow::ensure;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::Release;
 use harness::cluster::provisioned::{ClusterPlan, Person, Site};
-use harness::wait;
+use harness::cluster::wait;
 
 fn plan(masters: usize) -> ClusterPlan {
     ClusterPlan::new(masters, 1)
@@ -13,7 +14,10 @@ fn plan(masters: usize) -> ClusterPlan {
 fn is_as_it_was(site: &Site, person: &Person) {
     let secret = ["get", "secret", "kept", "-o", "jsonpath={.data.word}"];
     // "password", as Secrets hold it: without the key that encrypts them nobody reads it.
-    assert_eq!(person.kubectl(&secret).unwrap(), "cGFzc3dvcmQ=");
+    let word = wait::until_ok("routers to take the masters back", || {
+        person.kubectl(&secret)
+    });
+    assert_eq!(word.unwrap(), "cGFzc3dvcmQ=");
     let found = person
         .kubectl(&["get", "configmaps", "-o", "name"])
         .unwrap();
@@ -26,17 +30,20 @@ fn is_as_it_was(site: &Site, person: &Person) {
         person.kubectl(&account).is_ok()
     })
     .unwrap();
-    let nodes = person.kubectl(&["get", "nodes"]).unwrap();
-    assert!(
-        nodes.contains("w1") && !nodes.contains("NotReady"),
-        "{nodes}"
-    );
+    wait::until_ok("the nodes to be ready", || {
+        let nodes = person.kubectl(&["get", "nodes"])?;
+        ensure!(
+            nodes.contains("w1") && !nodes.contains("NotReady"),
+            "{nodes}"
+        );
+        Ok(())
+    })
+    .unwrap();
     // Hosts that were made anew have got other networks for pods than the backup says.
     let dns = ["deployment/coredns", "--namespace=kube-system"];
     let restart = [&["rollout", "restart"], &dns[..]].concat();
     person.kubectl(&restart).unwrap();
-    let status = [&["rollout", "status", "--timeout=90s"], &dns[..]].concat();
-    person.kubectl(&status).unwrap();
+    person.wait_for_rollout(&dns).unwrap();
     site.provision(&["plan"], 0).unwrap();
 }
 

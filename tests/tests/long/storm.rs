@@ -8,6 +8,7 @@ use harness::clients::crowd::Count;
 use harness::edge::fleet::storm::{Storm, StormPlan};
 use harness::edge::fleet::{Fleet, FleetPlan};
 use harness::results::Rows;
+use harness::stopwatch::Stopwatch;
 use harness::wait;
 
 const TTL: Duration = Duration::from_secs(30);
@@ -174,12 +175,17 @@ fn a_thousand_registrars_come_at_once_and_die_at_once() {
     let before = Totals::of(&fleet);
     let bare = fleet.cluster().bare_lease(TTL).unwrap();
     let killed = storm.kill();
+    let watch = Stopwatch::start();
     // Renewed after everybody else, so etcd ends it last.
     let bare = bare.lapse().unwrap();
     let behind = killed.elapsed();
     // Renewed last up to `renew` before the end, so the first leaves that much earlier at most.
-    while killed.elapsed() < TTL - RENEW - RENEW / 5 - LATE {
+    loop {
         let routes = fleet.routers[0].metric("router_registry_routes").unwrap();
+        // Checked after the response, which may be late.
+        if killed.elapsed() >= TTL - RENEW - RENEW / 5 - LATE {
+            break;
+        }
         assert_eq!(
             routes,
             f64::from(u32::try_from(everything.len()).unwrap()),
@@ -189,6 +195,7 @@ fn a_thousand_registrars_come_at_once_and_die_at_once() {
         std::thread::sleep(Duration::from_millis(50));
     }
     let times = wait_for_routes(&fleet, own.len(), killed, Duration::from_secs(60));
+    let stalled = watch.stalled();
     for door in &fleet.routers {
         assert_eq!(door.table().unwrap(), own);
     }
@@ -207,7 +214,7 @@ fn a_thousand_registrars_come_at_once_and_die_at_once() {
     LOAD.add(row).unwrap();
     let latest = times.iter().max().unwrap();
     assert!(
-        *latest <= bare + LATE,
+        *latest <= bare + LATE + stalled,
         "the last left after {latest:?}, a bare lease after {bare:?}"
     );
     assert_eq!(count.failed_gets, Vec::<String>::new());

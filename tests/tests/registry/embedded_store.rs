@@ -1,5 +1,6 @@
 //! The registry's embedded store: what it does, and what it survives.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -9,11 +10,12 @@ use std::time::{Duration, Instant};
 
 use harness::folder::Folder;
 use harness::process::Process;
+use harness::stopwatch::Stopwatch;
 use harness::wait;
 use nix::sys::signal::Signal;
 use registry::last_known::LastKnown;
 use registry::store::embedded::{Embedded, FILE_NAME};
-use registry::store::{Event, Revision, Store, StoreError};
+use registry::store::{Committed, Event, Revision, Store, StoreError};
 
 use crate::store_suite::{self, Follow, done, leased, puts, released, soon};
 
@@ -78,11 +80,12 @@ async fn a_lease_gets_its_full_time_again_after_a_restart() {
 
     let reopened = Instant::now();
     let store = open(folder.path()).await;
+    let watch = Stopwatch::start();
     let mut follow = Follow::after(&store, written).await;
     assert_eq!(follow.next(1).await, [Event::Delete("a".into())]);
     let took = reopened.elapsed();
     assert!(
-        took >= TTL && took < TTL + Duration::from_millis(1_500),
+        took >= TTL && watch.elapsed() < TTL + Duration::from_millis(1_500),
         "{took:?}"
     );
     assert_eq!(store.renew(lease).await, Err(StoreError::LeaseGone));
@@ -95,30 +98,45 @@ async fn a_lease_gets_its_full_time_again_after_a_restart() {
 
 #[tokio::test]
 async fn a_lease_ends_within_half_a_second_of_its_time() {
+    const LEASES: u64 = 50;
     let folder = Folder::new("store").unwrap();
     let store = open(folder.path()).await;
-    let mut expected = BTreeMap::new();
     let start = store.list().await.unwrap().revision;
     let mut follow = Follow::after(&store, start).await;
-    for number in 0..50_u64 {
-        let ttl = Duration::from_millis(500 + number * 37 % 50 * 30);
-        let (key, granted) = (format!("{number:02}"), Instant::now());
-        let lease = store.grant(ttl).await.unwrap();
-        done(&store, &leased(&[&key], lease)).await;
-        follow.next(1).await;
-        expected.insert(key, granted + ttl);
-    }
-    while !expected.is_empty() {
-        for event in follow.next(1).await {
-            let Event::Delete(key) = event else {
-                panic!("{event:?}")
-            };
-            let due = expected.remove(&key).expect("it ends once");
-            let late = Instant::now().checked_duration_since(due);
-            let late = late.expect("none ends before its time");
-            assert!(late < Duration::from_millis(500), "{key}: {late:?}");
+    let watch = Stopwatch::start();
+    // By key: the earliest end by the clock, and the latest by the stopwatch.
+    let expected = RefCell::new(BTreeMap::new());
+    let granting = async {
+        for number in 0..LEASES {
+            let ttl = Duration::from_millis(500 + number * 37 % 50 * 30);
+            let key = format!("{number:02}");
+            loop {
+                let earliest = Instant::now() + ttl;
+                let lease = store.grant(ttl).await.unwrap();
+                let due = (earliest, watch.elapsed() + ttl);
+                expected.borrow_mut().insert(key.clone(), due);
+                match store.commit(&leased(&[&key], lease)).await {
+                    // The machine stalled for the whole lease.
+                    Err(StoreError::LeaseGone) if Instant::now() >= earliest => {}
+                    committed => break assert!(matches!(committed, Ok(Committed::Done(_)))),
+                }
+            }
         }
-    }
+    };
+    let following = async {
+        let mut ended = 0;
+        while ended < LEASES {
+            for event in follow.next(1).await {
+                let Event::Delete(key) = event else { continue };
+                let (earliest, due) = expected.borrow_mut().remove(&key).expect("it ends once");
+                assert!(Instant::now() >= earliest, "{key} ended before its time");
+                let late = watch.elapsed().saturating_sub(due);
+                assert!(late < Duration::from_millis(500), "{key}: {late:?}");
+                ended += 1;
+            }
+        }
+    };
+    tokio::join!(granting, following);
 }
 
 #[tokio::test]

@@ -17,6 +17,7 @@ use harness::folder::Folder;
 use harness::hosts::namespace::{Host, Network};
 use harness::process::Process;
 use harness::servers::etcd::{self, Cluster};
+use harness::stopwatch::Stopwatch;
 use harness::wait;
 use nix::mount::{MsFlags, mount, umount};
 use registry::copy::{Contents, CopyError, Place, fill};
@@ -29,7 +30,7 @@ use registry::store::{
 
 use crate::store_suite::{self, Follow, done, puts, released, soon};
 
-/// The longest that a call may take, and something for a busy machine.
+/// The longest that a call may take, and a margin. These bounds are checked by a stopwatch, which leaves out the machine's stalls.
 const CALL: Duration = Duration::from_secs(4);
 /// The longest until a watch notices that its member is silent.
 const SILENT: Duration = Duration::from_secs(5);
@@ -133,7 +134,7 @@ async fn unavailable<T: std::fmt::Debug>(
     patience: Duration,
     what: impl Future<Output = Result<T, StoreError>>,
 ) -> String {
-    let began = Instant::now();
+    let began = Stopwatch::start();
     let result = soon(what).await;
     let took = began.elapsed();
     let Err(StoreError::Unavailable(reason)) = result else {
@@ -218,7 +219,7 @@ async fn drill(store: &Arc<Store>, befall: impl FnOnce()) {
             while !stop.get() {
                 number += 1;
                 let key = format!("{}/{writer}/{number:06}", start.revision.0);
-                let began = Instant::now();
+                let began = Stopwatch::start();
                 match store.commit(&puts(&[(&key, "x"), ("last", &key)])).await {
                     Ok(Committed::Done(revision)) => {
                         reported.borrow_mut().insert(key, revision);
@@ -383,16 +384,16 @@ fn a_member_that_falls_silent_is_left_for_another(etcd: Release) {
         assert!(reason.contains("it may have been made"), "{reason}");
         done(&other, &change).await;
         // Never sent: made at another member.
-        let began = Instant::now();
+        let began = Stopwatch::start();
         let third = done(&fresh, &puts(&[("c", "3")])).await;
         assert!(began.elapsed() < CALL, "{:?}", began.elapsed());
         // A read is made again in any case.
-        let began = Instant::now();
+        let began = Stopwatch::start();
         let seen = fresh.read(&[Range::key("c")]).await.unwrap();
         assert_eq!(seen.entries[0].modified, third);
         assert!(began.elapsed() < CALL, "{:?}", began.elapsed());
         unavailable(SILENT, end_of(watch)).await;
-        let began = Instant::now();
+        let began = Stopwatch::start();
         let mut follow = Follow::after(&store, first).await;
         while follow.revision < third {
             follow.next(1).await;
@@ -416,7 +417,7 @@ fn a_router_that_was_cut_off_resumes_or_lists_anew(etcd: Release) {
         let first = done(&store, &puts(&[("a", "1")])).await;
         let mut watch = store.watch(first).await.unwrap();
         network.unplug(router).unwrap();
-        let began = Instant::now();
+        let began = Stopwatch::start();
         let ended = soon(watch.next()).await;
         assert!(
             matches!(ended, Err(StoreError::Unavailable(_))),

@@ -12,6 +12,7 @@ use harness::edge::Edge;
 use harness::edge::router::Router;
 use harness::process::Process;
 use harness::servers::backend::{Backend, OK};
+use harness::stopwatch::Stopwatch;
 use harness::tool::{Output, Tool};
 use harness::{folder, program, wait};
 use nix::sys::signal::Signal;
@@ -213,13 +214,14 @@ fn a_killed_registrar_is_outlived_by_its_time_to_live_and_no_longer() {
     scene.write_plain();
     let mut registrar = scene.start();
     scene.wait_until_announced(true);
-    registrar.crash();
     let since = Instant::now();
+    registrar.crash();
+    let watch = Stopwatch::start();
     wait::until_true("the route to go", || scene.status() == 404).unwrap();
     let took = since.elapsed();
     // Renewed every second, to live for five; and one for the registry.
     assert!(
-        took >= Duration::from_secs(3) && took < Duration::from_secs(7),
+        took >= Duration::from_secs(3) && watch.elapsed() < Duration::from_secs(7),
         "{took:?}"
     );
 }

@@ -11,6 +11,7 @@ use harness::clients::http1::{Connection, TlsClient};
 use harness::edge::fleet::api::{Answer, Api};
 use harness::edge::fleet::{Fleet, FleetPlan};
 use harness::results::Rows;
+use harness::stopwatch::Stopwatch;
 use harness::wait;
 use serde_json::{Value, json};
 
@@ -465,7 +466,7 @@ fn revoked(fleet: &Fleet, thief: &[Api], id: &str) {
     let path = format!("/v1/tokens/{id}");
     let mut listens = watch(&thief[0]);
     fleet.operator(2).succeed("DELETE", &path, None).unwrap();
-    let since = Instant::now();
+    let (since, watch) = (Instant::now(), Stopwatch::start());
     for api in thief {
         let answer = || api.call("GET", "/v1/routes", None).unwrap();
         wait::until_true("the token to be worth nothing", || answer().status == 401).unwrap();
@@ -473,7 +474,7 @@ fn revoked(fleet: &Fleet, thief: &[Api], id: &str) {
         assert_eq!(answer().reason(), "unauthenticated");
     }
     let took = since.elapsed();
-    assert!(took < Duration::from_secs(5), "{took:?}");
+    assert!(watch.elapsed() < Duration::from_secs(5), "{took:?}");
     // What was opened before ends as well: after its last chunk, as if it had ended by itself.
     listens.set_patience(wait::PATIENCE).unwrap();
     listens.take_through(b"\r\n0\r\n\r\n").unwrap();

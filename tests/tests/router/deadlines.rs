@@ -10,8 +10,7 @@ use harness::servers::backend::{Backend, OK};
 use harness::tool::Tool;
 
 /// Short against the answer below, long against a slow machine's hiccups between two bytes.
-const SHORT: &str =
-    "timeouts: {response_head: 2s, body_idle: 2s, client_idle: 2s, request_head: 2s}\n";
+const SHORT: &str = "timeouts: {response_head: 2s, body_idle: 2s, client_idle: 2s, request_head: 2s, upstream_idle: 2s}\n";
 
 /// An edge with short deadlines, whose backend answers byte by byte for twice as long, or never.
 fn edge(label: &str) -> (Edge, Backend) {
@@ -21,6 +20,13 @@ fn edge(label: &str) -> (Edge, Backend) {
         while let Some(head) = client.head()? {
             if head.windows(7).any(|part| part == b" /never") {
                 return client.until_closed();
+            }
+            if head.starts_with(b"GET /watch") {
+                client.send("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nx")?;
+                // The silence is what is tested.
+                sleep(Duration::from_secs(3));
+                client.send("x")?;
+                continue;
             }
             if head.starts_with(b"GET /short") {
                 client.send(OK)?;
@@ -59,6 +65,15 @@ fn an_answer_that_moves_outlives_every_deadline() {
             format!("{} 200", "x".repeat(20)),
             "{version}"
         );
+    }
+}
+
+#[test]
+fn a_response_that_falls_silent_outlives_the_other_idle_timeouts() {
+    let (edge, _backend) = edge("watch");
+    let _router = edge.start().unwrap();
+    for version in ["--http1.1", "--http2"] {
+        assert_eq!(ask(&edge, version, "/watch").trim(), "xx 200", "{version}");
     }
 }
 

@@ -86,27 +86,32 @@ fn an_upload_fills_a_long_line() {
     .unwrap();
     let _router = edge.start().unwrap();
     let tls = TlsClient::new(&edge.ca, &["h2"]);
-    let took = http2::run(async {
+    let window = http2::run(async {
         let address = line(edge.https[0]).await?;
-        let connection = H2Connection::open(&tls, address, HOST).await?;
-        let started = Instant::now();
-        for _ in 0..2 {
+        let mut client = h2::client::Builder::new();
+        client.max_send_buffer_size(LENGTH);
+        let connection = H2Connection::open_as(&client, &tls, address, HOST).await?;
+        let put = async || {
             let request = Request::put(format!("https://{HOST}/"))
                 .header("content-length", LENGTH)
                 .body(())?;
             let mut ready = connection.requests.clone().ready().await?;
-            let (answer, mut body) = ready.send_request(request, false)?;
+            anyhow::Ok(ready.send_request(request, false)?)
+        };
+        for _ in 0..2 {
+            let (answer, mut body) = put().await?;
             assert_eq!(send(&mut body, LENGTH, Duration::MAX).await?, LENGTH);
             assert_eq!(http2::read(answer).await?.status, 200);
         }
-        Ok(started.elapsed())
+        // What a new stream may send before it hears from the router.
+        let (_answer, mut body) = put().await?;
+        body.reserve_capacity(LENGTH);
+        Ok(poll_fn(|cx| body.poll_capacity(cx)).await.unwrap()?)
     })
     .unwrap();
-    // At 64 KiB for each round trip.
-    let before = 2 * WAY * u32::try_from(2 * LENGTH / (64 * 1024)).unwrap();
     assert!(
-        took < before / 4,
-        "{took:?}, where a small window takes {before:?}"
+        window >= 4 * 64 * 1024,
+        "{window} bytes for each round trip"
     );
 }
 

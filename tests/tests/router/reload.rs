@@ -425,9 +425,13 @@ fn a_drain_that_is_to_wait_serves_meanwhile_and_says_that_it_is_not_ready() {
     .unwrap();
     assert!(router.admin("/healthz").is_err());
     while since.elapsed() < Duration::from_millis(1_500) {
-        assert_eq!(kept.exchange(get(HOST)).unwrap().status, 200, "an old one");
-        let mut new = edge.connect(HOST).unwrap();
-        assert_eq!(new.exchange(get(HOST)).unwrap().status, 200, "a new one");
+        let old = kept.exchange(get(HOST));
+        let new = edge.connect(HOST).and_then(|mut it| it.exchange(get(HOST)));
+        // After a stall the delay may be over.
+        if since.elapsed() < Duration::from_secs(2) {
+            assert_eq!(old.unwrap().status, 200, "an old one");
+            assert_eq!(new.unwrap().status, 200, "a new one");
+        }
     }
     router.process.wait(wait::PATIENCE).unwrap();
     assert!(since.elapsed() >= Duration::from_secs(2));

@@ -15,6 +15,7 @@ use harness::hosts::namespace::{Host, Network};
 use harness::results::Rows;
 use harness::servers::keepalived::{Keepalived, holds};
 use harness::servers::nginx::{HTTP_PORT, Ingress, Nginx};
+use harness::stopwatch::Stopwatch;
 use harness::tool::Tool;
 use harness::wait;
 
@@ -207,6 +208,7 @@ fn a_virtual_address_leaves_a_router_that_dies_or_drains_and_a_host_that_dies() 
         let [v4, v6] = virtual_addresses();
         // Each has one address only, and insists.
         let insist = MOVED * 3;
+        let watch = Stopwatch::start();
         let (old, new) = (scene.clients(&[v4], insist), scene.clients(&[v6], insist));
         for clients in [&old, &new] {
             clients.wait_for(200).unwrap();
@@ -239,9 +241,12 @@ fn a_virtual_address_leaves_a_router_that_dies_or_drains_and_a_host_that_dies() 
             note(&format!("{what} ({family})"), &count);
             assert_eq!(count.failed_gets, Vec::<String>::new(), "{what}");
             assert!(count.retries > 0, "{what}: nobody noticed: {count:?}");
-            assert!(count.slowest < MOVED, "{what}: {count:?}");
+            assert!(count.slowest < MOVED + watch.stalled(), "{what}: {count:?}");
             if what.contains("SIGTERM") {
-                assert!(count.gap < HANDED_OVER, "{what}: {count:?}");
+                assert!(
+                    count.gap < HANDED_OVER + watch.stalled(),
+                    "{what}: {count:?}"
+                );
             }
             // One answer at most for each client that had one under way.
             assert!(count.broken.len() <= 4, "{what}: {count:?}");

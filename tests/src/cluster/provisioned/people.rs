@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 
 use super::{Site, ZONE};
 use crate::cluster::parts::{Parts, Release};
+use crate::cluster::wait;
 use crate::folder;
 use crate::hosts::namespace::Namespace;
 use crate::process::Process;
@@ -137,6 +138,15 @@ impl Person {
             output.stderr
         );
         Ok(output.stdout)
+    }
+
+    /// Waits until `kubectl rollout status` with these arguments succeeds.
+    ///
+    /// # Errors
+    /// On timeout, with what kubectl said last.
+    pub fn wait_for_rollout(&self, arguments: &[&str]) -> Result<()> {
+        let status = [&["rollout", "status", "--timeout=60s"], arguments].concat();
+        wait::until_ok("a rollout to complete", || self.kubectl(&status)).map(drop)
     }
 
     /// A `kubectl` that goes on until it is ended.

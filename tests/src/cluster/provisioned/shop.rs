@@ -6,7 +6,7 @@ use super::objects::{disruption_budget, ingress, web};
 use super::{Person, Site, ZONE};
 use crate::cluster::images::Image;
 use crate::cluster::parts::{Parts, Release};
-use crate::wait;
+use crate::cluster::wait;
 
 /// Where the shop of a cluster is.
 #[must_use]
@@ -31,8 +31,7 @@ impl Site {
             person.kubectl_with(&["apply", "-f", "-"], &object)?;
         }
         let url = shop(cluster);
-        let status = ["rollout", "status", "deploy/shop", "--timeout=60s"];
-        person.kubectl(&status)?;
+        person.wait_for_rollout(&["deploy/shop"])?;
         // On every worker: routers ask them in turn.
         wait::until_true("the shop to open", || {
             (0..10).all(|_| person.get(&url).is_ok_and(|it| it.ends_with(" 200")))

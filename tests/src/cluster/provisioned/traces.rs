@@ -54,7 +54,7 @@ impl Site {
     /// Insists that a host has these [traces](Site::traces) and no others.
     ///
     /// # Errors
-    /// With what came and what went, a line each: `./x test` repeats such lines at its end.
+    /// With what came and what went, a line each.
     pub fn is_as_before(&self, host: &str, before: &[String]) -> Result<()> {
         let mut after = self.traces(host)?;
         // The kernel and systemd clear away behind ended processes in their own time.

@@ -14,6 +14,9 @@ use crate::results;
 /// The longest that a write may wait for another master.
 const LONGEST_GAP: Duration = Duration::from_secs(60);
 
+/// Between two rounds of curl and kubectl, which would otherwise take a core from the cluster.
+const PAUSE: Duration = Duration::from_millis(200);
+
 /// What people noticed.
 #[derive(Debug, Default)]
 pub struct Noticed {
@@ -131,6 +134,7 @@ impl Person {
                 noticed.longest_gap = noticed.longest_gap.max(last.elapsed());
                 last = Instant::now();
             }
+            thread::sleep(PAUSE);
         }
         noticed.longest_gap = noticed.longest_gap.max(last.elapsed());
         noticed.took = began.elapsed();

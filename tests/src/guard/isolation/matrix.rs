@@ -362,12 +362,12 @@ fn difference(
 }
 
 /// Keeps this thread on one CPU for as long as it lives.
-struct Pin {
+pub(crate) struct Pin {
     before: CpuSet,
 }
 
 impl Pin {
-    fn here() -> Result<Self> {
+    pub(crate) fn here() -> Result<Self> {
         let before = sched_getaffinity(Pid::from_raw(0))?;
         let mut one = CpuSet::new();
         let cpu = sched_getcpu()?;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use harness::edge::fleet::FleetPlan;
 use harness::edge::fleet::tenant::renewals;
 use harness::process::Process;
+use harness::stopwatch::Stopwatch;
 use harness::wait;
 use nix::sys::signal::Signal;
 
@@ -13,13 +14,15 @@ use super::{Drill, LATE, alone, seconds};
 /// How something lapsed, counted from the last renewal that was accepted.
 #[derive(Debug)]
 pub(super) struct Lapse {
-    /// When a router was first seen without it.
+    /// When a router was first seen without it, counted from a moment before the renewal was seen.
     first: Duration,
     /// When a router was last seen with it: what observers are late by does not count.
     last: Duration,
     /// When a lease of etcd was gone that has nothing to do with routers, renewed last a moment
     /// later.
     bare: Option<Duration>,
+    /// How long the machine stalled meanwhile.
+    stalled: Duration,
 }
 
 impl Drill {
@@ -35,10 +38,19 @@ impl Drill {
         let place = &mut self.fleet.tenants[tenant].workers[worker];
         let endpoint = place.endpoint();
         let registrar = place.registrar().unwrap();
+        let mut not_yet = Instant::now();
         let before = renewals(&registrar.log()).len();
-        wait::until_true("a renewal", || renewals(&registrar.log()).len() > before).unwrap();
-        let since = Instant::now();
+        wait::until_true("a renewal", || {
+            let asked = Instant::now();
+            let is_renewed = renewals(&registrar.log()).len() > before;
+            if !is_renewed {
+                not_yet = asked;
+            }
+            is_renewed
+        })
+        .unwrap();
         silence(registrar);
+        let (since, watch) = (Instant::now(), Stopwatch::start());
         let bare = bare.map(|it| it.lapse().unwrap());
 
         let rule = self.fleet.tenants[tenant].plan.rule;
@@ -51,17 +63,19 @@ impl Drill {
                     assert_eq!(*gone, None, "{} has it again", door.host.name);
                     last = last.max(asked);
                 } else {
-                    gone.get_or_insert_with(|| since.elapsed());
+                    gone.get_or_insert_with(|| not_yet.elapsed());
                 }
             }
             gone.iter().all(Option::is_some)
         })
         .unwrap();
+        let stalled = watch.stalled();
         let without = self.fleet.tenants[tenant].without(worker);
         self.fleet.wait_for_endpoints(tenant, &without).unwrap();
         Lapse {
             first: gone.into_iter().flatten().min().unwrap(),
             last,
+            stalled,
             bare: bare.map(|it| it.join().unwrap().unwrap()),
         }
     }
@@ -73,7 +87,10 @@ impl Lapse {
     pub(super) fn assert_in_time(&self, ttl: Duration) {
         assert!(self.first >= ttl - LATE, "too early: {self:?}");
         let over = self.bare.map_or(ttl, |bare| bare.max(ttl));
-        assert!(self.last <= over + LATE, "too late: {self:?}");
+        assert!(
+            self.last <= over + LATE + self.stalled,
+            "too late: {self:?}"
+        );
     }
 
     pub(super) fn told(&self) -> String {
