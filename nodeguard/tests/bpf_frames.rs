@@ -1,5 +1,5 @@
 //! The parser and the decision, on the host. That the kernel's programs do the same is tested in
-//! `tests/tests/ns_bpf_frames.rs`.
+//! `tests/tests/guard/bpf_frames.rs`.
 
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 

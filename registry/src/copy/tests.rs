@@ -1,4 +1,4 @@
-//! From one embedded store to another; etcd's side runs on a real one (`tests/tests/ns_registry_store.rs`).
+//! From one embedded store to another; etcd's side runs on a real one (`tests/tests/registry/etcd_store.rs`).
 
 use tempfile::TempDir;
 
