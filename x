@@ -316,7 +316,11 @@ demo_cluster() {
 }
 
 playground() {
-    case " $* " in *' --bundle'[\ =]*) kubernetes= ;; *) kubernetes=kubernetes ;; esac
+    case " $* " in
+        *' --help '* | *' -h '*) help && exit ;;
+        *' --bundle'[\ =]*) kubernetes= ;;
+        *) kubernetes=kubernetes ;;
+    esac
     prepare_cluster "dnsmasq-base:dnsmasq $kubernetes"
     # Paths in the arguments are the caller's.
     cd "$caller"

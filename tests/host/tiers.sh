@@ -20,6 +20,7 @@ tier() {
                 repeat=--stress-count=$2 && shift ;;
             --changed) since=$2 && shift ;;
             --list) list=yes ;;
+            --help | -h) help && exit ;;
             -*) wrong "test: there is no option $1" ;;
             *[!A-Za-z0-9_:]*) wrong "test: '$1' is not part of a test's name; filters are plain text" ;;
             *) if [ -z "$which" ]; then which=$1; else names="$names $1"; fi ;;
@@ -56,7 +57,7 @@ subject() {
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner' ;;
         harness) needs='edge hosts parts' crates=tests binaries=router ;;
         docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner' ;;
-        fast) needs='' crates='config daemon certificates registry-client registry router nodeguard provisioner' binaries='' ;;
+        fast) needs=openssl:openssl crates='config daemon certificates registry-client registry router nodeguard provisioner' binaries='' ;;
         *) wrong "test: there is no '$1'. Choose one of: $SUBJECTS fast long drills fresh" ;;
     esac
 }
@@ -103,7 +104,8 @@ long_tier() {
             schemathesis) all="$all edge schemathesis" ;;
             packages) all="$all edge hosts second-guard debs" ;;
             bpf) all="$all guard bpf" ;;
-            checkov | benches) all="$all $name" ;;
+            checkov) all="$all iproute2:ip checkov" ;;
+            benches) all="$all benches" ;;
             *) all="$all $CLUSTER" ;;
         esac
     done
