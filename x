@@ -168,7 +168,7 @@ record() {
 }
 
 finish() {
-    [ ! -e "$scratch/summary" ] || cat "$scratch/summary"
+    [ ! -e "$scratch/junit" ] || { slowest <"$scratch/junit"; untested_parts; }
     printf '\n  %-34s %7s  result\n' stage took
     cat "$scratch/table"
     printf '  %-34s %5d s\n' total $(($(date +%s) - first_began))
@@ -394,7 +394,7 @@ floors() {
 }
 
 deny() {
-    tool cargo-deny "$DENY" && cargo-deny --locked check licenses bans sources || return
+    tool cargo-deny "$DENY" && cargo-deny --locked check --hide-inclusion-graph licenses bans sources || return
     # The default members are what ships. deny.toml must tolerate ring for the sake of benches/; this does not.
     shipped=$(cargo tree --locked --edges normal,build --prefix none) || return
     if printf '%s\n' "$shipped" | grep -E '^(ring|serde_yaml) '; then echo 'x: only benches/ may bring these' && return 1; fi

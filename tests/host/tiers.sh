@@ -197,11 +197,11 @@ nextest() {
         GATEHOUSE_CHECKOV="$target/tools/checkov/bin/checkov" \
         "$target/tools/bin/cargo-nextest" nextest run --locked ${repeat:+"$repeat"} \
         --config "target.'cfg(all())'.runner = ['$root/tests/host/isolated.sh']" --filterset "$@" || status=$?
-    { [ ! -e "$report" ] || slowest <"$report"; untested_parts; } >>"$scratch/summary"
+    [ ! -e "$report" ] || cat "$report" >>"$scratch/junit"
     return "$status"
 }
 
-# Reads a JUnit report.
+# Reads JUnit reports.
 slowest() {
     printf '\n  slowest tests\n'
     sed -n 's/.*<testcase name="\([^"]*\)" classname="\([^"]*\)".* time="\([^"]*\)".*/\3 \2 \1/p' |

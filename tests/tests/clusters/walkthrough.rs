@@ -137,7 +137,7 @@ pub(crate) fn run(bundle: &Bundle, runtime: &'static str, silence: Duration) {
     site.write_cluster(&plan).unwrap();
     let before = site.traces("m1").unwrap();
     let applied = site.provision(&["apply", "--yes"], 0).unwrap();
-    println!("{}", applied.stderr);
+    eprintln!("{}", applied.stderr);
 
     // A second time nothing is done: no file, no process and no certificate is another one.
     let fingerprint = site.fingerprint("m1").unwrap();
