@@ -8,7 +8,7 @@ results() {
             needs='guard hosts second-guard' page=nodeguard_page
             filter="$(modules guard isolation) + $(modules long mutants floods boots)" ;;
         registry-drills)
-            needs='edge etcd' page=registry_drills_page
+            needs='edge etcd nftables:nft' page=registry_drills_page
             filter="$(modules registry drills stolen tickets) + $(modules router virtual_address) + $(modules long storm)" ;;
         *) wrong "results: choose nodeguard or registry-drills" ;;
     esac

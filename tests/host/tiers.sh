@@ -55,7 +55,7 @@ subject() {
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
         provisioner) needs='edge hosts docker-registry:docker-registry' crates=provisioner binaries=provisioner ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner' ;;
-        harness) needs='edge hosts parts' crates=tests binaries=router ;;
+        harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
         docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner' ;;
         fast) needs=openssl:openssl crates='config daemon certificates registry-client registry router nodeguard provisioner' binaries='' ;;
         *) wrong "test: there is no '$1'. Choose one of: $SUBJECTS fast long drills fresh" ;;
