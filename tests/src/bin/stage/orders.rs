@@ -5,7 +5,7 @@ use harness::cluster::provisioned::Site;
 
 use crate::arguments::Layout;
 
-pub(crate) const HELP: &str = "\
+pub(crate) const HELP: &str = "
   kill HOST...      cut the power
   off HOST...       shut down cleanly
   on HOST...        boot again

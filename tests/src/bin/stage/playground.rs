@@ -71,7 +71,7 @@ pub(crate) fn open(site: &mut Site) -> Result<ExitCode> {
 /// The command `playground` in that shell.
 pub(crate) fn send(order: &str) -> Result<()> {
     if matches!(order, "" | "help" | "--help" | "-h") {
-        println!("usage: playground ORDER\n\n{}", orders::HELP);
+        println!("usage: playground ORDER\n{}", orders::HELP);
         return Ok(());
     }
     let socket = std::env::var_os(SOCKET).context("this is no playground: run ./x playground")?;
