@@ -1,14 +1,15 @@
-//! Shows that a connection attempt is not accepted, without relying on a timeout alone.
+//! Finds out whether a port responds, without relying on a timeout alone.
 //!
-//! On veth devices, a packet and all that it causes are processed by the sender's CPU, first in, first out. So after the SYN,
+//! On veth devices, a packet and all that it causes are processed by the sender's CPU, first in, first out. So after the probe,
 //! datagrams go through loopback from the same CPU, one after the other, and each arrives behind one more hop. After the last
-//! one, a SYN-ACK that has not arrived is not on its way, however long the machine has stalled.
+//! one, a response that has not arrived is not on its way, however long the machine has stalled.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
 use anyhow::Result;
+use nix::libc::EINPROGRESS;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use socket2::{Domain, Socket, Type};
 
@@ -22,23 +23,47 @@ const HOPS: usize = 32;
 /// Extra time for what the kernel does by timer.
 const LINGER: Duration = Duration::from_millis(400);
 
-/// Sends one SYN, and says whether it went unaccepted.
+/// What came back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Response {
+    /// A connection, or a datagram.
+    Accepted,
+    /// A reset or an ICMP error.
+    Refused,
+    /// Nothing.
+    Silence,
+}
+
+/// Sends one SYN ([`Type::STREAM`]) or one datagram ([`Type::DGRAM`]).
 ///
 /// # Panics
 /// If sockets cannot be made in the namespace.
 #[must_use]
-pub fn is_shut(from: &Namespace, to: SocketAddr) -> bool {
-    !from
-        .run(|| is_accepted(to, LINGER))
+pub fn send(from: &Namespace, to: SocketAddr, kind: Type) -> Response {
+    from.run(|| response(to, kind, LINGER))
         .expect("a namespace has sockets and loopback")
 }
 
-fn is_accepted(to: SocketAddr, linger: Duration) -> Result<bool> {
+/// Whether a TCP connection attempt goes unaccepted.
+#[must_use]
+pub fn is_shut(from: &Namespace, to: SocketAddr) -> bool {
+    send(from, to, Type::STREAM) != Response::Accepted
+}
+
+fn response(to: SocketAddr, kind: Type, linger: Duration) -> Result<Response> {
     let _pin = Pin::here()?;
-    let socket = Socket::new(Domain::for_address(to), Type::STREAM, None)?;
+    let socket = Socket::new(Domain::for_address(to), kind, None)?;
     socket.set_nonblocking(true)?;
-    // In progress, or failed: `peer_addr` tells below.
-    let _ = socket.connect(&to.into());
+    match socket.connect(&to.into()) {
+        Err(error) if error.raw_os_error() != Some(EINPROGRESS) => return Ok(Response::Refused),
+        _ => {}
+    }
+    let awaited = if kind == Type::DGRAM {
+        socket.send(b"?")?;
+        PollFlags::POLLIN
+    } else {
+        PollFlags::POLLOUT
+    };
     let sentinel = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     sentinel.connect(sentinel.local_addr()?)?;
     sentinel.set_read_timeout(Some(PATIENCE))?;
@@ -46,9 +71,14 @@ fn is_accepted(to: SocketAddr, linger: Duration) -> Result<bool> {
         sentinel.send(&[0])?;
         sentinel.recv(&mut [0])?;
     }
-    let mut writable = [PollFd::new(socket.as_fd(), PollFlags::POLLOUT)];
-    poll(&mut writable, PollTimeout::try_from(linger)?)?;
-    Ok(socket.peer_addr().is_ok())
+    let mut polled = [PollFd::new(socket.as_fd(), awaited)];
+    if poll(&mut polled, PollTimeout::try_from(linger)?)? == 0 {
+        return Ok(Response::Silence);
+    }
+    Ok(match socket.take_error()? {
+        Some(_) => Response::Refused,
+        None => Response::Accepted,
+    })
 }
 
 #[cfg(test)]
@@ -59,16 +89,25 @@ mod tests {
     use crate::hosts::namespace::Network;
 
     #[test]
-    fn an_open_port_is_seen_without_any_waiting() {
+    fn responses_are_seen_without_any_waiting() {
         let mut network = Network::new().unwrap();
         let [client, server] = ["client", "server"].map(|it| network.host(it).unwrap());
         for address in [server.v4, server.v6] {
             let to = SocketAddr::new(address, 4000);
-            assert!(is_shut(&client.namespace, to), "nobody listens yet");
+            let knock = |kind| {
+                client
+                    .namespace
+                    .run(|| response(to, kind, Duration::ZERO))
+                    .unwrap()
+            };
+            assert_eq!(
+                [Type::STREAM, Type::DGRAM].map(knock),
+                [Response::Refused; 2],
+                "{to}"
+            );
             let _listener = server.namespace.run(|| TcpListener::bind(to)).unwrap();
             for _ in 0..50 {
-                let knock = || is_accepted(to, Duration::ZERO).unwrap();
-                assert!(client.namespace.run(knock), "{to}");
+                assert_eq!(knock(Type::STREAM), Response::Accepted, "{to}");
             }
         }
     }

@@ -2,17 +2,17 @@
 //! namespaces.
 
 use std::fs;
-use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
-use std::time::Duration;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use harness::guard::Peer;
 use harness::guard::flood::{Flood, Transport};
+use harness::guard::knock::{self, Response};
 use harness::guard::worker::{KUBELET, OPEN, Scene};
 use harness::hosts::namespace::Host;
 use harness::tool::Tool;
 use harness::wait;
 use nodeguard::status::Health;
+use socket2::Type;
 
 /// What `setpriv` is told so that a process cannot use BPF.
 const WITHOUT_BPF: [&str; 3] = ["setpriv", "--bounding-set", "-bpf,-perfmon,-sys_admin"];
@@ -253,21 +253,9 @@ fn render_is_taken_by_the_nft_program_and_wrong_usage_ends_with_2() {
 
 /// Whether anything comes back: a connection, a refusal, an ICMP error.
 fn answers(from: &Host, to: SocketAddr, protocol: &str) -> bool {
-    let patience = Duration::from_millis(400);
-    from.namespace.run(|| {
-        if protocol == "tcp" {
-            let result = TcpStream::connect_timeout(&to, patience);
-            return !matches!(result, Err(error) if error.kind() == ErrorKind::TimedOut);
-        }
-        let any: IpAddr = match to {
-            SocketAddr::V4(_) => [0, 0, 0, 0].into(),
-            SocketAddr::V6(_) => [0; 16].into(),
-        };
-        let socket = UdpSocket::bind((any, 0)).unwrap();
-        socket.connect(to).unwrap();
-        socket.set_read_timeout(Some(patience)).unwrap();
-        socket.send(b"?").unwrap();
-        let answer = socket.recv(&mut [0; 8]);
-        matches!(answer, Err(error) if error.kind() == ErrorKind::ConnectionRefused)
-    })
+    let kind = match protocol {
+        "tcp" => Type::STREAM,
+        _ => Type::DGRAM,
+    };
+    knock::send(&from.namespace, to, kind) != Response::Silence
 }
