@@ -81,7 +81,7 @@ Debian's cargo-web and rustc-web. Downloads are cached in ~/.cache/gatehouse (XD
 
   test fresh      Is a newcomer served? Makes a Debian 12 root that holds git and ca-certificates only, and runs
                   `./x demo` and `./x test` in a copy of it each, as the first command there, on a clone of what is
-                  COMMITTED. Root; an hour or more, several GB in /var/tmp while it runs, nothing afterwards.
+                  COMMITTED. Root; several GB in /var/tmp while it runs, nothing afterwards.
                       ./x test fresh './x test fast'    just this command, in one bare root
                       GATEHOUSE_MIRROR=http://... ./x test fresh    another Debian mirror
 
