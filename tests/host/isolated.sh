@@ -37,6 +37,8 @@ own_tmp() {
 }
 
 mkdir -p /run/netns
+# Our copies of the machine's named namespaces would vanish when their owner deletes them, and count as a change.
+umount --quiet --lazy /run/netns/* || :
 mount -t tmpfs tmpfs /run/netns
 mount -t sysfs sysfs /sys
 mount -t tmpfs -o mode=1777 tmpfs /dev/shm
