@@ -4,7 +4,7 @@ set -eu
 
 # prepare NEEDS CARGO_ARGUMENT...: installs packages, then builds with these arguments while the rest is downloaded.
 prepare() {
-    needs=$1
+    needs=$(echo "$1" | tr ' ' '\n' | sort -u | paste -sd ' ')
     shift
     # shellcheck disable=SC2046,SC2086 # lists of words
     set_up conda-forge:rust $NEEDS_BUILD $(packages_for $needs)

@@ -17,6 +17,8 @@ HOST_MASKED='console-getty.service getty@tty1.service getty-static.service apt-d
 # Makes it unless it is there already. Tests hold the lock as readers for as long as a host of theirs runs.
 host_root() {
     hosts=$target/hosts recipe=$root/tests/host/root.sh
+    # Before the lock, which would wait for every running host, those of an open playground too.
+    if cmp -s "$recipe" "$hosts/root/gatehouse-host-root"; then return; fi
     mkdir -p "$hosts"
     exec 9>"$hosts/lock"
     flock 9
