@@ -267,6 +267,15 @@ impl Site {
         folder::write(&self.home.join(name), text)
     }
 
+    /// The environment variables of the provisioner on the operator's machine.
+    #[must_use]
+    pub fn environment(&self) -> [(&'static str, PathBuf); 2] {
+        [
+            ("GATEHOUSE_SSH_CONFIG", self.home.join("ssh_config")),
+            ("XDG_STATE_HOME", self.home.join("state")),
+        ]
+    }
+
     /// The provisioner on the operator's machine.
     ///
     /// # Errors
@@ -274,11 +283,11 @@ impl Site {
     pub fn provisioner(&self, arguments: &[&str]) -> Result<Tool> {
         let program = program::binary("provisioner")?;
         let program = program.to_str().context("a path that is no UTF-8")?;
-        let path = |name: &str| self.home.join(name).to_string_lossy().into_owned();
-        Ok(Tool::new(program)
-            .args(arguments)
-            .environment("GATEHOUSE_SSH_CONFIG", &path("ssh_config"))
-            .environment("XDG_STATE_HOME", &path("state"))
+        let mut tool = Tool::new(program).args(arguments);
+        for (name, path) in self.environment() {
+            tool = tool.environment(name, &path.to_string_lossy());
+        }
+        Ok(tool
             .folder(&self.home)
             .namespace(Some(&self.fleet.client.namespace))
             .patience(PATIENCE))
@@ -307,8 +316,7 @@ impl Site {
         let mut command = Command::new(program::binary("provisioner")?);
         command
             .args(arguments)
-            .env("GATEHOUSE_SSH_CONFIG", self.home.join("ssh_config"))
-            .env("XDG_STATE_HOME", self.home.join("state"))
+            .envs(self.environment())
             .current_dir(&self.home);
         Ok(command)
     }

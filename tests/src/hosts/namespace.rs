@@ -12,6 +12,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use nix::sched::{CloneFlags, setns, unshare};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::tool::Tool;
 
@@ -53,6 +55,14 @@ impl Namespace {
                 Err(panic) => std::panic::resume_unwind(panic),
             }
         })
+    }
+
+    /// Kills every process inside.
+    pub fn kill_processes(&self) {
+        for pid in self.processes() {
+            // It may have exited meanwhile.
+            let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
+        }
     }
 
     /// Pids of the processes inside.

@@ -11,7 +11,7 @@ use nodeguard::metrics::{Numbers, render};
 use router::observe::metrics::{Metrics, RegistrarMetrics};
 use serde_json::json;
 
-fn root() -> PathBuf {
+pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 

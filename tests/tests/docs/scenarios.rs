@@ -2,16 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use harness::folder::Folder;
 use harness::tool::Tool;
 
-const SCENARIOS: &str = include_str!("../long/scenarios.txt");
+use crate::manual::root;
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
+const SCENARIOS: &str = include_str!("../long/scenarios.txt");
 
 fn selected(root: &Path, arguments: &[&str]) -> BTreeSet<String> {
     let x = Tool::new(&root.join("x").to_string_lossy());

@@ -1,4 +1,4 @@
-//! The single plan on Kubernetes 1.20 with Docker, with a followed log that is silent for longer than any idle timeout.
+//! The single plan on Kubernetes 1.20 with Docker, with a followed log that is silent for three minutes.
 
 use std::time::Duration;
 

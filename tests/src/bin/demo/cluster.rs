@@ -12,8 +12,6 @@ use harness::cluster::parts::{Parts, Release};
 use harness::cluster::provisioned::{ClusterPlan, Person, Site, ZONE};
 use harness::tool::Tool;
 use harness::wait;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 
 use crate::isolation::knock;
 use crate::report::Report;
@@ -57,9 +55,7 @@ pub(crate) fn play(inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
     let shown = acts(&site, report);
     if shown.is_err() {
         // The provisioner was killed if it was at work; the ssh processes that it used would outlive the hosts for a while.
-        for pid in site.fleet.client.namespace.processes() {
-            let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
-        }
+        site.fleet.client.namespace.kill_processes();
     }
     shown
 }

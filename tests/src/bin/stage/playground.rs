@@ -14,8 +14,6 @@ use harness::cluster::bundle;
 use harness::cluster::provisioned::{Site, ZONE};
 use harness::process::Process;
 use harness::{interrupt, program, wait};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 
 use crate::orders;
 
@@ -56,9 +54,7 @@ pub(crate) fn open(site: &mut Site) -> Result<ExitCode> {
         }
     };
     // The shell's background jobs, and SSH's shared connections.
-    for pid in site.fleet.client.namespace.processes() {
-        let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
-    }
+    site.fleet.client.namespace.kill_processes();
     shell.wait()?;
     // The terminal may be gone.
     let _ = writeln!(io::stdout(), "Removing the playground");
@@ -161,8 +157,7 @@ fn start_shell(site: &Site, socket: &Path) -> Result<Child> {
         .current_dir(home)
         .env("PATH", format!("{}:{path}", home.join(".bin").display()))
         .env(SOCKET, socket)
-        .env("GATEHOUSE_SSH_CONFIG", home.join("ssh_config"))
-        .env("XDG_STATE_HOME", home.join("state"))
+        .envs(site.environment())
         .env("KUBECONFIG", home.join("kubeconfig"))
         .env("KUBECACHEDIR", home.join("state/kubectl"))
         .env("SSL_CERT_FILE", &ca)

@@ -57,8 +57,9 @@ fn print_environment(site: &Site) -> Result<()> {
     for real in &site.hosts {
         export(&format!("ADDR_{}", real.host().name), real.host().v4);
     }
-    export("GATEHOUSE_SSH_CONFIG", home.join("ssh_config").display());
-    export("XDG_STATE_HOME", home.join("state").display());
+    for (name, path) in site.environment() {
+        export(name, path.display());
+    }
     println!("# ready");
     Ok(())
 }
