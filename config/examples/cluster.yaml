@@ -33,11 +33,13 @@ networks:
   pods: 10.244.0.0/16
   services: 10.96.0.0/16
   backend: vxlan          # or host-gw
+  vxlan_port: 8472        # UDP, between all hosts
   proxy: iptables         # or nftables, from Kubernetes 1.31 on
 
 dns:
   zone: k8s.example.org   # gives api-acme-7.k8s.example.org and *-apps-acme-7.k8s.example.org
   cluster_domain: cluster.local
+  name_servers: [10.0.0.53]   # for names outside the cluster; default: the workers' own
 
 routers:
   - name: edge-1
@@ -52,6 +54,18 @@ components:
   linkerd: false          # a service mesh
   nodeguard: true
   registrar: true
+
+# Additional ConfigMap keys of the ingress controller. Default: none.
+ingress_config:
+  f5: {client-max-body-size: 1g}
+
+# How workers pull the images of tenants' pods. Default: directly, trusting the host's CAs.
+image_pulls:
+  mirrors:
+    docker.io: ["https://mirror.example.org/dockerhub"]
+  ca: ca/mirror.pem
+  proxy: http://proxy.example.org:3128
+  no_proxy: [.example.org]
 
 # How pods leave a worker that is taken out of this file, upgraded or resized.
 eviction:

@@ -1,12 +1,16 @@
 //! `cluster.yaml`: what a cluster should be. The provisioner makes it so.
 
 mod fields;
+mod image_pulls;
+mod ingress_config;
 mod version;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use image_pulls::ImagePulls;
+pub use ingress_config::IngressConfig;
 pub use version::Version;
 
 use crate::error::ConfigErrors;
@@ -38,6 +42,10 @@ pub struct ClusterSpec {
     pub routers: Vec<Router>,
     /// What is installed besides Kubernetes itself.
     pub components: Components,
+    /// The operator's keys for the ingress controllers' ConfigMaps.
+    pub ingress_config: IngressConfig,
+    /// How workers pull the images of tenants' pods.
+    pub image_pulls: ImagePulls,
     /// How pods leave a node that is taken out, upgraded or resized.
     pub eviction: Eviction,
     /// How a host gets another size.
@@ -166,6 +174,8 @@ pub struct Networks {
     pub services: IpRange,
     /// How packets between pods travel. VXLAN.
     pub backend: NetworkBackend,
+    /// The UDP port of VXLAN. 8472.
+    pub vxlan_port: u16,
     /// What kube-proxy makes Services and NodePorts of. iptables.
     pub proxy: ProxyMode,
 }
@@ -173,7 +183,7 @@ pub struct Networks {
 /// How packets between pods travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NetworkBackend {
-    /// flannel's VXLAN, UDP 8472.
+    /// flannel's VXLAN.
     Vxlan,
     /// Routes between hosts of one segment.
     HostGw,
@@ -195,6 +205,8 @@ pub struct Dns {
     pub zone: HostName,
     /// The domain inside the cluster. `cluster.local`.
     pub cluster_domain: HostName,
+    /// Where cluster DNS forwards other names to. Empty: the workers' own name servers.
+    pub name_servers: Vec<SocketAddr>,
 }
 
 /// What is installed besides Kubernetes itself.

@@ -67,8 +67,9 @@ pub fn is_secret(text: &str) -> bool {
 #[must_use]
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let is_end = |c: char| c.is_whitespace() || "`'\"{}[](),;:".contains(c);
+    let text = without_passwords(text);
     if !text.split(is_end).any(is_worth_hiding) {
-        return Cow::Borrowed(text);
+        return text;
     }
     let mut shown = String::with_capacity(text.len());
     for piece in text.split_inclusive(is_end) {
@@ -81,6 +82,23 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
         }
     }
     Cow::Owned(shown)
+}
+
+/// Masks the credentials in URLs such as `http://user:password@host`.
+fn without_passwords(text: &str) -> Cow<'_, str> {
+    if !text.contains('@') {
+        return Cow::Borrowed(text);
+    }
+    let mask = |word: &str| match (word.find(':'), word.rfind('@')) {
+        (Some(colon), Some(at)) if colon < at => {
+            let stars = "*".repeat(word[colon + 1..at].chars().count());
+            [&word[..=colon], &stars, &word[at..]].concat()
+        }
+        _ => word.to_owned(),
+    };
+    text.split_inclusive(char::is_whitespace)
+        .map(mask)
+        .collect()
 }
 
 /// The start of a line of a file for a message; its columns stay where they are. Of a key that was pasted into the file

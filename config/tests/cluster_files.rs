@@ -449,3 +449,84 @@ fn one_instance_announces_at_most_32_routes_and_agrees_with_itself() {
         assert_eq!(errors.errors().len(), 1, "{errors}");
     }
 }
+
+#[test]
+fn settings_of_a_site_are_read_as_people_write_them() {
+    let text = CLUSTER.replace(
+        "dns: {",
+        "dns: {name_servers: [10.0.0.53, '10.0.0.54:5353'], ",
+    ) + "ingress_config: {f5: {keepalive: 064, ssl-redirect: false, server-tokens: 'off'}}\n\
+           image_pulls: {mirrors: {'10.0.0.5:5000': ['http://m.example/a']}, proxy: 'http://u:p%40@[fd00::1]:3128/'}\n";
+    let spec = ClusterSpec::parse(&text, Path::new("f.yaml")).unwrap();
+    let ports = spec.dns.name_servers.iter().map(|it| it.port());
+    assert_eq!(Vec::from_iter(ports), [53, 5353]);
+    let values = spec.ingress_config.f5.iter().map(|it| &it.1);
+    assert_eq!(Vec::from_iter(values), ["064", "false", "off"]);
+    assert_eq!(spec.image_pulls.mirrors[0].0, "10.0.0.5:5000");
+}
+
+#[test]
+fn settings_of_a_site_that_cannot_work_are_refused() {
+    for (setting, says) in [
+        (
+            "ingress_config: {f5: {nginx.org/hsts: true}}",
+            "not a ConfigMap key",
+        ),
+        (
+            "ingress_config: {f5: {keepalive: [1]}}",
+            "a number or a boolean",
+        ),
+        (
+            "image_pulls: {mirrors: {'https://docker.io': ['https://m.example']}}",
+            "without a scheme",
+        ),
+        (
+            "image_pulls: {mirrors: {'..': ['https://m.example']}}",
+            "not a host",
+        ),
+        (
+            "image_pulls: {mirrors: {docker.io: [m.example]}}",
+            "http://",
+        ),
+        (
+            "image_pulls: {proxy: \"http://a'b@p.example\"}",
+            "percent-encode",
+        ),
+        (
+            "image_pulls: {no_proxy: ['a,b']}",
+            "one entry per list item",
+        ),
+    ] {
+        cluster(("routers:", &format!("{setting}\nrouters:")), says);
+    }
+    for (server, says) in [
+        ("127.0.0.53", "cannot reach"),
+        ("'fd00::53'", "not an IPv4"),
+        ("dns.example", "not an IPv4"),
+    ] {
+        cluster(
+            ("dns: {", &format!("dns: {{name_servers: [{server}], ")),
+            says,
+        );
+    }
+    for port in [8443, 31000] {
+        cluster(
+            ("networks: {", &format!("networks: {{vxlan_port: {port}, ")),
+            "reserved",
+        );
+    }
+}
+
+#[test]
+fn an_error_does_not_repeat_a_proxys_password() {
+    for proxy in [
+        "socks5://me:hunter2@p.example",
+        "me:hunter2@p.example:3128",
+        "http://me:hunter2@p.example, typo: 1",
+    ] {
+        let text = format!("{CLUSTER}image_pulls: {{proxy: {proxy}}}\n");
+        let errors = ClusterSpec::parse(&text, Path::new("f.yaml")).unwrap_err();
+        let shown = format!("{errors}{}{}", errors.report(), errors.to_json());
+        assert!(!shown.contains("hunter2"), "{shown}");
+    }
+}

@@ -1,13 +1,15 @@
 //! The fields of `cluster.yaml`, and what must fit together in it.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use serde_json::json;
 
 use super::{
-    Backup, Blocked, ClusterSpec, Components, Dns, Eviction, Host, Ingress, IngressController,
-    NetworkBackend, Networks, ProxyMode, Registry, Resize, Runtime, Ssh, Version, Volumes,
+    Backup, Blocked, ClusterSpec, Components, Dns, Eviction, Host, ImagePulls, Ingress,
+    IngressConfig, IngressController, NetworkBackend, Networks, ProxyMode, Registry, Resize,
+    Runtime, Ssh, Version, Volumes,
 };
 use crate::error::{InvalidValue, quoted};
 use crate::guard::{ReadRouter, Router};
@@ -15,15 +17,20 @@ use crate::net::kinds::{duration, host_name, ip_address, ip_range, label, port, 
 use crate::net::url::https_url;
 use crate::net::{HostName, IpRange};
 use crate::plans::{Plan, Size};
+use crate::ports;
 use crate::reader::kinds::{
     Boolean, FilePath, List, Placed, Switch, Text, choice, integer, list, mapping, placed,
     refuse_twice, text, values,
 };
 use crate::reader::{Fields, Mapping};
 use crate::registrar::Credentials;
+use crate::roles::Role;
 
 /// Every flannel node gets a /24 of the pod network; more than the largest plan needs must fit.
 const WIDEST_POD_PREFIX: u8 = 20;
+
+/// The ports that Kubernetes assigns to Services of type NodePort.
+const NODE_PORTS: RangeInclusive<u64> = 30_000..=32_767;
 
 impl Mapping for ClusterSpec {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
@@ -74,6 +81,18 @@ impl Mapping for ClusterSpec {
             "components",
             "What is installed besides Kubernetes itself.",
             mapping::<Components>(),
+            json!({}),
+        );
+        let ingress_config = f.defaulted(
+            "ingress_config",
+            "Additional ConfigMap keys for the ingress controllers.",
+            mapping::<IngressConfig>(),
+            json!({}),
+        );
+        let image_pulls = f.defaulted(
+            "image_pulls",
+            "Mirrors, private CAs and a proxy for the images that workers pull.",
+            mapping::<ImagePulls>(),
             json!({}),
         );
         let eviction = f.defaulted(
@@ -171,6 +190,8 @@ impl Mapping for ClusterSpec {
             dns: dns?,
             routers: routers?.into_iter().map(Router::from).collect(),
             components: components?,
+            ingress_config: ingress_config?,
+            image_pulls: image_pulls?,
             eviction: eviction?,
             resize: resize?,
             backup: backup?,
@@ -312,6 +333,7 @@ struct ReadNetworks {
     pods: Placed<IpRange>,
     services: Placed<IpRange>,
     backend: NetworkBackend,
+    vxlan_port: u16,
     proxy: ProxyMode,
 }
 
@@ -339,6 +361,20 @@ impl Mapping for ReadNetworks {
             ]),
             json!("vxlan"),
         );
+        let vxlan_port = f.defaulted(
+            "vxlan_port",
+            "The UDP port of VXLAN between hosts. Change it where the platform intercepts 8472, as VMware NSX does.",
+            placed(integer(1024..=65_535)),
+            json!(ports::FLANNEL_VXLAN),
+        );
+        if let Some(port) = &vxlan_port
+            && (NODE_PORTS.contains(&port.value)
+                || ports::of(Role::Single).any(|it| u64::from(it.port) == port.value))
+        {
+            let message = format!("port {} is reserved for Kubernetes", port.value);
+            let reason = InvalidValue::new(message).help("use a free port, such as 8473");
+            f.refuse_item(port, reason);
+        }
         let proxy = f.defaulted(
             "proxy",
             "What kube-proxy makes Services and NodePorts of. With `nftables`, for Kubernetes 1.31 and newer, NodePorts answer at \
@@ -376,6 +412,7 @@ impl Mapping for ReadNetworks {
             pods: pods?,
             services: services?,
             backend: backend?,
+            vxlan_port: u16::try_from(vxlan_port?.value).ok()?,
             proxy: proxy?,
         })
     }
@@ -387,6 +424,7 @@ impl From<ReadNetworks> for Networks {
             pods: read.pods.value,
             services: read.services.value,
             backend: read.backend,
+            vxlan_port: read.vxlan_port,
             proxy: read.proxy,
         }
     }
@@ -405,10 +443,34 @@ impl Mapping for Dns {
             host_name(),
             json!("cluster.local"),
         );
+        let name_servers = f.defaulted(
+            "name_servers",
+            "Upstream name servers of cluster DNS: IPv4 addresses, with a port unless it is 53. The workers' own when empty.",
+            // CoreDNS's `forward` takes at most 15.
+            list(text("a name server", Some("^[0-9.:]+$"), name_server)).of_length(0..=15),
+            json!([]),
+        );
         Some(Self {
             zone: zone?,
             cluster_domain: cluster_domain?,
+            name_servers: name_servers?,
         })
+    }
+}
+
+/// An address that pods can reach: they have no IPv6, and their loopback is their own.
+fn name_server(value: &str) -> Result<SocketAddr, InvalidValue> {
+    let without_port = || Some(SocketAddrV4::new(value.parse().ok()?, 53));
+    match value.parse().ok().or_else(without_port) {
+        Some(address) if address.ip().is_loopback() || address.ip().is_unspecified() => {
+            let message = format!("pods cannot reach a name server at {}", address.ip());
+            Err(InvalidValue::new(message).help("use an address that other hosts can reach"))
+        }
+        Some(address) if address.port() != 0 => Ok(address.into()),
+        _ => {
+            let message = format!("{} is not an IPv4 address", quoted(value));
+            Err(InvalidValue::new(message).help("write `10.0.0.53` or `10.0.0.53:5353`"))
+        }
     }
 }
 

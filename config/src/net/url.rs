@@ -53,6 +53,42 @@ pub fn url() -> Text<String> {
     )
 }
 
+/// The URL of an HTTP proxy, with optional credentials. Errors do not repeat it.
+#[must_use]
+pub fn proxy_url() -> Text<String> {
+    text("a proxy's URL", Some("^https?://[^/\\s]+/?$"), |value| {
+        let is_valid = value.split_once("://").is_some_and(|(scheme, rest)| {
+            let rest = rest.strip_suffix('/').unwrap_or(rest);
+            let (credentials, authority) = rest.rsplit_once('@').unwrap_or(("", rest));
+            // RFC 3986, section 3.2.1, without the apostrophe.
+            let plain = |c: char| c.is_ascii_alphanumeric() || "-._~%!$&()*+,;=:".contains(c);
+            matches!(scheme, "http" | "https")
+                && credentials.chars().all(plain)
+                && check_authority(authority).is_ok()
+        });
+        if is_valid {
+            return Ok(value.to_owned());
+        }
+        Err(InvalidValue::new("this is not a proxy's URL").help(
+            "write `http://proxy.example.org:3128`; percent-encode special characters in a user name or password",
+        ))
+    })
+}
+
+/// Checks a host name or address with an optional port: `registry.example.org:5000`.
+///
+/// # Errors
+/// If it is anything else.
+pub fn check_authority(value: &str) -> Result<(), InvalidValue> {
+    match parse_url(value, &[""]) {
+        Ok(("", _)) => Ok(()),
+        _ => {
+            let message = format!("{} is not a host with an optional port", quoted(value));
+            Err(InvalidValue::new(message).help("write it without a scheme or path: `docker.io`"))
+        }
+    }
+}
+
 /// Splits a URL into its path and its authority: a host name or address, and perhaps a port.
 fn parse_url<'a>(value: &'a str, schemes: &[&str]) -> Result<(&'a str, &'a str), InvalidValue> {
     let wrong = |why: &str| InvalidValue::new(format!("{} {why}", quoted(value)));

@@ -301,6 +301,28 @@ impl<T> Kind for TextOrNumber<T> {
     }
 }
 
+/// Text, a number or a boolean, as it was written: a value that is passed to another program.
+#[derive(Clone, Copy, Debug)]
+pub struct Scalar;
+
+impl Kind for Scalar {
+    type Value = String;
+
+    fn read(&self, node: &Node, reader: &mut Reader) -> Option<String> {
+        match (&node.value, &node.written) {
+            (Value::Text(text), _) | (_, Some(text)) => Some(text.clone()),
+            _ => {
+                reader.refuse_type(node, "text, a number or a boolean");
+                None
+            }
+        }
+    }
+
+    fn schema(&self) -> Json {
+        json!({ "type": ["string", "number", "boolean"] })
+    }
+}
+
 /// A path; a relative one is resolved against the file's folder.
 #[derive(Clone, Copy, Debug)]
 pub struct FilePath;
