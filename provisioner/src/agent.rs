@@ -9,6 +9,7 @@ mod files;
 pub(crate) mod get;
 mod line;
 mod lock;
+mod ping;
 mod receipt;
 mod reset;
 mod rules;
@@ -187,6 +188,7 @@ impl Agent {
             Request::Ask { url, host } => {
                 return Ok(Answer::Text(get::status(&url, &host, ASK_PATIENCE)?));
             }
+            Request::Ping(addresses) => return Ok(Answer::Reached(ping::ping(&addresses)?)),
             Request::Read(path) => return Ok(Answer::Text(files::read(&self.tree, &path)?)),
             Request::Piece { path, offset } => {
                 return Ok(Answer::Text(files::piece(&self.tree, &path, offset)?));

@@ -15,6 +15,9 @@ pub mod trial;
 
 use anyhow::{Context as _, Result};
 
+use crate::execute::Site;
+use crate::layout;
+
 /// Arguments of etcdctl that ask for the number of all keys; [`counted`] reads the answer.
 /// etcd 3.4 has no `--count-only`, and counts those beyond the limit as well.
 const COUNT: [&str; 7] = [
@@ -32,4 +35,14 @@ fn counted(fields: &str) -> Result<u64> {
     let count = fields.lines().find_map(|it| it.strip_prefix("\"Count\" :"));
     let count = count.and_then(|it| it.trim().parse().ok());
     count.with_context(|| format!("etcdctl does not say how many keys there are: {fields}"))
+}
+
+/// The path of the binary that inspects and restores snapshots on a master. Only etcd 3.6 and newer come with `etcdutl` there.
+fn snapshot_tool(site: &Site<'_>, master: &str) -> Result<String> {
+    let etcdutl = layout::program("etcdutl");
+    let test = ["test", "-x", &etcdutl].map(str::to_owned);
+    Ok(match site.try_run(master, test.into(), "", 10)?.status {
+        Some(0) => etcdutl,
+        _ => layout::program("etcdctl"),
+    })
 }

@@ -8,6 +8,7 @@ mod checked;
 mod create;
 mod fetch;
 mod image;
+mod layers;
 mod licence;
 mod manifest;
 mod place;
@@ -17,10 +18,12 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io;
+use std::io::{self, Seek as _};
 use std::path::{Path, PathBuf};
 
+use anyhow::Context as _;
 pub use checked::Checked;
+pub(crate) use create::header;
 pub use create::{CreateError, Created, create};
 pub use fetch::{Downloads, Mirrors, Order, fetch};
 pub use manifest::{Item, MANIFEST};
@@ -139,6 +142,21 @@ impl Bundle {
             )),
             Some(Held::File { .. }) => self.place.reader(&item.name),
         }
+    }
+
+    /// A text file in the root directory of an image.
+    ///
+    /// # Errors
+    /// If the bundle lacks the image, the image cannot be read, or it has no such file.
+    pub fn text_in_image(&self, image: &str, name: &str) -> anyhow::Result<String> {
+        let item = self.item(image).context("it is not in the bundle")?;
+        let mut copy = tempfile::tempfile()?;
+        io::copy(&mut self.reader(item)?, &mut copy)?;
+        copy.rewind()?;
+        let mut bytes = Vec::new();
+        let exists = layers::extract(copy, |it| it == Path::new(name), &mut bytes)?;
+        anyhow::ensure!(exists, "it has no /{name}");
+        String::from_utf8(bytes).with_context(|| format!("/{name} is not UTF-8"))
     }
 
     /// Holds every item against its SHA-256, and looks for what no manifest names. Reads everything once.

@@ -10,6 +10,7 @@ mod lock;
 mod plan;
 mod reset;
 mod status;
+mod verify;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -56,6 +57,8 @@ Examples:
       What would be done, why, and what it interrupts. Changes nothing.
   provisioner apply --yes
       Do it. A second time there is nothing to do.
+  provisioner verify
+      Prove that the cluster works, from the router to a pod.
   provisioner kubeconfig > acme-7.kubeconfig
       The way in for kubectl, through the router.
 
@@ -85,6 +88,11 @@ enum Command {
     Apply(apply::ApplyArgs),
     /// Tell how the cluster is: hosts, components, etcd's quorum, certificates
     Status(status::StatusArgs),
+    /// Prove that the cluster works, with a test application
+    ///
+    /// Checks the pod network, DNS, exec and logs through the router, the ingress, a volume, the mesh and the node guards, and
+    /// names the likely cause of each failure. It needs no image registry, takes about a minute, and removes what it made.
+    Verify(verify::VerifyArgs),
     /// Remove everything of the cluster from one host
     ///
     /// By the host's own receipt: every file, unit, device and rule that was made, and nothing else. Take the host out of the
@@ -201,6 +209,7 @@ pub fn main() -> ExitCode {
         Command::Plan(args) => plan::run(&args),
         Command::Apply(args) => apply::run(&args),
         Command::Status(args) => status::run(&args),
+        Command::Verify(args) => verify::run(&args),
         Command::Reset(args) => reset::reset(&args),
         Command::Destroy(args) => reset::destroy(&args),
         Command::Completions(args) => args.print(Cli::command()).map(|()| OK).map_err(Into::into),

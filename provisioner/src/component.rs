@@ -11,6 +11,8 @@ pub struct Component {
     pub name: &'static str,
     /// Everything that has to be there, its unit's text included.
     pub files: Vec<File>,
+    /// A directory in which files that the provisioner wrote are removed once they are not among `files`.
+    pub prunes: Option<&'static str>,
     /// Pairs of certificate and key of its own.
     pub certificates: Vec<Certificate>,
     /// Values of the kernel that its unit sets when it starts: `net.ipv4.ip_forward`, `1`.

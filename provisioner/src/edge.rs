@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, Result};
-use certificates::pem;
 use config::cluster::Registry;
 use registry_client::{Client, ClientError, ClientRuntime, Credentials, first_answer};
+
+use crate::pki;
 
 /// Every registry of the edge; they share one store, so whichever answers will do.
 pub struct Edge {
@@ -43,13 +44,7 @@ impl Edge {
     /// # Errors
     /// If the file cannot be read, or holds none.
     pub fn authorities(&self) -> Result<Option<String>> {
-        // Written anew: it goes to hosts, and a key that stands in the file must not.
-        let read = |path: &PathBuf| -> Result<String> {
-            let name = || format!("read {}", path.display());
-            let text = pem::read_chain(path).with_context(name)?;
-            Ok(pem::authorities(&text).with_context(name)?.to_pem())
-        };
-        self.ca.as_ref().map(read).transpose()
+        self.ca.as_deref().map(pki::read_ca).transpose()
     }
 
     /// Asks one registry after the other until one answers.

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result, bail};
 
 pub use self::site::Site;
+pub(crate) use self::site::all;
 use crate::component::{Component, Content, File};
 use crate::layout;
 use crate::phases::{self, addons, etcd, ingress, mesh, nodes, registry, sizes};
@@ -117,9 +118,13 @@ fn act(site: &Site<'_>, step: &Step) -> Result<()> {
         Action::Send(items) => site.send(host, items),
         Action::Component(component, change) => install(site, host, component, change),
         Action::Stop(unit) => site.stop(host, unit),
+        Action::Restart(unit) => {
+            let (name, action) = ((*unit).to_owned(), UnitAction::Restart);
+            site.call(host, Request::Unit { name, action }).map(drop)
+        }
         Action::Etcd(change) => etcd::run(site, host, change),
         Action::Manifest(manifest) => addons::run(site, manifest),
-        Action::Ingress(change) => ingress::run(site, host, *change),
+        Action::Ingress(change) => ingress::run(site, host, change),
         Action::Mesh(change) => mesh::run(site, change),
         Action::Node(change) => nodes::run(site, host, change),
         Action::Resize => sizes::run(site, host),
@@ -180,7 +185,8 @@ fn install(site: &Site<'_>, host: &str, component: &Component, change: &Change) 
         };
         site.call(host, wait)?;
     }
-    site.call(host, Request::Remove(vec![note])).map(drop)
+    let done = [&change.remove[..], &[note]].concat();
+    site.call(host, Request::Remove(done)).map(drop)
 }
 
 fn new_file(site: &Site<'_>, file: &File) -> Result<NewFile> {

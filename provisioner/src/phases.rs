@@ -13,6 +13,7 @@ pub mod network;
 pub mod nodes;
 pub mod record;
 pub mod registry;
+mod rollout;
 pub mod sizes;
 pub mod workers;
 
@@ -48,7 +49,7 @@ pub const ALL: &[Phase] = &[
     Phase { name: "control plane", about: "API server, controllers and scheduler, master by master", parts: &["kube-apiserver", "admin", "kube-controller-manager", "kube-scheduler", "backup"], plan: control_plane::plan },
     Phase { name: "workers", about: "container runtime, kubelet and kube-proxy", parts: &["containerd", "docker", "images", "volumes", "masters", "kubelet", "kube-proxy"], plan: workers::plan },
     Phase { name: "add-ons", about: "cluster DNS and the ingress", parts: &[], plan: addons::plan },
-    Phase { name: "mesh", about: "Linkerd, if the file asks for it", parts: &["linkerd"], plan: mesh::plan },
+    Phase { name: "mesh", about: "Linkerd, if the file asks for it, and then the ingress", parts: &["linkerd"], plan: mesh::plan },
     Phase { name: "registry", about: "names are leased, and hosts announce their routes", parts: &["registrar"], plan: registry::plan },
     Phase { name: "sizes", about: "hosts get another size, one by one", parts: &[], plan: sizes::plan },
     Phase { name: "departures", about: "hosts that are in the file no more are drained, taken out and reset", parts: &[], plan: nodes::plan_departures },

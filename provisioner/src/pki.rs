@@ -12,6 +12,21 @@ pub mod rotation;
 #[cfg(test)]
 mod tests;
 
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use certificates::pem;
+
 pub use certificates::issue::Pair;
 pub use due::due;
 pub use keyring::{Keyring, KeyringError};
+
+/// The certificates of a PEM file, encoded again so that a private key in the same file goes nowhere.
+///
+/// # Errors
+/// If the file cannot be read or holds no CA.
+pub(crate) fn read_ca(path: &Path) -> Result<String> {
+    let name = || format!("read {}", path.display());
+    let text = pem::read_chain(path).with_context(name)?;
+    Ok(pem::authorities(&text).with_context(name)?.to_pem())
+}

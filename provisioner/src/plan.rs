@@ -96,6 +96,8 @@ pub enum Action {
     Component(Box<Component>, Change),
     /// A unit is stopped, and starts at boot no more.
     Stop(&'static str),
+    /// A unit is restarted.
+    Restart(&'static str),
     /// The membership of etcd changes.
     Etcd(phases::etcd::Change),
     /// Objects are applied to the cluster.

@@ -6,6 +6,7 @@
 mod heartbeat;
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
@@ -79,6 +80,8 @@ pub enum Request {
         /// The host name that is asked for.
         host: String,
     },
+    /// Ping these pods.
+    Ping(Vec<Ipv4Addr>),
     /// What a file holds: key material that another master needs.
     Read(String),
     /// A piece of a file from there on, in base64; empty at its end.
@@ -185,8 +188,22 @@ pub enum Answer {
     Ended(crate::facts::CommandFact),
     /// Of [`Request::Ask`], [`Request::Read`] and [`Request::Piece`].
     Text(String),
+    /// Of [`Request::Ping`].
+    Reached(BTreeMap<Ipv4Addr, Reach>),
     /// Of [`Request::Reset`]: what was removed.
     Removed(Vec<String>),
+}
+
+/// Which packets get to a pod and back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Reach {
+    /// None.
+    None,
+    /// Small ones only.
+    Small,
+    /// Also those as large as the pod network's MTU.
+    Full,
 }
 
 /// Why a request was not done.

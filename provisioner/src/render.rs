@@ -9,7 +9,8 @@ mod controller_manager;
 mod docker;
 pub mod etcd;
 pub mod flannel;
-mod images;
+mod image_pulls;
+pub mod images;
 mod kube_proxy;
 mod kubeconfig;
 mod kubelet;
@@ -20,7 +21,7 @@ pub mod nodeguard;
 pub mod registrar;
 mod scheduler;
 mod unit;
-mod volumes;
+pub mod volumes;
 mod yaml;
 
 #[cfg(test)]
@@ -45,13 +46,15 @@ use crate::stack::Stack;
 /// Which address of the Services' network is that of the cluster's DNS.
 const DNS_SERVICE: u32 = 10;
 
-/// Files of the operator that masters have copies of.
+/// Files of the operator that hosts have copies of.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Texts {
     /// `cluster.yaml`
     pub cluster: String,
     /// Who may read backups. Empty unless masters take some.
     pub recipients: String,
+    /// The CAs of `image_pulls.ca`, in PEM. Empty without any.
+    pub pull_ca: String,
 }
 
 /// What a component is rendered from.
@@ -67,6 +70,8 @@ pub struct Context<'a> {
     pub images: &'a BTreeMap<String, String>,
     /// Who is let in by the node guard. During a change they are more than `spec` says.
     pub peers: &'a [Peer],
+    /// The VXLAN port that hosts use now, while it differs from the one in `spec`.
+    pub old_vxlan_port: Option<u16>,
     /// What the host is for.
     pub role: Role,
     /// The host.
@@ -140,6 +145,7 @@ pub(crate) fn empty(name: &'static str) -> Component {
     Component {
         name,
         files: Vec::new(),
+        prunes: None,
         certificates: Vec::new(),
         sysctls: &[],
         commands: Vec::new(),

@@ -84,11 +84,26 @@ impl Stack {
         self.kubernetes.minor < WITHOUT_CONNTRACK
     }
 
+    /// Whether snapshots need `etcdutl`.
+    #[must_use]
+    pub fn needs_etcdutl(&self) -> bool {
+        self.versions
+            .get("etcd")
+            .is_some_and(|it| needs_etcdutl(it))
+    }
+
+    /// An item's version, if the bundle has the item and the version is numeric.
+    #[must_use]
+    pub fn version(&self, item: &str) -> Option<Version> {
+        numbers(self.versions.get(item)?)
+    }
+
     /// What a part needs of the bundle.
     pub fn items_of(&self, part: &'static Part) -> impl Iterator<Item = &'static str> {
         let items = part.items.iter().copied();
         items
             .filter(|item| self.has_conntrack() || *item != "conntrack")
+            .filter(|item| self.needs_etcdutl() || *item != "etcdutl")
             .filter(|item| ingress::is_wanted(&self.ingress, item))
             .filter(|item| self.linkerd || !item.starts_with("images/linkerd"))
     }
@@ -104,7 +119,12 @@ impl Stack {
     }
 }
 
-const fn at(major: u16, minor: u16, patch: u16) -> Version {
+/// From etcd 3.6 on, `etcdctl` can neither inspect nor restore a snapshot.
+pub(crate) fn needs_etcdutl(etcd: &str) -> bool {
+    numbers(etcd).is_some_and(|it| it >= at(3, 6, 0))
+}
+
+pub(crate) const fn at(major: u16, minor: u16, patch: u16) -> Version {
     Version {
         major,
         minor,

@@ -13,13 +13,13 @@ use config::cluster::{ClusterSpec, IngressController};
 use crate::bundle::{Bundle, Checked};
 use crate::execute::Site;
 use crate::facts::{Facts, Query};
-use crate::phases::ingress;
 use crate::phases::registry::Held;
+use crate::phases::{addons, ingress};
 use crate::plan::{self, Action, Plan, Step, View, view};
 use crate::preflight::{self, Problem};
 use crate::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::stack::{self, Stack};
-use crate::state_home;
+use crate::{pki, state_home};
 
 /// How long a question may take that is asked by itself.
 const RETRY_SECONDS: u64 = 15;
@@ -60,6 +60,8 @@ impl Wanted {
             Some(backup) => read_as(&backup.recipients, |text, _| Ok(text.to_owned()))?,
             None => String::new(),
         };
+        let pull_ca = spec.image_pulls.ca.as_deref().map(pki::read_ca);
+        let pull_ca = pull_ca.transpose()?.unwrap_or_default();
         let place = bundle.map(Path::to_owned).or(spec.bundle.clone()).context(
             "there is no bundle, from which everything is installed: name one by --bundle or by `bundle:` in the file \
              (`provisioner bundle --help` says how it is made)",
@@ -86,6 +88,7 @@ impl Wanted {
             texts: Texts {
                 cluster,
                 recipients,
+                pull_ca,
             },
             bundle,
             stack,
@@ -125,6 +128,7 @@ impl Wanted {
             texts: &self.texts,
             images: &self.images,
             peers: &self.peers,
+            old_vxlan_port: None,
             role,
             host,
             // The host is yet to be asked, and neither items nor questions depend on it.
@@ -189,7 +193,21 @@ impl Wanted {
         let mut problems = preflight::problems(view, found.now_ms());
         problems.extend(preflight::obstacles(view, &plan));
         problems.extend(self.damages(&plan));
+        problems.extend(self.unusable_template(&plan));
         (plan, problems)
+    }
+
+    /// Why F5's template cannot be patched, if the plan needs it: before the first host is changed.
+    fn unusable_template(&self, plan: &Plan) -> Option<Problem> {
+        let error = plan.steps.iter().find_map(|step| match &step.action {
+            Action::Manifest(manifest) => addons::complete(manifest, &self.bundle).err(),
+            _ => None,
+        })?;
+        Some(Problem {
+            host: "the bundle".to_owned(),
+            what: format!("{error:#}"),
+            fatal: true,
+        })
     }
 
     /// What is wrong with the bundle, if anything has to be sent from it: before the first host is changed.

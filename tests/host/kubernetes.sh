@@ -1,9 +1,11 @@
 # shellcheck shell=sh disable=SC2154 # cache and the functions are those of ./x
-# The releases of Kubernetes that the tests' clusters run, from conda-forge. Read by ./x. tests/src/cluster/parts.rs finds them.
+# The releases of Kubernetes and CoreDNS that the tests' clusters run, from conda-forge. Read by ./x. tests/src/cluster/parts.rs finds them.
 set -eu
 
 # fetch_kubernetes NEED
 fetch_kubernetes() {
+    conda_forge "$cache/coredns-1.8.4" 1 bin \
+        linux-64/coredns-1.8.4-ha8f183a_0.tar.bz2:c08a38880c25d4e5ac2be81f308530d3be55a25b7ee6cbeea67552a449273c7e || return
     case $1 in
         kubernetes)
             kubernetes_release GATEHOUSE_KUBE_DIR 1.34.3 h6950dcc_0.conda \

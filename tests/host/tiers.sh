@@ -70,7 +70,7 @@ one_subject() {
     for crate in $crates; do
         # The crate tests has the subjects' own binaries too, and helper binaries with unit tests.
         if [ "$crate" = tests ]; then
-            filter="$filter + (package(gatehouse-tests) - kind(test))" targets="$targets --bin dns --bin flanneld --bin ingress --bin stage"
+            filter="$filter + (package(gatehouse-tests) - kind(test))" targets="$targets --bin flanneld --bin ingress --bin stage"
             continue
         fi
         filter="$filter + package(=$(sed -n '/^name = /{s/.*"\(.*\)"/\1/p;q;}' "$crate/Cargo.toml"))"
@@ -96,6 +96,7 @@ long_tier() {
         case $name in
             changes) all="$all $CLUSTER kubernetes-previous" ;;
             docker) all="$all edge hosts parts kubernetes-docker" ;;
+            private_site) all="$all $CLUSTER docker-registry:docker-registry dnsmasq-base:dnsmasq" ;;
             official) all="$all $CLUSTER docker-registry:docker-registry" ;;
             floods) all="$all guard second-guard" ;;
             nft_floods | mutants) all="$all guard" ;;

@@ -10,6 +10,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail};
 
 use super::archive::{self, Backup};
+use super::snapshot_tool;
 use crate::component::Shared;
 use crate::execute::Site;
 use crate::layout;
@@ -47,9 +48,9 @@ pub fn check(file: &Path, identity: &Path, name: &str) -> Result<archive::Manife
 /// The first thing that fails. Before the first master is stopped that is an etcd which cannot do it.
 pub fn restore(site: &Site<'_>, file: &Path, identity: &Path, now: &str) -> Result<()> {
     let masters: Vec<String> = site.masters().map(str::to_owned).collect();
-    let etcdctl = layout::program("etcdctl");
     for master in &masters {
-        let help = site.run(master, &[&etcdctl, "snapshot", "restore", "--help"], "");
+        let tool = snapshot_tool(site, master)?;
+        let help = site.run(master, &[&tool, "snapshot", "restore", "--help"], "");
         let help = help.with_context(|| format!("{master}: `provisioner apply` comes first"))?;
         if !help.contains("--bump-revision") {
             bail!(
@@ -94,7 +95,7 @@ fn one(site: &Site<'_>, master: &str, backup: &Backup, cluster: &str, now: &str)
     site.write(master, keys.into())?;
     let (new, before) = (format!("{DATA}.restored"), format!("{DATA}.before-{now}"));
     let item = layout::item(&backup.manifest.sha256);
-    let program = layout::program("etcdctl");
+    let program = snapshot_tool(site, master)?;
     let own = peer_url(site.host(master)?.address);
     let restore = [
         &program,

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use zeroize::Zeroizing;
 
 use super::archive::{self, Backup, Manifest};
-use super::{COUNT, counted};
+use super::{COUNT, counted, snapshot_tool};
 use crate::component::Shared;
 use crate::execute::Site;
 use crate::layout;
@@ -130,7 +130,9 @@ fn save(site: &Site<'_>, master: &str, snapshot: &str) -> Result<Manifest> {
     site.run(master, &stale, "")?;
     let taken = rfc3339(SystemTime::now());
     site.etcdctl(master, &["snapshot", "save", snapshot])?;
-    let status = site.etcdctl(master, &["snapshot", "status", snapshot, "-w", "json"])?;
+    let tool = snapshot_tool(site, master)?;
+    let status = [&tool, "snapshot", "status", snapshot, "-w", "json"];
+    let status = site.run(master, &status, "")?;
     let Status { revision } = serde_json::from_str(&status).context("the snapshot's status")?;
     let at = format!("--rev={revision}");
     let count = counted(&site.etcdctl(master, &[&COUNT[..], &[&at]].concat())?)?;

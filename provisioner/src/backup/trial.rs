@@ -1,5 +1,6 @@
 //! Whether a backup would do: it is restored into an etcd of its own on this machine's loopback, and read.
 
+use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, TcpListener};
@@ -16,6 +17,7 @@ use super::{COUNT, counted};
 use crate::bundle::Bundle;
 use crate::component::{Authority, Certificate, Shared};
 use crate::pki::Keyring;
+use crate::stack;
 
 /// How long the etcd may take until it answers.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -32,7 +34,12 @@ pub fn verify(file: &Path, identity: &Path, bundle: &Bundle) -> Result<Manifest>
         // Everything in here is as secret as the backup; the folder has mode 0700.
         let kept = folder.path().join("etcd.db");
         io::copy(snapshot, &mut fs::File::create(&kept)?).context("its snapshot")?;
-        for program in ["etcd", "etcdctl"] {
+        let etcd = bundle.item("etcd");
+        let restorer = match etcd.is_some_and(|it| stack::needs_etcdutl(&it.version)) {
+            true => "etcdutl",
+            false => "etcdctl",
+        };
+        for program in BTreeSet::from(["etcd", "etcdctl", restorer]) {
             let item = bundle.item(program);
             let item = item.with_context(|| format!("the bundle lacks {program}"))?;
             let mut options = OpenOptions::new();
@@ -40,12 +47,12 @@ pub fn verify(file: &Path, identity: &Path, bundle: &Bundle) -> Result<Manifest>
             let mut file = options.open(folder.path().join(program))?;
             io::copy(&mut bundle.reader(item)?, &mut file)?;
         }
-        read_back(folder.path(), backup)?;
+        read_back(folder.path(), backup, restorer)?;
         Ok(backup.manifest.clone())
     })
 }
 
-fn read_back(folder: &Path, backup: &Backup) -> Result<()> {
+fn read_back(folder: &Path, backup: &Backup, restorer: &str) -> Result<()> {
     let parts = backup.keys.iter();
     let keys = Keyring::read(&parts.map(|(it, text)| (*it, text.to_string())).collect())?;
     let authority = folder.join("ca.crt");
@@ -66,12 +73,15 @@ fn read_back(folder: &Path, backup: &Backup) -> Result<()> {
         fs::write(folder.join(format!("{name}.crt")), pair.certificate)?;
         fs::write(folder.join(format!("{name}.key")), pair.key.as_bytes())?;
     }
-    let run = |arguments: &[&str]| -> Result<Output> {
-        let mut command = Command::new(folder.join("etcdctl"));
+    let run = |program: &str, arguments: &[&str]| -> Result<Output> {
+        let mut command = Command::new(folder.join(program));
         let command = command.current_dir(folder).env("ETCDCTL_API", "3");
         Ok(command.args(arguments).stdin(Stdio::null()).output()?)
     };
-    let restored = run(&["snapshot", "restore", "etcd.db", "--data-dir=data"])?;
+    let restored = run(
+        restorer,
+        &["snapshot", "restore", "etcd.db", "--data-dir=data"],
+    )?;
     if !restored.status.success() {
         bail!(
             "etcd restores nothing from it: {}",
@@ -106,7 +116,7 @@ fn read_back(folder: &Path, backup: &Backup) -> Result<()> {
     let asked = [&COUNT[..], &access, &[&endpoint]].concat();
     let began = Instant::now();
     let answer = loop {
-        let answer = run(&asked)?;
+        let answer = run("etcdctl", &asked)?;
         if answer.status.success() {
             break answer.stdout;
         }

@@ -108,7 +108,7 @@ fn write_tar(output: &Path, manifest: &str, sources: &[Source]) -> Result<(), Cr
 }
 
 /// Owner, time and order are the same for everybody.
-pub(super) fn header(mode: u32, bytes: u64) -> tar::Header {
+pub(crate) fn header(mode: u32, bytes: u64) -> tar::Header {
     let mut header = tar::Header::new_gnu();
     header.set_mode(mode);
     header.set_size(bytes);

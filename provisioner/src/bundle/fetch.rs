@@ -113,7 +113,22 @@ async fn bring(downloads: &Downloads, release: &Release, folder: &Path) -> Resul
 
 /// A file that is what its makers say.
 async fn checked(downloads: &Downloads, file: &Download) -> Result<PathBuf> {
-    let sums = downloads.text(&file.sums).await?;
+    let [host, sums_host] =
+        [&file.address, &file.sums].map(|it| it.split('/').nth(2).unwrap_or_default());
+    let is_mirrored = |host| {
+        downloads
+            .internet()
+            .is_some_and(|it| it.mirrors.contains_key(host))
+    };
+    let sums = match downloads.text(&file.sums).await {
+        Err(error) if is_mirrored(host) && !is_mirrored(sums_host) => {
+            bail!(
+                "{error:#}\nThe checksum of {} is on another host: add --mirror {sums_host}=URL",
+                file.address
+            )
+        }
+        sums => sums?,
+    };
     let name = file.address.rsplit('/').next().unwrap_or_default();
     let sha256 =
         sum_of(&sums, name).with_context(|| format!("{}: has no SHA-256 of {name}", file.sums))?;

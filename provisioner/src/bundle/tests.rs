@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use proptest::prelude::*;
 
 use super::*;
+use crate::phases::addons::{self, Manifest};
+use crate::render::ingress::template;
 
 /// A folder for one test, with releases to fill in.
 struct Folder(tempfile::TempDir);
@@ -51,6 +53,27 @@ impl Folder {
         assert!(!self.at("bundle.tar").exists());
         error.to_string()
     }
+}
+
+#[test]
+fn an_f5_image_without_a_template_is_refused_with_the_remedy() {
+    let folder = Folder::with_releases();
+    let image = saved(r#"[{"Config":"c","RepoTags":["nginx/nginx-ingress:9"],"Layers":[]}]"#);
+    folder.write("releases/nginx-ingress/9.0.0/images/ingress-f5.tar", image);
+    folder.write("releases/nginx-ingress/LICENSE", "Apache-2.0");
+    create(&folder.at("releases"), &folder.at("bundle.tar")).unwrap();
+    let manifest = Manifest {
+        name: "F5",
+        objects: vec![serde_json::json!({"data": {template::FILE: ""}})],
+    };
+    let bundle = Bundle::open(&folder.at("bundle.tar")).unwrap();
+    let error = addons::complete(&manifest, &bundle)
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("has no /nginx.ingress.tmpl") && error.contains("bundle list"),
+        "{error}"
+    );
 }
 
 fn elf(machine: u8) -> Vec<u8> {

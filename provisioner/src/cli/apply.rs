@@ -15,8 +15,8 @@ use crate::phases::record::Record;
 use crate::pki::rotation::{self, Step};
 use crate::plan::View;
 use crate::progress::Display;
-use crate::state_home;
 use crate::survey::Wanted;
+use crate::{health, state_home};
 
 /// How often hosts are looked at anew after everything was done. Only what was hidden by a part that did not run, such as
 /// etcd's members while none of them answered, is found later than at first.
@@ -40,6 +40,9 @@ pub(super) struct ApplyArgs {
     accept_answers: bool,
     #[arg(skip)]
     anew: Anew,
+    /// Whether it ends with a check of the pod network, which must not cut short a rotation or a restore.
+    #[arg(skip = true)]
+    checks_network: bool,
 }
 
 /// What changes beside that which is not as the file says.
@@ -65,6 +68,7 @@ impl ApplyArgs {
             abandon: Vec::new(),
             accept_answers: false,
             anew,
+            checks_network: false,
         }
     }
 }
@@ -110,6 +114,9 @@ pub(super) fn run(args: &ApplyArgs) -> Result<u8> {
                 Journal::finish(journal)?;
             }
             output::print(&shown(&plan))?;
+            if args.checks_network {
+                health::network::wait(&site).context("all changes are applied")?;
+            }
             return Ok(OK);
         }
         output::print(&shown(&plan))?;

@@ -19,8 +19,8 @@ const NAMED: usize = 10;
 const CREATE: &str = "\
 Packs all that a cluster is made of into one bundle. Its hosts download nothing.
 
-With --kubernetes it takes official releases from their makers, each held against its published SHA-256, and images by \
-their digests. What was downloaded stays in --downloads, and goes on there after a cut line. HTTPS_PROXY, NO_PROXY and \
+With --kubernetes it takes official releases from their makers, and checks each file against its published SHA-256. \
+Images are resolved by tag the first time. Downloads are retried and resumed, and stay in --downloads for the next run. HTTPS_PROXY, NO_PROXY and \
 SSL_CERT_FILE are honoured.
 
 Or it takes releases of your own. Put every one into a folder COMPONENT/VERSION and unpack it there, so that programs lie \
@@ -59,7 +59,7 @@ enum BundleCommand {
     Create(CreateArgs),
     /// Show which official releases go with a Kubernetes, and where they come from
     ///
-    /// TESTED is the newest version that clusters were tested with; `-` says that only a double was.
+    /// TESTED is the newest version that has run in a cluster; `-` means that only a test double has.
     List(ListArgs),
     /// Show what a bundle holds, and hold every item against its checksum
     ///

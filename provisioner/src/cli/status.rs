@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use clap::Args;
 use daemon::output;
 use serde::Serialize;
@@ -14,8 +14,8 @@ use crate::phases::nodes::{self, Node};
 use crate::phases::{self, etcd};
 use crate::plan::{Seen, View};
 use crate::progress::Display;
-use crate::render;
 use crate::survey::Wanted;
+use crate::{health, render};
 
 /// A certificate that ends sooner is told of.
 const SOON_DAYS: i64 = 30;
@@ -34,8 +34,16 @@ struct Status {
     well: bool,
     etcd: Quorum,
     hosts: Vec<HostStatus>,
+    network: Checked,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ingress: Option<Checked>,
     #[serde(skip_serializing_if = "Option::is_none")]
     linkerd: Option<Mesh>,
+}
+
+#[derive(Debug, Serialize)]
+struct Checked {
+    problems: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -103,13 +111,23 @@ pub(super) fn run(args: &StatusArgs) -> Result<u8> {
         }
     }
     let etcd = quorum(&view);
-    let linkerd = view.spec.components.linkerd.then(|| mesh(&view));
+    let network = check(&view, |master| health::network::problems(&site, master));
+    let ingress = (!view.stack.ingress.is_empty()).then(|| {
+        check(&view, |master| {
+            health::ingresses::problems(&site, master, view.known.now)
+        })
+    });
+    let linkerd = view.spec.components.linkerd.then(|| mesh(&site, &view));
     let status = Status {
         well: hosts.iter().all(|host| host.problems.is_empty())
             && etcd.answering == etcd.voters
+            && network.problems.is_empty()
+            && ingress.iter().all(|it| it.problems.is_empty())
             && linkerd.iter().all(|it| it.problems.is_empty()),
         etcd,
         hosts,
+        network,
+        ingress,
         linkerd,
     };
     let text = match args.json {
@@ -164,11 +182,23 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>, nodes: &BTreeMap<String, Node>) -> 
     }
 }
 
-fn mesh(view: &View<'_>) -> Mesh {
+/// Runs a check on a master whose API server answers. A check that cannot run has not passed.
+fn check(view: &View<'_>, problems: impl FnOnce(&str) -> Result<Vec<String>>) -> Checked {
+    let master = view.masters().find(|it| it.facts.answer("nodes").is_some());
+    let found = master
+        .context("no API server answers")
+        .and_then(|it| problems(&it.host.name));
+    Checked {
+        problems: found.unwrap_or_else(|error| vec![format!("not checked: {error:#}")]),
+    }
+}
+
+fn mesh(site: &Site<'_>, view: &View<'_>) -> Mesh {
     let mut problems = match phases::mesh::not_ready(view) {
         Some(names) => names
             .iter()
             .map(|it| format!("{it} has pods that are not ready"))
+            .chain(check(view, |master| health::mesh::problems(site, master)).problems)
             .collect(),
         None => vec!["no API server tells how it is".to_owned()],
     };
@@ -237,6 +267,28 @@ fn for_people(status: &Status) -> String {
         text,
         "etcd             {answering} of {voters} members answer; {tolerates} more may be lost"
     );
+    let checks = [
+        (
+            "pod network",
+            Some(&status.network),
+            "every host reaches the pods of every worker",
+        ),
+        ("ingress", status.ingress.as_ref(), "no Ingress is rejected"),
+    ];
+    for (name, checked, healthy) in checks {
+        let Some(Checked { problems }) = checked else {
+            continue;
+        };
+        let summary = if problems.is_empty() {
+            healthy
+        } else {
+            "unhealthy"
+        };
+        let _ = writeln!(text, "{name:16} {summary}");
+        for problem in problems {
+            let _ = writeln!(text, "{:16}   {problem}", "");
+        }
+    }
     if let Some(mesh) = &status.linkerd {
         let days = mesh.issuer_days;
         let days = days.map_or("-".to_owned(), |days| days.to_string());

@@ -539,7 +539,7 @@ fn refuse(unreachable: &BTreeMap<String, String>) -> Result<()> {
 }
 
 /// Does something with each of them at the same time; results in their order.
-fn all<T: Sync, R: Send>(items: &[T], action: impl Fn(&T) -> R + Sync) -> Vec<R> {
+pub(crate) fn all<T: Sync, R: Send>(items: &[T], action: impl Fn(&T) -> R + Sync) -> Vec<R> {
     thread::scope(|scope| {
         let action = &action;
         let threads: Vec<_> = items

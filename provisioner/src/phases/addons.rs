@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, anyhow};
+use config::cluster::IngressController;
 use serde_json::{Value, json};
 
-use super::{Phase, ingress};
+use super::{Phase, ingress, rollout};
+use crate::bundle::Bundle;
 use crate::execute::Site;
 use crate::plan::{Action, Plan, Step, View};
 use crate::render::admin::kubectl;
-use crate::{render, sha256};
+use crate::render::ingress::template;
+use crate::{render, sha256, stack};
 
 pub use crate::render::Manifest;
 
@@ -34,12 +37,29 @@ pub fn questions() -> BTreeMap<String, Vec<String>> {
 }
 
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+    plan_manifests(phase, view, plan, |it| !it.is_ingress());
+    // A meshed ingress needs the injector, and follows it.
+    if !view.stack.linkerd {
+        plan_ingress(phase, view, plan);
+    }
+}
+
+pub(super) fn plan_ingress(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+    plan_manifests(phase, view, plan, Manifest::is_ingress);
+    if let Some(first) = view.masters().next() {
+        plan.steps
+            .extend(ingress::removals(phase, view, &first.host.name));
+    }
+}
+
+fn plan_manifests(phase: &Phase, view: &View<'_>, plan: &mut Plan, is_due: fn(&Manifest) -> bool) {
     let Some(first) = view.masters().next() else {
         return;
     };
     let noted = noted_in(view);
     let host = &first.host.name;
-    for manifest in render::manifests(view.spec, view.stack, view.images) {
+    let manifests = render::manifests(view.spec, view.stack, view.images);
+    for manifest in manifests.into_iter().filter(is_due) {
         let noted = noted["data"][key(&manifest)].as_str();
         let reason = match noted {
             Some(hash) if hash == sha256::of(text(&manifest)) => continue,
@@ -54,7 +74,6 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         plan.steps
             .push(Step::new(phase.name, host, what, reason, action).alone());
     }
-    plan.steps.extend(ingress::removals(phase, view, host));
 }
 
 /// What the cluster knows of its manifests.
@@ -122,38 +141,32 @@ fn workloads(manifest: &Manifest) -> impl Iterator<Item = (String, String)> {
 pub fn restart(site: &Site<'_>, manifests: &[Manifest]) -> Result<()> {
     for (workload, namespace) in manifests.iter().flat_map(workloads) {
         site.kubectl(&["rollout", "restart", &workload, &namespace], "")?;
-        wait(site, &workload, &namespace)?;
+        rollout::wait(site, &workload, &namespace)?;
     }
     Ok(())
 }
 
-/// Waits until the pods of a workload are those that it asks for, and ready.
+/// The manifest as it is applied: with F5's template, patched, from the bundle's image.
 ///
 /// # Errors
-/// If they are not in time, with what the cluster says of it.
-pub(super) fn wait(site: &Site<'_>, workload: &str, namespace: &str) -> Result<()> {
-    let master = site.master()?;
-    let line = kubectl(&["rollout", "status", workload, namespace, "--timeout=4s"]);
-    site.wait(&master, &format!("{workload} to be ready"), line, 180)
-        .map_err(|error| match last_warning(site, namespace) {
-            Some(warning) => error.context(warning),
-            None => error,
-        })
-}
-
-/// Why pods do not start is said nowhere else: `FailedMount: secret "x" not found`.
-fn last_warning(site: &Site<'_>, namespace: &str) -> Option<String> {
-    let line = [
-        "get",
-        "events",
-        namespace,
-        "--field-selector=type=Warning",
-        "--sort-by=.lastTimestamp",
-        "-o",
-        r#"jsonpath={range .items[*]}{.reason}: {.message}{"\n"}{end}"#,
-    ];
-    let events = site.kubectl(&line, "").ok()?;
-    events.lines().last().map(str::to_owned)
+/// If the image has no template, or the patches do not apply to it.
+pub fn complete(manifest: &Manifest, bundle: &Bundle) -> Result<Manifest> {
+    let mut manifest = manifest.clone();
+    let image = stack::ingress::image(IngressController::F5);
+    let data = manifest
+        .objects
+        .iter_mut()
+        .filter_map(|it| it.get_mut("data"));
+    for empty in data.filter_map(|it| it.get_mut(template::FILE)) {
+        let patched = bundle
+            .text_in_image(image, template::FILE)
+            .and_then(|it| template::patch(&it).map_err(anyhow::Error::msg));
+        let patched = patched.map_err(|error| {
+            anyhow!("{image}: {error:#}. Use the version of nginx-ingress that `provisioner bundle list` shows")
+        })?;
+        *empty = patched.into();
+    }
+    Ok(manifest)
 }
 
 /// Applies a manifest, waits until its pods are ready, and notes that it was.
@@ -161,16 +174,19 @@ fn last_warning(site: &Site<'_>, namespace: &str) -> Option<String> {
 /// # Errors
 /// If the API server refuses it, or its pods do not become ready in time.
 pub fn run(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
-    let text = text(manifest);
+    let complete = complete(manifest, site.bundle.context("there is no bundle")?)?;
     for class in manifest.objects.iter().filter(|it| it["kind"] == CLASS) {
         replace(site, class)?;
     }
     // kubectl knows these types itself. To read the API server's description of them takes it longer than all the rest.
-    site.kubectl(&["apply", "--openapi-patch=false", "-f", "-"], &text)?;
+    site.kubectl(
+        &["apply", "--openapi-patch=false", "-f", "-"],
+        &text(&complete),
+    )?;
     for (workload, namespace) in workloads(manifest) {
-        wait(site, &workload, &namespace)?;
+        rollout::wait(site, &workload, &namespace)?;
     }
-    note(site, &key(manifest), &sha256::of(&text).into())
+    note(site, &key(manifest), &sha256::of(text(manifest)).into())
 }
 
 /// A class keeps its controller for life, so it makes room for one with another. Its Ingress objects stay.

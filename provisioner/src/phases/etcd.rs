@@ -148,7 +148,7 @@ pub fn questions() -> BTreeMap<String, Vec<String>> {
         ("etcd-network", get(flannel::NETWORK_KEY)),
         (
             "etcd-subnets",
-            etcdctl(&["get", "--prefix", "--print-value-only", flannel::SUBNETS]),
+            etcdctl(&["get", "--prefix", flannel::SUBNETS]),
         ),
     ]
     .map(|(name, line)| (name.to_owned(), line))

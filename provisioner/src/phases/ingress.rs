@@ -14,8 +14,9 @@ use crate::facts::Facts;
 use crate::layout;
 use crate::plan::{Action, Step, View};
 use crate::protocol::{Answer, Request};
+use crate::render::Manifest;
 use crate::render::admin::kubectl;
-use crate::render::ingress::{LABEL, NAME, name};
+use crate::render::ingress::{CLASS, LABEL, NAME, controller, name};
 use crate::stack::ingress::{ALL, image};
 
 /// How long both may take until they have heard of everything.
@@ -25,12 +26,12 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const MOST_PATHS: usize = 500;
 
 /// What happens to ingress controllers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     /// It has to answer like the one that gets the requests.
     Compare(IngressController),
     /// It goes.
-    Remove(IngressController),
+    Remove(Manifest),
 }
 
 /// What a master is asked about it.
@@ -106,32 +107,29 @@ pub(super) fn removals(phase: &Phase, view: &View<'_>, host: &str) -> Vec<Step> 
         Ingress::Only(it) => vec![it],
         _ => view.stack.ingress.clone(),
     };
-    let surplus = ALL.into_iter().filter(|it| {
-        let manifest = crate::render::ingress::controller(*it, &[], "");
-        !wanted.is_empty() && !wanted.contains(it) && addons::is_noted(view, &manifest)
-    });
-    let step = |it| {
+    let removal = |it| {
+        let manifest = controller(it, view.spec, view.stack, "");
+        if wanted.is_empty() || wanted.contains(&it) || !addons::is_noted(view, &manifest) {
+            return None;
+        }
         let what = format!("remove {}", name(it));
-        let action = Action::Ingress(Change::Remove(it));
-        Step::new(phase.name, host, what, "the file names another one", action).alone()
+        let action = Action::Ingress(Change::Remove(manifest));
+        Some(Step::new(phase.name, host, what, "the file names another one", action).alone())
     };
-    surplus.map(step).collect()
+    ALL.into_iter().filter_map(removal).collect()
 }
 
 /// Does what [`comparison`] and [`removals`] found.
 ///
 /// # Errors
 /// If both answer differently, or no API server answers.
-pub fn run(site: &Site<'_>, host: &str, change: Change) -> Result<()> {
+pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
     match change {
         Change::Compare(to) => match ask_current(site)? {
-            Some(from) if from != to => compare(site, host, from, to),
+            Some(from) if from != *to => compare(site, host, from, *to),
             _ => Ok(()),
         },
-        Change::Remove(controller) => {
-            let manifest = crate::render::ingress::controller(controller, &[], "");
-            addons::remove(site, &manifest)
-        }
+        Change::Remove(manifest) => addons::remove(site, manifest),
     }
 }
 
@@ -181,7 +179,7 @@ fn asked(list: &Value) -> BTreeSet<(String, String)> {
     let mut asked = BTreeSet::new();
     for ingress in each(&list["items"]) {
         let class = ingress["spec"]["ingressClassName"].as_str();
-        if class.is_some_and(|it| it != "nginx") {
+        if class.is_some_and(|it| it != CLASS) {
             continue;
         }
         for rule in each(&ingress["spec"]["rules"]) {

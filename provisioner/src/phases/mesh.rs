@@ -13,14 +13,15 @@ use config::ports::API_SERVER;
 use serde_json::{Value, json};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::{Phase, addons};
+use super::{Phase, addons, rollout};
 use crate::execute::Site;
 use crate::pki::mesh::Anchors;
 use crate::pki::rotation::Step as Rotation;
 use crate::plan::{Action, Plan, Step, View};
 use crate::protocol::{NewFile, Source};
 use crate::render::admin::kubectl;
-use crate::{layout, sha256};
+use crate::render::ingress;
+use crate::{health, layout, sha256};
 
 /// Linkerd's own namespace.
 const NAMESPACE: &str = "linkerd";
@@ -32,6 +33,9 @@ const ANCHORS: &str = "gatehouse-mesh";
 const FOLDER: &str = "/run/gatehouse-mesh";
 /// The issuer is renewed this long before it ends. Linkerd warns 60 days before.
 const SOON: i64 = 65 * 24 * 60 * 60;
+
+/// A little more than the grace period of an ingress pod.
+const INGRESS_EXIT_SECONDS: u64 = 330;
 
 /// What happens to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,6 +88,13 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in view.masters() {
         plan.components(phase, view, seen);
     }
+    plan_control_plane(phase, view, plan);
+    if view.stack.linkerd {
+        addons::plan_ingress(phase, view, plan);
+    }
+}
+
+fn plan_control_plane(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let Some(first) = view.masters().next() else {
         return;
     };
@@ -125,7 +136,7 @@ fn arguments(view: &View<'_>) -> Vec<String> {
         image("images/linkerd-controller.tar"),
         image("images/linkerd-proxy.tar"),
     );
-    [
+    let mut settings = vec![
         // A comma would begin another setting.
         format!("clusterNetworks={}\\,{}", networks.pods, networks.services),
         format!("clusterDomain={}", view.spec.dns.cluster_domain),
@@ -136,9 +147,22 @@ fn arguments(view: &View<'_>) -> Vec<String> {
         format!("proxy.image.version={}", proxy.1),
         // It would tell its makers about the cluster every day.
         "disableHeartBeat=true".to_owned(),
-    ]
-    .map(|it| format!("--set={it}"))
-    .into()
+        // While no injector answers, pods are refused instead of started without a proxy. The webhook skips kube-system and
+        // Linkerd's own namespace, so DNS and the injector itself can always start.
+        "webhookFailurePolicy=Fail".to_owned(),
+        "priorityClassName=system-cluster-critical".to_owned(),
+        "enablePodDisruptionBudget=true".to_owned(),
+    ];
+    if view.spec.workers.len() > 1 {
+        // Linkerd's `--ha` wants three replicas, and reserves about a CPU on each worker.
+        let replicated = [
+            "controllerReplicas=2",
+            "enablePodAntiAffinity=true",
+            "deploymentStrategy.rollingUpdate.maxUnavailable=1",
+        ];
+        settings.extend(replicated.map(str::to_owned));
+    }
+    settings.iter().map(|it| format!("--set={it}")).collect()
 }
 
 /// Does what was planned.
@@ -148,6 +172,11 @@ fn arguments(view: &View<'_>) -> Vec<String> {
 pub fn run(site: &Site<'_>, change: &Change) -> Result<()> {
     match change {
         Change::Install(arguments, sum) => {
+            // Its webhooks fail closed: do not add them to a cluster whose API servers cannot reach pods.
+            let existing = ["get", "namespace", NAMESPACE, "--ignore-not-found"];
+            if site.kubectl(&existing, "")?.is_empty() {
+                health::network::wait(site)?;
+            }
             install(site, arguments, &anchors(site)?)?;
             addons::note(site, NOTE, &sum.as_str().into())
         }
@@ -233,8 +262,15 @@ fn install(site: &Site<'_>, arguments: &[String], anchors: &Anchors) -> Result<(
     .map(|(flag, name)| format!("--{flag}={FOLDER}/{name}"));
     let mut line = vec!["install", "--ignore-cluster"];
     line.extend(credentials.iter().chain(arguments).map(String::as_str));
+    // `linkerd check` needs the Gateway API. A tenant's own version of it is left alone.
+    let is_ours = gateway_definitions(site)?.iter().all(|(_, ours)| *ours);
+    let gateway = format!("--set=installGatewayAPI={is_ours}");
     let applied = site.write(&master, files).and_then(|()| {
-        apply(site, &master, &["install", "--crds", "--ignore-cluster"])?;
+        apply(
+            site,
+            &master,
+            &["install", "--crds", "--ignore-cluster", &gateway],
+        )?;
         apply(site, &master, &line)
     });
     let cleared = site.run(&master, &["rm", "-r", "-f", FOLDER], "");
@@ -243,9 +279,34 @@ fn install(site: &Site<'_>, arguments: &[String], anchors: &Anchors) -> Result<(
     let namespace = format!("--namespace={NAMESPACE}");
     let names = site.kubectl(&["get", "deployments", &namespace, "-o=name"], "")?;
     for name in names.lines() {
-        addons::wait(site, name, &namespace)?;
+        rollout::wait(site, name, &namespace)?;
     }
-    Ok(())
+    // Each installation gives the injector a new certificate, and replaced pods take a moment to leave its Service.
+    let admitted = [
+        "create",
+        "service",
+        "clusterip",
+        "gatehouse-dry-run",
+        "--tcp=80",
+        "--dry-run=server",
+    ];
+    site.wait(
+        &master,
+        "Linkerd's injector to answer",
+        kubectl(&admitted),
+        60,
+    )
+}
+
+/// The cluster's CRDs of the Gateway API, and for each whether Linkerd installed it.
+fn gateway_definitions(site: &Site<'_>) -> Result<Vec<(String, bool)>> {
+    const CREATORS: &str = r#"-o=jsonpath={range .items[*]}{.metadata.name} {.metadata.annotations.linkerd\.io/created-by}{"\n"}{end}"#;
+    let listed = site.kubectl(&["get", "crds", CREATORS], "")?;
+    let all = listed.lines().filter_map(|it| it.split_once(' '));
+    Ok(all
+        .filter(|(name, _)| name.ends_with(".gateway.networking.k8s.io"))
+        .map(|(name, creator)| (name.to_owned(), !creator.is_empty()))
+        .collect())
 }
 
 /// Applies what Linkerd's command line writes. It goes by a file, since it may hold keys and is long.
@@ -269,6 +330,9 @@ fn remove(site: &Site<'_>) -> Result<()> {
     const PODS: &str =
         r#"-o=jsonpath={range .items[*]}{.metadata.namespace}/{.metadata.name}{"\n"}{end}"#;
     let selector = format!("--selector=linkerd.io/control-plane-ns={NAMESPACE}");
+    // The ingress has just left the mesh. Its old pods may still finish requests.
+    let leaving = ["delete", "pods", "--namespace", ingress::NAME, &selector];
+    site.kubectl_for(&leaving, INGRESS_EXIT_SECONDS)?;
     let pods = site.kubectl(&["get", "pods", "--all-namespaces", &selector, PODS], "")?;
     let pods: Vec<&str> = pods
         .lines()
@@ -280,6 +344,10 @@ fn remove(site: &Site<'_>) -> Result<()> {
              and their namespaces, and have them begin anew\n    {}",
             pods.join("\n    ")
         );
+    }
+    // `linkerd uninstall` deletes what has this label, and the tenant's routes would go with their CRDs.
+    for (name, _) in gateway_definitions(site)? {
+        site.kubectl(&["label", "crd", &name, "linkerd.io/control-plane-ns-"], "")?;
     }
     let master = site.master()?;
     let program = layout::program("linkerd");

@@ -1,7 +1,13 @@
 //! flannel on every host, masters too: API servers reach what runs in pods, such as webhooks.
 
+mod peers;
+
+use config::cluster::NetworkBackend;
+use serde_json::Value;
+
+pub use self::peers::questions;
 use super::{Phase, etcd};
-use crate::plan::{Plan, View};
+use crate::plan::{Action, Plan, Step, View};
 use crate::render::flannel;
 
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
@@ -18,10 +24,13 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         plan.steps
             .push(etcd::step(phase, &first.host.name, what, reason, change));
     }
-    let leases = etcd::value(view, "etcd-subnets").unwrap_or_default();
+    let leases = etcd::value(view, "etcd-subnets").map(peers::leases);
     for record in &view.moving {
-        let old = format!("\"{}\"", record.address);
-        if !leases.contains(&old) {
+        if !leases
+            .iter()
+            .flatten()
+            .any(|it| it.address == record.address)
+        {
             continue;
         }
         let change = etcd::Change::Subnet {
@@ -32,7 +41,31 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         plan.steps
             .push(etcd::step(phase, &record.name, what, reason, change));
     }
+    let before = plan.steps.len();
     for seen in &view.hosts {
         plan.components(phase, view, seen);
     }
+    // While flannel itself changes, leases are in flux: the next round looks at them.
+    let changes =
+        |step: &Step| matches!(&step.action, Action::Component(it, _) if it.name == "flannel");
+    let is_settled = !plan.steps[before..].iter().any(changes);
+    if let Some(leases) = leases
+        && is_settled
+        && view.spec.networks.backend == NetworkBackend::Vxlan
+    {
+        for (host, reason) in peers::outdated(&view.hosts, &leases) {
+            let action = Action::Restart(flannel::UNIT);
+            let step = Step::new(phase.name, host, "restart flannel", &reason, action);
+            plan.steps.push(step.alone());
+        }
+    }
+}
+
+/// The VXLAN port in etcd, if `cluster.yaml` names another. Guards keep it closed until flannel has left it.
+#[must_use]
+pub fn old_vxlan_port(view: &View<'_>) -> Option<u16> {
+    let network: Value = serde_json::from_str(etcd::value(view, "etcd-network")?).ok()?;
+    let port = u16::try_from(network["Backend"]["Port"].as_u64()?).ok()?;
+    // A worker can write this key, and must not make guards close a privileged port.
+    (port >= 1024 && port != view.spec.networks.vxlan_port).then_some(port)
 }

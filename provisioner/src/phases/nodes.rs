@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use config::cluster::{Blocked, Eviction, Version};
+use config::cluster::{Blocked, Eviction, Ingress, Version};
 use serde_json::Value;
 
 use super::{Phase, etcd};
@@ -26,6 +26,9 @@ const SETTLE_SECONDS: u64 = 30;
 /// How long another controller manager may take to lead: it gives the one before it 15 s.
 const LEAD_SECONDS: u64 = 60;
 
+/// How long an ingress pod may take to start.
+const INGRESS_SECONDS: u64 = 60;
+
 /// What `kubectl get nodes` shows as a node's role.
 const LABEL: &str = "node-role.kubernetes.io/worker";
 
@@ -39,6 +42,8 @@ pub enum Change {
     Ready,
     /// Its pods are waited for after kubelet has begun anew.
     Settle,
+    /// Its ingress pod is waited for before routers learn of it.
+    Serve,
     /// Its pods go elsewhere for a while.
     Vacate,
     /// It takes pods again.
@@ -202,6 +207,7 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             hear(site, host)?;
             settle(site, host)
         }
+        Change::Serve => ingress_serves(site, host),
         Change::Vacate => vacate(site, host).map(drop),
         Change::Return => {
             hear(site, host)?;
@@ -355,7 +361,7 @@ fn controllers_lead(site: &Site<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Before a vacated host goes off: other workers' NodePorts lead to its ingress as well, and that answers what is under way.
+/// Before a vacated host goes off: its ingress finishes the requests that are under way.
 pub(super) fn ingress_leaves(site: &Site<'_>, host: &str) -> Result<()> {
     let mark = format!("{WITHOUT_INGRESS}=yes");
     site.kubectl(&["label", "node", host, "--overwrite", &mark], "")?;
@@ -369,11 +375,31 @@ pub(super) fn ingress_leaves(site: &Site<'_>, host: &str) -> Result<()> {
     Ok(())
 }
 
+/// A worker's NodePorts drop routers' connections until its own ingress pod is ready. The registrar cannot tell: kube-proxy
+/// sends requests from the host itself to any worker.
+fn ingress_serves(site: &Site<'_>, host: &str) -> Result<()> {
+    const READY: &str = r#"-o=jsonpath={range .items[*]}{.status.conditions[?(@.type=="Ready")].status}{.metadata.deletionTimestamp}{"\n"}{end}"#;
+    if site.spec.components.ingress == Ingress::Off {
+        return Ok(());
+    }
+    let here = format!("--field-selector=spec.nodeName={host}");
+    let pods = ["get", "pods", "--namespace", ingress::NAME, &here, READY];
+    let is_ready = || Ok(site.kubectl(&pods, "")?.lines().any(|it| it == "True"));
+    if !becomes_true(INGRESS_SECONDS, is_ready)? {
+        site.say(
+            host,
+            "its ingress pod is not ready; routers skip it until it is",
+        );
+    }
+    Ok(())
+}
+
 fn take_back(site: &Site<'_>, host: &str) -> Result<()> {
     site.kubectl(&["uncordon", host], "")?;
     site.kubectl(&["annotate", "node", host, &format!("{VACATED}-")], "")?;
     site.kubectl(&["label", "node", host, &format!("{WITHOUT_INGRESS}-")], "")?;
     if announces(site) {
+        ingress_serves(site, host)?;
         site.start(host, registrar::UNIT)?;
     }
     Ok(())

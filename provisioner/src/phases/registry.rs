@@ -8,7 +8,7 @@ use config::net::IpRange;
 use registry_client::Precondition;
 use registry_client::types::{Scope, Token, TokenSpec, Zone, ZoneSpec};
 
-use super::Phase;
+use super::{Phase, nodes};
 use crate::edge::Edge;
 use crate::execute::Site;
 use crate::facts::FileFact;
@@ -85,6 +85,13 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             let host = &seen.host.name;
             plan.steps
                 .push(step(phase, host, what, reason, Change::Authorities));
+        }
+        let is_new = !seen.facts.units.contains_key(registrar::UNIT);
+        if is_new && seen.role.is_worker() && !view.stack.ingress.is_empty() {
+            let (what, reason) = ("wait for its ingress pod", "routers are about to use it");
+            let action = Action::Node(nodes::Change::Serve);
+            plan.steps
+                .push(Step::new(phase.name, &seen.host.name, what, reason, action));
         }
         plan.components(phase, view, seen);
     }

@@ -1,6 +1,7 @@
 //! What one component lacks on one host.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use crate::component::{Authority, Certificate, Component, Content, File, Shared};
 use crate::facts::{CertificateFact, Facts, FileFact};
@@ -24,6 +25,8 @@ pub struct Known {
 pub struct Change {
     /// Files to put in place.
     pub write: Vec<File>,
+    /// Paths of files that are no longer needed.
+    pub remove: Vec<String>,
     /// Programs that are replaced: the path of each, and the item in the store that it has led to so far.
     pub replaced: Vec<(String, String)>,
     /// Certificates to make.
@@ -60,6 +63,10 @@ pub fn of(component: &Component, facts: &Facts, known: &Known) -> Option<Change>
                 change.replaced.push((file.path.clone(), old.clone()));
             }
         }
+    }
+    for path in obsolete(component, facts) {
+        change.reasons.push(format!("{path} is no longer needed"));
+        change.remove.push(path.clone());
     }
     for certificate in &component.certificates {
         let fact = facts.certificates.get(&certificate.stem);
@@ -111,6 +118,14 @@ pub fn of(component: &Component, facts: &Facts, known: &Known) -> Option<Change>
     Some(change)
 }
 
+fn obsolete<'a>(component: &'a Component, facts: &'a Facts) -> impl Iterator<Item = &'a String> {
+    facts.receipt.iter().filter(|path| {
+        let is_inside = |directory| Path::new(path).starts_with(directory);
+        component.prunes.is_some_and(is_inside)
+            && !component.files.iter().any(|it| it.path == **path)
+    })
+}
+
 /// What a host says once a change was made. Key material that does not exist yet stays unknown.
 pub fn make(component: &Component, change: &Change, known: &Known, facts: &mut Facts) {
     for file in &change.write {
@@ -131,6 +146,7 @@ pub fn make(component: &Component, change: &Change, known: &Known, facts: &mut F
         };
         facts.files.insert(file.path.clone(), fact);
     }
+    facts.receipt.retain(|it| !change.remove.contains(it));
     for certificate in &change.issue {
         let fact = CertificateFact {
             signed_by: Some(certificate.authority),

@@ -9,7 +9,7 @@ use super::difference::Known;
 use crate::component::{Component, Content, Shared};
 use crate::facts::{Facts, FileFact, Query};
 use crate::layout;
-use crate::phases::{addons, etcd, ingress, mesh, nodes, record, registry, sizes};
+use crate::phases::{addons, etcd, ingress, mesh, network, nodes, record, registry, sizes};
 use crate::render::{self, CgroupDriver, Context, Peer, Texts, backup, nodeguard, registrar};
 use crate::stack::Stack;
 
@@ -152,6 +152,7 @@ impl<'a> View<'a> {
             images: self.images,
             texts: &self.texts,
             peers: &self.peers,
+            old_vxlan_port: network::old_vxlan_port(self),
             role: seen.role,
             host: seen.host,
             cgroup_driver: CgroupDriver::of(self.spec.version, &seen.facts.receipt),
@@ -203,6 +204,7 @@ pub fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> Query {
     );
     files.extend(registry::PATHS.map(str::to_owned));
     files.insert(sizes::path());
+    query.commands.extend(network::questions());
     if context.role.is_master() {
         files.extend(Shared::ALL.iter().map(|it| layout::shared(*it).to_owned()));
         files.extend(etcd::PATHS.map(str::to_owned));

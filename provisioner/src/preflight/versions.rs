@@ -1,9 +1,13 @@
 //! What keeps a running cluster from the versions that the file and the bundle say.
 
+use config::cluster::IngressController;
+
 use super::Problem;
+use crate::facts::FileFact;
+use crate::layout;
 use crate::phases::{etcd, record};
 use crate::plan::View;
-use crate::stack::steps;
+use crate::stack::{at, ingress, steps};
 
 /// Since this minor release control groups of version 1 are a thing of the past for Kubernetes.
 const WITHOUT_CGROUP_V1: u16 = 35;
@@ -25,6 +29,33 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             true,
             format!("`version` is {wanted}: {reason}"),
         );
+    }
+    if let Some(version) = view.stack.versions.get("etcd")
+        && !steps::etcd_restores(version)
+    {
+        // A cluster that already runs it has to stay manageable.
+        let is_installed = view.masters().any(|seen| {
+            let link = seen.facts.files.get(&layout::program("etcd"));
+            let item = view.known.items.get("etcd").map(|it| layout::item(it));
+            link.is_some() && link == item.map(FileFact::Link).as_ref()
+        });
+        let what = format!("etcd {version} cannot restore backups: use 3.5.26 or newer");
+        wrong("the bundle", !is_installed, what);
+    }
+    if view
+        .stack
+        .version("flanneld")
+        .is_some_and(|it| it < at(0, 28, 9))
+    {
+        let what = "flannel before 0.28.9 stops following other hosts after etcd is compacted: use 0.28.9 or newer";
+        wrong("the bundle", false, what.to_owned());
+    }
+    let retired = IngressController::IngressNginx;
+    if view.stack.ingress.contains(&retired) && wanted.minor > ingress::NEWEST_FOR_INGRESS_NGINX {
+        let what = format!(
+            "ingress-nginx does not support Kubernetes {wanted}: switch with `components: {{ingress: f5}}`"
+        );
+        wrong("cluster.yaml", false, what);
     }
     for seen in &view.hosts {
         let host = &seen.host.name;

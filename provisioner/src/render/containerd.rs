@@ -1,7 +1,7 @@
 //! containerd, asked by kubelet directly.
 
 use super::unit::{self, CommandLine};
-use super::{CgroupDriver, Context, empty, flannel, images, item, text, unit_file};
+use super::{CgroupDriver, Context, empty, flannel, image_pulls, images, item, text, unit_file};
 use crate::component::{Component, Probe, Trace};
 use crate::layout;
 
@@ -12,7 +12,9 @@ const CONFIG: &str = "/etc/containerd/config.toml";
 
 pub(super) fn component(context: &Context<'_>) -> Component {
     let command = CommandLine::new(context.stack, "containerd").flag("config", CONFIG);
-    Component {
+    let pulls = image_pulls::settings(context);
+    let service: Vec<&str> = pulls.service.iter().map(String::as_str).collect();
+    let mut component = Component {
         files: vec![
             item("containerd"),
             item("containerd-shim-runc-v2"),
@@ -25,10 +27,11 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                     "containerd",
                     "",
                     &command,
-                    &[&["Type=notify"], unit::RUNTIME],
+                    &[&["Type=notify"], unit::RUNTIME, &service],
                 ),
             ),
         ],
+        prunes: Some(image_pulls::DIRECTORY),
         unit: Some("containerd.service"),
         ready: Some(Probe::Command(vec![
             layout::program("ctr"),
@@ -39,7 +42,10 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             .map(|path| Trace::Folder(path.to_owned()))
             .into(),
         ..empty("containerd")
-    }
+    };
+    component.files.extend(pulls.files);
+    component.files.extend(image_pulls::hosts_files(context));
+    component
 }
 
 /// TOML of the version that containerd 1.x reads, and 2.x takes over.
@@ -52,6 +58,13 @@ fn config(context: &Context<'_>) -> String {
         flannel::CNI_FOLDER.to_owned(),
     ]
     .map(|path| quoted(&path));
+    let mirrors = match context.spec.image_pulls.mirrors.is_empty() {
+        true => String::new(),
+        false => format!(
+            "\n[plugins.\"io.containerd.grpc.v1.cri\".registry]\n  config_path = {}\n",
+            quoted(&image_pulls::hosts_directory())
+        ),
+    };
     format!(
         r#"version = 2
 
@@ -73,7 +86,7 @@ fn config(context: &Context<'_>) -> String {
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
   BinaryName = {runc}
   SystemdCgroup = {systemd}
-"#
+{mirrors}"#
     )
 }
 

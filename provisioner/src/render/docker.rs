@@ -3,14 +3,14 @@
 use serde_json::json;
 
 use super::unit::CommandLine;
-use super::{Context, empty, item, text, unit, unit_file};
+use super::{Context, empty, image_pulls, item, text, unit, unit_file};
 use crate::component::{Component, Probe, Trace};
 use crate::layout;
 
 const CONFIG: &str = "/etc/docker/daemon.json";
 
 pub(super) fn component(context: &Context<'_>) -> Component {
-    let config = json!({
+    let mut config = json!({
         // Pods get their network from CNI.
         "bridge": "none",
         "iptables": false,
@@ -21,8 +21,14 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         // A new dockerd takes up the old one's containers.
         "live-restore": true,
     });
+    // Docker has mirrors for Docker Hub only; `stack::pairs` refuses others.
+    if let Some((_, mirrors)) = context.spec.image_pulls.mirrors.first() {
+        config["registry-mirrors"] = json!(mirrors);
+    }
+    let pulls = image_pulls::settings(context);
+    let service: Vec<&str> = pulls.service.iter().map(String::as_str).collect();
     let command = CommandLine::new(context.stack, "dockerd").flag("config-file", CONFIG);
-    Component {
+    let mut component = Component {
         files: vec![
             item("dockerd"),
             item("docker"),
@@ -34,9 +40,15 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             text(CONFIG, format!("{config:#}\n")),
             unit_file(
                 "docker.service",
-                unit::service("Docker", "", &command, &[&["Type=notify"], unit::RUNTIME]),
+                unit::service(
+                    "Docker",
+                    "",
+                    &command,
+                    &[&["Type=notify"], unit::RUNTIME, &service],
+                ),
             ),
         ],
+        prunes: Some(image_pulls::DIRECTORY),
         unit: Some("docker.service"),
         ready: Some(Probe::Command(vec![
             layout::program("docker"),
@@ -57,5 +69,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         .map(|path| Trace::Folder(path.to_owned()))
         .into(),
         ..empty("docker")
-    }
+    };
+    component.files.extend(pulls.files);
+    component
 }

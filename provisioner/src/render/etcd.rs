@@ -108,7 +108,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
     ];
     // What etcd shows to its clients names the host and no user: it may do nothing there.
     let certificate = |stem| server(client(stem, Authority::Etcd, &host.name, None), host);
-    Component {
+    let mut component = Component {
         files: vec![
             item("etcd"),
             item("etcdctl"),
@@ -130,5 +130,9 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         interrupts: Some("this member of etcd, and requests to this API server"),
         leaves: vec![Trace::Folder("/var/lib/etcd".to_owned())],
         ..empty("etcd")
+    };
+    if context.stack.needs_etcdutl() {
+        component.files.push(item("etcdutl"));
     }
+    component
 }

@@ -1,13 +1,20 @@
 //! flannel, by which pods of all hosts reach each other, and API servers reach pods.
 
+use std::net::IpAddr;
+
 use config::cluster::{ClusterSpec, NetworkBackend};
-use config::ports::FLANNEL_VXLAN;
 use serde_json::json;
 
 use super::unit::{self, CommandLine};
 use super::{Context, authority, client, empty, etcd_endpoint, item, shared, text, unit_file};
 use crate::component::{Authority, Component, File, Probe, Shared, Trace};
 use crate::layout;
+
+/// Its unit.
+pub const UNIT: &str = "flanneld.service";
+
+/// Its VXLAN device.
+pub const DEVICE: &str = "flannel.1";
 
 /// Where flannel's network stands in etcd. It waits until somebody has written it.
 pub const NETWORK_KEY: &str = "/coreos.com/network/config";
@@ -16,10 +23,11 @@ pub const NETWORK_KEY: &str = "/coreos.com/network/config";
 pub const SUBNETS: &str = "/coreos.com/network/subnets/";
 
 /// What flannel tells of this host's subnet.
-const SUBNET: &str = "/run/flannel/subnet.env";
+pub const SUBNET: &str = "/run/flannel/subnet.env";
 const TEMPLATE: &str = "/etc/cni/net.d/10-gatehouse.template";
 const CNI: &str = "/etc/cni/net.d/10-gatehouse.conflist";
 const SCRIPT: &str = "/etc/flannel/configure-cni";
+const DEVICE_SCRIPT: &str = "/etc/flannel/create-device";
 const SYSCTL: &str = "/etc/sysctl.d/90-gatehouse.conf";
 const SYSCTLS: [(&str, &str); 2] = [
     ("net.ipv4.ip_forward", "1"),
@@ -30,11 +38,27 @@ const SYSCTLS: [(&str, &str); 2] = [
 #[must_use]
 pub fn network(spec: &ClusterSpec) -> String {
     let backend = match spec.networks.backend {
-        NetworkBackend::Vxlan => json!({"Type": "vxlan", "VNI": 1, "Port": FLANNEL_VXLAN}),
+        NetworkBackend::Vxlan => {
+            json!({"Type": "vxlan", "VNI": 1, "Port": spec.networks.vxlan_port})
+        }
         NetworkBackend::HostGw => json!({"Type": "host-gw"}),
     };
     let network = spec.networks.pods.to_string();
     json!({"Network": network, "SubnetLen": 24, "Backend": backend}).to_string()
+}
+
+/// The MAC address of a host's VXLAN device.
+///
+/// flannel would pick a random one at each boot. Its peers miss such a change if etcd was compacted while they were
+/// disconnected, because they then compare leases by subnet only. Leases belong to addresses, so this follows the address.
+#[must_use]
+pub fn mac_address(address: IpAddr) -> String {
+    let [a, b, c, d] = match address {
+        IpAddr::V4(address) => address.octets(),
+        IpAddr::V6(address) => std::array::from_fn(|index| address.octets()[12 + index]),
+    };
+    // Unicast, locally administered.
+    format!("02:67:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
 }
 
 pub(super) fn component(context: &Context<'_>) -> Component {
@@ -52,8 +76,13 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         .flag("subnet-file", SUBNET);
     let prepare = format!("ExecStartPre=-/lib/systemd/systemd-sysctl {SYSCTL}");
     let configure = format!("ExecStartPost={SCRIPT}");
+    let create = format!("ExecStartPre={DEVICE_SCRIPT}");
+    let is_vxlan = context.spec.networks.backend == NetworkBackend::Vxlan;
+    let device: &[&str] = if is_vxlan { &[&create] } else { &[] };
     let own = [
         "Type=notify",
+        // After a compacted watch it ignores SIGTERM for about 100 s. It has nothing to save.
+        "TimeoutStopSec=2",
         "ExecStartPre=-/sbin/modprobe -a br_netfilter vxlan",
         &prepare,
         &configure,
@@ -65,7 +94,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         "RestrictRealtime=yes",
         "SystemCallArchitectures=native",
     ];
-    Component {
+    let mut component = Component {
         files: vec![
             item("flanneld"),
             shared(Shared::AuthorityCertificate(Authority::Etcd)),
@@ -76,24 +105,24 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                 ..text(SCRIPT, script())
             },
             unit_file(
-                "flanneld.service",
+                UNIT,
                 unit::service(
                     "flannel, the network of pods",
                     "etcd.service gatehouse-masters-etcd.service",
                     &command,
-                    &[&own],
+                    &[&own, device],
                 ),
             ),
         ],
         certificates: vec![client(STEM, Authority::Etcd, "flannel", None)],
         sysctls: &SYSCTLS,
-        unit: Some("flanneld.service"),
+        unit: Some(UNIT),
         ready: Some(Probe::Command(
             ["/usr/bin/test", "-s", CNI].map(str::to_owned).into(),
         )),
-        interrupts: None,
+        interrupts: Some("traffic of its pods to other hosts, briefly, if its device changes"),
         leaves: vec![
-            Trace::Device("flannel.1".to_owned()),
+            Trace::Device(DEVICE.to_owned()),
             Trace::Device("cni0".to_owned()),
             Trace::Folder("/run/flannel".to_owned()),
             Trace::Folder(CNI.to_owned()),
@@ -103,7 +132,36 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             Trace::Routes(pods),
         ],
         ..empty("flannel")
+    };
+    if is_vxlan {
+        component.files.push(File {
+            mode: 0o755,
+            ..text(DEVICE_SCRIPT, device_script(context))
+        });
     }
+    component
+}
+
+/// flanneld keeps an existing device that has the right VNI, addresses and port (`pkg/backend/vxlan/device.go`).
+fn device_script(context: &Context<'_>) -> String {
+    let (address, port) = (context.host.address, context.spec.networks.vxlan_port);
+    let mac = mac_address(address);
+    format!(
+        r#"#!/bin/sh
+# Creates flannel's VXLAN device with a MAC address that survives reboots. Run by {UNIT}.
+set -eu
+uplink=$(ip -o address show to {address} | awk '{{ print $2; exit }}')
+[ -n "$uplink" ] || {{ echo "no device has the address {address}" >&2; exit 1; }}
+case $(ip -details -o link show dev {DEVICE} 2>/dev/null) in
+    *"vxlan id 1 local {address} dev $uplink "*"dstport {port} "*) ;;
+    *)
+        ip link delete {DEVICE} 2>/dev/null || :
+        ip link add {DEVICE} address {mac} type vxlan id 1 local {address} dev "$uplink" dstport {port} nolearning ;;
+esac
+# Setting it flushes the neighbour table, even if it does not change.
+ip -o link show dev {DEVICE} | grep -q {mac} || ip link set {DEVICE} address {mac}
+"#
+    )
 }
 
 fn sysctls() -> String {

@@ -5,7 +5,7 @@ use config::cluster::Runtime;
 use super::{Context, empty, item};
 use crate::component::{Component, File};
 use crate::layout;
-use crate::stack::{Stack, ingress, numbers};
+use crate::stack::{Stack, ingress};
 
 /// What an image is called, by its item in the bundle. Empty if the bundle does not say.
 pub(super) fn reference<'a>(context: &Context<'a>, item: &str) -> &'a str {
@@ -37,8 +37,8 @@ pub(super) fn component(context: &Context<'_>) -> Component {
 }
 
 /// The command that takes an image in, but for its file.
-fn import(stack: &Stack) -> Vec<String> {
-    let containerd = stack.versions.get("ctr").and_then(|it| numbers(it));
+pub fn import(stack: &Stack) -> Vec<String> {
+    let containerd = stack.version("ctr");
     let (program, arguments): (_, &[&str]) = match stack.runtime {
         Runtime::Docker => ("docker", &["load", "--input"]),
         // Else it goes through the transfer service, which takes half as long again. Before 2.0 that is not the default.

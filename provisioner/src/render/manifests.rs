@@ -23,6 +23,15 @@ pub struct Manifest {
     pub objects: Vec<Value>,
 }
 
+impl Manifest {
+    /// Whether it belongs to the ingress.
+    #[must_use]
+    pub fn is_ingress(&self) -> bool {
+        let mut objects = self.objects.iter();
+        objects.any(|it| it["metadata"]["namespace"] == ingress::NAME)
+    }
+}
+
 /// Everything that is put into the cluster. `images` has the names of the bundle's images, by item: `images/dns.tar`.
 #[must_use]
 pub fn manifests(
@@ -37,11 +46,8 @@ pub fn manifests(
     ];
     let controllers = &stack.ingress;
     for each in ALL.into_iter().filter(|it| controllers.contains(it)) {
-        manifests.push(ingress::controller(
-            each,
-            controllers,
-            image(stack::ingress::image(each)),
-        ));
+        let image = image(stack::ingress::image(each));
+        manifests.push(ingress::controller(each, spec, stack, image));
     }
     manifests.extend(controllers.first().map(|it| ingress::node_ports(*it)));
     manifests.extend(spec.volumes.map(|it| volumes::manifest(spec, it)));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use config::ports::FLANNEL_VXLAN;
 use serde_json::{Value, json};
 
 use super::{Context, empty, item, live, unit, unit_file, yaml};
@@ -23,13 +24,23 @@ pub fn command(arguments: &[&str]) -> Vec<String> {
 
 pub(super) fn component(context: &Context<'_>) -> Component {
     let (spec, host) = (context.spec, context.host);
-    let config = json!({
+    let mut config = json!({
         "cluster": spec.name,
         "node": host.name,
         "role": context.role.as_str(),
         "addresses": addresses(context, &host.name),
         "pods": {"ranges": [spec.networks.pods.to_string()]},
     });
+    // The guard isolates the default port by itself.
+    let vxlan_ports = context.old_vxlan_port.into_iter();
+    let extra: Vec<Value> = vxlan_ports
+        .chain([spec.networks.vxlan_port])
+        .filter(|port| *port != FLANNEL_VXLAN)
+        .map(|port| json!({"port": port, "protocol": "udp", "name": format!("vxlan-{port}")}))
+        .collect();
+    if !extra.is_empty() {
+        config["extra_ports"] = extra.into();
+    }
     Component {
         files: vec![
             item("nodeguard"),

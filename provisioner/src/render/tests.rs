@@ -35,6 +35,10 @@ impl Cluster {
             patch: 2,
         };
         spec.runtime = runtime;
+        if minor < 24 && runtime != Some(Runtime::Containerd) {
+            // The example's mirror has a path, which Docker does not support.
+            spec.image_pulls.mirrors.clear();
+        }
         let stack = Stack::choose(&spec, &BTreeMap::new()).expect("a good stack");
         let images = ["pause", "dns", "ingress"]
             .map(|name| {
@@ -85,6 +89,7 @@ impl Cluster {
                     stack: &self.stack,
                     images: &self.images,
                     peers: &self.peers,
+                    old_vxlan_port: None,
                     role,
                     host,
                     cgroup_driver: CgroupDriver::of(self.spec.version, &[]),

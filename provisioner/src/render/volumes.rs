@@ -4,7 +4,7 @@ use super::{Context, empty, text};
 use crate::component::{Component, Trace};
 
 /// They go with the host's other traces of the cluster, and with them what pods kept there.
-const FOLDER: &str = "/var/lib/gatehouse-volumes";
+pub const FOLDER: &str = "/var/lib/gatehouse-volumes";
 
 /// Where a worker's nth volume is.
 pub(super) fn folder(number: usize) -> String {

@@ -10,6 +10,9 @@ pub const ALL: [IngressController; 2] = [IngressController::IngressNginx, Ingres
 /// The first minor release of Kubernetes that F5's runs with (nginx/kubernetes-ingress, `cmd/nginx-ingress/main.go`).
 pub(super) const OLDEST_FOR_F5: u16 = 22;
 
+/// The last minor release of Kubernetes that ingress-nginx supports (its README, at 1.15.1).
+pub const NEWEST_FOR_INGRESS_NGINX: u16 = 35;
+
 /// The item of the bundle that holds its image.
 #[must_use]
 pub const fn image(controller: IngressController) -> &'static str {

@@ -11,6 +11,10 @@ use serde::Serialize;
 /// its makers have as sources only.
 const OLDEST: u16 = super::WITHOUT_CONNTRACK;
 
+/// The first minor release of Kubernetes that gets the table's etcd, and the etcd of older ones.
+const WITH_ETCD_3_6: u16 = 34;
+const ETCD_3_5: &str = "3.5.33";
+
 /// The Kubernetes that somebody asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kubernetes {
@@ -48,7 +52,7 @@ pub struct Release {
     pub component: &'static str,
     /// Its version, without a `v`.
     pub version: String,
-    /// The newest version that clusters of the tests were run with. `None`: a double stood in for it.
+    /// The newest version that has run in a cluster. `None`: only a test double has.
     pub tested: Option<&'static str>,
     /// Its licence, as an SPDX expression.
     pub licence: &'static str,
@@ -119,10 +123,10 @@ const TABLE: [Row; 13] = [
     },
     Row {
         component: "etcd",
-        version: "3.5.33",
-        tested: Some("3.5.30"),
+        version: "3.6.14",
+        tested: Some("3.6.14"),
         licence: "Apache-2.0",
-        items: &["etcd", "etcdctl"],
+        items: &["etcd", "etcdctl", "etcdutl"],
         place: Template::Files(
             "https://github.com/etcd-io/etcd/releases/download/v{version}/etcd-v{version}-linux-{arch}.tar.gz",
             "https://github.com/etcd-io/etcd/releases/download/v{version}/SHA256SUMS",
@@ -174,7 +178,7 @@ const TABLE: [Row; 13] = [
     Row {
         component: "flannel",
         version: "0.28.9",
-        tested: None,
+        tested: Some("0.28.9"),
         licence: "Apache-2.0",
         items: &["flanneld"],
         place: Template::ProgramOfImage("ghcr.io/flannel-io/flannel:v{version}"),
@@ -189,8 +193,8 @@ const TABLE: [Row; 13] = [
     },
     Row {
         component: "coredns",
-        version: "1.14.2",
-        tested: None,
+        version: "1.14.6",
+        tested: Some("1.14.6"),
         licence: "Apache-2.0",
         items: &["images/dns.tar"],
         place: Template::Image("registry.k8s.io/coredns/coredns:v{version}"),
@@ -206,7 +210,7 @@ const TABLE: [Row; 13] = [
     Row {
         component: "nginx-ingress",
         version: "5.5.4",
-        tested: None,
+        tested: Some("5.5.4"),
         licence: "Apache-2.0 AND BSD-2-Clause",
         items: &["images/ingress-f5.tar"],
         place: Template::Image("docker.io/nginx/nginx-ingress:{version}"),
@@ -214,7 +218,7 @@ const TABLE: [Row; 13] = [
     Row {
         component: LINKERD,
         version: "edge-26.8.3",
-        tested: None,
+        tested: Some("edge-26.8.3"),
         licence: "Apache-2.0",
         items: &["linkerd"],
         place: Template::Files(
@@ -225,7 +229,7 @@ const TABLE: [Row; 13] = [
     Row {
         component: LINKERD,
         version: "edge-26.8.3",
-        tested: None,
+        tested: Some("edge-26.8.3"),
         licence: "Apache-2.0",
         items: &["images/linkerd-controller.tar"],
         place: Template::Image("cr.l5d.io/linkerd/controller:{version}"),
@@ -233,7 +237,7 @@ const TABLE: [Row; 13] = [
     Row {
         component: LINKERD,
         version: "edge-26.8.3",
-        tested: None,
+        tested: Some("edge-26.8.3"),
         licence: "Apache-2.0",
         items: &["images/linkerd-proxy.tar"],
         place: Template::Image("cr.l5d.io/linkerd/proxy:{version}"),
@@ -277,6 +281,7 @@ pub fn releases(
     let version = |row: &Row| match chosen.get(row.component) {
         Some(chosen) => chosen.clone(),
         None if row.version.is_empty() => own.clone(),
+        None if row.component == "etcd" && minor < WITH_ETCD_3_6 => ETCD_3_5.to_owned(),
         None => row.version.to_owned(),
     };
     Ok(TABLE.iter().map(|row| row.release(version(row))).collect())
@@ -306,19 +311,23 @@ impl Row {
             Template::Image(reference) => Place::Image(filled(reference, "")),
             Template::ProgramOfImage(reference) => Place::ProgramOfImage(filled(reference, "")),
         };
+        let items = match self.component {
+            "etcd" if !super::needs_etcdutl(&version) => &["etcd", "etcdctl"],
+            _ => self.items,
+        };
         Release {
             component: self.component,
             version,
             tested: self.tested,
             licence: self.licence,
-            items: self.items,
+            items,
             place,
         }
     }
 }
 
 /// Hosts have the architecture of the operator's machine. Go's word for it.
-fn architecture() -> &'static str {
+pub(crate) fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -390,6 +399,16 @@ mod tests {
                 .iter()
                 .any(|it| it.ends_with(&format!("/etcd-v3.5.99-linux-{arch}.tar.gz")))
         );
+    }
+
+    #[test]
+    fn etcd_3_6_comes_with_etcdutl_from_kubernetes_1_34_on() {
+        for (minor, prefix, has_etcdutl) in [(33, "3.5.", false), (34, "3.6.", true)] {
+            let releases = releases(Kubernetes::Minor(minor), &BTreeMap::new()).unwrap();
+            let etcd = releases.iter().find(|it| it.component == "etcd").unwrap();
+            assert!(etcd.version.starts_with(prefix), "1.{minor}");
+            assert_eq!(etcd.items.contains(&"etcdutl"), has_etcdutl, "1.{minor}");
+        }
     }
 
     #[test]

@@ -68,6 +68,21 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
                 "etcd {text} has no learners, as which members join: take 3.5.26 or newer"
             ));
         }
+        if stack.needs_etcdutl() && !stack.versions.contains_key("etcdutl") {
+            wrong.push(format!(
+                "etcd {text} needs etcdutl for backup and restore, and the bundle has none: add it from etcd's release"
+            ));
+        }
+        for tool in ["etcdctl", "etcdutl"] {
+            if let Some((other, its)) = version(tool)
+                && (its.major, its.minor) != (found.major, found.minor)
+                && (tool == "etcdctl" || stack.needs_etcdutl())
+            {
+                wrong.push(format!(
+                    "{tool} {other} cannot back up and restore etcd {text}: take both from the same release"
+                ));
+            }
+        }
     }
     if let Some((text, found)) = version("flanneld")
         && found < at(0, 18, 0)
@@ -99,6 +114,15 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
     }
     match stack.runtime {
         Runtime::Docker => {
+            let has_path = |url: &String| url.trim_end_matches('/').matches('/').count() > 2;
+            let mut mirrors = spec.image_pulls.mirrors.iter();
+            if mirrors.any(|(name, urls)| name != "docker.io" || urls.iter().any(has_path)) {
+                wrong.push(
+                    "Docker supports `image_pulls.mirrors` only for docker.io and without a path: remove the others, or use \
+                     `runtime: containerd`"
+                        .into(),
+                );
+            }
             if kubernetes.minor >= WITHOUT_DOCKERSHIM {
                 wrong.push(format!(
                     "Kubernetes {kubernetes} has no dockershim, which went with 1.{WITHOUT_DOCKERSHIM}: take `runtime: \

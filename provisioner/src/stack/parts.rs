@@ -76,7 +76,7 @@ pub const TABLE: [Part; 18] = [
     part("nodeguard", Hosts::All, &["nodeguard"]),
     Part {
         ports: &[ports::ETCD_CLIENT, ports::ETCD_PEER],
-        ..part("etcd", Hosts::Masters, &["etcd", "etcdctl"])
+        ..part("etcd", Hosts::Masters, &["etcd", "etcdctl", "etcdutl"])
     },
     Part {
         ports: &[ports::API_SERVER],

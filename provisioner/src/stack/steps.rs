@@ -42,6 +42,13 @@ pub fn etcd(from: &str, to: &str) -> Option<String> {
     None
 }
 
+/// Whether this etcd restores snapshots with a revision bump, without which controllers keep stale caches.
+#[must_use]
+pub fn etcd_restores(version: &str) -> bool {
+    let too_old = |it| it < at(3, 4, 27) || (at(3, 5, 0)..at(3, 5, 10)).contains(&it);
+    !numbers(version).is_some_and(too_old)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,7 +1,8 @@
 //! Stands in for Linkerd, which no package registry has: for its command line, and for the injector that this installs.
 //!
 //! Of the real one (edge-26.8) it has the flags that the provisioner gives, the names of its objects, and the webhook that adds
-//! a proxy to pods whose namespace or who themselves ask for it. That proxy does nothing, and nobody identifies anybody.
+//! a proxy to pods whose namespace or who themselves ask for it. By default there is one injector, and pods start
+//! without a proxy while it is down. That proxy does nothing, and nobody identifies anybody.
 
 #![allow(clippy::print_stdout, reason = "objects are what it says")]
 
@@ -23,9 +24,15 @@ fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let (command, rest) = arguments.split_first().context("which command?")?;
     let objects = match command.as_str() {
-        "install" if rest.iter().any(|it| it == "--crds") => vec![definition()],
+        "install" if rest.iter().any(|it| it == "--crds") => {
+            let gateway = rest.iter().any(|it| it == "--set=installGatewayAPI=true");
+            [definition()]
+                .into_iter()
+                .chain(gateway.then(gateway_definition))
+                .collect()
+        }
         "install" => control_plane(&Flags::parse(rest)?)?,
-        "uninstall" => vec![namespace(), webhook(""), definition()],
+        "uninstall" => vec![namespace(), webhook("", "Ignore"), definition()],
         "proxy-injector" => return inject(),
         other => bail!("no such command (or not in this double): {other}"),
     };
@@ -74,13 +81,24 @@ fn definition() -> Value {
     })
 }
 
+fn gateway_definition() -> Value {
+    let mut definition = definition();
+    definition["metadata"] = json!({
+        "name": "httproutes.gateway.networking.k8s.io",
+        "annotations": {"api-approved.kubernetes.io": "unapproved", "linkerd.io/created-by": "double"},
+    });
+    definition["spec"]["group"] = "gateway.networking.k8s.io".into();
+    definition["spec"]["names"] = json!({"plural": "httproutes", "kind": "HTTPRoute"});
+    definition
+}
+
 fn namespace() -> Value {
     let labels =
         json!({"linkerd.io/is-control-plane": "true", "linkerd.io/control-plane-ns": "linkerd"});
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "linkerd", "labels": labels}})
 }
 
-fn webhook(authority: &str) -> Value {
+fn webhook(authority: &str, failure_policy: &str) -> Value {
     let service = json!({"name": NAME, "namespace": "linkerd", "path": "/"});
     let kept_out = json!({"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": ["kube-system", "linkerd"]});
     json!({
@@ -92,7 +110,7 @@ fn webhook(authority: &str) -> Value {
             "clientConfig": {"service": service, "caBundle": STANDARD.encode(authority)},
             "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}],
             "namespaceSelector": {"matchExpressions": [kept_out]},
-            "failurePolicy": "Ignore",
+            "failurePolicy": failure_policy,
             "sideEffects": "None",
             "admissionReviewVersions": ["v1"],
         }],
@@ -137,15 +155,26 @@ fn control_plane(flags: &Flags) -> Result<Vec<Value>> {
     // By it the pods begin anew when there is something else in the Secret.
     let sum =
         json!({"checksum/config": STANDARD.encode(own.cert.der().split_at(64).1.split_at(32).0)});
-    let pod = json!({
+    let mut pod = json!({
         "serviceAccountName": NAME,
         "containers": [container],
         "volumes": [{"name": "tls", "secret": {"secretName": "linkerd-proxy-injector-k8s-tls"}}],
     });
+    let is_on = |name| flags.get(name).is_ok_and(|it| it == "true");
+    if is_on("enablePodAntiAffinity") {
+        let term = json!({"labelSelector": {"matchLabels": labels}, "topologyKey": "kubernetes.io/hostname"});
+        pod["affinity"] =
+            json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    }
+    let unavailable = flags.get("deploymentStrategy.rollingUpdate.maxUnavailable");
+    let unavailable: u32 = unavailable.unwrap_or("0").parse()?;
+    let budget = json!({"spec": {"maxUnavailable": 1, "selector": {"matchLabels": labels}}});
+    let budget = is_on("enablePodDisruptionBudget")
+        .then(|| object("policy/v1", "PodDisruptionBudget", NAME, budget));
     let role =
         json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"});
     let subject = json!({"kind": "ServiceAccount", "name": NAME, "namespace": "linkerd"});
-    Ok(vec![
+    let mut objects = vec![
         namespace(),
         object(
             "v1",
@@ -183,13 +212,19 @@ fn control_plane(flags: &Flags) -> Result<Vec<Value>> {
             "Deployment",
             NAME,
             json!({"spec": {
-                "replicas": 1,
+                "replicas": flags.get("controllerReplicas").unwrap_or("1").parse::<u32>()?,
+                "strategy": {"rollingUpdate": {"maxUnavailable": unavailable}},
                 "selector": {"matchLabels": labels},
                 "template": {"metadata": {"labels": labels, "annotations": sum}, "spec": pod},
             }}),
         ),
-        webhook(&own.cert.pem()),
-    ])
+        webhook(
+            &own.cert.pem(),
+            flags.get("webhookFailurePolicy").unwrap_or("Ignore"),
+        ),
+    ];
+    objects.extend(budget);
+    Ok(objects)
 }
 
 /// Adds the proxy to pods that ask for it, or whose namespace does.

@@ -100,20 +100,34 @@ const LICENCES: [(&str, &str); 5] = [
     ("web", "GPL-2.0-only"),
 ];
 
+/// Names a bundle that replaces the tests' own, as a directory or a tar archive.
+const VARIABLE: &str = "GATEHOUSE_TEST_BUNDLE";
+
 /// A bundle in a folder. Nobody replaces it as long as this lives.
 #[derive(Debug)]
 pub struct Bundle {
     folder: PathBuf,
-    _lock: File,
+    _lock: Option<File>,
 }
 
 impl Bundle {
-    /// The current Kubernetes and the newer etcd.
+    /// The bundle that `GATEHOUSE_TEST_BUNDLE` names, or else the current Kubernetes and the newer etcd.
     ///
     /// # Errors
     /// As [`Bundle::of`].
     pub fn current() -> Result<Self> {
-        Self::of(Kubernetes::Current, Release::Newer)
+        let Some(path) = std::env::var_os(VARIABLE).filter(|it| !it.is_empty()) else {
+            return Self::of(Kubernetes::Current, Release::Newer);
+        };
+        let path = PathBuf::from(path);
+        if !path.is_absolute() {
+            bail!("{VARIABLE} must be an absolute path");
+        }
+        open_item(&path, "bundle.json").context(VARIABLE)?;
+        Ok(Self {
+            folder: path,
+            _lock: None,
+        })
     }
 
     /// This Kubernetes with the etcd of this Debian, below cargo's target directory. It is packed again if anything that goes
@@ -145,7 +159,7 @@ impl Bundle {
         lock.lock_shared()?;
         Ok(Self {
             folder,
-            _lock: lock,
+            _lock: Some(lock),
         })
     }
 
@@ -177,6 +191,18 @@ pub fn open_item(bundle: &Path, name: &str) -> Result<Take<File>> {
         }
     }
     bail!("bundle {} has no {name}", bundle.display())
+}
+
+/// The entry of an item in any bundle's manifest.
+///
+/// # Errors
+/// If the bundle does not have it.
+pub fn describe(bundle: &Path, name: &str) -> Result<serde_json::Value> {
+    let manifest: serde_json::Value =
+        serde_json::from_reader(std::io::BufReader::new(open_item(bundle, "bundle.json")?))?;
+    let mut items = manifest["items"].as_array().into_iter().flatten();
+    let item = items.find(|it| it["name"] == name).cloned();
+    item.with_context(|| format!("bundle {} has no {name}", bundle.display()))
 }
 
 /// Programs of a cluster with this Kubernetes, by their place among releases: `etcd/3.5.30/etcd`.
@@ -237,9 +263,9 @@ impl Sources {
     /// Tells whether anything is another one than before, without reading it. Images are made by this crate, and the doubles
     /// are linked anew whenever it changes.
     fn fingerprint(&self) -> Result<String> {
-        let doubles = ["dns", "ingress"].map(program::binary);
+        let images = [program::binary("ingress"), parts::coredns()];
         let mut text = format!("{}\n", self.parts.root(Release::Stable).display());
-        for file in self.programs.values().cloned().map(Ok).chain(doubles) {
+        for file in self.programs.values().cloned().map(Ok).chain(images) {
             let file = file?;
             let found = fs::metadata(&file).with_context(|| format!("read {}", file.display()))?;
             let _ = writeln!(
@@ -276,7 +302,7 @@ impl Sources {
         }
         for (component, version, image) in [
             ("pause", "3.2+double", Image::pause(&self.parts)?),
-            ("coredns", "1.8.0+double", Image::dns(&self.parts)?),
+            ("coredns", parts::COREDNS, Image::dns(&self.parts)?),
             (
                 "ingress-nginx",
                 "1.3.1+double",

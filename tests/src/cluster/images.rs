@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use serde_json::json;
 use tar::{Builder, EntryType, Header};
 
-use crate::cluster::parts::{Parts, Release};
+use crate::cluster::parts::{self, Parts, Release};
 use crate::cluster::{libraries, sha256};
 use crate::folder::Folder;
 use crate::program;
@@ -104,13 +104,13 @@ impl Image {
         Ok(image.file("/bin/serve", SERVE, 0o755))
     }
 
-    /// The double of `CoreDNS`.
+    /// conda-forge's `CoreDNS`.
     ///
     /// # Errors
-    /// If it has not been built.
+    /// If it has not been downloaded.
     pub fn dns(parts: &Parts) -> Result<Self> {
         let image = Self::new("gatehouse.test/dns:1", &[]);
-        let mut image = image.program(parts, &program::binary("dns")?, "/coredns")?;
+        let mut image = image.program(parts, &parts::coredns()?, "/coredns")?;
         image.entry.push("/coredns".to_owned());
         Ok(image)
     }
@@ -134,6 +134,8 @@ impl Image {
         const CONTROLLER: &str = "/nginx-ingress";
         let mut image = Self::new("gatehouse.test/ingress-f5:1", &[]);
         image.entry.push(CONTROLLER.to_owned());
+        let template = include_str!("../bin/ingress/nginx.ingress.tmpl");
+        let image = image.file("/nginx.ingress.tmpl", template, 0o644);
         image.controller(parts, CONTROLLER)?.busybox(parts)
     }
 

@@ -110,6 +110,21 @@ impl Kubernetes {
     }
 }
 
+/// The version of `CoreDNS` that `tests/host/kubernetes.sh` downloads.
+pub const COREDNS: &str = "1.8.4";
+
+/// Its binary.
+///
+/// # Errors
+/// If it has not been downloaded.
+pub fn coredns() -> Result<PathBuf> {
+    let file = cache()?.join(format!("coredns-{COREDNS}/coredns"));
+    if !file.is_file() {
+        bail!("{} is missing: run `./x kubernetes`", file.display());
+    }
+    Ok(file)
+}
+
 /// The version of the Kubernetes in a folder: `1.20.2`.
 ///
 /// # Errors

@@ -176,7 +176,7 @@ impl Site {
              \x20 ca: {}/ca.pem\n\
              \x20 credentials: {{certificate: operator.crt, key: operator.key}}\n{}",
             plan.name,
-            self.kubernetes()?,
+            self.version("kubelet")?,
             plan.runtime,
             // Quoted, whatever characters the path has.
             serde_json::to_string(&self.bundle)?,
@@ -204,17 +204,28 @@ impl Site {
         Ok(file)
     }
 
-    /// The version of Kubernetes in the bundle.
-    fn kubernetes(&self) -> Result<String> {
-        let manifest = std::io::read_to_string(bundle::open_item(&self.bundle, "bundle.json")?)?;
-        let manifest: serde_json::Value = serde_json::from_str(&manifest)?;
-        let items = manifest["items"].as_array();
-        let mut items = items.into_iter().flatten();
-        let version = items.find(|it| it["name"] == "kubelet");
-        let version = version.and_then(|it| it["version"].as_str());
-        version
-            .map(str::to_owned)
-            .context("a bundle without a kubelet")
+    /// The version of an item in the bundle.
+    ///
+    /// # Errors
+    /// If the bundle does not have it.
+    pub fn version(&self, item: &str) -> Result<String> {
+        let item = bundle::describe(&self.bundle, item)?;
+        Ok(item["version"].as_str().context("no version")?.to_owned())
+    }
+
+    /// Makes masters look as if an earlier release had installed the bundle's etcd. Debian 12's cannot restore backups, so only
+    /// such clusters may have it; no other older etcd is packaged for upgrades to start from.
+    ///
+    /// # Errors
+    /// If a master cannot be changed.
+    pub fn inherit_etcd(&self, masters: &[&str]) -> Result<()> {
+        const LINK: &str =
+            "mkdir -p /opt/gatehouse/bin && ln -s /opt/gatehouse/store/$0 /opt/gatehouse/bin/etcd";
+        let etcd = bundle::describe(&self.bundle, "etcd")?;
+        let line = ["sh", "-c", LINK, etcd["sha256"].as_str().context("no sum")?];
+        masters
+            .iter()
+            .try_for_each(|it| self.host(it).succeed(&line).map(drop))
     }
 
     /// Changes `cluster.yaml` as its owner would.

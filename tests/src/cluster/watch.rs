@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty};
+use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, HOST};
-use hyper::{Request, Response};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -159,7 +159,20 @@ impl Api {
         Ok(End::At(version))
     }
 
+    /// Creates or replaces an object.
+    ///
+    /// # Errors
+    /// If the API server refuses it or does not answer.
+    pub async fn send(&self, method: Method, path: &str, object: &Value) -> Result<()> {
+        let request = self.request(method, path, object.to_string());
+        timeout(PATIENCE, request).await?.map(drop)
+    }
+
     async fn get(&self, path: &str) -> Result<Incoming> {
+        self.request(Method::GET, path, String::new()).await
+    }
+
+    async fn request(&self, method: Method, path: &str, body: String) -> Result<Incoming> {
         let socket = TcpStream::connect(&self.address).await?;
         let stream = self.tls.connect(self.name.clone(), socket).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
@@ -167,10 +180,13 @@ impl Api {
         tokio::spawn(connection);
         // Read each time: kubelet renews it.
         let token = std::fs::read_to_string(Path::new(ACCOUNT).join("token"))?;
-        let request = Request::get(path)
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(CONTENT_TYPE, "application/json")
             .header(HOST, &self.address)
             .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
-            .body(Empty::<Bytes>::new())?;
+            .body(Full::new(Bytes::from(body)))?;
         let answer: Response<Incoming> = sender.send_request(request).await?;
         let status = answer.status();
         if !status.is_success() {

@@ -206,6 +206,8 @@ pub(crate) fn run(bundle: &Bundle, runtime: &'static str, silence: Duration) {
     ];
     assert!(old.kubectl(&by_name).unwrap().starts_with("blog-"));
 
+    site.provision(&["verify"], 0).unwrap();
+
     // Strangers reach no isolated port, the router does.
     let address = site.host("m1").host().v4;
     for port in [2379, 2380, 8443, 10250, 10256, 10257, 10259, 31380, 31390] {

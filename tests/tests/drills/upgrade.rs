@@ -18,6 +18,7 @@ fn an_upgrade_there_and_back_and_there_again() {
     let names = ["m1", "m2", "m3", "w1", "w2"];
     let mut site = Site::start("drills-upgrade", &names, old.folder()).unwrap();
     site.write_cluster(&plan()).unwrap();
+    site.inherit_etcd(&names[..3]).unwrap();
     site.apply().unwrap();
     let person = site.open_shop("acme-7", &["w1", "w2"]).unwrap();
     let shop = shop("acme-7");

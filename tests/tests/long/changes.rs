@@ -50,6 +50,9 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
     site.make_backup_key().unwrap();
     site.edit_cluster("{name: w2,", "{name: w2, size: medium,")
         .unwrap();
+    let refused = site.provision(&["apply", "--yes"], 1).unwrap().stderr;
+    assert!(refused.contains("cannot restore backups"), "{refused}");
+    site.inherit_etcd(&["m1"]).unwrap();
     apply(&site);
     let person = site.open_shop("acme-7", &["w1", "w2"]).unwrap();
     let shop = shop("acme-7");

@@ -45,6 +45,7 @@ fn commands(version: &str) -> BTreeMap<String, Vec<String>> {
     let mut commands = BTreeMap::new();
     for (role, host) in spec.hosts() {
         let components = render::components(&Context {
+            old_vxlan_port: None,
             spec: &spec,
             stack: &stack,
             texts: &Texts::default(),

@@ -5,12 +5,11 @@ use std::thread;
 use std::time::Duration;
 
 use harness::cluster::bundle::Bundle;
-use harness::cluster::parts::{Kubernetes, Release};
 use harness::cluster::provisioned::{ClusterPlan, Site, done};
 
 #[test]
 fn whoever_is_killed_after_any_step_is_taken_up_by_the_next() {
-    let bundle = Bundle::of(Kubernetes::Current, Release::Stable).unwrap();
+    let bundle = Bundle::current().unwrap();
     let site = Site::start("killed", &["m1"], bundle.folder()).unwrap();
     let plan = ClusterPlan {
         name: "killed",

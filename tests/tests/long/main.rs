@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
+mod addons;
 mod boots;
 mod certificates;
 mod changes;
@@ -14,8 +15,10 @@ mod mutants;
 mod nft_floods;
 mod official;
 mod packages;
+mod private_site;
 mod restored;
 mod schemathesis;
 mod storm;
+mod verify;
 #[path = "../clusters/walkthrough.rs"]
 mod walkthrough;

@@ -1,8 +1,12 @@
 //! Bundles of official releases, with mirrors in place of their makers' servers. What is in the files is small and made up.
 
+use std::collections::HashSet;
 use std::fs;
 use std::io::Write as _;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Mutex;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use harness::cluster::images::Image;
@@ -192,6 +196,129 @@ fn a_line_that_is_cut_again_and_again_is_enough() {
     well(&scene.create(&format!("http://{address}"), "bundle.tar"));
     well(&scene.provisioner(&["bundle", "verify", "bundle.tar"]));
     assert!(line.count("range: bytes=40000-") > 0, "nothing was cut");
+}
+
+/// In front of the registry: wants a token, and refuses each kind of request once.
+fn unreliable(
+    registry: SocketAddr,
+    ca: &Path,
+    refused: &Mutex<HashSet<&str>>,
+    conversation: &mut Conversation,
+) -> std::io::Result<()> {
+    let Some(request) = conversation.request()? else {
+        return Ok(());
+    };
+    let request = String::from_utf8_lossy(&request).to_lowercase();
+    let path = request.split(' ').nth(1).unwrap_or_default();
+    let header = |name: &str| request.lines().find(|it| it.starts_with(name));
+    let response = |status: &str, body: &str| {
+        format!(
+            "HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
+            body.len()
+        )
+    };
+    let limit = r#"{"errors": [{"code": "TOOMANYREQUESTS"}]}"#;
+    for (kind, status, body) in [
+        ("/token", "503 Service Unavailable", ""),
+        ("/manifests/3", "429 Too Many Requests", limit),
+        ("/manifests/sha256", "502 Bad Gateway", ""),
+        ("/blobs/", "429 Too Many Requests", ""),
+    ] {
+        if path.contains(kind) && refused.lock().unwrap().insert(kind) {
+            return conversation.send(response(status, body));
+        }
+    }
+    if path.starts_with("/token") {
+        return conversation.send(response("200 OK", r#"{"token": "t"}"#));
+    }
+    if header("authorization: bearer t").is_none() {
+        let own = header("host: ").unwrap().trim_start_matches("host: ");
+        let challenge =
+            format!("401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://{own}/token\"");
+        return conversation.send(response(&challenge, ""));
+    }
+    let mut curl = Command::new("curl");
+    curl.args([
+        "--silent",
+        "--include",
+        "--http1.1",
+        "--noproxy",
+        "*",
+        "-H",
+        "Connection: close",
+        "--cacert",
+    ])
+    .arg(ca);
+    for line in ["accept: ", "range: "].into_iter().filter_map(header) {
+        curl.args(["-H", line]);
+    }
+    conversation.send(
+        curl.arg(format!("https://{registry}{path}"))
+            .output()?
+            .stdout,
+    )
+}
+
+#[test]
+fn images_are_retried_resumed_and_kept_like_files() {
+    let scene = Scene::new();
+    let (address, registry) = (
+        scene.makers.address.port(80),
+        scene.makers.address.port(5000),
+    );
+    let (ca, refused) = (scene.at("ca.pem"), Mutex::default());
+    let front = Backend::start(address, move |it| unreliable(registry, &ca, &refused, it)).unwrap();
+    let create = |output: &str| {
+        let mut mirrors = scene.makers.arguments(&scene.makers.files());
+        mirrors.push(format!(
+            "--mirror=registry.k8s.io=http://{address}/mirrored"
+        ));
+        let mut line = vec![
+            "bundle",
+            "create",
+            "--kubernetes=1.37",
+            "--downloads=downloads",
+            "--output",
+            output,
+        ];
+        line.extend(mirrors.iter().map(String::as_str));
+        well(&scene.provisioner(&line));
+        fs::read(scene.at(output)).unwrap()
+    };
+    let first = create("one.tar");
+
+    let requests = front.connections();
+    assert!(create("two.tar") == first);
+    assert_eq!(
+        front.connections(),
+        requests,
+        "a saved image was requested again"
+    );
+
+    // Interrupted between the last byte of each layer and its rename.
+    let saved = fs::read_dir(scene.at("downloads/registry.k8s.io")).unwrap();
+    let mut saved = saved.map(|it| it.unwrap().path());
+    let pause = saved.find(|it| it.is_file()).unwrap();
+    let parts = pause.with_extension("parts");
+    fs::create_dir(&parts).unwrap();
+    for entry in tar::Archive::new(fs::File::open(&pause).unwrap())
+        .entries()
+        .unwrap()
+    {
+        let mut entry = entry.unwrap();
+        let name = entry.path().unwrap().file_name().unwrap().to_owned();
+        entry
+            .unpack(parts.join(name).with_extension("part"))
+            .unwrap();
+    }
+    fs::remove_file(pause).unwrap();
+    let blobs = front.count("/blobs/");
+    assert!(create("three.tar") == first);
+    assert_eq!(
+        front.count("/blobs/"),
+        blobs,
+        "a whole layer was requested again"
+    );
 }
 
 #[test]

@@ -132,14 +132,7 @@ impl Downloads {
         let Some(internet) = &self.internet else {
             return fs::read_to_string(&path).with_context(|| absent(&path, address));
         };
-        let mut failures = 0;
-        let text = loop {
-            match internet.short(address).await {
-                Ok(text) => break text,
-                Err(Failure::Passing(_)) if failures < ATTEMPTS => pause(&mut failures).await,
-                Err(Failure::Passing(error) | Failure::Final(error)) => return Err(error),
-            }
-        };
+        let text = retry(async || internet.short(address).await).await?;
         // For who goes on without the internet.
         folder_of(&path)?;
         fs::write(&path, &text).with_context(|| path.display().to_string())?;
@@ -329,7 +322,7 @@ impl Rest<Bytes> {
 
 impl Failure {
     /// Of a request or of what came of its answer.
-    pub(super) fn of(error: reqwest::Error) -> Self {
+    fn of(error: reqwest::Error) -> Self {
         if error.is_builder() || error.is_redirect() {
             Self::Final(error.into())
         } else {
@@ -370,6 +363,18 @@ where
         bar.set_position(length);
     }
     Ok(())
+}
+
+/// Repeats a short request until it succeeds, fails for good, or has been tried often enough.
+pub(super) async fn retry<T>(request: impl AsyncFn() -> Result<T, Failure>) -> Result<T> {
+    let mut failures = 0;
+    loop {
+        match request().await {
+            Ok(value) => return Ok(value),
+            Err(Failure::Passing(_)) if failures < ATTEMPTS => pause(&mut failures).await,
+            Err(Failure::Passing(error) | Failure::Final(error)) => return Err(error),
+        }
+    }
 }
 
 /// Longer each time.

@@ -1,23 +1,23 @@
 //! An image from its registry, saved as one file that every runtime reads: as `docker save` and an OCI layout at once.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use daemon::files::Replacement;
-use flate2::read::GzDecoder;
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream};
 use oci_client::client::{BlobResponse, ClientConfig, ClientProtocol};
-use oci_client::errors::OciDistributionError;
+use oci_client::errors::{OciDistributionError, OciErrorCode};
 use oci_client::manifest::{OciDescriptor, OciImageManifest};
 use oci_client::secrets::RegistryAuth;
-use oci_client::{Client, Reference};
-use serde_json::{Value, json};
+use oci_client::{Client, Reference, RegistryOperation};
+use serde_json::json;
 
-use super::downloads::{Downloads, Failure, Mirrors, Rest};
+use super::downloads::{Downloads, Failure, Mirrors, Rest, retry};
 use crate::bundle::create::header;
-use crate::bundle::image;
-use crate::bundle::place::Place;
+use crate::bundle::{image, layers};
 
 /// The image of a reference such as `registry.k8s.io/pause:3.10.2`, in a file.
 pub(super) async fn save(downloads: &Downloads, reference: &str) -> Result<PathBuf> {
@@ -34,6 +34,11 @@ pub(super) async fn save(downloads: &Downloads, reference: &str) -> Result<PathB
             Err(reason) => bail!("{}: {reason}", path.display()),
         };
     };
+    // A tag can move. Keeping what was downloaded makes the same command give the same bundle, and spares rate limits.
+    let saved = File::open(&path).ok().map(image::reference);
+    if matches!(saved, Some(Ok(Some(found))) if found == reference) {
+        return Ok(path);
+    }
     let (client, asked) = registry(&internet.mirrors, reference)?;
     let pulled = pull(downloads, &client, &asked, reference, &path);
     pulled.await.with_context(|| asked.to_string())?;
@@ -49,16 +54,24 @@ async fn pull(
 ) -> Result<()> {
     let anybody = RegistryAuth::Anonymous;
     // First which image it is at this moment and for this machine, then that very one.
-    let (_, digest) = client.pull_image_manifest(asked, &anybody).await?;
-    if saved(path).is_some_and(|it| it == digest) {
-        return Ok(());
-    }
+    let (_, digest) = retry(async || {
+        // Left to itself, the client hides a failed token request behind "not authorized".
+        let token = client.auth(asked, &anybody, RegistryOperation::Pull).await;
+        token.map_err(failure)?;
+        let manifest = client.pull_image_manifest(asked, &anybody).await;
+        manifest.map_err(failure)
+    })
+    .await?;
     let exact = asked.clone_with_digest(digest.clone());
     let kinds = [
         oci_client::manifest::OCI_IMAGE_MEDIA_TYPE,
         oci_client::manifest::IMAGE_MANIFEST_MEDIA_TYPE,
     ];
-    let (manifest, _) = client.pull_manifest_raw(&exact, &anybody, &kinds).await?;
+    let (manifest, _) = retry(async || {
+        let manifest = client.pull_manifest_raw(&exact, &anybody, &kinds).await;
+        manifest.map_err(failure)
+    })
+    .await?;
     let parts: OciImageManifest = serde_json::from_slice(&manifest)?;
     let folder = path.with_extension("parts");
     let mut blobs = Vec::new();
@@ -116,34 +129,39 @@ async fn open(
     image: &Reference,
     blob: &OciDescriptor,
     from: u64,
-) -> Result<Rest<oci_client::client::SizedStream>, Failure> {
+) -> Result<Rest<BoxStream<'static, io::Result<bytes::Bytes>>>, Failure> {
     let size = u64::try_from(blob.size).ok();
-    match client
-        .pull_blob_stream_partial(image, blob, from, None)
-        .await
-    {
-        Ok(BlobResponse::Full(bytes)) => Ok(Rest {
-            from: 0,
-            size,
-            bytes,
-        }),
-        Ok(BlobResponse::Partial(bytes)) => Ok(Rest { from, size, bytes }),
-        Err(OciDistributionError::RequestError(error)) => Err(Failure::of(error)),
-        Err(error @ OciDistributionError::ServerError { code: 500.., .. }) => {
-            Err(Failure::Passing(error.into()))
-        }
-        Err(error) => Err(Failure::Final(error.into())),
+    if size.is_some_and(|it| it <= from) {
+        // Nothing is left to request, and a registry would answer 416. The checksum decides.
+        let (size, bytes) = (Some(from), stream::empty().boxed());
+        return Ok(Rest { from, size, bytes });
     }
+    let response = client.pull_blob_stream_partial(image, blob, from, None);
+    let (from, bytes) = match response.await.map_err(failure)? {
+        BlobResponse::Full(bytes) => (0, bytes.stream),
+        BlobResponse::Partial(bytes) => (from, bytes.stream),
+    };
+    Ok(Rest { from, size, bytes })
 }
 
-/// The digest of an image that was saved before.
-fn saved(path: &Path) -> Option<String> {
-    let index = Place::of_tar(File::open(path).ok()?)
-        .ok()?
-        .read_small("index.json")
-        .ok()?;
-    let index: Value = serde_json::from_slice(&index).ok()?;
-    Some(index["manifests"][0]["digest"].as_str()?.to_owned())
+/// Whether another attempt may succeed.
+fn failure(error: OciDistributionError) -> Failure {
+    let is_transient = match &error {
+        OciDistributionError::RequestError(error) => !error.is_builder() && !error.is_redirect(),
+        OciDistributionError::ServerError { code, .. } => matches!(code, 429 | 500..),
+        OciDistributionError::RegistryError { envelope, .. } => {
+            let mut errors = envelope.errors.iter();
+            errors.any(|it| it.code == OciErrorCode::Toomanyrequests)
+        }
+        // The client drops the token server's status, and renews an expired token without reporting failures.
+        OciDistributionError::AuthenticationFailure(_)
+        | OciDistributionError::UnauthorizedError { .. } => true,
+        _ => false,
+    };
+    match is_transient {
+        true => Failure::Passing(error.into()),
+        false => Failure::Final(error.into()),
+    }
 }
 
 /// Docker reads `manifest.json`, containerd `index.json`.
@@ -191,30 +209,9 @@ fn write(
 
 /// Copies a program out of an image: the uppermost layer that has it counts.
 pub(super) fn program(image: &Path, name: &str, to: &Path) -> Result<()> {
-    let place = Place::of_tar(File::open(image)?).map_err(anyhow::Error::msg)?;
-    let docker = place
-        .read_small("manifest.json")
-        .map_err(anyhow::Error::msg)?;
-    let docker: Value = serde_json::from_slice(&docker)?;
-    let layers = docker[0]["Layers"]
-        .as_array()
-        .context("an image without layers")?;
-    for layer in layers.iter().rev().filter_map(Value::as_str) {
-        let mut start = [0; 2];
-        place.reader(layer)?.read_exact(&mut start)?;
-        let layer = place.reader(layer)?;
-        let layer: Box<dyn Read> = match start {
-            [0x1f, 0x8b] => Box::new(GzDecoder::new(layer)),
-            _ => Box::new(layer),
-        };
-        for entry in tar::Archive::new(layer).entries()? {
-            let mut entry = entry?;
-            let file = entry.header().entry_type().is_file();
-            if file && entry.path()?.file_name().is_some_and(|it| it == name) {
-                io::copy(&mut entry, &mut File::create_new(to)?)?;
-                return Ok(());
-            }
-        }
+    let is_program = |path: &Path| path.file_name().is_some_and(|it| it == name);
+    if !layers::extract(File::open(image)?, is_program, &mut File::create_new(to)?)? {
+        bail!("{}: has no program {name}", image.display());
     }
-    bail!("{}: has no program {name}", image.display())
+    Ok(())
 }

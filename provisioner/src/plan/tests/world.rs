@@ -342,13 +342,14 @@ impl World {
                 ensure(self.runs(host, "kubelet.service"), "no kubelet")?;
                 self.nodes.get_mut(host).ok_or("no node")?.vacated = false;
             }
-            Action::Node(nodes::Change::Settle) => {}
+            Action::Node(nodes::Change::Settle | nodes::Change::Serve) => {}
             Action::Node(nodes::Change::Drain | nodes::Change::Delete) => {
                 self.nodes.remove(host);
             }
             Action::Ingress(_) => ensure(self.answers_etcd(), "no API server")?,
             Action::Mesh(_) => return Err("nobody asked for a service mesh".to_owned()),
             Action::Stop(unit) => return Err(format!("nobody has switched off {unit}")),
+            Action::Restart(unit) => return Err(format!("{unit} is up to date")),
             Action::Resize => return Err("no host gets another size".to_owned()),
             Action::Registry(_) => return Err("there is no registry".to_owned()),
             Action::Reset => {

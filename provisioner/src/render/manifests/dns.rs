@@ -8,10 +8,13 @@ use super::{
     object, rule,
 };
 use crate::render::{DNS_SERVICE, nth};
+use crate::sha256;
 use crate::stack::Stack;
 
 const NAMESPACE: Option<&str> = Some("kube-system");
 const NAME: &str = "coredns";
+/// The first minor release of Kubernetes in which spread constraints have `matchLabelKeys` by default.
+const WITH_LABEL_KEYS: u16 = 27;
 
 pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manifest {
     let labels = json!({"k8s-app": "kube-dns"});
@@ -30,6 +33,9 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
             {"name": "metrics", "port": 9153, "protocol": "TCP"},
         ],
     }});
+    let mut service = object(SERVICE, NAMESPACE, "kube-dns", service);
+    // Monitoring stacks find it by this label.
+    service["metadata"]["labels"]["k8s-app"] = "kube-dns".into();
     // `policy/v1` came with 1.21, and what it replaced went with 1.25.
     let policy = if stack.kubernetes.minor < 21 {
         "policy/v1beta1"
@@ -54,20 +60,25 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
                 NAME,
                 json!({"data": {"Corefile": corefile(spec)}}),
             ),
-            object(SERVICE, NAMESPACE, "kube-dns", service),
+            service,
             object([policy, "PodDisruptionBudget"], NAMESPACE, NAME, budget),
             object(
                 ["apps/v1", "Deployment"],
                 NAMESPACE,
                 NAME,
-                deployment(spec, image, &labels),
+                deployment(spec, stack, image, &labels),
             ),
         ],
     }
 }
 
-/// The domain is a host name and the only thing in it that a user chose.
+/// Users choose only a host name and socket addresses in it.
 fn corefile(spec: &ClusterSpec) -> String {
+    let servers = spec.dns.name_servers.iter().map(ToString::to_string);
+    let upstreams = match spec.dns.name_servers.is_empty() {
+        true => "/etc/resolv.conf".to_owned(),
+        false => servers.collect::<Vec<_>>().join(" "),
+    };
     format!(
         ".:53 {{
     errors
@@ -76,10 +87,11 @@ fn corefile(spec: &ClusterSpec) -> String {
     }}
     ready
     kubernetes {} in-addr.arpa ip6.arpa {{
+        pods insecure
         fallthrough in-addr.arpa ip6.arpa
     }}
     prometheus :9153
-    forward . /etc/resolv.conf {{
+    forward . {upstreams} {{
         max_concurrent 1000
     }}
     cache 30
@@ -92,14 +104,21 @@ fn corefile(spec: &ClusterSpec) -> String {
     )
 }
 
-fn deployment(spec: &ClusterSpec, image: &str, labels: &Value) -> Value {
-    let spread = json!({"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{
-        "weight": 100,
-        "podAffinityTerm": {
-            "labelSelector": {"matchLabels": labels},
-            "topologyKey": "kubernetes.io/hostname",
-        },
-    }]}});
+fn deployment(spec: &ClusterSpec, stack: &Stack, image: &str, labels: &Value) -> Value {
+    // A cordoned worker still counts, so an evicted replica waits for it instead of joining the other replica for good.
+    let mut spread = json!({
+        "maxSkew": 1,
+        "topologyKey": "kubernetes.io/hostname",
+        "whenUnsatisfiable": "DoNotSchedule",
+        "labelSelector": {"matchLabels": labels},
+    });
+    if stack.kubernetes.minor >= WITH_LABEL_KEYS {
+        spread["matchLabelKeys"] = json!(["pod-template-hash"]);
+    }
+    let (replicas, rolling) = match spec.workers.len() {
+        0 | 1 => (1, json!({"maxUnavailable": 0, "maxSurge": 1})),
+        _ => (2, json!({"maxUnavailable": 1, "maxSurge": 0})),
+    };
     let container = json!({
         "name": NAME,
         "image": image,
@@ -129,17 +148,17 @@ fn deployment(spec: &ClusterSpec, image: &str, labels: &Value) -> Value {
         "readinessProbe": {"httpGet": {"path": "/ready", "port": 8181}, "periodSeconds": 2},
     });
     json!({"spec": {
-        // One host cannot lose it and go on.
-        "replicas": if spec.workers.len() > 1 { 2 } else { 1 },
-        "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}},
+        "replicas": replicas,
+        "strategy": {"type": "RollingUpdate", "rollingUpdate": rolling},
         "selector": {"matchLabels": labels},
         "template": {
-            "metadata": {"labels": labels},
+            // CoreDNS would take up to two minutes to notice a new Corefile.
+            "metadata": {"labels": labels, "annotations": {"gatehouse/corefile": sha256::of(corefile(spec))}},
             "spec": {
                 "priorityClassName": "system-cluster-critical",
                 "serviceAccountName": NAME,
-                "affinity": spread,
-                // The host's own name servers answer for what is outside.
+                "topologySpreadConstraints": [spread],
+                // Gives CoreDNS the host's name servers.
                 "dnsPolicy": "Default",
                 "containers": [container],
                 "volumes": [{"name": "config", "configMap": {"name": NAME}}],

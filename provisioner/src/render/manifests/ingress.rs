@@ -4,7 +4,7 @@
 mod f5;
 mod ingress_nginx;
 
-use config::cluster::IngressController;
+use config::cluster::{ClusterSpec, IngressController};
 use config::ports::{INGRESS_HTTP, INGRESS_HTTPS};
 use serde_json::{Value, json};
 
@@ -12,6 +12,9 @@ use super::{
     CLUSTER_ROLE, CLUSTER_ROLE_BINDING, CONFIG_MAP, Manifest, ROLE, ROLE_BINDING, SERVICE,
     SERVICE_ACCOUNT, binding, object,
 };
+use crate::stack::Stack;
+
+pub use f5::template;
 
 /// The namespace of all ingress controllers, and the Service before them.
 pub const NAME: &str = "ingress-nginx";
@@ -21,7 +24,18 @@ pub const WITHOUT_INGRESS: &str = "gatehouse/without-ingress";
 pub const LABEL: &str = "app.kubernetes.io/name";
 /// The name of the manifest that leads the NodePorts to a controller.
 pub const NODE_PORTS: &str = "NodePorts of the ingress";
+/// The sysctl that limits how long a controller retransmits to a dead pod.
+pub const TCP_RETRIES: &str = "net.ipv4.tcp_retries2";
+/// The class of Ingress objects that the controllers serve.
+pub const CLASS: &str = "nginx";
 const NAMESPACE: Option<&str> = Some(NAME);
+
+/// The router's default `limits.head_bytes`, in NGINX's notation.
+const HEAD_SIZE: &str = "32k";
+/// The router's default `timeouts.response_idle` and `timeouts.upgraded_idle`.
+const IDLE_SECONDS: u32 = 3600;
+/// The first minor release of Kubernetes in which DaemonSets have `maxSurge` by default.
+const WITH_SURGE: u16 = 22;
 
 /// The name of a controller's pods, by [`LABEL`].
 #[must_use]
@@ -32,19 +46,17 @@ pub const fn name(controller: IngressController) -> &'static str {
     }
 }
 
-/// A controller with everything but the way to it. `beside` is whoever else runs.
+/// A controller with everything but the way to it.
 #[must_use]
 pub fn controller(
     controller: IngressController,
-    beside: &[IngressController],
+    spec: &ClusterSpec,
+    stack: &Stack,
     image: &str,
 ) -> Manifest {
     match controller {
-        IngressController::F5 => f5::manifest(image),
-        // Both serve the same class, and F5's insists that it is its own.
-        IngressController::IngressNginx => {
-            ingress_nginx::manifest(image, !beside.contains(&IngressController::F5))
-        }
+        IngressController::F5 => f5::manifest(spec, stack, image),
+        IngressController::IngressNginx => ingress_nginx::manifest(spec, stack, image),
     }
 }
 
@@ -52,9 +64,8 @@ pub fn controller(
 pub(super) fn node_ports(controller: IngressController) -> Manifest {
     let service = json!({"spec": {
         "type": "NodePort",
-        // Any worker answers, also while its own controller is replaced: the registrar, which asks from the worker itself,
-        // could not tell otherwise. What this hides, the client's address, comes in the router's fields.
-        "externalTrafficPolicy": "Cluster",
+        // Routers notice a dead worker at once. Other workers would forward to it until Kubernetes does, 45 s later.
+        "externalTrafficPolicy": "Local",
         "selector": {LABEL: name(controller)},
         "ports": [
             {"name": "http", "port": 80, "targetPort": "http", "nodePort": INGRESS_HTTP},
@@ -67,13 +78,12 @@ pub(super) fn node_ports(controller: IngressController) -> Manifest {
     }
 }
 
-/// What a controller is made of: rights in the whole cluster and at home, its configuration, and its pods.
+/// What a controller is made of: rights in the whole cluster and at home, its configuration, and its class.
 fn objects(
     name: &str,
     [everywhere, at_home]: [Vec<Value>; 2],
     config: Value,
     class: Option<Value>,
-    container: &Value,
 ) -> Vec<Value> {
     let mut objects = vec![
         object(["v1", "Namespace"], None, NAME, json!({})),
@@ -85,19 +95,21 @@ fn objects(
         object(CONFIG_MAP, NAMESPACE, name, config),
     ];
     objects.extend(class);
-    objects.push(daemon_set(name, container));
     objects
+}
+
+/// A ConfigMap's content: the operator's keys override the defaults.
+fn config(mut defaults: Value, overrides: &[(String, String)]) -> Value {
+    for (key, value) in overrides {
+        defaults[key] = value.as_str().into();
+    }
+    json!({ "data": defaults })
 }
 
 /// The class of whoever names no other. An Ingress without one gets it.
 fn class(controller: &str) -> Value {
     let spec = json!({"spec": {"controller": controller}});
-    let mut class = object(
-        ["networking.k8s.io/v1", "IngressClass"],
-        None,
-        "nginx",
-        spec,
-    );
+    let mut class = object(["networking.k8s.io/v1", "IngressClass"], None, CLASS, spec);
     class["metadata"]["annotations"] = json!({
         "ingressclass.kubernetes.io/is-default-class": "true",
     });
@@ -110,14 +122,19 @@ fn field(name: &str, path: &str) -> Value {
 }
 
 /// One pod on each worker, unless the worker is about to go off.
-fn daemon_set(name: &str, container: &Value) -> Value {
+fn daemon_set(name: &str, stack: &Stack, container: &Value) -> Value {
     let labels = json!({LABEL: name});
     let stays = json!({"key": WITHOUT_INGRESS, "operator": "DoesNotExist"});
+    // A worker's NodePorts lead to its own pod only, so the new pod starts before the old one stops.
+    let rolling = match stack.kubernetes.minor >= WITH_SURGE {
+        true => json!({"maxUnavailable": 0, "maxSurge": 1}),
+        false => json!({"maxUnavailable": 1}),
+    };
     let spec = json!({"spec": {
         "selector": {"matchLabels": labels},
-        "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}},
+        "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": rolling},
         "template": {
-            "metadata": {"labels": labels},
+            "metadata": {"labels": labels, "annotations": mesh_annotations(stack, container)},
             "spec": {
                 "priorityClassName": "system-cluster-critical",
                 "serviceAccountName": name,
@@ -126,9 +143,27 @@ fn daemon_set(name: &str, container: &Value) -> Value {
                 }}},
                 // Requests that are under way are answered first.
                 "terminationGracePeriodSeconds": 300,
+                // A request on a pooled connection to a dead pod moves to another pod after 3 s instead of 15 minutes.
+                "securityContext": {"sysctls": [{"name": TCP_RETRIES, "value": "3"}]},
                 "containers": [container],
             },
         },
     }});
     object(["apps/v1", "DaemonSet"], NAMESPACE, name, spec)
+}
+
+/// Puts the controller into the mesh, so that its requests to meshed pods are encrypted.
+fn mesh_annotations(stack: &Stack, container: &Value) -> Value {
+    if !stack.linkerd {
+        return json!({});
+    }
+    let ports = container["ports"].as_array().into_iter().flatten();
+    let ports: Vec<String> = ports.map(|it| it["containerPort"].to_string()).collect();
+    json!({
+        "linkerd.io/inject": "enabled",
+        // Routers are outside the mesh; the proxy would add a hop and nothing else.
+        "config.linkerd.io/skip-inbound-ports": ports.join(","),
+        // A new Linkerd replaces these proxies too.
+        "gatehouse/linkerd": stack.versions.get("linkerd"),
+    })
 }

@@ -105,7 +105,8 @@ fn every_flag_of_an_ingress_controller_is_one_that_it_has() {
         ),
         (IngressController::F5, "nginx-ingress", 1),
     ] {
-        let manifest = ingress::controller(controller, &[], "");
+        let Cluster { spec, stack, .. } = Cluster::new(SINGLE, 36, None);
+        let manifest = ingress::controller(controller, &spec, &stack, "");
         let set = manifest.objects.last().expect("a DaemonSet");
         let arguments = &set["spec"]["template"]["spec"]["containers"][0]["args"];
         let arguments = arguments.as_array().expect("arguments").iter();

@@ -1,6 +1,7 @@
 //! What is put into the cluster fits what its hosts are told.
 
 use config::cluster::Ingress;
+use config::router::RouterConfig;
 use serde_json::{Value, json};
 
 use super::*;
@@ -75,4 +76,43 @@ fn nothing_is_pulled_and_every_object_is_ours() {
             }
         }
     }
+}
+
+/// The data of a controller's ConfigMap.
+fn config_of(more: &str, manifest: &str) -> Value {
+    let text = format!("{SINGLE}components: {{ingress: f5-first}}\n{more}");
+    let objects = Cluster::new(&text, 34, None).manifest(manifest);
+    let config = objects.iter().find(|it| it["kind"] == "ConfigMap");
+    config.expect("one")["data"].clone()
+}
+
+#[test]
+fn both_controllers_have_the_routers_limits_and_timeouts() {
+    let router = include_str!("../../../../config/examples/router-minimal.yaml");
+    let router = RouterConfig::parse(router, Path::new("/router.yaml")).expect("a router");
+    let head = format!("{}k", router.limits.head_bytes >> 10);
+    let idle = router.timeouts.response_idle.as_secs();
+    for (manifest, body, unit) in [
+        ("F5 ingress controller", "client-max-body-size", "s"),
+        ("ingress controller", "proxy-body-size", ""),
+    ] {
+        let config = config_of("", manifest);
+        assert_eq!(config[body], "0");
+        assert_eq!(config["proxy-buffer-size"], head);
+        assert_eq!(config["proxy-read-timeout"], format!("{idle}{unit}"));
+        assert!(config.to_string().contains(&format!("4 {head}")));
+    }
+}
+
+#[test]
+fn the_operators_keys_win_and_snippets_are_appended() {
+    let own = "ingress_config: {f5: {keepalive: 8, http-snippets: 'gzip on;'}, ingress-nginx: {proxy-body-size: 1g}}";
+    let f5 = config_of(own, "F5 ingress controller");
+    assert_eq!(f5["keepalive"], "8");
+    let snippets = f5["http-snippets"].as_str().expect("a text");
+    assert!(snippets.starts_with("map ") && snippets.ends_with("\ngzip on;"));
+    assert_eq!(
+        config_of(own, "ingress controller")["proxy-body-size"],
+        "1g"
+    );
 }

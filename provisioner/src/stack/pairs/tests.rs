@@ -110,3 +110,14 @@ fn everything_wrong_is_told_at_once() {
     ];
     assert_eq!(wrong_with("1.20.2", Runtime::Docker, &versions).len(), 3);
 }
+
+#[test]
+fn etcd_needs_tools_that_can_back_it_up_and_restore_it() {
+    let wrong = |versions: &[_]| wrong_with("1.34.3", Runtime::Containerd, versions).concat();
+    let (etcd, etcdctl) = (("etcd", "3.6.14"), ("etcdctl", "3.6.14"));
+    assert_eq!(wrong(&[etcd, etcdctl, ("etcdutl", "3.6.1")]), "");
+    assert_eq!(wrong(&[("etcd", "3.5.30"), ("etcdctl", "3.5.30")]), "");
+    assert!(wrong(&[etcd, etcdctl]).contains("needs etcdutl"));
+    assert!(wrong(&[etcd, etcdctl, ("etcdutl", "3.5.30")]).contains("etcdutl 3.5.30 cannot"));
+    assert!(wrong(&[("etcd", "3.5.30"), etcdctl]).contains("etcdctl 3.6.14 cannot"));
+}

@@ -67,6 +67,7 @@ fn acts(site: &Site, report: &mut Report) -> Result<()> {
     nodes(&person, report)?;
     shop(site, &person, report)?;
     stranger(site, report)?;
+    verify(site, report)?;
     destroy(site, &before, report)?;
     report.moments();
     Ok(())
@@ -186,6 +187,17 @@ fn stranger(site: &Site, report: &mut Report) -> Result<()> {
     ));
     let seen = format!("answered at 0 of {doors} doors");
     report.moment("a stranger knocks", began, &seen);
+    Ok(())
+}
+
+fn verify(site: &Site, report: &mut Report) -> Result<()> {
+    report.heading("The cluster proves that it works");
+    let began = Instant::now();
+    report.command("provisioner verify");
+    let table = site.provision(&["verify"], 0)?.stdout;
+    report.result(&table);
+    let passed = format!("{} checks passed", table.matches(" passed ").count());
+    report.moment("provisioner verify", began, &passed);
     Ok(())
 }
 

@@ -37,11 +37,15 @@ pub(crate) struct Leases {
 pub(crate) enum Change {
     Taken(Subnet, Peer),
     Gone(Subnet),
+    /// etcd no longer has the revision at which the watch was to resume.
+    Compacted,
 }
 
 pub(crate) struct Changes {
     stream: WatchStream,
     ready: Vec<Change>,
+    /// That of the last event.
+    pub(crate) revision: i64,
 }
 
 impl Leases {
@@ -92,7 +96,6 @@ impl Leases {
         own: &Peer,
         previous: Option<Subnet>,
     ) -> Result<Subnet> {
-        // Its device is new, so nobody could foresee them.
         let random = own
             .hardware
             .bytes()
@@ -121,9 +124,8 @@ impl Leases {
         bail!("other hosts took {RACES} subnets before us")
     }
 
-    /// All subnets, and what happens to them from then on.
-    pub(crate) async fn watch(&self) -> Result<(BTreeMap<Subnet, Peer>, Changes)> {
-        let (all, revision) = self.list().await?;
+    /// What happens to subnets after a revision.
+    pub(crate) async fn watch(&self, revision: i64) -> Result<Changes> {
         let (key, range_end) = self.subnets();
         let request = WatchCreateRequest {
             key,
@@ -133,10 +135,15 @@ impl Leases {
         };
         let stream = self.etcd.watch(request).await?;
         let ready = Vec::new();
-        Ok((all, Changes { stream, ready }))
+        Ok(Changes {
+            stream,
+            ready,
+            revision,
+        })
     }
 
-    async fn list(&self) -> Result<(BTreeMap<Subnet, Peer>, i64)> {
+    /// All subnets, and the revision at which they are so.
+    pub(crate) async fn list(&self) -> Result<(BTreeMap<Subnet, Peer>, i64)> {
         let (key, range_end) = self.subnets();
         let request = RangeRequest {
             key,
@@ -226,6 +233,13 @@ impl Changes {
                 .message()
                 .await?
                 .context("the watch has ended")?;
+            // etcd gives a reason for every other cancellation.
+            if answer.canceled && answer.cancel_reason.is_empty() {
+                return Ok(Change::Compacted);
+            }
+            if let Some(header) = answer.header.as_ref().filter(|_| !answer.events.is_empty()) {
+                self.revision = header.revision;
+            }
             if answer.canceled {
                 bail!("the watch was cancelled: {}", answer.cancel_reason);
             }

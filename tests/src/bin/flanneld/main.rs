@@ -2,7 +2,8 @@
 //! firewall rules and its `subnet.env`, for IPv4 and the vxlan backend. Whatever else is asked of it is refused.
 //!
 //! As the real one (0.18 and newer, where it speaks etcd's version 3): it waits for the configuration as long as it takes,
-//! keeps its subnet over restarts, ends when its subnet is taken from it, and leaves device, routes and rules behind.
+//! keeps its subnet over restarts, ends when its subnet is taken from it, and leaves device, routes and rules behind. It
+//! also mishandles a compacted watch as the real one does.
 
 mod device;
 mod flags;
@@ -26,6 +27,9 @@ use crate::network::{Network, Peer, Subnet};
 
 /// How often it looks whether its rules are still there: the real one's default.
 const RESYNC: Duration = Duration::from_secs(5);
+
+/// After a compacted watch the real one (0.28.9) retries deleting its own route for this long, and does nothing else.
+const STALL: Duration = Duration::from_secs(100);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -76,10 +80,14 @@ async fn run(flags: &Flags) -> Result<()> {
         interface.name, own.address
     );
     notify::notify(notify::READY);
-    let mut known = BTreeMap::new();
+    let mut view = View {
+        peers: BTreeMap::new(),
+        revision: 0,
+    };
+    relist(&leases, &device, subnet, &mut view).await?;
     let renewed = leases.clone();
     let followed = async {
-        while let Err(error) = follow(&leases, &device, subnet, &mut known).await {
+        while let Err(error) = follow(&leases, &device, subnet, &mut view).await {
             eprintln!("flanneld: begins to watch anew: {error:#}");
             sleep(Duration::from_secs(1)).await;
         }
@@ -111,17 +119,41 @@ async fn keep(rules: &rules::Rules) {
     }
 }
 
+/// What it knows of other hosts, and as of which revision.
+struct View {
+    peers: BTreeMap<Subnet, Peer>,
+    revision: i64,
+}
+
 /// Ends in order only when our own subnet is gone.
-async fn follow(
-    leases: &Leases,
-    device: &Device,
-    own: Subnet,
-    known: &mut BTreeMap<Subnet, Peer>,
-) -> Result<()> {
-    let (mut all, mut changes) = leases.watch().await?;
-    if all.remove(&own).is_none() {
-        return revoked();
+async fn follow(leases: &Leases, device: &Device, own: Subnet, view: &mut View) -> Result<()> {
+    let known = &mut view.peers;
+    let mut changes = leases.watch(view.revision).await?;
+    loop {
+        match changes.next().await? {
+            Change::Gone(subnet) if subnet == own => return revoked(),
+            Change::Gone(subnet) => leave(device, known, subnet),
+            Change::Taken(subnet, _) if subnet == own => {}
+            Change::Taken(subnet, peer) => reach(device, known, subnet, peer),
+            Change::Compacted => {
+                if !relist(leases, device, own, view).await? {
+                    return revoked();
+                }
+                // Blocking, so that it handles no signal either.
+                std::thread::sleep(STALL);
+                bail!("the watch was compacted");
+            }
+        }
+        view.revision = changes.revision;
     }
+}
+
+/// Like the real one, it compares by subnet only, and so misses a changed address or MAC address. Returns whether our own
+/// subnet is still leased.
+async fn relist(leases: &Leases, device: &Device, own: Subnet, view: &mut View) -> Result<bool> {
+    let (mut all, revision) = leases.list().await?;
+    let is_leased = all.remove(&own).is_some();
+    let known = &mut view.peers;
     let gone: Vec<Subnet> = known
         .keys()
         .filter(|it| !all.contains_key(it))
@@ -130,17 +162,12 @@ async fn follow(
     for subnet in gone {
         leave(device, known, subnet);
     }
+    all.retain(|subnet, _| !known.contains_key(subnet));
     for (subnet, peer) in all {
         reach(device, known, subnet, peer);
     }
-    loop {
-        match changes.next().await? {
-            Change::Gone(subnet) if subnet == own => return revoked(),
-            Change::Gone(subnet) => leave(device, known, subnet),
-            Change::Taken(subnet, _) if subnet == own => {}
-            Change::Taken(subnet, peer) => reach(device, known, subnet, peer),
-        }
-    }
+    view.revision = revision;
+    Ok(is_leased)
 }
 
 fn revoked() -> Result<()> {

@@ -1,6 +1,6 @@
 //! NGINX's configuration, out of the cluster's objects. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::Arc;
 
@@ -8,6 +8,8 @@ use harness::cluster::watch::Objects;
 use serde_json::Value;
 
 use crate::flags::Flags;
+use crate::settings::Settings;
+use crate::verdicts;
 
 pub(crate) const PID: &str = "/tmp/nginx.pid";
 pub(crate) const CERTIFICATE: &str = "/tmp/default.crt";
@@ -22,17 +24,39 @@ pub(crate) struct Cluster {
     pub(crate) configs: Arc<Objects>,
 }
 
+impl Cluster {
+    /// The data of the controller's ConfigMap.
+    pub(crate) fn config(&self, flags: &Flags) -> &Value {
+        let mut configs = self.configs.iter();
+        let own = configs.find(|(key, _)| key.1 == flags.config);
+        own.map_or(&Value::Null, |(_, it)| &it["data"])
+    }
+}
+
 /// A path of a host: as NGINX writes it, and where it leads.
 type Locations = BTreeMap<String, String>;
 
-/// The whole file.
-pub(crate) fn write(flags: &Flags, cluster: &Cluster) -> String {
+/// The whole file. Only F5's controller has a `template`.
+pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) -> String {
+    let settings = match template {
+        Some(template) => Settings::f5(cluster.config(flags), template),
+        None => Settings::ingress_nginx(cluster.config(flags)),
+    };
+    let mut with_tls = BTreeSet::new();
     let mut hosts: BTreeMap<String, Locations> = BTreeMap::new();
     let mut upstreams = BTreeMap::new();
-    for ((namespace, name), ingress) in cluster.ingresses.iter() {
-        if !is_ours(flags, ingress) {
+    for (ingress, rejection) in verdicts::of(flags, &cluster.ingresses) {
+        if rejection.is_some() {
             continue;
         }
+        let [namespace, name] =
+            ["namespace", "name"].map(|it| ingress["metadata"][it].as_str().unwrap_or_default());
+        let tls = ingress["spec"]["tls"].as_array().into_iter().flatten();
+        with_tls.extend(
+            tls.filter_map(|it| it["hosts"].as_array())
+                .flatten()
+                .filter_map(Value::as_str),
+        );
         for rule in ingress["spec"]["rules"].as_array().into_iter().flatten() {
             let host = rule["host"].as_str().unwrap_or("_");
             for path in rule["http"]["paths"].as_array().into_iter().flatten() {
@@ -50,8 +74,8 @@ pub(crate) fn write(flags: &Flags, cluster: &Cluster) -> String {
                     endpoints(cluster, namespace, service, &backend["port"]),
                 );
                 let locations = hosts.entry(host.to_owned()).or_default();
-                for location in locations_of(path) {
-                    // Who was first has it, as with the real one; names are in order here, and not ages.
+                for location in locations_of(path, flags.is_f5) {
+                    // The oldest Ingress has it.
                     locations
                         .entry(location)
                         .or_insert_with(|| upstream.clone());
@@ -59,10 +83,10 @@ pub(crate) fn write(flags: &Flags, cluster: &Cluster) -> String {
             }
         }
     }
-    let mut text = head(scheme(flags, cluster));
+    let mut text = head(&settings.http);
     for (name, endpoints) in &upstreams {
         if !endpoints.is_empty() {
-            let _ = write!(text, "upstream {name} {{ keepalive 16; ");
+            let _ = write!(text, "upstream {name} {{ {} ", settings.upstream);
             for endpoint in endpoints {
                 let _ = write!(text, "server {endpoint}; ");
             }
@@ -78,6 +102,9 @@ pub(crate) fn write(flags: &Flags, cluster: &Cluster) -> String {
             "server {{ server_name {host}; listen {}{default}; listen {}{default} ssl;",
             flags.http_port, flags.https_port
         );
+        if with_tls.contains(host.as_str()) {
+            text.push_str(settings.tls);
+        }
         if host == "_" {
             text.push_str("  location = /healthz { access_log off; return 200; }\n");
         }
@@ -99,48 +126,17 @@ pub(crate) fn write(flags: &Flags, cluster: &Cluster) -> String {
     text
 }
 
-/// What applications hear about how the client came. F5's controller knows its own connection only, unless it is told that all
-/// clients come by https.
-fn scheme(flags: &Flags, cluster: &Cluster) -> &'static str {
-    let Some(config) = &flags.config else {
-        return "$scheme_of_client";
-    };
-    let mut configs = cluster.configs.iter().filter(|(key, _)| key.1 == *config);
-    match configs.any(|(_, it)| it["data"]["redirect-to-https"] == "true") {
-        true => "https",
-        false => "$scheme",
-    }
-}
-
-/// Who sends requests here is known (routers and nodes), so its word about the client is passed on. Time limits are those that
-/// ingress-nginx has by default.
-fn head(scheme: &str) -> String {
+fn head(http: &str) -> String {
     format!(
         "daemon off; pid {PID}; error_log stderr warn; worker_processes 1;\n\
          worker_shutdown_timeout 240s;\n\
          events {{ worker_connections 1024; }}\n\
-         http {{ access_log /dev/stdout; server_tokens off; client_max_body_size 0;\n\
+         http {{ access_log /dev/stdout; server_tokens off;\n\
          client_body_temp_path /tmp/body; proxy_temp_path /tmp/proxy; fastcgi_temp_path /tmp/fastcgi;\n\
          uwsgi_temp_path /tmp/uwsgi; scgi_temp_path /tmp/scgi;\n\
          ssl_certificate {CERTIFICATE}; ssl_certificate_key {KEY};\n\
-         map $http_upgrade $upgrade {{ default upgrade; '' ''; }}\n\
-         map $http_x_forwarded_proto $scheme_of_client {{ default $http_x_forwarded_proto; '' $scheme; }}\n\
-         proxy_connect_timeout 5s; proxy_next_upstream_tries 3;\n\
-         proxy_http_version 1.1; proxy_buffering off; proxy_request_buffering off;\n\
-         proxy_set_header Host $http_host; proxy_set_header Upgrade $http_upgrade;\n\
-         proxy_set_header Connection $upgrade; proxy_set_header X-Forwarded-Host $http_host;\n\
-         proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;\n\
-         proxy_set_header X-Forwarded-Proto {scheme};\n"
+         proxy_http_version 1.1;\n{http}"
     )
-}
-
-/// By its class, in the field or in the annotation that was there before it.
-fn is_ours(flags: &Flags, ingress: &Value) -> bool {
-    let annotation = &ingress["metadata"]["annotations"]["kubernetes.io/ingress.class"];
-    let class = ingress["spec"]["ingressClassName"]
-        .as_str()
-        .or(annotation.as_str());
-    class.map_or(flags.without_class, |it| it == flags.ingress_class)
 }
 
 /// A host name, or one with a star in front: the API server has checked it, but it ends up in a file with a syntax.
@@ -149,15 +145,15 @@ fn is_plain(host: &str) -> bool {
         .all(|it| it.is_ascii_alphanumeric() || b"._-*".contains(&it))
 }
 
-/// `Exact` is one, `Prefix` is a path and everything below it.
-fn locations_of(path: &Value) -> Vec<String> {
+/// `Exact` is one, `Prefix` is a path and everything below it. For F5's controller it is any path that starts the same.
+fn locations_of(path: &Value, is_f5: bool) -> Vec<String> {
     let text = path["path"].as_str().unwrap_or("/");
     let quoted = text.replace('\\', "\\\\").replace('"', "\\\"");
     let whole = quoted.trim_end_matches('/');
     match path["pathType"].as_str() {
         Some("Exact") => vec![format!("= \"{quoted}\"")],
         _ if whole.is_empty() => vec!["/".to_owned()],
-        Some("Prefix") => vec![format!("= \"{whole}\""), format!("\"{whole}/\"")],
+        Some("Prefix") if !is_f5 => vec![format!("= \"{whole}\""), format!("\"{whole}/\"")],
         _ => vec![format!("\"{quoted}\"")],
     }
 }
@@ -226,7 +222,7 @@ mod tests {
     fn ingress(class: Option<&str>, service: &str) -> Value {
         let backend = json!({"service": {"name": service, "port": {"number": 80}}});
         let path = json!({"path": "/shop", "pathType": "Prefix", "backend": backend});
-        json!({"metadata": {}, "spec": {
+        json!({"metadata": {"namespace": "shop"}, "spec": {
             "ingressClassName": class,
             "rules": [{"host": "a.example.org", "http": {"paths": [path]}}],
         }})
@@ -234,14 +230,14 @@ mod tests {
 
     fn written(arguments: &str, ingress: Value) -> String {
         let flags = Flags::parse("--", arguments.split_whitespace().map(str::to_owned)).unwrap();
-        write(&flags, &cluster(ingress))
+        write(&flags, None, &cluster(ingress))
     }
 
     #[test]
     fn a_rule_leads_to_the_pods_behind_the_port_of_its_service() {
         let text = written("--http-port=8080", ingress(Some("nginx"), "web"));
         for part in [
-            "upstream shop_web_80 { keepalive 16; server 10.244.1.2:8080; server 10.244.2.9:8080; }",
+            "upstream shop_web_80 { keepalive 320; server 10.244.1.2:8080; server 10.244.2.9:8080; }",
             "server { server_name a.example.org; listen 8080;",
             "location \"/shop/\" { proxy_pass http://shop_web_80; }",
             "server { server_name _; listen 8080 default_server;",

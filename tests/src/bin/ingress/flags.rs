@@ -17,12 +17,22 @@ pub(crate) struct Flags {
     pub(crate) shutdown_grace_period: Duration,
     /// Where kubelet asks whether it is ready.
     pub(crate) ready_port: u16,
-    /// F5's: the ConfigMap of its own namespace.
-    pub(crate) config: Option<String>,
+    /// Whether it stands in for F5's controller.
+    pub(crate) is_f5: bool,
+    /// The name of its ConfigMap.
+    pub(crate) config: String,
+    /// ingress-nginx: the address that it writes into Ingress objects.
+    pub(crate) status_address: Option<String>,
+    /// F5's: whether it writes the ConfigMap's address there.
+    pub(crate) reports_status: bool,
+    /// F5's: whether a rule may lack a host.
+    pub(crate) allows_empty_host: bool,
+    /// F5's: the path of its template.
+    pub(crate) template: String,
 }
 
 /// What makes no difference here.
-const IGNORED: [&str; 13] = [
+const IGNORED: [&str; 11] = [
     "enable-custom-resources",
     "enable-leader-election",
     "enable-telemetry-reporting",
@@ -32,9 +42,7 @@ const IGNORED: [&str; 13] = [
     "ingress-class-by-name",
     "election-id",
     "controller-class",
-    "configmap",
     "publish-service",
-    "publish-status-address",
     "report-node-internal-ip-address",
 ];
 
@@ -43,7 +51,12 @@ impl Flags {
     pub(crate) fn parse(dash: &str, arguments: impl Iterator<Item = String>) -> Result<Self> {
         let mut flags = Self {
             ready_port: 10254,
-            config: None,
+            is_f5: dash == "-",
+            config: String::new(),
+            status_address: None,
+            reports_status: false,
+            allows_empty_host: false,
+            template: "/nginx.ingress.tmpl".into(),
             ingress_class: "nginx".into(),
             without_class: false,
             http_port: 80,
@@ -69,9 +82,17 @@ impl Flags {
                         Duration::from_secs(value.parse().with_context(wrong)?);
                 }
                 "ready-status-port" => flags.ready_port = value.parse().with_context(wrong)?,
-                "nginx-configmaps" => {
+                "publish-status-address" => flags.status_address = Some(value.to_owned()),
+                "report-ingress-status" => {
+                    flags.reports_status = value.parse().with_context(wrong)?
+                }
+                "allow-empty-ingress-host" => {
+                    flags.allows_empty_host = value.parse().with_context(wrong)?
+                }
+                "ingress-template-path" => value.clone_into(&mut flags.template),
+                "nginx-configmaps" | "configmap" => {
                     let name = value.split_once('/').with_context(wrong)?.1;
-                    flags.config = Some(name.to_owned());
+                    name.clone_into(&mut flags.config);
                 }
                 // What else it could be is not in this double.
                 "health-status-uri" if value == "/healthz" => {}

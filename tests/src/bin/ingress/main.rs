@@ -1,12 +1,15 @@
 //! Stands in for ingress-nginx and, as `/nginx-ingress`, for F5's controller, neither of which is in a package registry: it
 //! follows Ingress objects and turns them into the configuration of Debian's NGINX in the same pod.
 //!
-//! Of the real ones it has the flags that are named in [`Flags`], hosts and paths, `/healthz`, WebSocket, and the fields about
-//! the client. It has one certificate, its own, no annotations and no ConfigMap, and writes no addresses into Ingress objects.
+//! Of the real ones it has the flags that are named in [`Flags`], hosts and paths, `/healthz`, the ConfigMap keys in `settings`
+//! with their defaults, addresses in Ingress objects, and F5's template and rejections. It has one certificate, its own, and
+//! knows no annotations.
 
 mod configuration;
 mod flags;
+mod settings;
 mod slices;
+mod verdicts;
 
 use std::path::Path;
 use std::process::{Child, Command, ExitCode};
@@ -24,6 +27,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::configuration::Cluster;
 use crate::flags::Flags;
+use crate::verdicts::Reporter;
 
 const CONFIGURATION: &str = "/tmp/nginx.conf";
 
@@ -69,7 +73,10 @@ async fn run(dash: &str, arguments: impl Iterator<Item = String>) -> Result<()> 
     let api = Api::of_pod()?;
     let mut ingresses = api.follow("/apis/networking.k8s.io/v1/ingresses");
     let mut services = api.follow("/api/v1/services");
-    let is_f5 = flags.config.is_some();
+    let is_f5 = flags.is_f5;
+    let template = is_f5.then(|| std::fs::read_to_string(&flags.template));
+    let template = template.transpose().context("read the template")?;
+    let write = |cluster: &Cluster| configuration::write(&flags, template.as_deref(), cluster);
     let mut endpoints = api.follow(if is_f5 {
         slices::PATH
     } else {
@@ -93,7 +100,7 @@ async fn run(dash: &str, arguments: impl Iterator<Item = String>) -> Result<()> 
             configs: configs.borrow_and_update().clone()?,
         })
     };
-    let mut text = configuration::write(&flags, &cluster().context("lists that are there")?);
+    let mut text = write(&cluster().context("lists that are there")?);
     std::fs::write(CONFIGURATION, &text)?;
     let mut nginx = Command::new("/usr/sbin/nginx")
         .args(["-e", "stderr", "-c", CONFIGURATION])
@@ -106,6 +113,7 @@ async fn run(dash: &str, arguments: impl Iterator<Item = String>) -> Result<()> 
             tokio::spawn(answer(stream, port));
         }
     });
+    let mut reporter = Reporter::default();
     loop {
         tokio::select! {
             _ = terminate.recv() => return end(&flags, nginx).await,
@@ -114,11 +122,20 @@ async fn run(dash: &str, arguments: impl Iterator<Item = String>) -> Result<()> 
         if let Some(status) = nginx.try_wait()? {
             bail!("NGINX has ended: {status}");
         }
-        let next = cluster().map(|it| configuration::write(&flags, &it));
-        if let Some(next) = next.filter(|it| *it != text) {
+        let Some(cluster) = cluster() else { continue };
+        let next = write(&cluster);
+        if next != text {
             std::fs::write(CONFIGURATION, &next)?;
             kill(pid(&nginx)?, Signal::SIGHUP)?;
             text = next;
+        }
+        let configured = cluster.config(&flags)["external-status-address"].as_str();
+        let address = configured.filter(|_| flags.reports_status);
+        let address = address.or(flags.status_address.as_deref());
+        for verdict in verdicts::of(&flags, &cluster.ingresses) {
+            if let Err(error) = reporter.report(&api, &flags, address, verdict).await {
+                eprintln!("ingress: {error:#}");
+            }
         }
     }
 }

@@ -1,6 +1,9 @@
 //! An application that people use while its cluster changes.
 
-use anyhow::Result;
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
 
 use super::objects::{disruption_budget, ingress, web};
 use super::{Person, Site, ZONE};
@@ -53,6 +56,28 @@ impl Site {
     /// If it fails.
     pub fn apply(&self) -> Result<String> {
         Ok(self.provision(&["apply", "--yes"], 0)?.stderr)
+    }
+
+    /// Runs `provisioner verify`; gives the cause of each check that failed, by its name.
+    ///
+    /// # Errors
+    /// If it prints no report, or its exit code does not agree with the report.
+    pub fn failed_checks(&self) -> Result<BTreeMap<String, String>> {
+        let output = self.provisioner(&["verify", "--json"])?.run()?;
+        let report: Value = serde_json::from_str(&output.stdout).context(output.stderr)?;
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let checks = report["checks"].as_array().into_iter().flatten();
+        let failed: BTreeMap<_, _> = checks
+            .filter(|it| it["result"] == "failed")
+            .map(|it| (text(&it["name"]), text(&it["detail"])))
+            .collect();
+        let code = i32::from(!failed.is_empty());
+        ensure!(
+            output.status.code() == Some(code),
+            "{}: {report:#}",
+            output.status
+        );
+        Ok(failed)
     }
 
     /// Insists that nothing has to be done, and that all is well.

@@ -1,38 +1,88 @@
 //! F5's NGINX Ingress Controller (nginx/kubernetes-ingress, 5.5). It serves Ingress objects alone: its own kinds of objects
 //! would have to be declared to the API first.
 
+pub mod template;
+
+use config::cluster::{ClusterSpec, IngressController};
 use serde_json::{Value, json};
 
-use super::{class, field, objects};
-use crate::render::manifests::{Manifest, rule};
+use super::{CLASS, HEAD_SIZE, IDLE_SECONDS, NAMESPACE, class, daemon_set, field, objects};
+use crate::render::manifests::{CONFIG_MAP, Manifest, object, rule};
+use crate::render::registrar::api_name;
+use crate::stack::{self, Stack};
 
 pub(super) const NAME: &str = "nginx-ingress";
 const CONTROLLER: &str = "nginx.org/ingress-controller";
+/// The ConfigMap with the patched template, and where it is mounted.
+const TEMPLATE: &str = "nginx-ingress-template";
+const TEMPLATE_DIRECTORY: &str = "/etc/gatehouse";
+const SNIPPETS: &str = "http-snippets";
 /// Servers of Ingress objects listen there, whatever its flags say of the default one.
 const HTTP: u16 = 80;
 const HTTPS: u16 = 443;
 const READY: u16 = 8081;
 
-pub(super) fn manifest(image: &str) -> Manifest {
-    let config = json!({"data": {
-        // Routers have met the client by https, and say so; otherwise applications would hear of http.
+pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manifest {
+    let roles = [everywhere(), at_home()];
+    let mut objects = objects(NAME, roles, config(spec, stack), Some(class(CONTROLLER)));
+    // Filled in when it is applied: extracting the template from the image is too slow for every plan.
+    let empty = json!({"data": {template::FILE: ""}});
+    objects.push(object(CONFIG_MAP, NAMESPACE, TEMPLATE, empty));
+    let mut set = daemon_set(NAME, stack, &container(stack, image));
+    let pod = &mut set["spec"]["template"];
+    pod["spec"]["volumes"] = json!([{"name": "template", "configMap": {"name": TEMPLATE}}]);
+    // It reads the template only at startup.
+    pod["metadata"]["annotations"]["gatehouse/template"] = template::revision().into();
+    objects.push(set);
+    Manifest {
+        name: "F5 ingress controller",
+        objects,
+    }
+}
+
+/// Limits and timeouts that match the router's defaults, and the operator's own keys.
+fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
+    let mut defaults = json!({
+        // The router terminates TLS and redirects plain HTTP. `ssl-redirect` looks at NGINX's own connection and would loop;
+        // `redirect-to-https` makes X-Forwarded-Proto https.
+        "ssl-redirect": "false",
         "redirect-to-https": "true",
         // Only routers and the cluster's own nodes get through the node guard, and routers drop what clients claim to have been
         // forwarded.
         "real-ip-header": "X-Forwarded-For",
         "real-ip-recursive": "true",
         "set-real-ip-from": "0.0.0.0/0",
-    }});
-    Manifest {
-        name: "F5 ingress controller",
-        objects: objects(
-            NAME,
-            [everywhere(), at_home()],
-            config,
-            Some(class(CONTROLLER)),
-            &container(image),
-        ),
+        "client-max-body-size": "0",
+        "proxy-buffering": "false",
+        "proxy-buffer-size": HEAD_SIZE,
+        "proxy-buffers": format!("4 {HEAD_SIZE}"),
+        "proxy-connect-timeout": "1s",
+        "proxy-read-timeout": format!("{IDLE_SECONDS}s"),
+        "proxy-send-timeout": format!("{IDLE_SECONDS}s"),
+        "keepalive": "64",
+        "worker-connections": "16384",
+        // The name that resolves to the routers in every cluster.
+        "external-status-address": api_name(spec),
+    });
+    let mut snippets = format!(
+        "{}large_client_header_buffers 4 {HEAD_SIZE};\n\
+         proxy_request_buffering off;\n\
+         underscores_in_headers on;\n\
+         ignore_invalid_headers off;\n\
+         absolute_redirect off;\n",
+        template::VARIABLES
+    );
+    if stack.linkerd {
+        // Linkerd's proxy accepts every connection and reports a dead pod by status. An application may send the same
+        // statuses, so they must not mark its pods as failed.
+        snippets += "proxy_next_upstream error timeout http_502 http_503 http_504;\nproxy_next_upstream_tries 3;\n";
+        defaults["max-fails"] = "0".into();
     }
+    let own = &spec.ingress_config.f5;
+    snippets.extend(own.iter().filter(|it| it.0 == SNIPPETS).map(|it| &*it.1));
+    let mut config = super::config(defaults, own);
+    config["data"][SNIPPETS] = snippets.into();
+    config
 }
 
 /// What it has to see of the whole cluster.
@@ -43,6 +93,7 @@ fn everywhere() -> Vec<Value> {
         rule("", &["namespaces", "pods", "secrets", "services"], &read),
         rule("discovery.k8s.io", &["endpointslices"], &read),
         rule(networking, &["ingresses", "ingressclasses"], &read),
+        rule(networking, &["ingresses/status"], &["update"]),
         rule("", &["events"], &["create", "patch", "list"]),
     ]
 }
@@ -56,16 +107,18 @@ fn at_home() -> Vec<Value> {
     ]
 }
 
-fn container(image: &str) -> Value {
-    json!({
+fn container(stack: &Stack, image: &str) -> Value {
+    let mut container = json!({
         "name": "controller",
         "image": image,
         "imagePullPolicy": "IfNotPresent",
         "args": [
             format!("-nginx-configmaps=$(POD_NAMESPACE)/{NAME}"),
-            "-ingress-class=nginx",
+            format!("-ingress-class={CLASS}"),
+            format!("-ingress-template-path={TEMPLATE_DIRECTORY}/{}", template::FILE),
+            "-report-ingress-status=true",
             "-enable-custom-resources=false",
-            // They share no work, and write nothing into Ingress objects.
+            // All of them write the same address, so a dead leader would only delay it.
             "-enable-leader-election=false",
             "-enable-telemetry-reporting=false",
             "-nginx-status=false",
@@ -83,6 +136,7 @@ fn container(image: &str) -> Value {
             {"name": "http", "containerPort": HTTP},
             {"name": "https", "containerPort": HTTPS},
         ],
+        "volumeMounts": [{"name": "template", "mountPath": TEMPLATE_DIRECTORY, "readOnly": true}],
         // Until every worker's kube-proxy has heard that it goes.
         "lifecycle": {"preStop": {"exec": {"command": ["/bin/sleep", "5"]}}},
         "readinessProbe": {
@@ -96,5 +150,12 @@ fn container(image: &str) -> Value {
             "runAsNonRoot": true,
             "runAsUser": 101,
         },
-    })
+    });
+    let version = stack.version(stack::ingress::image(IngressController::F5));
+    if let Some(arguments) = container["args"].as_array_mut()
+        && version.is_none_or(|it| it >= stack::at(5, 5, 0))
+    {
+        arguments.push("-allow-empty-ingress-host=true".into());
+    }
+    container
 }

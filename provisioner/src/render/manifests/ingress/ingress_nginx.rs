@@ -1,9 +1,12 @@
 //! ingress-nginx (kubernetes/ingress-nginx, 1.3 to 1.15), which nobody has maintained since March 2026.
 
+use config::cluster::{ClusterSpec, IngressController};
 use serde_json::{Value, json};
 
-use super::{class, field, objects};
+use super::{CLASS, HEAD_SIZE, IDLE_SECONDS, class, daemon_set, field, objects};
 use crate::render::manifests::{Manifest, rule};
+use crate::render::registrar::api_name;
+use crate::stack::{self, Stack};
 
 pub(super) const NAME: &str = "ingress-nginx";
 const CONTROLLER: &str = "k8s.io/ingress-nginx";
@@ -13,23 +16,47 @@ const LEADER: &str = "ingress-controller-leader";
 const HTTP: u16 = 8080;
 const HTTPS: u16 = 8443;
 
-pub(super) fn manifest(image: &str, has_class: bool) -> Manifest {
-    // Only routers and the cluster's own nodes get through the node guard, and routers drop what clients claim to have been
-    // forwarded: the fields say the truth, https among it.
-    let config = json!({"data": {
-        "use-forwarded-headers": "true",
-        "allow-snippet-annotations": "false",
-    }});
+pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manifest {
+    // Both serve the same class, and F5's insists that it is its own.
+    let class = (!stack.ingress.contains(&IngressController::F5)).then(|| class(CONTROLLER));
+    let mut objects = objects(NAME, [everywhere(), at_home()], config(spec, stack), class);
+    objects.push(daemon_set(NAME, stack, &container(spec, image)));
     Manifest {
         name: "ingress controller",
-        objects: objects(
-            NAME,
-            [everywhere(), at_home()],
-            config,
-            has_class.then(|| class(CONTROLLER)),
-            &container(image),
-        ),
+        objects,
     }
+}
+
+/// Limits and timeouts that match the router's defaults, and the operator's own keys.
+fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
+    let mut defaults = json!({
+        // Only routers and the cluster's own nodes get through the node guard, and routers drop what clients claim to have been
+        // forwarded: the fields say the truth, https among it.
+        "use-forwarded-headers": "true",
+        "allow-snippet-annotations": "false",
+        "proxy-body-size": "0",
+        "proxy-request-buffering": "off",
+        "proxy-buffer-size": HEAD_SIZE,
+        "large-client-header-buffers": format!("4 {HEAD_SIZE}"),
+        "enable-underscores-in-headers": "true",
+        "ignore-invalid-headers": "false",
+        "relative-redirects": "true",
+        "proxy-connect-timeout": "1",
+        "proxy-read-timeout": IDLE_SECONDS.to_string(),
+        "proxy-send-timeout": IDLE_SECONDS.to_string(),
+        // By default a reload closes WebSockets after four minutes.
+        "worker-shutdown-timeout": format!("{IDLE_SECONDS}s"),
+    });
+    let version = stack.version(stack::ingress::image(IngressController::IngressNginx));
+    if version.is_some_and(|it| (stack::at(1, 13, 0)..stack::at(1, 13, 3)).contains(&it)) {
+        // These releases default to 8k, which NGINX rejects beside larger buffers.
+        defaults["proxy-busy-buffers-size"] = HEAD_SIZE.into();
+    }
+    if stack.linkerd {
+        // Linkerd's proxy accepts every connection and reports a dead pod by status.
+        defaults["proxy-next-upstream"] = "error timeout http_502 http_503 http_504".into();
+    }
+    super::config(defaults, &spec.ingress_config.ingress_nginx)
 }
 
 /// What it has to see of the whole cluster.
@@ -70,7 +97,7 @@ fn at_home() -> Vec<Value> {
         .collect()
 }
 
-fn container(image: &str) -> Value {
+fn container(spec: &ClusterSpec, image: &str) -> Value {
     let probe = json!({
         "httpGet": {"path": "/healthz", "port": 10254},
         "periodSeconds": 5,
@@ -85,14 +112,15 @@ fn container(image: &str) -> Value {
             "/nginx-ingress-controller",
             format!("--election-id={LEADER}"),
             format!("--controller-class={CONTROLLER}"),
-            "--ingress-class=nginx",
+            format!("--ingress-class={CLASS}"),
             // While another controller runs beside it, the class is that one's.
             "--ingress-class-by-name=true",
             "--watch-ingress-without-class=true",
             format!("--configmap=$(POD_NAMESPACE)/{NAME}"),
             format!("--http-port={HTTP}"),
             format!("--https-port={HTTPS}"),
-            "--report-node-internal-ip-address=true",
+            // The same address as F5's controller writes: both may run at once.
+            format!("--publish-status-address={}", api_name(spec)),
             // It serves on until every worker's kube-proxy has heard that it goes.
             "--shutdown-grace-period=5",
         ],

@@ -1,0 +1,64 @@
+//! `provisioner verify`: proves that a live cluster works.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Args;
+use daemon::{output, table};
+use serde_json::json;
+
+use super::{ClusterArgs, FAILED, OK};
+use crate::execute::Site;
+use crate::progress::Display;
+use crate::survey::Wanted;
+use crate::verify::{self, Check, Outcome, Router};
+
+#[derive(Debug, Args)]
+pub(super) struct VerifyArgs {
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// The router to use; default: what the API's name resolves to, or else the routers in the cluster's file
+    #[arg(long, value_name = "ADDRESS[:PORT]", value_parser = address)]
+    router: Option<SocketAddr>,
+    /// PEM file of the CA of the router's certificate, trusted in addition to the system's; default: `registry.ca`
+    #[arg(long, value_name = "FILE")]
+    ca: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn run(args: &VerifyArgs) -> Result<u8> {
+    let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
+    let router = Router::new(&wanted.spec, args.router, args.ca.as_deref())?;
+    let display = Display::new(false)?;
+    let (mut site, unreachable) =
+        Site::reach(&wanted.spec, None, &display, args.cluster.spec.client()?)?;
+    site.lock("verify", false)?;
+    if !args.json {
+        display.line("Deploying a test application; this takes about a minute.");
+    }
+    let checks = verify::run(&site, &wanted.stack, &router, &unreachable);
+    let passed = checks.iter().all(|it| it.result != Outcome::Failed);
+    output::print(&match args.json {
+        true => format!("{:#}\n", json!({"passed": passed, "checks": checks})),
+        false => table::table(["CHECK", "RESULT", "DETAIL"], checks.iter().map(row)),
+    })?;
+    Ok(if passed { OK } else { FAILED })
+}
+
+fn row(check: &Check) -> [String; 3] {
+    let result = match check.result {
+        Outcome::Passed => "passed",
+        Outcome::Failed => "FAILED",
+        Outcome::Skipped => "skipped",
+    };
+    [check.name, result, &check.detail].map(str::to_owned)
+}
+
+fn address(text: &str) -> Result<SocketAddr, &'static str> {
+    let without_port = |_| text.parse::<IpAddr>().map(|it| SocketAddr::new(it, 443));
+    let address = text.parse().or_else(without_port);
+    address.map_err(|_| "write an IP address, such as 10.0.0.11 or 10.0.0.11:8443")
+}

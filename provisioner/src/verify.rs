@@ -1,0 +1,159 @@
+//! Proves that a live cluster works: it runs a test application, checks it from inside and through the router, and removes it.
+
+mod fixture;
+mod guard;
+mod image;
+mod inside;
+mod objects;
+mod outside;
+mod router;
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, bail};
+use serde::Serialize;
+
+use self::fixture::Fixture;
+pub use self::router::Router;
+use crate::execute::{self, Site};
+use crate::health::printable;
+use crate::stack::Stack;
+
+/// How long a check is repeated: Services, DNS and the ingress learn of new pods a moment later.
+const SETTLE: Duration = Duration::from_secs(15);
+
+/// The result of one check.
+#[derive(Clone, Debug, Serialize)]
+pub struct Check {
+    /// What was checked: `pod-network`.
+    pub name: &'static str,
+    /// How it went.
+    pub result: Outcome,
+    /// What was shown, why it was skipped, or the likely cause of the failure.
+    pub detail: String,
+}
+
+/// How a check went.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Outcome {
+    /// It works.
+    Passed,
+    /// It does not work.
+    Failed,
+    /// The cluster does not have it.
+    Skipped,
+}
+
+/// A check: its name, why it does not apply if it does not, and what runs it.
+type Entry<'a> = (
+    &'static str,
+    Option<&'static str>,
+    &'a (dyn Fn(&Fixture<'_>) -> Result<String> + Sync),
+);
+
+/// Runs all checks. `unreachable` has the reason for each host that SSH did not reach; the others must be locked.
+#[must_use]
+pub fn run(
+    site: &Site<'_>,
+    stack: &Stack,
+    router: &Router,
+    unreachable: &BTreeMap<String, String>,
+) -> Vec<Check> {
+    let mut checks = vec![Check::of("hosts", hosts(site, unreachable))];
+    match Fixture::new(site, stack) {
+        Ok(mut fixture) => {
+            let started = fixture.start();
+            checks.push(Check::of("pods", started));
+            if !fixture.pods.is_empty() {
+                checks.extend(of_application(&fixture, router));
+            }
+            checks.push(Check::of("cleanup", fixture.remove()));
+        }
+        Err(error) => checks.push(Check::of("pods", Err(error))),
+    }
+    checks
+}
+
+fn of_application(fixture: &Fixture<'_>, router: &Router) -> Vec<Check> {
+    let components = fixture.site.spec.components;
+    let no_ingress = fixture
+        .stack
+        .ingress
+        .is_empty()
+        .then_some("`components.ingress` is off");
+    let no_mesh = (!components.linkerd).then_some("`components.linkerd` is off");
+    let no_guard = (!components.nodeguard).then_some("`components.nodeguard` is off");
+    let entries: [Entry<'_>; 12] = [
+        ("pod-network", None, &inside::pod_network),
+        ("api-to-pod", None, &inside::api_to_pod),
+        ("dns", None, &inside::dns),
+        ("exec", None, &|it| outside::exec(it, router)),
+        ("logs", None, &|it| outside::logs(it, router)),
+        ("ingress", no_ingress, &|it| outside::ingress(it, router)),
+        ("ingress-websocket", no_ingress, &|it| {
+            outside::websocket(it, router)
+        }),
+        ("ingress-upload", no_ingress, &|it| {
+            outside::upload(it, router)
+        }),
+        ("ingress-tls", no_ingress, &|it| outside::tls(it, router)),
+        ("volume", None, &inside::volume),
+        ("mesh", no_mesh, &|it| outside::mesh(it, router)),
+        ("guard", no_guard, &guard::closed_ports),
+    ];
+    execute::all(&entries, |&(name, skipped, check)| match skipped {
+        Some(reason) => Check {
+            name,
+            result: Outcome::Skipped,
+            detail: reason.to_owned(),
+        },
+        None => Check::of(name, settled(fixture, check)),
+    })
+}
+
+fn settled(
+    fixture: &Fixture<'_>,
+    check: impl Fn(&Fixture<'_>) -> Result<String>,
+) -> Result<String> {
+    let began = Instant::now();
+    loop {
+        match check(fixture) {
+            Err(_) if fixture.site.display.is_interrupted() => bail!("interrupted"),
+            Err(_) if began.elapsed() < SETTLE => thread::sleep(Duration::from_secs(1)),
+            result => return result,
+        }
+    }
+}
+
+fn hosts(site: &Site<'_>, unreachable: &BTreeMap<String, String>) -> Result<String> {
+    let failures = unreachable.iter();
+    none(failures.map(|(host, reason)| format!("{host} is unreachable: {reason}")))?;
+    Ok(format!("{} reached by SSH", site.spec.hosts().count()))
+}
+
+/// Fails with all of these messages, if there are any.
+fn none(failures: impl IntoIterator<Item = String>) -> Result<()> {
+    let failures: Vec<String> = failures.into_iter().collect();
+    match failures.is_empty() {
+        true => Ok(()),
+        false => Err(anyhow!(failures.join("\n"))),
+    }
+}
+
+impl Check {
+    fn of(name: &'static str, result: Result<String>) -> Self {
+        let (result, text) = match result {
+            Ok(shown) => (Outcome::Passed, shown),
+            Err(error) => (Outcome::Failed, format!("{error:#}")),
+        };
+        let lines: Vec<String> = text.lines().map(printable).collect();
+        Self {
+            name,
+            result,
+            detail: lines.join("\n"),
+        }
+    }
+}

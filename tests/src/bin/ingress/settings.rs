@@ -1,0 +1,132 @@
+//! What the ConfigMap and F5's template make of NGINX's directives. Absent keys have the real controllers' defaults. Pure.
+
+use serde_json::Value;
+
+/// The parts of the configuration that do not depend on Ingress objects.
+pub(crate) struct Settings {
+    /// For the `http` block.
+    pub(crate) http: String,
+    /// For each `upstream` block.
+    pub(crate) upstream: String,
+    /// For the `server` block of a host with `tls:`.
+    pub(crate) tls: &'static str,
+}
+
+/// Redirects to HTTPS by NGINX's own connection, which is plain HTTP behind a router.
+const REDIRECT: &str = "if ($scheme = http) { return 301 https://$host$request_uri; }";
+
+impl Settings {
+    /// Of F5's controller, 5.5.
+    pub(crate) fn f5(data: &Value, template: &str) -> Self {
+        let get = |key: &str, default| data[key].as_str().unwrap_or(default);
+        let mut http = directives(
+            data,
+            "",
+            &[
+                ("client_max_body_size", "client-max-body-size", "1m"),
+                ("proxy_buffer_size", "proxy-buffer-size", "4k"),
+                ("proxy_buffers", "proxy-buffers", "8 4k"),
+                ("proxy_connect_timeout", "proxy-connect-timeout", "60s"),
+                ("proxy_read_timeout", "proxy-read-timeout", "60s"),
+                ("proxy_send_timeout", "proxy-send-timeout", "60s"),
+            ],
+        );
+        let scheme = if get("redirect-to-https", "false") == "true" {
+            "https"
+        } else {
+            "$scheme"
+        };
+        let buffering = switch(get("proxy-buffering", "true"));
+        http += &format!(
+            "map $http_upgrade $connection_upgrade {{ default upgrade; '' close; }}\n\
+             proxy_buffering {buffering}; proxy_set_header X-Forwarded-Proto {scheme};\n{}\n",
+            get("http-snippets", "")
+        );
+        for line in template.lines() {
+            let line = line.strip_prefix("{{if true}}").unwrap_or(line);
+            if !line.starts_with("{{") {
+                http += &format!("{line}\n");
+            }
+        }
+        let keepalive = data["keepalive"].as_str();
+        Self {
+            http,
+            upstream: keepalive
+                .map(|it| format!("keepalive {it};"))
+                .unwrap_or_default(),
+            tls: if get("ssl-redirect", "true") == "true" {
+                REDIRECT
+            } else {
+                ""
+            },
+        }
+    }
+
+    /// Of ingress-nginx, 1.15.
+    pub(crate) fn ingress_nginx(data: &Value) -> Self {
+        let get = |key: &str, default| data[key].as_str().unwrap_or(default);
+        let mut http = directives(
+            data,
+            "",
+            &[
+                ("client_max_body_size", "proxy-body-size", "1m"),
+                ("proxy_buffer_size", "proxy-buffer-size", "4k"),
+                ("proxy_buffering", "proxy-buffering", "off"),
+                ("proxy_request_buffering", "proxy-request-buffering", "on"),
+                (
+                    "large_client_header_buffers",
+                    "large-client-header-buffers",
+                    "4 8k",
+                ),
+            ],
+        );
+        http += &directives(
+            data,
+            "s",
+            &[
+                ("proxy_connect_timeout", "proxy-connect-timeout", "5"),
+                ("proxy_read_timeout", "proxy-read-timeout", "60"),
+                ("proxy_send_timeout", "proxy-send-timeout", "60"),
+            ],
+        );
+        let trusts_router = get("use-forwarded-headers", "false") == "true";
+        let [scheme, port, client] = match trusts_router {
+            true => [
+                "$http_x_forwarded_proto",
+                "$http_x_forwarded_port",
+                "$http_x_forwarded_for",
+            ],
+            false => ["$scheme", "$server_port", "$remote_addr"],
+        };
+        http += &format!(
+            "proxy_buffers 4 {}; underscores_in_headers {}; proxy_next_upstream_tries 3;\n\
+             map $http_upgrade $upgrade {{ default upgrade; '' ''; }}\n\
+             proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $upgrade;\n\
+             proxy_set_header Host $http_host; proxy_set_header X-Forwarded-Host $http_host;\n\
+             proxy_set_header X-Forwarded-Proto {scheme}; proxy_set_header X-Forwarded-Port {port};\n\
+             proxy_set_header X-Forwarded-For {client};\n",
+            get("proxy-buffer-size", "4k"),
+            switch(get("enable-underscores-in-headers", "false")),
+        );
+        Self {
+            http,
+            upstream: "keepalive 320;".to_owned(),
+            tls: if trusts_router { "" } else { REDIRECT },
+        }
+    }
+}
+
+/// Each row is a directive, its key and its default.
+fn directives(data: &Value, unit: &str, rows: &[(&str, &str, &str)]) -> String {
+    let line = |(directive, key, default): &(&str, &str, &str)| {
+        format!(
+            "{directive} {}{unit};\n",
+            data[key].as_str().unwrap_or(default)
+        )
+    };
+    rows.iter().map(line).collect()
+}
+
+fn switch(value: &str) -> &'static str {
+    if value == "true" { "on" } else { "off" }
+}
