@@ -89,9 +89,10 @@ Debian's cargo-web and rustc-web. Downloads are cached in ~/.cache/gatehouse (XD
                   Debian mirror (or GATEHOUSE_MIRROR), 1 to 2 minutes and 300 MB. Commands that need it make it, once.
 
   kubernetes      Downloads what the tests' clusters run: Kubernetes 1.34.3, 1.33.4 (where upgrades start) and 1.20.3 (for
-                  Docker) from conda-forge, and etcd and the container runtimes from Debian. Commands that need one download
-                  it, once. conda-forge's builds are for x86; GATEHOUSE_KUBE_DIR, GATEHOUSE_KUBE_PREVIOUS_DIR and
-                  GATEHOUSE_KUBE_DOCKER_DIR name directories with other binaries.
+                  Docker) and CoreDNS from conda-forge, and etcd and the container runtimes from Debian. Commands that need
+                  one download it, once. conda-forge's builds are for x86; GATEHOUSE_KUBE_DIR, GATEHOUSE_KUBE_PREVIOUS_DIR and
+                  GATEHOUSE_KUBE_DOCKER_DIR name directories with other binaries. GATEHOUSE_TEST_BUNDLE, an absolute path,
+                  runs the cluster tests against a bundle of your own.
 
   lint            rustfmt, no module that uses a higher one, shellcheck, cargo-deny (licences, bans, sources), and clippy
                   on every tier and bench with warnings refused. The advisory check is not part of it, because its

@@ -79,7 +79,7 @@ struct CreateArgs {
     /// Official releases for this Kubernetes: 1.37.2, or 1.37 for its newest patch
     #[arg(long, value_name = "VERSION")]
     kubernetes: Option<Kubernetes>,
-    /// Another version of a component than `bundle list` shows: etcd=3.5.34; can be repeated
+    /// Another version of a component than `bundle list` shows: etcd=3.6.18; can be repeated
     #[arg(long = "with", value_name = "COMPONENT=VERSION", requires = "kubernetes", value_parser = pair)]
     versions: Vec<(String, String)>,
     /// Take everything from this folder, and nothing from the internet

@@ -26,8 +26,8 @@ const SETTLE_SECONDS: u64 = 30;
 /// How long another controller manager may take to lead: it gives the one before it 15 s.
 const LEAD_SECONDS: u64 = 60;
 
-/// How long an ingress pod may take to start.
-const INGRESS_SECONDS: u64 = 60;
+/// How long an add-on's pod may take to start.
+const START_SECONDS: u64 = 60;
 
 /// What `kubectl get nodes` shows as a node's role.
 const LABEL: &str = "node-role.kubernetes.io/worker";
@@ -213,7 +213,8 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             hear(site, host)?;
             ready(site, host)?;
             settle(site, host)?;
-            take_back(site, host)
+            take_back(site, host)?;
+            replicas_return(site, host)
         }
         Change::Drain => match vacate(site, host)? {
             true => {
@@ -385,11 +386,30 @@ fn ingress_serves(site: &Site<'_>, host: &str) -> Result<()> {
     let here = format!("--field-selector=spec.nodeName={host}");
     let pods = ["get", "pods", "--namespace", ingress::NAME, &here, READY];
     let is_ready = || Ok(site.kubectl(&pods, "")?.lines().any(|it| it == "True"));
-    if !becomes_true(INGRESS_SECONDS, is_ready)? {
+    if !becomes_true(START_SECONDS, is_ready)? {
         site.say(
             host,
             "its ingress pod is not ready; routers skip it until it is",
         );
+    }
+    Ok(())
+}
+
+/// Replicas of DNS and Linkerd that must not share a worker have waited for this one.
+fn replicas_return(site: &Site<'_>, host: &str) -> Result<()> {
+    const COUNTS: &str = "-o=jsonpath={.items[*].status.unavailableReplicas}";
+    let ours = [
+        "--field-selector=metadata.namespace=kube-system,metadata.name=coredns",
+        "--field-selector=metadata.namespace=linkerd",
+    ];
+    for selector in ours {
+        let list = ["get", "deployments", "--all-namespaces", selector, COUNTS];
+        if !becomes_true(START_SECONDS, || Ok(site.kubectl(&list, "")?.is_empty()))? {
+            site.say(
+                host,
+                "continues while a replica of DNS or Linkerd is not ready",
+            );
+        }
     }
     Ok(())
 }

@@ -172,8 +172,7 @@ impl<'a> Fixture<'a> {
     /// Removes everything that this or an earlier run made.
     pub(super) fn remove(&self) -> Result<String> {
         // A worker that is down cannot confirm that its pod has stopped.
-        let is_stuck = |it: &&String| it.starts_with(PROBE);
-        for pod in self.failures.keys().filter(is_stuck) {
+        for pod in self.failures.keys() {
             let _ = self.kubectl(
                 &["delete", "pod", "-n", &self.namespace, pod, "--force"],
                 "",
