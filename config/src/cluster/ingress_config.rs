@@ -25,7 +25,7 @@ impl Mapping for IngressConfig {
         );
         let ingress_nginx = f.defaulted(
             "ingress-nginx",
-            "ConfigMap keys of ingress-nginx. They override Gatehouse's.",
+            "ConfigMap keys of ingress-nginx. They override Gatehouse's; `http-snippet` is appended to Gatehouse's.",
             keys(),
             json!({}),
         );

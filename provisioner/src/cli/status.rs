@@ -114,7 +114,7 @@ pub(super) fn run(args: &StatusArgs) -> Result<u8> {
     let network = check(&view, |master| health::network::problems(&site, master));
     let ingress = (!view.stack.ingress.is_empty()).then(|| {
         check(&view, |master| {
-            health::ingresses::problems(&site, master, view.known.now)
+            health::ingresses::problems(&site, master, &view)
         })
     });
     let linkerd = view.spec.components.linkerd.then(|| mesh(&site, &view));

@@ -9,32 +9,33 @@ use serde_json::Value;
 
 use super::printable;
 use crate::execute::Site;
+use crate::phases::addons;
+use crate::plan::View;
 use crate::render::ingress::CLASS;
 
 /// How long a controller may take to give an accepted Ingress its address.
 const GRACE_SECONDS: i64 = 120;
 
-/// One message for each such Ingress. `now` is in seconds since 1970.
+/// One message for each such Ingress.
 ///
 /// # Errors
 /// If Ingresses or their events cannot be listed.
-pub fn problems(site: &Site<'_>, master: &str, now: i64) -> Result<Vec<String>> {
+pub fn problems(site: &Site<'_>, master: &str, view: &View<'_>) -> Result<Vec<String>> {
     let list = |arguments: &[&str]| -> Result<Value> {
         let text = super::get(site, master, &[arguments, &["-A", "-o=json"]].concat())?;
         serde_json::from_str(&text).with_context(|| format!("list {}", arguments[0]))
     };
     let events = list(&["events", "--field-selector=involvedObject.kind=Ingress"])?;
-    let old = Duration::from_secs(u64::try_from(now - GRACE_SECONDS).unwrap_or_default());
-    Ok(rejected(
-        &list(&["ingresses"])?,
-        &events,
-        &rfc3339(UNIX_EPOCH + old),
-    ))
+    let old =
+        Duration::from_secs(u64::try_from(view.known.now - GRACE_SECONDS).unwrap_or_default());
+    // A controller that an earlier release configured writes no addresses.
+    let old = addons::is_ingress_current(view).then(|| rfc3339(UNIX_EPOCH + old));
+    Ok(rejected(&list(&["ingresses"])?, &events, old.as_deref()))
 }
 
 /// A controller reports a rejection in an event, which expires after an hour; the missing address remains. `old` is the time
 /// before which an Ingress must have been created for that to count.
-fn rejected(ingresses: &Value, events: &Value, old: &str) -> Vec<String> {
+fn rejected(ingresses: &Value, events: &Value, old: Option<&str>) -> Vec<String> {
     let mut events: Vec<&Value> = events["items"].as_array().into_iter().flatten().collect();
     // Timestamps have whole seconds.
     events.sort_by_key(|it| {
@@ -61,7 +62,7 @@ fn rejected(ingresses: &Value, events: &Value, old: &str) -> Vec<String> {
         });
         let reason = match refusal {
             Some(event) => printable(event["message"].as_str()?),
-            None if has_address || metadata["creationTimestamp"].as_str()? > old => return None,
+            None if has_address || metadata["creationTimestamp"].as_str()? > old? => return None,
             None if class.is_none() => format!("it has no class: set `ingressClassName: {CLASS}`"),
             None => "it has no address: check whether another Ingress has its host".to_owned(),
         };
@@ -116,12 +117,13 @@ mod tests {
             event("second", "12", "Rejected"),
         ]});
         assert_eq!(
-            rejected(&ingresses, &events, "2026-02-01"),
+            rejected(&ingresses, &events, Some("2026-02-01")),
             [
                 "Ingress shop/second is rejected: hosts are taken",
                 "Ingress shop/expired is rejected: it has no address: check whether another Ingress has its host",
                 "Ingress shop/classless is rejected: it has no class: set `ingressClassName: nginx`",
             ]
         );
+        assert_eq!(rejected(&ingresses, &events, None).len(), 1);
     }
 }

@@ -89,6 +89,14 @@ pub(super) fn is_noted(view: &View<'_>, manifest: &Manifest) -> bool {
     noted_as(view, &key(manifest)).is_some()
 }
 
+/// Whether the cluster has exactly the ingress that would be applied now.
+#[must_use]
+pub fn is_ingress_current(view: &View<'_>) -> bool {
+    let manifests = render::manifests(view.spec, view.stack, view.images);
+    let mut ingress = manifests.iter().filter(|it| it.is_ingress());
+    ingress.all(|it| noted_as(view, &key(it)) == Some(sha256::of(text(it))))
+}
+
 /// What is noted under a key.
 pub(super) fn noted_as(view: &View<'_>, key: &str) -> Option<String> {
     noted_in(view)["data"][key].as_str().map(str::to_owned)

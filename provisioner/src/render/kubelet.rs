@@ -125,8 +125,8 @@ fn config(context: &Context<'_>, stem: &str) -> String {
         "resolvConf": name_servers::RESOLV_CONF,
         "cgroupDriver": context.cgroup_driver.name(),
         "makeIPTablesUtilChains": true,
-        // It affects the pod's own network namespace only.
-        "allowedUnsafeSysctls": [super::ingress::TCP_RETRIES],
+        // They affect the pod's own network namespace only.
+        "allowedUnsafeSysctls": super::ingress::SYSCTLS.map(|(name, _)| name),
         // Swap is looked at before a host is set up. Later it makes pods slow; a kubelet that will not start loses them.
         "failSwapOn": false,
         "evictionHard": {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use harness::cluster::bundle::Bundle;
@@ -178,7 +179,16 @@ fn a_dead_worker_costs_at_most_one_request(site: &mut Site, person: &Person) {
         }
     });
     host(site, "w2").kill().unwrap();
-    let failed = failures(100);
+    let killed = Instant::now();
+    let mut failed = Vec::new();
+    while killed.elapsed() < Duration::from_secs(8) {
+        failed.extend(failures(1));
+    }
+    // NGINX tries a failed pod again every 10 s. A POST cannot be retried once it was sent on a dead connection.
+    while killed.elapsed() < Duration::from_secs(30) {
+        let response = person.post(&format!("{url}cgi-bin/scheme")).unwrap();
+        failed.extend(Some(response).filter(|it| !it.ends_with(" 200")));
+    }
     assert!(failed.len() <= 1, "{failed:?}");
 }
 

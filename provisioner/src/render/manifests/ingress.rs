@@ -24,8 +24,14 @@ pub const WITHOUT_INGRESS: &str = "gatehouse/without-ingress";
 pub const LABEL: &str = "app.kubernetes.io/name";
 /// The name of the manifest that leads the NodePorts to a controller.
 pub const NODE_PORTS: &str = "NodePorts of the ingress";
-/// The sysctl that limits how long a controller retransmits to a dead pod.
-pub const TCP_RETRIES: &str = "net.ipv4.tcp_retries2";
+/// Sysctls of a controller's pod, by which its pooled connections to a dead pod fail in seconds instead of 15 minutes: one that
+/// carries a request after 3 s, an idle one after 5 s.
+pub const SYSCTLS: [(&str, &str); 4] = [
+    ("net.ipv4.tcp_retries2", "3"),
+    ("net.ipv4.tcp_keepalive_time", "2"),
+    ("net.ipv4.tcp_keepalive_intvl", "1"),
+    ("net.ipv4.tcp_keepalive_probes", "3"),
+];
 /// The class of Ingress objects that the controllers serve.
 pub const CLASS: &str = "nginx";
 const NAMESPACE: Option<&str> = Some(NAME);
@@ -98,10 +104,11 @@ fn objects(
     objects
 }
 
-/// A ConfigMap's content: the operator's keys override the defaults.
-fn config(mut defaults: Value, overrides: &[(String, String)]) -> Value {
+/// A ConfigMap's content: the operator's keys override the defaults, except that the value of `snippet` is appended.
+fn config(mut defaults: Value, overrides: &[(String, String)], snippet: &str) -> Value {
     for (key, value) in overrides {
-        defaults[key] = value.as_str().into();
+        let kept = defaults[key].as_str().filter(|_| key == snippet);
+        defaults[key] = [kept.unwrap_or_default(), value].concat().into();
     }
     json!({ "data": defaults })
 }
@@ -125,6 +132,7 @@ fn field(name: &str, path: &str) -> Value {
 fn daemon_set(name: &str, stack: &Stack, container: &Value) -> Value {
     let labels = json!({LABEL: name});
     let stays = json!({"key": WITHOUT_INGRESS, "operator": "DoesNotExist"});
+    let sysctls = SYSCTLS.map(|(name, value)| json!({"name": name, "value": value}));
     // A worker's NodePorts lead to its own pod only, so the new pod starts before the old one stops.
     let rolling = match stack.kubernetes.minor >= WITH_SURGE {
         true => json!({"maxUnavailable": 0, "maxSurge": 1}),
@@ -143,8 +151,7 @@ fn daemon_set(name: &str, stack: &Stack, container: &Value) -> Value {
                 }}},
                 // Requests that are under way are answered first.
                 "terminationGracePeriodSeconds": 300,
-                // A request on a pooled connection to a dead pod moves to another pod after 3 s instead of 15 minutes.
-                "securityContext": {"sysctls": [{"name": TCP_RETRIES, "value": "3"}]},
+                "securityContext": {"sysctls": sysctls},
                 "containers": [container],
             },
         },

@@ -104,9 +104,10 @@ impl Settings {
              proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $upgrade;\n\
              proxy_set_header Host $http_host; proxy_set_header X-Forwarded-Host $http_host;\n\
              proxy_set_header X-Forwarded-Proto {scheme}; proxy_set_header X-Forwarded-Port {port};\n\
-             proxy_set_header X-Forwarded-For {client};\n",
+             proxy_set_header X-Forwarded-For {client};\n{}\n",
             get("proxy-buffer-size", "4k"),
             switch(get("enable-underscores-in-headers", "false")),
+            get("http-snippet", ""),
         );
         Self {
             http,

@@ -67,6 +67,7 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
     let mut snippets = format!(
         "{}large_client_header_buffers 4 {HEAD_SIZE};\n\
          proxy_request_buffering off;\n\
+         proxy_socket_keepalive on;\n\
          underscores_in_headers on;\n\
          ignore_invalid_headers off;\n\
          absolute_redirect off;\n",
@@ -78,11 +79,8 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         snippets += "proxy_next_upstream error timeout http_502 http_503 http_504;\nproxy_next_upstream_tries 3;\n";
         defaults["max-fails"] = "0".into();
     }
-    let own = &spec.ingress_config.f5;
-    snippets.extend(own.iter().filter(|it| it.0 == SNIPPETS).map(|it| &*it.1));
-    let mut config = super::config(defaults, own);
-    config["data"][SNIPPETS] = snippets.into();
-    config
+    defaults[SNIPPETS] = snippets.into();
+    super::config(defaults, &spec.ingress_config.f5, SNIPPETS)
 }
 
 /// What it has to see of the whole cluster.

@@ -10,6 +10,7 @@ use crate::stack::{self, Stack};
 
 pub(super) const NAME: &str = "ingress-nginx";
 const CONTROLLER: &str = "k8s.io/ingress-nginx";
+const SNIPPET: &str = "http-snippet";
 /// Which of them writes the addresses into Ingress objects.
 const LEADER: &str = "ingress-controller-leader";
 /// Where it listens in its pod. Above 1023, so that it needs no right to do so.
@@ -44,6 +45,7 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         "proxy-connect-timeout": "1",
         "proxy-read-timeout": IDLE_SECONDS.to_string(),
         "proxy-send-timeout": IDLE_SECONDS.to_string(),
+        SNIPPET: "proxy_socket_keepalive on;\n",
         // By default a reload closes WebSockets after four minutes.
         "worker-shutdown-timeout": format!("{IDLE_SECONDS}s"),
     });
@@ -56,7 +58,7 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         // Linkerd's proxy accepts every connection and reports a dead pod by status.
         defaults["proxy-next-upstream"] = "error timeout http_502 http_503 http_504".into();
     }
-    super::config(defaults, &spec.ingress_config.ingress_nginx)
+    super::config(defaults, &spec.ingress_config.ingress_nginx, SNIPPET)
 }
 
 /// What it has to see of the whole cluster.
