@@ -20,7 +20,8 @@ const CREATE: &str = "\
 Packs all that a cluster is made of into one bundle. Its hosts download nothing.
 
 With --kubernetes it takes official releases from their makers, and checks each file against its published SHA-256. \
-Images are resolved by tag the first time. Downloads are retried and resumed, and stay in --downloads for the next run. HTTPS_PROXY, NO_PROXY and \
+Images are resolved by tag the first time. Downloads are retried and resumed, and stay in --downloads for the next run. \
+HTTPS_PROXY, NO_PROXY and \
 SSL_CERT_FILE are honoured.
 
 Or it takes releases of your own. Put every one into a folder COMPONENT/VERSION and unpack it there, so that programs lie \

@@ -154,6 +154,8 @@ uplink=$(ip -o address show to {address} | awk '{{ print $2; exit }}')
 [ -n "$uplink" ] || {{ echo "no device has the address {address}" >&2; exit 1; }}
 case $(ip -details -o link show dev {DEVICE} 2>/dev/null) in
     *"vxlan id 1 local {address} dev $uplink "*"dstport {port} "*) ;;
+    # In place, so that its routes stay.
+    *"vxlan id 1 "*" dev $uplink "*"dstport {port} "*) ip link set {DEVICE} type vxlan local {address} ;;
     *)
         ip link delete {DEVICE} 2>/dev/null || :
         ip link add {DEVICE} address {mac} type vxlan id 1 local {address} dev "$uplink" dstport {port} nolearning ;;

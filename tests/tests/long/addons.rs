@@ -184,7 +184,7 @@ fn a_dead_worker_costs_at_most_one_request(site: &mut Site, person: &Person) {
     while killed.elapsed() < Duration::from_secs(8) {
         failed.extend(failures(1));
     }
-    // NGINX tries a failed pod again every 10 s. A POST cannot be retried once it was sent on a dead connection.
+    // NGINX tries a failed pod again every few seconds. A POST cannot be retried once it was sent on a dead connection.
     while killed.elapsed() < Duration::from_secs(30) {
         let response = person.post(&format!("{url}cgi-bin/scheme")).unwrap();
         failed.extend(Some(response).filter(|it| !it.ends_with(" 200")));

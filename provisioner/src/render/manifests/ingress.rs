@@ -12,6 +12,7 @@ use super::{
     CLUSTER_ROLE, CLUSTER_ROLE_BINDING, CONFIG_MAP, Manifest, ROLE, ROLE_BINDING, SERVICE,
     SERVICE_ACCOUNT, binding, object,
 };
+use crate::sha256;
 use crate::stack::Stack;
 
 pub use f5::template;
@@ -40,6 +41,8 @@ const NAMESPACE: Option<&str> = Some(NAME);
 const HEAD_SIZE: &str = "32k";
 /// The router's default `timeouts.response_idle` and `timeouts.upgraded_idle`.
 const IDLE_SECONDS: u32 = 3600;
+/// How long a dead pod delays a request. It outlasts one lost SYN, which is sent again after 1 s.
+const CONNECT_SECONDS: u32 = 2;
 /// The first minor release of Kubernetes in which DaemonSets have `maxSurge` by default.
 const WITH_SURGE: u16 = 22;
 
@@ -128,8 +131,16 @@ fn field(name: &str, path: &str) -> Value {
     json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}})
 }
 
-/// One pod on each worker, unless the worker is about to go off.
-fn daemon_set(name: &str, stack: &Stack, container: &Value) -> Value {
+/// One pod on each worker, unless the worker is about to go off. `overrides` are the operator's ConfigMap keys.
+fn daemon_set(
+    name: &str,
+    stack: &Stack,
+    overrides: &[(String, String)],
+    container: &Value,
+) -> Value {
+    let mut annotations = mesh_annotations(stack, container);
+    // Running pods would keep their configuration if NGINX rejects a key, and only their successors would fail, much later.
+    annotations["gatehouse/config"] = sha256::of(json!(overrides).to_string()).into();
     let labels = json!({LABEL: name});
     let stays = json!({"key": WITHOUT_INGRESS, "operator": "DoesNotExist"});
     let sysctls = SYSCTLS.map(|(name, value)| json!({"name": name, "value": value}));
@@ -142,7 +153,7 @@ fn daemon_set(name: &str, stack: &Stack, container: &Value) -> Value {
         "selector": {"matchLabels": labels},
         "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": rolling},
         "template": {
-            "metadata": {"labels": labels, "annotations": mesh_annotations(stack, container)},
+            "metadata": {"labels": labels, "annotations": annotations},
             "spec": {
                 "priorityClassName": "system-cluster-critical",
                 "serviceAccountName": name,

@@ -105,6 +105,19 @@ fn both_controllers_have_the_routers_limits_and_timeouts() {
 }
 
 #[test]
+fn changed_keys_replace_the_controllers_pods() {
+    let pods = |keepalive: u32| {
+        let text = format!(
+            "{SINGLE}components: {{ingress: f5}}\ningress_config: {{f5: {{keepalive: {keepalive}}}}}"
+        );
+        Cluster::new(&text, 34, None)
+            .manifest("F5 ingress controller")
+            .pop()
+    };
+    assert_ne!(pods(8), pods(9));
+}
+
+#[test]
 fn the_operators_keys_win_and_snippets_are_appended() {
     let own = "ingress_config: {f5: {keepalive: 8, http-snippets: 'gzip on;'}, ingress-nginx: {proxy-body-size: 1g}}";
     let f5 = config_of(own, "F5 ingress controller");

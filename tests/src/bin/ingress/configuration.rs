@@ -88,7 +88,7 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
         if !endpoints.is_empty() {
             let _ = write!(text, "upstream {name} {{ {} ", settings.upstream);
             for endpoint in endpoints {
-                let _ = write!(text, "server {endpoint}; ");
+                let _ = write!(text, "server {endpoint} {}; ", settings.server);
             }
             text.push_str("}\n");
         }
@@ -237,7 +237,7 @@ mod tests {
     fn a_rule_leads_to_the_pods_behind_the_port_of_its_service() {
         let text = written("--http-port=8080", ingress(Some("nginx"), "web"));
         for part in [
-            "upstream shop_web_80 { keepalive 320; server 10.244.1.2:8080; server 10.244.2.9:8080; }",
+            "upstream shop_web_80 { keepalive 320; server 10.244.1.2:8080 max_fails=0; server 10.244.2.9:8080 max_fails=0; }",
             "server { server_name a.example.org; listen 8080;",
             "location \"/shop/\" { proxy_pass http://shop_web_80; }",
             "server { server_name _; listen 8080 default_server;",

@@ -8,6 +8,8 @@ pub(crate) struct Settings {
     pub(crate) http: String,
     /// For each `upstream` block.
     pub(crate) upstream: String,
+    /// For each server of an upstream.
+    pub(crate) server: String,
     /// For the `server` block of a host with `tls:`.
     pub(crate) tls: &'static str,
 }
@@ -54,6 +56,11 @@ impl Settings {
             upstream: keepalive
                 .map(|it| format!("keepalive {it};"))
                 .unwrap_or_default(),
+            server: format!(
+                "max_fails={} fail_timeout={}",
+                get("max-fails", "1"),
+                get("fail-timeout", "10s")
+            ),
             tls: if get("ssl-redirect", "true") == "true" {
                 REDIRECT
             } else {
@@ -112,6 +119,7 @@ impl Settings {
         Self {
             http,
             upstream: "keepalive 320;".to_owned(),
+            server: "max_fails=0".to_owned(),
             tls: if trusts_router { "" } else { REDIRECT },
         }
     }

@@ -6,7 +6,9 @@ pub mod template;
 use config::cluster::{ClusterSpec, IngressController};
 use serde_json::{Value, json};
 
-use super::{CLASS, HEAD_SIZE, IDLE_SECONDS, NAMESPACE, class, daemon_set, field, objects};
+use super::{
+    CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, NAMESPACE, class, daemon_set, field, objects,
+};
 use crate::render::manifests::{CONFIG_MAP, Manifest, object, rule};
 use crate::render::registrar::api_name;
 use crate::stack::{self, Stack};
@@ -28,7 +30,12 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
     // Filled in when it is applied: extracting the template from the image is too slow for every plan.
     let empty = json!({"data": {template::FILE: ""}});
     objects.push(object(CONFIG_MAP, NAMESPACE, TEMPLATE, empty));
-    let mut set = daemon_set(NAME, stack, &container(stack, image));
+    let mut set = daemon_set(
+        NAME,
+        stack,
+        &spec.ingress_config.f5,
+        &container(stack, image),
+    );
     let pod = &mut set["spec"]["template"];
     pod["spec"]["volumes"] = json!([{"name": "template", "configMap": {"name": TEMPLATE}}]);
     // It reads the template only at startup.
@@ -56,7 +63,9 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         "proxy-buffering": "false",
         "proxy-buffer-size": HEAD_SIZE,
         "proxy-buffers": format!("4 {HEAD_SIZE}"),
-        "proxy-connect-timeout": "1s",
+        "proxy-connect-timeout": format!("{CONNECT_SECONDS}s"),
+        // NGINX answers 502 while all pods of a Service count as failed, so the default turns a short outage into one of 10 s.
+        "fail-timeout": "3s",
         "proxy-read-timeout": format!("{IDLE_SECONDS}s"),
         "proxy-send-timeout": format!("{IDLE_SECONDS}s"),
         "keepalive": "64",

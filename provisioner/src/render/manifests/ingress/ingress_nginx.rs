@@ -3,7 +3,7 @@
 use config::cluster::{ClusterSpec, IngressController};
 use serde_json::{Value, json};
 
-use super::{CLASS, HEAD_SIZE, IDLE_SECONDS, class, daemon_set, field, objects};
+use super::{CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, class, daemon_set, field, objects};
 use crate::render::manifests::{Manifest, rule};
 use crate::render::registrar::api_name;
 use crate::stack::{self, Stack};
@@ -21,7 +21,8 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
     // Both serve the same class, and F5's insists that it is its own.
     let class = (!stack.ingress.contains(&IngressController::F5)).then(|| class(CONTROLLER));
     let mut objects = objects(NAME, [everywhere(), at_home()], config(spec, stack), class);
-    objects.push(daemon_set(NAME, stack, &container(spec, image)));
+    let overrides = &spec.ingress_config.ingress_nginx;
+    objects.push(daemon_set(NAME, stack, overrides, &container(spec, image)));
     Manifest {
         name: "ingress controller",
         objects,
@@ -42,7 +43,7 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         "enable-underscores-in-headers": "true",
         "ignore-invalid-headers": "false",
         "relative-redirects": "true",
-        "proxy-connect-timeout": "1",
+        "proxy-connect-timeout": CONNECT_SECONDS.to_string(),
         "proxy-read-timeout": IDLE_SECONDS.to_string(),
         "proxy-send-timeout": IDLE_SECONDS.to_string(),
         SNIPPET: "proxy_socket_keepalive on;\n",
