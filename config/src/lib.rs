@@ -15,6 +15,7 @@ pub mod cluster;
 pub mod document;
 pub mod error;
 pub mod guard;
+pub mod limits;
 pub mod net;
 pub mod plans;
 pub mod ports;

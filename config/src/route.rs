@@ -15,6 +15,7 @@ pub use owners::{Claim, Conflict, conflicts, owners};
 
 use crate::document::Position;
 use crate::error::ConfigErrors;
+use crate::limits::TrafficLimits;
 use crate::net::HostName;
 use crate::reader;
 
@@ -27,6 +28,8 @@ pub struct RouteFile {
     pub upstreams: Vec<Upstream>,
     /// Host rules; each names one of `upstreams`.
     pub routes: Vec<Route>,
+    /// Limits for the tenant. They can only lower those that the operator set.
+    pub limits: TrafficLimits,
 }
 
 impl RouteFile {
@@ -92,6 +95,8 @@ pub struct Upstream {
     pub endpoints: Vec<SocketAddr>,
     /// How routers check the endpoints. Without it an endpoint is passed over once it cannot be connected to.
     pub check: Option<EndpointCheck>,
+    /// Limits for this upstream. They can only lower those that the operator set.
+    pub limits: TrafficLimits,
 }
 
 /// How routers check the endpoints of an upstream.

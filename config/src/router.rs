@@ -3,6 +3,7 @@
 mod fields;
 mod registry;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use std::time::Duration;
 pub use registry::{EtcdStore, EtcdTls, RegistryApi, RegistryConfig, RegistryStore};
 
 use crate::error::ConfigErrors;
+use crate::limits::TenantLimits;
 use crate::net::IpRange;
 use crate::reader;
 use crate::reader::kinds::{FilePath, list};
@@ -183,4 +185,8 @@ pub struct Limits {
     pub idle_per_endpoint: usize,
     /// Streams a client may have open on one HTTP/2 connection. 128.
     pub h2_streams: u32,
+    /// `per_tenant` and `per_upstream`: the limits of a tenant for which the operator set no others.
+    pub default_tenant: TenantLimits,
+    /// Limits of single tenants, by name.
+    pub tenants: BTreeMap<String, TenantLimits>,
 }

@@ -177,6 +177,7 @@ fn file(tenant: u8, rules: &[(String, bool)], first_line: usize) -> RouteFile {
         tenant: format!("t{tenant}"),
         upstreams: Vec::new(),
         routes: routes.collect(),
+        limits: Default::default(),
     }
 }
 

@@ -8,6 +8,8 @@
 
 #![forbid(unsafe_code)]
 
+pub mod limits;
+
 pub mod host;
 pub mod http1;
 pub mod observe;

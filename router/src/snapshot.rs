@@ -1,7 +1,7 @@
 //! What a request may look at: one immutable value behind one pointer.
 //!
 //! `control` builds a snapshot from files and the registry and publishes it; every worker holds a
-//! cached reference and a request keeps the snapshot it began with. A bad file never produces one.
+//! cached reference and a request uses it only to choose its upstream. A bad file never produces one.
 //! What a change did not touch is shared with the snapshot before.
 
 use std::sync::Arc;

@@ -41,7 +41,7 @@ use ending::{Ending, stop_on_signal};
 /// # Errors
 /// It cannot start, or a part of it failed.
 pub fn run(configuration: &Path, neighbours: Neighbours, log: &LogSender) -> anyhow::Result<bool> {
-    raise_descriptor_limit();
+    let descriptors = raise_descriptor_limit();
     let metrics = Arc::new(Metrics::new(SystemTime::now()));
     let control = match Control::start(configuration, Arc::clone(&metrics)) {
         Ok(control) => Arc::new(control),
@@ -64,7 +64,7 @@ pub fn run(configuration: &Path, neighbours: Neighbours, log: &LogSender) -> any
         Some(section) => Some(registry::follow(section, &control, &metrics, &vital)?),
     };
     let published = control.published();
-    let workers = workers::start(published, config, &metrics, log, neighbours)?;
+    let workers = workers::start(published, config, descriptors, &metrics, log, neighbours)?;
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         http = ?config.http.addresses,
@@ -109,8 +109,8 @@ pub fn run(configuration: &Path, neighbours: Neighbours, log: &LogSender) -> any
 }
 
 /// Lets the process open as many descriptors as it may: the usual soft limit of 1,024 is a few
-/// hundred clients, each of which takes one here and one towards an endpoint.
-fn raise_descriptor_limit() {
+/// hundred clients, each of which takes one here and one towards an endpoint. Returns the limit.
+fn raise_descriptor_limit() -> usize {
     let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {
         setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
         Ok((soft, hard))
@@ -119,6 +119,8 @@ fn raise_descriptor_limit() {
         Ok((soft, hard)) => tracing::debug!(soft, hard, "limit of open files raised"),
         Err(error) => tracing::warn!(%error, "the limit of open files stays as it was"),
     }
+    let soft = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft);
+    usize::try_from(soft).unwrap_or(usize::MAX)
 }
 
 /// The control runtime: signals, file changes, the admin page, checks of endpoints.

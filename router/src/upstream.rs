@@ -1,5 +1,6 @@
 //! Towards the tenants' clusters: endpoints, choosing one, pools of connections.
 
+mod admission;
 mod balance;
 mod connect;
 mod endpoint;
@@ -11,6 +12,7 @@ mod rest;
 mod stream;
 mod upload;
 
+pub(crate) use admission::Admitted;
 pub use endpoint::{Endpoint, Retired, Upstream};
 pub(crate) use http2::Place;
 pub(crate) use pool::{Active, EndpointState, Http2Lease, Lease, NoEndpoint, Pools, Tried};

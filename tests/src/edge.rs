@@ -6,6 +6,7 @@ pub mod router;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::Result;
 
@@ -14,6 +15,7 @@ use crate::ca::{Ca, KeyKind};
 use crate::clients::http1::{Connection, TlsClient};
 use crate::edge::router::Router;
 use crate::folder::{self, Folder};
+use crate::process::Process;
 
 /// The name that [`Edge::with_backend`] routes.
 pub const HOST: &str = "shop.acme.example.org";
@@ -226,15 +228,28 @@ impl Edge {
     /// # Errors
     /// If it does not come up.
     pub fn start(&self) -> Result<Router> {
+        self.start_command(Router::command(&self.configuration())?)
+    }
+
+    /// As [`Edge::start`], through a program that sets up the process: `["prlimit", "--nofile=600"]`.
+    ///
+    /// # Errors
+    /// If it does not come up.
+    pub fn start_under(&self, wrapper: &[&str]) -> Result<Router> {
+        let router = Router::command(&self.configuration())?;
+        let mut command = Command::new(wrapper[0]);
+        command
+            .args(&wrapper[1..])
+            .arg(router.get_program())
+            .args(router.get_args());
+        self.start_command(command)
+    }
+
+    fn start_command(&self, command: Command) -> Result<Router> {
         self.write_settings()?;
         let addresses: Vec<SocketAddr> = self.http.iter().chain(&self.https).copied().collect();
-        Router::start(
-            &self.configuration(),
-            self.folder(),
-            None,
-            &addresses,
-            self.admin,
-        )
+        let process = Process::start("router", command, None, self.folder())?;
+        Router::of(process, None, &addresses, self.admin)
     }
 
     /// A TLS connection for HTTP/1.1 to the HTTPS listener.

@@ -2,5 +2,6 @@
 
 pub mod backend;
 pub mod etcd;
+pub mod http2;
 pub mod keepalived;
 pub mod nginx;

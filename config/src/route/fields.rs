@@ -13,6 +13,7 @@ use super::{
 };
 use crate::document::Position;
 use crate::error::{InvalidValue, quoted};
+use crate::limits::TrafficLimits;
 use crate::net::HostName;
 use crate::net::kinds::{LABEL_PATTERN, check_label, duration, host_name, label, socket_address};
 use crate::reader::kinds::{
@@ -40,6 +41,12 @@ impl Mapping for RouteFile {
             "Host rules, and the upstream that each leads to.",
             list(mapping::<ReadRoute>()),
         );
+        let limits = f.optional(
+            "limits",
+            "Limits for all upstreams of the tenant together. They can lower the operator's limits, \
+             not raise them.",
+            mapping::<TrafficLimits>(),
+        );
 
         if let (Some(upstreams), Some(routes)) = (&upstreams, &routes) {
             refuse_unknown_upstreams(f, upstreams, routes);
@@ -53,6 +60,7 @@ impl Mapping for RouteFile {
             tls: read.tls,
             endpoints: read.endpoints,
             check: read.check,
+            limits: read.limits,
         });
         let routes = routes?.into_iter().map(|read| Route {
             position: read.host.position,
@@ -64,6 +72,7 @@ impl Mapping for RouteFile {
             tenant: tenant?,
             upstreams: upstreams.collect(),
             routes: routes.collect(),
+            limits: limits?.unwrap_or_default(),
         })
     }
 }
@@ -88,6 +97,7 @@ struct ReadUpstream {
     tls: Option<UpstreamTls>,
     endpoints: Vec<SocketAddr>,
     check: Option<EndpointCheck>,
+    limits: TrafficLimits,
 }
 
 impl Mapping for ReadUpstream {
@@ -113,6 +123,11 @@ impl Mapping for ReadUpstream {
             "How routers check the endpoints themselves. One that fails is passed over while there are others.",
             mapping::<EndpointCheck>(),
         );
+        let limits = f.optional(
+            "limits",
+            "Limits for this upstream. They can lower the operator's limits, not raise them.",
+            mapping::<TrafficLimits>(),
+        );
         if let Some(endpoints) = &endpoints {
             refuse_twice(f, endpoints, "this endpoint", |address| *address);
         }
@@ -121,6 +136,7 @@ impl Mapping for ReadUpstream {
             tls: tls?,
             endpoints: values(endpoints?),
             check: check?,
+            limits: limits?.unwrap_or_default(),
         })
     }
 }

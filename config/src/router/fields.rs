@@ -12,10 +12,13 @@ use super::{
     TlsVersion,
 };
 use crate::error::{InvalidValue, quoted};
-use crate::net::kinds::{duration, ip_range, port, size, socket_address};
+use crate::limits::TenantLimits;
+use crate::net::kinds::{
+    LABEL_PATTERN, check_label, duration, ip_range, port, size, socket_address,
+};
 use crate::reader::kinds::{
     Boolean, FilePath, Integer, List, Placed, PlacedKind, Text, choice, integer, list, mapping,
-    number_choice, placed, refuse_twice, text, values,
+    named, number_choice, placed, refuse_twice, text, values,
 };
 use crate::reader::{Fields, Mapping};
 
@@ -402,12 +405,21 @@ impl Mapping for Limits {
             count(10_000),
             json!(128),
         );
+        let default_tenant = TenantLimits::fields(f);
+        let tenants = f.optional(
+            "tenants",
+            "`per_tenant` and `per_upstream` for single tenants, by name. They override the limits \
+             above and those in the registry.",
+            named(LABEL_PATTERN, check_label, mapping::<TenantLimits>()),
+        );
         Some(Self {
             head_bytes: usize::try_from(head_bytes?).ok()?,
             head_fields: usize::try_from(head_fields?).ok()?,
             connections: usize::try_from(connections?).ok()?,
             idle_per_endpoint: usize::try_from(idle_per_endpoint?).ok()?,
             h2_streams: u32::try_from(h2_streams?).ok()?,
+            default_tenant: default_tenant?,
+            tenants: tenants?.into_iter().flatten().collect(),
         })
     }
 }

@@ -300,6 +300,9 @@ pub(super) fn merge(
     let (made, refused) =
         standing::choose(&candidates, &read.authorities, &table, before, interner);
     let files = FileRules::new(made);
+    interner
+        .tenants
+        .set_file_limits(&read.router.limits, files.limits());
     let is_known = |target: &&Arc<RouteTarget>| {
         let known = table.get(&target.host);
         known.is_some_and(|known| Arc::ptr_eq(known, target))

@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use config::limits::TrafficLimits;
 use config::route::HostMatch;
 use hashbrown::HashMap;
 
@@ -41,6 +42,7 @@ struct Part {
     targets: Range<usize>,
     upstreams: Range<usize>,
     unused: usize,
+    limits: TrafficLimits,
 }
 
 /// Rules of files that lie within a suffix: one, and one of another tenant if there is any. More
@@ -95,6 +97,7 @@ impl FileRules {
                 targets: targets..rules.targets.len(),
                 upstreams: upstreams..rules.upstreams.len(),
                 unused: made.unused,
+                limits: made.limits,
             });
         }
         rules.unused_upstreams = unused.min(all.len());
@@ -112,6 +115,16 @@ impl FileRules {
         parts.map(|part| (&part.file, &self.targets[part.targets.clone()]))
     }
 
+    /// The limits that the files set for their tenants; the lowest, where a tenant has several files.
+    pub(super) fn limits(&self) -> std::collections::HashMap<Arc<str>, TrafficLimits> {
+        let mut limits = std::collections::HashMap::<_, TrafficLimits>::new();
+        for part in &self.parts {
+            let known = limits.entry(Arc::clone(&part.tenant)).or_default();
+            *known = known.lowest(part.limits);
+        }
+        limits
+    }
+
     /// What one file has in force.
     pub(super) fn by_file(&self, file: &Path) -> Option<Made> {
         let part = self.parts.iter().find(|part| *part.file == *file)?;
@@ -121,6 +134,7 @@ impl FileRules {
             targets: self.targets[part.targets.clone()].to_vec(),
             upstreams: self.upstreams[part.upstreams.clone()].to_vec(),
             unused: part.unused,
+            limits: part.limits,
         })
     }
 

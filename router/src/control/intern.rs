@@ -11,11 +11,13 @@ use std::hash::BuildHasher;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
+use config::limits::TrafficLimits;
 use config::route::UpstreamProtocol;
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 use registry_client::types::Check;
 
+use crate::limits::{Tenants, Usage};
 use crate::tls::{ClientConfigs, Trust, UpstreamTls, UpstreamTlsError};
 use crate::upstream::{Endpoint, Retired, Upstream};
 
@@ -30,6 +32,7 @@ pub(super) struct Interner {
     tls: HashTable<Used<InternedTls>>,
     configs: ClientConfigs,
     hasher: RandomState,
+    pub(super) tenants: Arc<Tenants>,
 }
 
 /// An endpoint as it is asked for.
@@ -135,6 +138,7 @@ impl Interner {
         name: &Arc<str>,
         protocol: UpstreamProtocol,
         check: Option<&Check>,
+        limits: TrafficLimits,
         wanted: &[Wanted],
     ) -> Arc<Upstream> {
         let endpoints: Vec<_> = wanted
@@ -147,6 +151,7 @@ impl Interner {
                 && value.tenant == *tenant
                 && value.protocol == protocol
                 && value.check.as_ref() == check
+                && value.limits == limits
                 && value.endpoints.len() == endpoints.len()
                 && value.endpoints.iter().zip(&endpoints).all(same)
         });
@@ -160,6 +165,9 @@ impl Interner {
         let value = Arc::new(Upstream {
             id: self.next_id(),
             tenant: Arc::clone(tenant),
+            owner: self.tenants.tenant(tenant),
+            limits,
+            usage: Usage::default(),
             name: Arc::clone(name),
             protocol,
             endpoints,

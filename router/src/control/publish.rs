@@ -159,6 +159,7 @@ impl Control {
         metrics.control.reload_succeeded(now, built.size(), refused);
         let uncovered = Uncovered::of(&built.snapshot);
         metrics.control.routes_uncovered(uncovered.total());
+        metrics.include_tenants(Arc::clone(&built.interner.tenants));
         let keeper = last_good.keep();
         if let Some(keeper) = &keeper {
             keeper.tell(built.units);
@@ -385,7 +386,11 @@ impl Control {
 
     /// Drops snapshots that are no longer in force and that no worker looks at any more.
     pub(super) fn drop_superseded(&self) {
-        lock(&self.superseded).look_at_all();
+        let mut superseded = lock(&self.superseded);
+        superseded.look_at_all();
+        self.metrics
+            .control
+            .snapshots_retained(superseded.len() as u64);
     }
 
     /// How many snapshots are kept that are no longer in force.
@@ -479,7 +484,11 @@ impl Control {
         let snapshot = Arc::new(snapshot);
         let before = std::mem::replace(&mut state.snapshot, Arc::clone(&snapshot));
         // Held from before anybody can be the last one to let go of it.
-        lock(&self.superseded).push(before);
+        let mut superseded = lock(&self.superseded);
+        superseded.push(before);
+        self.metrics
+            .control
+            .snapshots_retained(superseded.len() as u64);
         self.published.store(snapshot);
         self.published_at.store(Arc::new(SystemTime::now()));
     }

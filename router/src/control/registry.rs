@@ -10,6 +10,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use config::limits::TrafficLimits;
 use config::route::HostMatch;
 use hashbrown::HashMap;
 use registry::record;
@@ -398,9 +399,14 @@ impl Edit<'_> {
         // What the checks of one route say is not said of another's, so it has its own upstream.
         let own = route.check.as_ref().map(|_| registry_upstream(&route.host));
         let name = own.as_ref().unwrap_or(name);
-        let upstream = self
-            .interner
-            .upstream(&route.tenant, name, route.protocol, None, endpoints);
+        let upstream = self.interner.upstream(
+            &route.tenant,
+            name,
+            route.protocol,
+            None,
+            TrafficLimits::default(),
+            endpoints,
+        );
         if let Some(before) = before
             && Arc::ptr_eq(&before.upstream, &upstream)
             && before.shared == route.shared

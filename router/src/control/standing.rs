@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use config::document::Position;
 use config::error::InvalidValue;
+use config::limits::TrafficLimits;
 use config::route::{self, Claim, RouteFile, UpstreamTrust, conflicts};
 use config::{ConfigError, ConfigErrors};
 use registry_client::types::Check;
@@ -41,6 +42,7 @@ pub(super) struct Made {
     pub(super) upstreams: Vec<Arc<Upstream>>,
     /// Upstreams without a rule.
     pub(super) unused: usize,
+    pub(super) limits: TrafficLimits,
 }
 
 /// A file that is not taken as it is.
@@ -307,6 +309,7 @@ fn make(
         tenant,
         targets,
         unused: all.len() - used.len(),
+        limits: content.limits,
         upstreams,
     })
 }
@@ -362,7 +365,14 @@ fn intern<'a>(
         timeout: check.timeout,
         failures: check.failures,
     });
-    Ok(interner.upstream(tenant, &name, upstream.protocol, check.as_ref(), &wanted))
+    Ok(interner.upstream(
+        tenant,
+        &name,
+        upstream.protocol,
+        check.as_ref(),
+        upstream.limits,
+        &wanted,
+    ))
 }
 
 impl Unusable<'_> {

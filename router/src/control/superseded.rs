@@ -11,8 +11,7 @@ use std::time::Duration;
 use super::Control;
 use crate::snapshot::Snapshot;
 
-/// How many are looked at with each new one: more than one, so that the number falls; few, since a
-/// request that takes days keeps its snapshot for days.
+/// How many are looked at with each new one: more than one, so that the number falls.
 const LOOKS: usize = 4;
 
 /// How often all are looked at when nothing changes.
@@ -31,7 +30,6 @@ impl Superseded {
         self.look(self.0.len());
     }
 
-    #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }

@@ -57,6 +57,9 @@ impl Attempts {
 
     /// The only endpoint there is gets the next attempt, too.
     fn all_tried(&mut self, error: &NoEndpoint) -> Result<(), Answer> {
+        if let Some(limit) = error.limit() {
+            return Err(limit.into());
+        }
         if error.last.is_some() || self.tried.is_empty() {
             return Err(Answer::new(503, error.reason()));
         }

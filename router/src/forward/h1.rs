@@ -31,10 +31,9 @@ use crate::http1::rewrite::{self, Forwarding};
 use crate::http1::scan::HeadScanner;
 use crate::observe::access_log::RequestLine;
 use crate::observe::metrics::ClientProtocol;
-use crate::route::RouteTarget;
 use crate::settings::Settings;
-use crate::snapshot::Snapshot;
 use crate::timers::Timer;
+use crate::upstream::Admitted;
 use crate::worker::Worker;
 
 /// One client connection.
@@ -52,9 +51,9 @@ struct Connection<C> {
 }
 
 /// A request that may be forwarded.
-struct Plan<'s> {
-    settings: &'s Settings,
-    target: &'s RouteTarget,
+struct Plan {
+    settings: Rc<Settings>,
+    admitted: Admitted,
     request: Request,
     framing: Framing,
     /// RFC 9110, section 9.2.2: sending it twice does what sending it once does.
@@ -64,8 +63,8 @@ struct Plan<'s> {
 }
 
 /// What the client asked for, decided.
-enum Next<'s> {
-    Forward(Plan<'s>),
+enum Next {
+    Forward(Plan),
     /// Answer it ourselves; the flag says whether the connection has to close.
     Answer(Answer, bool),
 }
@@ -111,19 +110,17 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
                 Waited::Gone => return Box::pin(self.close()).await,
                 Waited::Late => Some(Answer::new(408, "request-head-timeout")),
             };
-            // Taken now and not before the wait: idle connections must not keep old snapshots.
-            let snapshot = self.worker.snapshot();
             let mut log = Transaction::begin(ClientProtocol::Http1);
             let next = match next {
                 Some(late) => Next::Answer(late, true),
-                None => match self.plan(&snapshot, &mut log) {
+                None => match self.plan(&mut log) {
                     Ok(Some(next)) => next,
                     Ok(None) => {
                         seen = Some(self.input.len());
                         continue;
                     }
                     Err(answer) => {
-                        if snapshot.settings.access_log && !log.is_recorded() {
+                        if self.worker.settings().access_log && !log.is_recorded() {
                             // What it asked for cannot be told apart from garbage.
                             log.asked(&self.client, RequestLine::default());
                         }
@@ -219,12 +216,9 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
     }
 
     /// Decides on the head at the front of the input. `None`: it is not complete.
-    fn plan<'s>(
-        &mut self,
-        snapshot: &'s Snapshot,
-        log: &mut Transaction,
-    ) -> Result<Option<Next<'s>>, Answer> {
-        let settings = &snapshot.settings;
+    fn plan(&mut self, log: &mut Transaction) -> Result<Option<Next>, Answer> {
+        let snapshot = self.worker.snapshot();
+        let settings = self.worker.settings();
         let mut slots = FieldSlots::new();
         let request = parse_request(&self.input, &mut slots, &settings.head_limits())
             .map_err(|refusal| Answer::new(refusal.status(), refusal.reason()))?;
@@ -234,8 +228,13 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         if settings.access_log {
             log.asked(&self.client, request_line(&request));
         }
-        let target = match decide(snapshot, &self.client.certificate, request.host.name) {
-            Ok(target) => target,
+        let admitted =
+            decide(&snapshot, &self.client.certificate, request.host.name).and_then(|target| {
+                log.routed(target);
+                Ok(self.worker.pools.admit(&target.upstream, &settings)?)
+            });
+        let admitted = match admitted {
+            Ok(admitted) => admitted,
             Err(answer) => {
                 // A body that nobody reads would be taken for the next request.
                 let close = !request.persistent || !request.framing.is_bodyless();
@@ -245,7 +244,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
                 return Ok(Some(Next::Answer(answer, close)));
             }
         };
-        log.routed(target);
+        let upstream = admitted.upstream();
         let upgrade = allowed_upgrade(&request, &settings.upgrades);
         let forwarding = Forwarding {
             client: self.client.peer.ip(),
@@ -255,14 +254,14 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         };
         let method = Method::from_bytes(request.method.as_bytes()).unwrap_or(Method::POST);
         // What switches protocols does so over HTTP/1.1, whatever the endpoint speaks otherwise.
-        let http2 = if target.upstream.protocol == UpstreamProtocol::Http2 && upgrade.is_none() {
+        let http2 = if upstream.protocol == UpstreamProtocol::Http2 && upgrade.is_none() {
             let parts = http2_upstream::head(
                 method.clone(),
                 request.path,
                 request.end_to_end_fields(),
                 request.framing,
                 &forwarding,
-                target.upstream.is_tls(),
+                upstream.is_tls(),
             )?;
             Some(Box::new(parts))
         } else {
@@ -285,7 +284,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             },
             framing: request.framing,
             idempotent: method.is_idempotent(),
-            target,
+            admitted,
             settings,
             http2,
         };
@@ -297,10 +296,10 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
 
     /// Forwards a request and its answer. `None`: the connection is of no more use.
     /// Otherwise the flag says whether it may carry another request.
-    async fn forward(&mut self, plan: Plan<'_>, log: &mut Transaction) -> Option<bool> {
+    async fn forward(&mut self, plan: Plan, log: &mut Transaction) -> Option<bool> {
         let worker = Rc::clone(&self.worker);
-        let settings = plan.settings;
-        let upstream = &plan.target.upstream;
+        let settings = &*plan.settings;
+        let upstream = plan.admitted.upstream();
         let draining = || worker.is_draining();
         let bodyless = plan.framing.is_bodyless();
         if let Some(parts) = &plan.http2 {
@@ -392,7 +391,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
     /// Forwards a request to an endpoint of HTTP/2; returns as [`Self::forward`] does.
     async fn forward_http2(
         &mut self,
-        plan: &Plan<'_>,
+        plan: &Plan,
         parts: &Parts,
         log: &mut Transaction,
     ) -> Option<bool> {
@@ -401,11 +400,14 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             io: &mut self.io,
             input: &mut self.input,
             timer: &self.timer,
-            settings: plan.settings,
+            settings: &plan.settings,
             framing: plan.framing,
             facts: plan.request,
         };
-        match exchange.run(&worker, plan.target, parts, log).await {
+        match exchange
+            .run(&worker, plan.admitted.upstream(), parts, log)
+            .await
+        {
             Ok(persistent) => Some(persistent),
             Err(FromHttp1Error::Answer(answer)) => {
                 let bodyless = plan.framing.is_bodyless();
@@ -423,7 +425,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         &mut self,
         answer: Answer,
         bodyless: bool,
-        plan: &Plan<'_>,
+        plan: &Plan,
         log: &mut Transaction,
     ) -> Option<bool> {
         let close = !plan.request.persistent || !bodyless || self.worker.is_draining();

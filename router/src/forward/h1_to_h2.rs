@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -23,9 +24,9 @@ use crate::http1::body::{self, BodyDecoder, Decoded, Event};
 use crate::http1::head::{Framing, Version};
 use crate::http1::response::RequestKind;
 use crate::http1::rewrite::{self, FieldSink};
-use crate::route::RouteTarget;
 use crate::settings::Settings;
 use crate::timers::Timer;
+use crate::upstream::Upstream;
 use crate::worker::{MOST_BYTES, Worker};
 
 /// Pieces of a body up to this size are copied, so that they do not hold a whole buffer each.
@@ -75,7 +76,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> FromHttp1<'_, C> {
     pub(crate) async fn run(
         self,
         worker: &Worker,
-        target: &RouteTarget,
+        upstream: &Arc<Upstream>,
         parts: &Parts,
         log: &mut Transaction,
     ) -> Result<bool, FromHttp1Error> {
@@ -91,7 +92,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> FromHttp1<'_, C> {
         };
         let request = (parts, self.framing.is_bodyless());
         let by = (worker, self.settings, self.timer);
-        let sent = http2_upstream::send(by, target, request, &mut client, log);
+        let sent = http2_upstream::send(by, upstream, request, &mut client, log);
         let mut arrived = Box::pin(sent).await?;
         let head = &arrived.head;
         let absent = kind == RequestKind::Head || arrived.body.is_end_stream();

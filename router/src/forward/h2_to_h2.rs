@@ -1,6 +1,7 @@
 //! One stream of a client of HTTP/2 and its answer from an endpoint of HTTP/2.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -17,10 +18,9 @@ use super::sending::{Piece, Source};
 use super::stream::{Failed, Reply};
 use crate::http1::head::Framing;
 use crate::http1::{is_forbidden_in_trailers, rewrite};
-use crate::route::RouteTarget;
 use crate::settings::Settings;
 use crate::timers::Timer;
-use crate::upstream::Upload;
+use crate::upstream::{Upload, Upstream};
 use crate::worker::Worker;
 
 /// The client's stream during the exchange.
@@ -40,7 +40,7 @@ pub(crate) async fn forward(
     reply: &mut Reply,
     worker: &Worker,
     settings: &Settings,
-    target: &RouteTarget,
+    upstream: &Arc<Upstream>,
     log: &mut Transaction,
 ) -> Result<(), Failed> {
     let timer = worker.timers.timer();
@@ -55,7 +55,8 @@ pub(crate) async fn forward(
         expects: expects_continue(parts),
     };
     let by = (worker, settings, &timer);
-    let mut arrived = http2_upstream::send(by, target, (parts, bodyless), &mut client, log).await?;
+    let mut arrived =
+        http2_upstream::send(by, upstream, (parts, bodyless), &mut client, log).await?;
     let mut response = Response::new(());
     *response.status_mut() = arrived.head.status;
     rewrite::response_fields(fields(&arrived.head.headers), response.headers_mut());

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,10 +21,9 @@ use super::sending::{Awaits, Sending, Source};
 use super::stream::Failed;
 use crate::http1::head::Framing;
 use crate::http1::rewrite::{self, FieldSink, Forwarding};
-use crate::route::RouteTarget;
 use crate::settings::Settings;
 use crate::timers::Timer;
-use crate::upstream::{Active, Place};
+use crate::upstream::{Active, Place, Upstream};
 use crate::worker::Worker;
 
 /// A request's head as HTTP/2 wants it (RFC 9113, section 8.3.1). Fields follow the same policy as
@@ -129,7 +129,7 @@ enum Broken {
 /// a request without a body that died before an answer is sent once more if that is safe.
 pub(crate) async fn send(
     (worker, settings, timer): (&Worker, &Settings, &Timer),
-    target: &RouteTarget,
+    upstream: &Arc<Upstream>,
     (parts, bodyless): (&Parts, bool),
     source: &mut impl Source,
     log: &mut Transaction,
@@ -139,7 +139,7 @@ pub(crate) async fn send(
     loop {
         let lease = tokio::select! {
             biased;
-            lease = attempts.lease_http2(&worker.pools, &target.upstream, settings) => lease?,
+            lease = attempts.lease_http2(&worker.pools, upstream, settings) => lease?,
             () = poll_fn(|cx| source.poll_gone(cx)) => {
                 return Err(Failed::Exchange(Failure::ClientGone));
             }

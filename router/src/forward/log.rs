@@ -99,7 +99,7 @@ impl Transaction {
 
     /// The router answers itself.
     pub(crate) fn answered(&mut self, worker: &Worker, answer: Answer, bytes: usize) {
-        if answer.status >= 500 {
+        if answer.status >= 500 && !answer.limited {
             worker.metrics.upstream_faults.increment(answer.reason);
         } else {
             worker.metrics.refusals.increment(answer.reason);

@@ -3,6 +3,11 @@
 use bytes::BytesMut;
 use http::StatusCode;
 
+use crate::limits::Limit;
+
+/// Seconds after which a client that was over a limit may try again: a rate refills within one.
+pub(super) const RETRY_AFTER: &str = "1";
+
 /// An answer of the router's own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
@@ -10,11 +15,17 @@ pub(crate) struct Answer {
     pub(crate) status: u16,
     /// Why, as a stable token for logs and metrics; never sent.
     pub(crate) reason: &'static str,
+    /// Whether the request exceeded a limit; the response then has `Retry-After`.
+    pub(crate) limited: bool,
 }
 
 impl Answer {
     pub(crate) const fn new(status: u16, reason: &'static str) -> Self {
-        Self { status, reason }
+        Self {
+            status,
+            reason,
+            limited: false,
+        }
     }
 
     /// The body: status and its standard phrase, nothing else.
@@ -26,9 +37,13 @@ impl Answer {
     pub(crate) fn write_http1(self, date: &str, head_only: bool, close: bool, out: &mut BytesMut) {
         let body = self.body();
         let connection = if close { "connection: close\r\n" } else { "" };
+        let retry = match self.limited {
+            true => format!("retry-after: {RETRY_AFTER}\r\n"),
+            false => String::new(),
+        };
         let head = format!(
             "HTTP/1.1 {} {}\r\ndate: {date}\r\ncontent-type: text/plain\r\n\
-             content-length: {}\r\n{connection}\r\n",
+             content-length: {}\r\n{retry}{connection}\r\n",
             self.status,
             phrase(self.status),
             body.len(),
@@ -36,6 +51,16 @@ impl Answer {
         out.extend_from_slice(head.as_bytes());
         if !head_only {
             out.extend_from_slice(body.as_bytes());
+        }
+    }
+}
+
+impl From<Limit> for Answer {
+    fn from(limit: Limit) -> Self {
+        Self {
+            status: limit.status(),
+            reason: limit.reason(),
+            limited: true,
         }
     }
 }

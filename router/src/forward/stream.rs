@@ -10,7 +10,7 @@ use bytes::Bytes;
 use config::route::UpstreamProtocol;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, DATE};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, DATE, RETRY_AFTER};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 
@@ -24,10 +24,9 @@ use super::h2_to_h1::{Ended, StreamExchange};
 use super::h2_to_h2;
 use super::http2_upstream;
 use super::log::Transaction;
-use super::respond::Answer;
+use super::respond::{self, Answer};
 use crate::http1::rewrite::Forwarding;
 use crate::observe::metrics::ClientProtocol;
-use crate::snapshot::Snapshot;
 use crate::upstream::Upload;
 use crate::worker::Worker;
 
@@ -53,17 +52,9 @@ pub(crate) async fn serve(
         answering: None,
         head_only: request.method() == Method::HEAD,
     };
-    let snapshot = worker.snapshot();
     let (parts, body) = request.into_parts();
     let (body, whole) = Upload::new(body, taken);
-    if snapshot.settings.access_log {
-        log.asked(&client, request_line(&parts));
-    }
-    match forward(
-        &parts, body, &mut reply, &client, &worker, &snapshot, &mut log,
-    )
-    .await
-    {
+    match forward(&parts, body, &mut reply, &client, &worker, &mut log).await {
         Ok(()) => {}
         Err(Failed::Answer(answer)) => {
             let bytes = reply.answer(answer, &worker.date());
@@ -118,32 +109,41 @@ async fn forward(
     reply: &mut Reply,
     client: &Client,
     worker: &Rc<Worker>,
-    snapshot: &Snapshot,
     log: &mut Transaction,
 ) -> Result<(), Failed> {
-    let settings = &snapshot.settings;
+    let snapshot = worker.snapshot();
+    let settings = &*worker.settings();
+    if settings.access_log {
+        log.asked(client, request_line(parts));
+    }
     let authority = authority(parts)?;
     let framing = framing(parts, &body)?;
     let path = path(parts)?;
-    let target = decide(snapshot, &client.certificate, authority.name)?;
+    let target = decide(&snapshot, &client.certificate, authority.name)?;
     log.routed(target);
+    let admitted = worker
+        .pools
+        .admit(&target.upstream, settings)
+        .map_err(Answer::from)?;
+    let upstream = admitted.upstream();
+    drop(snapshot);
     let forwarding = Forwarding {
         client: client.peer.ip(),
         host: authority.text,
         port: client.local_port,
         trusted: client.trusted,
     };
-    if target.upstream.protocol == UpstreamProtocol::Http2 {
+    if upstream.protocol == UpstreamProtocol::Http2 {
         let parts = http2_upstream::head(
             parts.method.clone(),
             path,
             fields(&parts.headers),
             framing,
             &forwarding,
-            target.upstream.is_tls(),
+            upstream.is_tls(),
         )?;
         let body = (body, framing);
-        let over = h2_to_h2::forward(&parts, body, reply, worker, settings, target, log);
+        let over = h2_to_h2::forward(&parts, body, reply, worker, settings, upstream, log);
         // Boxed, so that the usual stream's task stays small.
         return Box::pin(over).await;
     }
@@ -153,9 +153,7 @@ async fn forward(
     let mut attempts = Attempts::default();
     let mut body = Some(body);
     loop {
-        let mut lease = attempts
-            .lease(&worker.pools, &target.upstream, settings)
-            .await?;
+        let mut lease = attempts.lease(&worker.pools, upstream, settings).await?;
         log.attempted(worker, lease.address(), lease.reused);
         let mut to_upstream = worker.buffers.take();
         to_upstream.extend_from_slice(&head);
@@ -224,6 +222,9 @@ impl Reply {
         }
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         headers.insert(CONTENT_LENGTH, body.len().into());
+        if answer.limited {
+            headers.insert(RETRY_AFTER, HeaderValue::from_static(respond::RETRY_AFTER));
+        }
         let length = body.len();
         let ends = self.head_only;
         if let Ok(out) = self.begin(response, ends)

@@ -6,10 +6,11 @@
 
 mod control;
 mod registrar;
+mod tenants;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
 pub use control::{ControlMetrics, RegistrySize, SnapshotSize};
@@ -21,6 +22,7 @@ use daemon::timestamp::unix_seconds;
 use registry::metrics::RegistryMetrics;
 
 use super::counters::{HISTOGRAM_BUCKETS, HISTOGRAM_LOW};
+use crate::limits::Tenants;
 
 /// A closed set of label values, usable as an index into an array of counters.
 macro_rules! labels {
@@ -207,6 +209,7 @@ pub struct Metrics {
     pub control: ControlMetrics,
     /// The route registry's numbers.
     pub registry: Arc<RegistryMetrics>,
+    tenants: OnceLock<Arc<Tenants>>,
     started: SystemTime,
 }
 
@@ -217,8 +220,14 @@ impl Metrics {
             shards: Mutex::default(),
             control: ControlMetrics::default(),
             registry: Arc::default(),
+            tenants: OnceLock::new(),
             started,
         }
+    }
+
+    /// Adds the counters of these tenants to the page. Only the first call has an effect.
+    pub fn include_tenants(&self, tenants: Arc<Tenants>) {
+        let _ = self.tenants.set(tenants);
     }
 
     /// A new shard for a worker that begins. It is counted from now on, also after the worker ends.
@@ -239,6 +248,7 @@ impl Metrics {
         let mut page = Page::default();
         render_clients(&mut page, &shards);
         render_upstreams(&mut page, &shards);
+        tenants::render(&mut page, self.tenants.get().map(Arc::as_ref));
         control::render(&mut page, &self.control);
         self.registry.render(&mut page, SystemTime::now());
         page.family(

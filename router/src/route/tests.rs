@@ -16,6 +16,9 @@ fn upstream() -> Arc<Upstream> {
     Arc::new(Upstream {
         id: 1,
         tenant: "acme".into(),
+        owner: crate::limits::Tenants::default().tenant(&"acme".into()),
+        limits: Default::default(),
+        usage: Default::default(),
         name: "apps".into(),
         protocol: UpstreamProtocol::Http1,
         endpoints: Vec::new(),

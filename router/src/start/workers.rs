@@ -17,6 +17,7 @@ use tokio::runtime::LocalRuntime;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
+use crate::limits::Budget;
 use crate::listen::{self, Neighbours};
 use crate::observe::access_log::LogSender;
 use crate::observe::metrics::{Listener, Metrics};
@@ -50,6 +51,7 @@ pub(super) enum StartError {
 pub(super) fn start(
     published: &Arc<ArcSwap<Snapshot>>,
     config: &RouterConfig,
+    descriptors: usize,
     metrics: &Metrics,
     log: &LogSender,
     neighbours: Neighbours,
@@ -58,6 +60,15 @@ pub(super) fn start(
         .workers
         .or_else(|| std::thread::available_parallelism().ok())
         .map_or(1, NonZeroUsize::get);
+    let budget = Arc::new(Budget::new(descriptors, count));
+    let connections = budget.clients(config.limits.connections);
+    if connections < config.limits.connections {
+        tracing::info!(
+            descriptors,
+            connections,
+            "the limit on open files allows fewer connections per worker than limits.connections"
+        );
+    }
     // One share for each worker.
     let bind_all = |addresses: &[SocketAddr]| -> Result<Vec<Vec<StdListener>>, StartError> {
         let mut shares: Vec<Vec<StdListener>> = (0..count).map(|_| Vec::new()).collect();
@@ -77,6 +88,7 @@ pub(super) fn start(
     for (index, (http, https)) in http.into_iter().zip(https).enumerate() {
         let published = Arc::clone(published);
         let shard = metrics.add_shard();
+        let budget = Arc::clone(&budget);
         let log = log.clone();
         let orders = orders.clone();
         let thread = std::thread::Builder::new()
@@ -88,7 +100,7 @@ pub(super) fn start(
                 let logger = log.logger(Arc::clone(&shard));
                 // Any odd start will do, as long as workers do not choose alike.
                 let seed = (index as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-                let worker = Rc::new(Worker::new(published, shard, logger, seed));
+                let worker = Rc::new(Worker::new(published, shard, budget, logger, seed));
                 run(&runtime, worker, http, https, orders)
             })
             .map_err(StartError::Thread)?;

@@ -10,6 +10,7 @@ use tokio_rustls::TlsConnector;
 use super::endpoint::Endpoint;
 use super::presence;
 use super::stream::Stream;
+use crate::limits::Limit;
 
 /// Why an endpoint could not be connected to.
 #[derive(Debug, Error)]
@@ -26,6 +27,15 @@ pub(crate) enum ConnectError {
     /// All streams of all connections of HTTP/2 that there may be were in use for as long.
     #[error("no stream became free in time")]
     Busy,
+    /// The tenant or the upstream is at a limit, so no attempt was made.
+    #[error("over a limit: {}", .0.reason())]
+    Limited(Limit),
+}
+
+impl From<Limit> for ConnectError {
+    fn from(limit: Limit) -> Self {
+        Self::Limited(limit)
+    }
 }
 
 /// Which HTTP version the connection is for: it decides what ALPN offers.

@@ -5,10 +5,12 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
+use config::limits::TrafficLimits;
 use config::route::UpstreamProtocol;
 use registry_client::types::Check;
 
 use super::health::Unhealthy;
+use crate::limits::{Tenant, Usage};
 use crate::tls::UpstreamTls;
 
 /// A group of interchangeable endpoints.
@@ -21,6 +23,12 @@ pub struct Upstream {
     pub id: u64,
     /// Who owns it.
     pub tenant: Arc<str>,
+    /// The limits and counters of that tenant.
+    pub owner: Arc<Tenant>,
+    /// The limits that its route file sets.
+    pub limits: TrafficLimits,
+    /// What it uses of its limits.
+    pub usage: Usage,
     /// Its name in the tenant's route file.
     pub name: Arc<str>,
     /// What is spoken towards the endpoints.

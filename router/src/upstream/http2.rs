@@ -14,8 +14,10 @@ use std::rc::Rc;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::admission::{Gate, Permit};
 use super::connect::ConnectError;
 use super::endpoint::Endpoint;
+use crate::limits::Limit;
 use crate::settings::Settings;
 use crate::timers::Timers;
 pub(crate) use connection::Place;
@@ -81,14 +83,15 @@ impl Http2Pool {
     pub(crate) async fn place(
         &self,
         endpoint: &Endpoint,
+        gate: &Rc<Gate>,
         settings: &Settings,
         timers: &Rc<Timers>,
     ) -> Result<(Place, bool), ConnectError> {
         // Nobody overtakes those who wait.
         if self.line.length.get() == 0
-            && let Some(place) = self.free(timers)
+            && let Some(place) = self.free(gate, timers)
         {
-            return Ok((place, true));
+            return Ok((place?, true));
         }
         let deadline = Instant::now() + settings.timeouts.connect;
         loop {
@@ -98,13 +101,14 @@ impl Http2Pool {
                 let _connecting = Connecting(self);
                 // One may not be enough for all who wait.
                 self.call_next(timers.now());
-                let opened = connection::open(endpoint, settings, timers).await?;
-                return Ok((self.add(opened, timers), false));
+                let (permit, descriptor) = (gate.connection()?, gate.descriptor(settings)?);
+                let opened = connection::open(endpoint, descriptor, settings, timers).await?;
+                return Ok((self.add(opened, permit, timers), false));
             }
             let waited = tokio::time::timeout_at(deadline, self.line.wait()).await;
-            if let Some(place) = self.free(timers) {
+            if let Some(place) = self.free(gate, timers) {
                 self.call_next(timers.now());
-                return Ok((place, true));
+                return Ok((place?, true));
             }
             if waited.is_err() {
                 return Err(match self.connections.borrow().is_empty() {
@@ -151,17 +155,24 @@ impl Http2Pool {
         }
     }
 
-    fn add(&self, opened: Opened, timers: &Rc<Timers>) -> Place {
+    fn add(&self, opened: Opened, permit: Permit, timers: &Rc<Timers>) -> Place {
         let number = self.made.replace(self.made.get() + 1);
         let connection = opened.start(number, &self.line, timers);
+        connection.hold(permit);
         self.allowed.set(connection.allowed());
         self.connections.borrow_mut().push(Rc::clone(&connection));
         Place::on(connection, &self.line, timers)
     }
 
-    fn free(&self, timers: &Rc<Timers>) -> Option<Place> {
+    fn free(&self, gate: &Rc<Gate>, timers: &Rc<Timers>) -> Option<Result<Place, Limit>> {
         let connection = self.first_free(timers.now())?;
-        Some(Place::on(connection, &self.line, timers))
+        if connection.is_unused() {
+            match gate.connection() {
+                Ok(permit) => connection.hold(permit),
+                Err(limit) => return Some(Err(limit)),
+            }
+        }
+        Some(Ok(Place::on(connection, &self.line, timers)))
     }
 
     /// The first connection with a free stream. One whose uploads stand still is taken only if there

@@ -20,12 +20,14 @@ use config::router::Timeouts;
 use hashbrown::HashMap;
 use tokio::io::{AsyncRead, ReadBuf};
 
+use super::admission::{Admission, Admitted, Descriptor, Gate, Permit};
 use super::balance::{Balance, LeastOfTwo, Load};
 use super::connect::{ConnectError, Wanted, connect};
 use super::endpoint::{Endpoint, Upstream};
 use super::http2::{Http2Pool, Place};
 use super::rest::Rest;
 use super::stream::Stream;
+use crate::limits::{Budget, Limit};
 use crate::observe::metrics::{Connect, Shard};
 use crate::settings::Settings;
 use crate::timers::Timers;
@@ -34,6 +36,7 @@ use crate::timers::Timers;
 pub(crate) struct Pools {
     timers: Rc<Timers>,
     metrics: Arc<Shard>,
+    admission: Admission,
     random: Cell<u64>,
     /// By id, as are `endpoints`. Both hold what is in use or was lately, and nothing else, so that
     /// walking over them costs what the traffic is and not what there are routes.
@@ -57,6 +60,7 @@ pub(crate) struct EndpointState {
 
 struct Idle {
     stream: Stream,
+    descriptor: Descriptor,
     /// When it is closed, on the worker's coarse clock.
     expires: u64,
 }
@@ -68,6 +72,8 @@ pub(crate) struct Lease {
     pub(crate) stream: Stream,
     /// Whether the connection had carried a request before.
     pub(crate) reused: bool,
+    descriptor: Descriptor,
+    _permit: Permit,
     _active: Active,
 }
 
@@ -87,7 +93,7 @@ pub(crate) struct Active(Rc<EndpointState>);
 fn outcome(error: &ConnectError) -> Connect {
     match error {
         ConnectError::Timeout => Connect::Timeout,
-        ConnectError::Tcp(_) | ConnectError::Tls(_) | ConnectError::Busy => Connect::Failed,
+        _ => Connect::Failed,
     }
 }
 
@@ -103,14 +109,29 @@ pub(crate) struct NoEndpoint {
 }
 
 impl Pools {
-    pub(crate) fn new(timers: Rc<Timers>, metrics: Arc<Shard>, seed: u64) -> Self {
+    pub(crate) fn new(
+        timers: Rc<Timers>,
+        metrics: Arc<Shard>,
+        budget: Arc<Budget>,
+        seed: u64,
+    ) -> Self {
         Self {
+            admission: Admission::new(budget, Arc::clone(&metrics)),
             timers,
             metrics,
             random: Cell::new(seed | 1),
             upstreams: RefCell::default(),
             endpoints: RefCell::default(),
         }
+    }
+
+    /// Admits a request for `upstream`, unless that would exceed a limit.
+    pub(crate) fn admit(
+        &self,
+        upstream: &Arc<Upstream>,
+        settings: &Settings,
+    ) -> Result<Admitted, Limit> {
+        self.admission.gate(upstream).request(settings)
     }
 
     /// A connection of HTTP/1.1 to the best endpoint of `upstream` that `tried` does not name.
@@ -123,20 +144,25 @@ impl Pools {
         tried: &mut Tried,
         fresh: bool,
     ) -> Result<Lease, NoEndpoint> {
+        let gate = self.admission.gate(upstream);
+        let permit = gate.connection()?;
         let mut last = None;
         loop {
             let Some(state) = self.choose(upstream, settings, tried) else {
                 return Err(NoEndpoint { last });
             };
             let active = state.active();
-            if !fresh && let Some(stream) = state.take_idle() {
+            if !fresh && let Some(idle) = state.take_idle() {
                 return Ok(Lease {
                     endpoint: state,
-                    stream,
+                    stream: idle.stream,
                     reused: true,
+                    descriptor: idle.descriptor,
+                    _permit: permit,
                     _active: active,
                 });
             }
+            let descriptor = gate.descriptor(settings)?;
             // Boxed: rare beside reuse, and a handshake's state is large in every request's future.
             let connecting = connect(&state.endpoint, Wanted::Http1, settings.timeouts.connect);
             match Box::pin(connecting).await {
@@ -146,6 +172,8 @@ impl Pools {
                         endpoint: state,
                         stream,
                         reused: false,
+                        descriptor,
+                        _permit: permit,
                         _active: active,
                     });
                 }
@@ -165,6 +193,7 @@ impl Pools {
         settings: &Settings,
         tried: &mut Tried,
     ) -> Result<Http2Lease, NoEndpoint> {
+        let gate = self.admission.gate(upstream);
         let mut last = None;
         loop {
             let Some(endpoint) = self.choose(upstream, settings, tried) else {
@@ -173,7 +202,7 @@ impl Pools {
             let active = endpoint.active();
             let place = endpoint
                 .http2
-                .place(&endpoint.endpoint, settings, &self.timers);
+                .place(&endpoint.endpoint, &gate, settings, &self.timers);
             match Box::pin(place).await {
                 Ok((place, reused)) => {
                     if !reused {
@@ -186,6 +215,7 @@ impl Pools {
                         active,
                     });
                 }
+                Err(ConnectError::Limited(limit)) => return Err(limit.into()),
                 Err(error) => {
                     // One that is busy works.
                     if !matches!(error, ConnectError::Busy) {
@@ -201,9 +231,10 @@ impl Pools {
     /// Keeps a connection whose last exchange ended cleanly.
     pub(crate) fn put(&self, lease: Lease, settings: &Settings) {
         let mut idle = lease.endpoint.idle.borrow_mut();
-        if idle.len() < settings.limits.idle_per_endpoint {
+        if idle.len() < settings.limits.idle_per_endpoint && lease.descriptor.may_idle() {
             idle.push(Idle {
                 stream: lease.stream,
+                descriptor: lease.descriptor,
                 expires: self.timers.later(settings.timeouts.upstream_idle),
             });
         }
@@ -220,7 +251,7 @@ impl Pools {
         let states = self.states(upstream);
         let now = self.timers.now();
         for state in states.iter().filter(|state| state.rest.is_over(now)) {
-            self.look_for(state, settings);
+            self.look_for(state, &self.admission.gate(upstream), settings);
         }
         let random = self.next_random();
         let load = |i: usize, resting: bool| Load {
@@ -243,7 +274,10 @@ impl Pools {
     }
 
     /// Looks whether an endpoint is back, by a connection that no client waits for.
-    fn look_for(&self, state: &Rc<EndpointState>, settings: &Settings) {
+    fn look_for(&self, state: &Rc<EndpointState>, gate: &Gate, settings: &Settings) {
+        let Some(descriptor) = gate.spare_descriptor(settings) else {
+            return;
+        };
         state.rest.look();
         let wanted = match state.endpoint.protocol {
             UpstreamProtocol::Http1 => Wanted::Http1,
@@ -264,7 +298,11 @@ impl Pools {
                     state.rest.end();
                     if matches!(wanted, Wanted::Http1) {
                         let expires = timers.later(upstream_idle);
-                        state.idle.borrow_mut().push(Idle { stream, expires });
+                        state.idle.borrow_mut().push(Idle {
+                            stream,
+                            descriptor,
+                            expires,
+                        });
                     }
                 }
                 Err(error) => {
@@ -317,13 +355,13 @@ impl Pools {
     /// Closes unused connections that are too old or that the endpoint has closed, and forgets what
     /// is retired, or at rest in every way. What a request still holds lives on with it.
     pub(crate) fn sweep(&self) {
+        self.admission.sweep();
         let now = self.timers.now();
         let mut endpoints = self.endpoints.borrow_mut();
         for state in endpoints.values() {
-            state
-                .idle
-                .borrow_mut()
-                .retain_mut(|idle| idle.expires > now && is_quiet(&mut idle.stream));
+            state.idle.borrow_mut().retain_mut(|idle| {
+                idle.expires > now && idle.descriptor.may_idle() && is_quiet(&mut idle.stream)
+            });
             state.http2.sweep(now);
         }
         self.upstreams.borrow_mut().retain(|_, known| {
@@ -428,11 +466,11 @@ impl EndpointState {
         self.http2.close();
     }
 
-    fn take_idle(&self) -> Option<Stream> {
+    fn take_idle(&self) -> Option<Idle> {
         loop {
             let mut idle = self.idle.borrow_mut().pop()?;
             if is_quiet(&mut idle.stream) {
-                return Some(idle.stream);
+                return Some(idle);
             }
         }
     }
@@ -453,7 +491,24 @@ impl NoEndpoint {
             Some(ConnectError::Tcp(_)) => "upstream-connect-failed",
             Some(ConnectError::Tls(_)) => "upstream-tls-failed",
             Some(ConnectError::Busy) => "upstream-busy",
+            Some(ConnectError::Limited(limit)) => limit.reason(),
             None => "upstream-no-endpoint",
+        }
+    }
+
+    /// The limit that kept the request from connecting, if that is the cause.
+    pub(crate) fn limit(&self) -> Option<Limit> {
+        match self.last {
+            Some(ConnectError::Limited(limit)) => Some(limit),
+            _ => None,
+        }
+    }
+}
+
+impl From<Limit> for NoEndpoint {
+    fn from(limit: Limit) -> Self {
+        Self {
+            last: Some(limit.into()),
         }
     }
 }

@@ -8,8 +8,10 @@ use std::time::{Instant, SystemTime};
 use arc_swap::ArcSwap;
 
 use super::buffers::Buffers;
+use crate::limits::Budget;
 use crate::observe::access_log::Logger;
 use crate::observe::metrics::{Listener, Shard};
+use crate::settings::Settings;
 use crate::snapshot::Snapshot;
 use crate::timers::Timers;
 use crate::upstream::Pools;
@@ -28,6 +30,9 @@ pub(crate) struct Worker {
     published: Arc<ArcSwap<Snapshot>>,
     /// The snapshot in use. Counted per worker, so that no request touches a shared counter.
     snapshot: RefCell<SnapshotRef>,
+    /// A copy of its settings, which a request can keep without keeping all routes.
+    settings: RefCell<Rc<Settings>>,
+    budget: Arc<Budget>,
     date: RefCell<Rc<str>>,
     open: Cell<usize>,
     draining: Cell<bool>,
@@ -46,19 +51,27 @@ impl Worker {
     pub(crate) fn new(
         published: Arc<ArcSwap<Snapshot>>,
         metrics: Arc<Shard>,
+        budget: Arc<Budget>,
         log: Logger,
         seed: u64,
     ) -> Self {
         let timers = Timers::new();
         let snapshot = published.load_full();
         Self {
-            pools: Pools::new(Rc::clone(&timers), Arc::clone(&metrics), seed),
+            pools: Pools::new(
+                Rc::clone(&timers),
+                Arc::clone(&metrics),
+                Arc::clone(&budget),
+                seed,
+            ),
             timers,
             metrics,
             log: RefCell::new(log),
             buffers: Buffers::default(),
             lent: Lent::default(),
             published,
+            settings: RefCell::new(Rc::new(Settings::clone(&snapshot.settings))),
+            budget,
             snapshot: RefCell::new(Rc::new(snapshot)),
             date: RefCell::new(http_date()),
             open: Cell::new(0),
@@ -66,15 +79,24 @@ impl Worker {
         }
     }
 
-    /// The newest snapshot. Requests hold on to what they get here; idle connections must not.
+    /// The newest snapshot. It must not be held across a wait: a watch would keep old routes in memory.
     pub(crate) fn snapshot(&self) -> SnapshotRef {
         let mut current = self.snapshot.borrow_mut();
         // A guard costs no counter; only its address is compared.
         let newest = self.published.load();
         if !Arc::ptr_eq(&newest, &current) {
+            if !Arc::ptr_eq(&newest.settings, &current.settings) {
+                self.settings
+                    .replace(Rc::new(Settings::clone(&newest.settings)));
+            }
             *current = Rc::new(Arc::clone(&newest));
         }
         Rc::clone(&current)
+    }
+
+    /// The settings of the snapshot that [`Self::snapshot`] returned last.
+    pub(crate) fn settings(&self) -> Rc<Settings> {
+        Rc::clone(&self.settings.borrow())
     }
 
     /// The time as `Date` wants it (RFC 9110, section 5.6.7), at most a second old.
@@ -94,7 +116,10 @@ impl Worker {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.open.get() >= self.snapshot.borrow().settings.limits.connections
+        self.open.get()
+            >= self
+                .budget
+                .clients(self.settings.borrow().limits.connections)
     }
 
     pub(crate) fn open_connections(&self) -> usize {

@@ -137,6 +137,29 @@ impl Router {
         Ok(response.text())
     }
 
+    /// The sum of the samples whose name and labels begin with `prefix`, such as `router_routes ` or
+    /// `router_connections_total{`.
+    ///
+    /// # Errors
+    /// If its metrics cannot be read.
+    pub fn metric(&self, prefix: &str) -> Result<u64> {
+        let page = self.admin("/metrics")?;
+        let samples = page.lines().filter(|line| line.starts_with(prefix));
+        let values = samples.filter_map(|line| line.rsplit(' ').next());
+        Ok(values.map(str::parse::<u64>).sum::<Result<_, _>>()?)
+    }
+
+    /// Waits until [`Router::metric`] is `expected`.
+    ///
+    /// # Errors
+    /// With the last value, if it does not get there.
+    pub fn wait_for_metric(&self, prefix: &str, expected: u64) -> Result<()> {
+        wait::until_true(&format!("{prefix} to be {expected}"), || {
+            self.metric(prefix).is_ok_and(|value| value == expected)
+        })
+        .with_context(|| format!("it is {:?}", self.metric(prefix)))
+    }
+
     /// Endpoints that it forwards a rule's requests to; none if it has no such rule.
     ///
     /// # Errors

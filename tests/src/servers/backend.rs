@@ -87,6 +87,25 @@ impl Backend {
         })
     }
 
+    /// Responds with [`OK`], except that a request for `/hang` gets nothing and one for `/watch` a head
+    /// and then nothing.
+    ///
+    /// # Errors
+    /// If the address is taken.
+    pub fn hanging(address: SocketAddr) -> Result<Self> {
+        Self::start(address, |conversation| {
+            conversation.stream.set_read_timeout(None)?;
+            while let Some(request) = conversation.request()? {
+                if request.starts_with(b"GET /watch ") {
+                    conversation.send("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")?;
+                } else if !request.starts_with(b"GET /hang ") {
+                    conversation.send(OK)?;
+                }
+            }
+            Ok(())
+        })
+    }
+
     /// Holds every answer back until something comes down the channel: one answer for each.
     ///
     /// # Errors

@@ -16,6 +16,7 @@ mod reload;
 mod routing;
 mod separate_hosts;
 mod streaming;
+mod tenant_limits;
 mod tls;
 mod two_routers;
 mod upgrade;

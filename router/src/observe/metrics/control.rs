@@ -20,6 +20,7 @@ pub struct ControlMetrics {
     certificates: AtomicU64,
     /// Unix seconds; 0 is no certificate.
     soonest_expiry: AtomicU64,
+    snapshots_retained: AtomicU64,
     routes: AtomicU64,
     upstreams: AtomicU64,
     endpoints_unhealthy: AtomicU64,
@@ -84,6 +85,11 @@ impl ControlMetrics {
     /// So many routes in force have no certificate.
     pub fn routes_uncovered(&self, count: u64) {
         self.routes_uncovered.store(count, Relaxed);
+    }
+
+    /// Sets the number of replaced snapshots that are still in memory.
+    pub fn snapshots_retained(&self, count: u64) {
+        self.snapshots_retained.store(count, Relaxed);
     }
 
     /// So many endpoints fail their checks now.
@@ -152,6 +158,11 @@ pub(super) fn render(page: &mut Page, control: &ControlMetrics) {
         "router_snapshot_generation",
         "Generation of the configuration in force.",
         load(&control.generation),
+    );
+    page.gauge(
+        "router_snapshots_retained",
+        "Replaced generations of the configuration that are still in memory.",
+        load(&control.snapshots_retained),
     );
     page.gauge(
         "router_routes",

@@ -16,6 +16,7 @@ use http::Request;
 use super::Line;
 use crate::settings::Settings;
 use crate::timers::{Timer, Timers};
+use crate::upstream::admission::{Descriptor, Permit};
 use crate::upstream::connect::{ConnectError, Wanted, connect};
 use crate::upstream::endpoint::Endpoint;
 use crate::upstream::stream::Stream;
@@ -40,6 +41,7 @@ pub(super) struct Opened {
     requests: SendRequest<Bytes>,
     driver: Driver<Stream, Bytes>,
     keepalive: Keepalive,
+    descriptor: Descriptor,
     idle: Duration,
 }
 
@@ -50,6 +52,10 @@ pub(super) struct Connection {
     /// Streams that the endpoint allows at once.
     allowed: Cell<usize>,
     used: Cell<usize>,
+    /// Held while it carries requests.
+    permit: Cell<Option<Permit>>,
+    /// Shared with its task: the socket lives as long as either.
+    descriptor: Rc<Descriptor>,
     /// The endpoint takes no more requests on it (GOAWAY), or has closed it.
     over: Cell<bool>,
     idle: Duration,
@@ -82,6 +88,7 @@ struct Keepalive {
 /// section 3.4): they tell how many streams it takes.
 pub(super) async fn open(
     endpoint: &Endpoint,
+    descriptor: Descriptor,
     settings: &Settings,
     timers: &Rc<Timers>,
 ) -> Result<Opened, ConnectError> {
@@ -120,6 +127,7 @@ pub(super) async fn open(
             requests,
             driver,
             keepalive,
+            descriptor,
             idle: settings.timeouts.upstream_idle,
         })
     };
@@ -131,11 +139,14 @@ pub(super) async fn open(
 impl Opened {
     /// Keeps it going in a task of its own.
     pub(super) fn start(self, number: u64, line: &Rc<Line>, timers: &Timers) -> Rc<Connection> {
+        let descriptor = Rc::new(self.descriptor);
         let connection = Rc::new(Connection {
             number,
             requests: RefCell::new(self.requests),
             allowed: Cell::new(self.driver.max_concurrent_send_streams()),
             used: Cell::new(0),
+            permit: Cell::new(None),
+            descriptor: Rc::clone(&descriptor),
             over: Cell::new(false),
             idle: self.idle,
             expires: Cell::new(timers.later(self.idle)),
@@ -148,7 +159,10 @@ impl Opened {
             Rc::downgrade(&connection),
             Rc::clone(line),
         );
-        tokio::task::spawn_local(driving);
+        tokio::task::spawn_local(async move {
+            driving.await;
+            drop(descriptor);
+        });
         connection
     }
 }
@@ -181,6 +195,11 @@ async fn drive(
 }
 
 impl Connection {
+    /// Keeps `permit` until the connection is unused again.
+    pub(super) fn hold(&self, permit: Permit) {
+        self.permit.set(Some(permit));
+    }
+
     pub(super) fn allowed(&self) -> usize {
         self.allowed.get()
     }
@@ -198,7 +217,7 @@ impl Connection {
     }
 
     pub(super) fn is_unused_since(&self, now: u64) -> bool {
-        self.is_unused() && self.expires.get() <= now
+        self.is_unused() && (self.expires.get() <= now || !self.descriptor.may_idle())
     }
 
     /// Whether uploads want to get on and none does. The endpoint's window for the connection may be
@@ -270,6 +289,9 @@ impl Drop for Place {
         self.set_blocked(false);
         let connection = &self.connection;
         connection.used.set(connection.used.get() - 1);
+        if connection.is_unused() {
+            connection.permit.set(None);
+        }
         connection.expires.set(self.timers.later(connection.idle));
         self.line.call();
     }

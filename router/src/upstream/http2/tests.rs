@@ -12,9 +12,11 @@ use tokio::net::TcpListener;
 use super::{Http2Pool, Place};
 use crate::control::Control;
 use crate::control::tests::Files;
+use crate::limits::Budget;
 use crate::observe::metrics::Metrics;
 use crate::settings::Settings;
 use crate::timers::Timers;
+use crate::upstream::admission::{Admission, Gate};
 use crate::upstream::connect::ConnectError;
 use crate::upstream::{Endpoint, Retired};
 
@@ -22,6 +24,7 @@ use crate::upstream::{Endpoint, Retired};
 struct Scene {
     pool: Http2Pool,
     endpoint: Endpoint,
+    gate: Rc<Gate>,
     settings: Settings,
     timers: Rc<Timers>,
     server: Rc<Server>,
@@ -35,11 +38,14 @@ struct Server {
     leave: RefCell<Vec<tokio::sync::oneshot::Sender<()>>>,
 }
 
-fn settings() -> Settings {
+fn gate_and_settings() -> (Rc<Gate>, Settings) {
     let files = Files::new();
     let metrics = Arc::new(Metrics::new(std::time::SystemTime::now()));
     let control = Control::start(&files.config(), metrics).unwrap();
-    Settings::clone(&control.published().load().settings)
+    let snapshot = control.published().load();
+    let admission = Admission::new(Arc::new(Budget::new(1024, 1)), Arc::default());
+    let gate = admission.gate(&snapshot.routes.iter().next().unwrap().upstream);
+    (gate, Settings::clone(&snapshot.settings))
 }
 
 async fn serve(listener: TcpListener, server: Rc<Server>, streams: u32) {
@@ -79,10 +85,12 @@ impl Scene {
             tls: None,
             retired: Retired::default(),
         };
+        let (gate, settings) = gate_and_settings();
         Self {
             pool: Http2Pool::bounded(most),
             endpoint,
-            settings: settings(),
+            gate,
+            settings,
             timers: Timers::new(),
             server,
         }
@@ -91,7 +99,7 @@ impl Scene {
     async fn place(&self) -> Result<Place, ConnectError> {
         let place = self
             .pool
-            .place(&self.endpoint, &self.settings, &self.timers);
+            .place(&self.endpoint, &self.gate, &self.settings, &self.timers);
         Ok(place.await?.0)
     }
 

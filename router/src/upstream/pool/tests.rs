@@ -14,6 +14,7 @@ use super::{Lease, Pools, Tried};
 use crate::control::Control;
 use crate::control::tests::Files;
 use crate::host::Host;
+use crate::limits::Budget;
 use crate::observe::metrics::Metrics;
 use crate::settings::Settings;
 use crate::timers::Timers;
@@ -39,7 +40,7 @@ impl Scene {
         Self {
             settings: Arc::clone(&control.published().load().settings),
             control,
-            pools: Pools::new(Rc::clone(&timers), shard, 7),
+            pools: Pools::new(Rc::clone(&timers), shard, Arc::new(Budget::new(1024, 1)), 7),
             timers,
             _files: files,
         }

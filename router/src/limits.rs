@@ -1,0 +1,71 @@
+//! Limits that keep one tenant from using up what all tenants share.
+//!
+//! There are two kinds. Configured limits are exact over all workers, so they are counted in atomics
+//! ([`Usage`]), but only while they are set. Shares need no configuration: a tenant may take more of
+//! a resource only while it holds less than is still free ([`is_within_share`]).
+
+mod budget;
+mod tenant;
+mod usage;
+
+pub use budget::{Budget, is_within_share};
+pub use tenant::{Tenant, Tenants};
+pub(crate) use usage::Slots;
+pub use usage::Usage;
+
+/// A limit that a request can exceed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    /// The tenant's `connections`.
+    TenantConnections,
+    /// The tenant's `requests`.
+    TenantRequests,
+    /// The tenant's `requests_per_second`.
+    TenantRate,
+    /// The upstream's `connections`.
+    UpstreamConnections,
+    /// The upstream's `requests`.
+    UpstreamRequests,
+    /// The upstream's `requests_per_second`.
+    UpstreamRate,
+    /// The tenant's share of the file descriptors for connections to endpoints.
+    ConnectionShare,
+    /// The tenant's share of a worker's requests in flight.
+    RequestShare,
+}
+
+impl Limit {
+    /// Every limit, in the order of declaration.
+    pub const ALL: [Self; 8] = [
+        Self::TenantConnections,
+        Self::TenantRequests,
+        Self::TenantRate,
+        Self::UpstreamConnections,
+        Self::UpstreamRequests,
+        Self::UpstreamRate,
+        Self::ConnectionShare,
+        Self::RequestShare,
+    ];
+
+    /// Its name in logs and metrics.
+    pub const fn reason(self) -> &'static str {
+        match self {
+            Self::TenantConnections => "tenant-connection-limit",
+            Self::TenantRequests => "tenant-request-limit",
+            Self::TenantRate => "tenant-rate-limit",
+            Self::UpstreamConnections => "upstream-connection-limit",
+            Self::UpstreamRequests => "upstream-request-limit",
+            Self::UpstreamRate => "upstream-rate-limit",
+            Self::ConnectionShare => "tenant-connection-share",
+            Self::RequestShare => "tenant-request-share",
+        }
+    }
+
+    /// The status of the response to a request that exceeds it.
+    pub const fn status(self) -> u16 {
+        match self {
+            Self::TenantRate | Self::UpstreamRate => 429,
+            _ => 503,
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! What a tenant or an upstream uses of its configured limits.
+
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+
+const SECOND: u64 = 1_000_000_000;
+
+/// The counters of one tenant or one upstream, shared by all workers.
+#[derive(Debug, Default)]
+pub struct Usage {
+    pub(crate) connections: Slots,
+    pub(crate) requests: Slots,
+    pub(crate) rate: Rate,
+}
+
+/// A count of things in use.
+#[derive(Debug, Default)]
+pub(crate) struct Slots(AtomicU32);
+
+impl Slots {
+    /// Takes a slot unless `limit` are taken.
+    pub(crate) fn take(&self, limit: u32) -> bool {
+        let next = |taken| (taken < limit).then(|| taken + 1);
+        self.0.fetch_update(Relaxed, Relaxed, next).is_ok()
+    }
+
+    pub(crate) fn release(&self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+/// A token bucket that holds one second of requests, stored as the time at which it is full again
+/// (the generic cell rate algorithm).
+#[derive(Debug, Default)]
+pub(crate) struct Rate(AtomicU64);
+
+impl Rate {
+    /// Takes a token if there is one at `now`, in nanoseconds of a monotonic clock.
+    pub(crate) fn take(&self, per_second: u32, now: u64) -> bool {
+        let next = |full: u64| {
+            let full = full.max(now) + interval(per_second);
+            (full <= now + SECOND).then_some(full)
+        };
+        self.0.fetch_update(Relaxed, Relaxed, next).is_ok()
+    }
+
+    /// Returns the token of a request that another limit rejected.
+    pub(crate) fn refund(&self, per_second: u32) {
+        self.0.fetch_sub(interval(per_second), Relaxed);
+    }
+}
+
+fn interval(per_second: u32) -> u64 {
+    SECOND / u64::from(per_second.max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_allows_one_second_at_once_and_then_refills_evenly() {
+        let rate = Rate::default();
+        let taken = |now| (0..100).filter(|_| rate.take(10, now)).count();
+        assert_eq!(taken(0), 10);
+        assert_eq!(taken(SECOND / 10 - 1), 0);
+        assert_eq!(taken(SECOND / 2), 5);
+        assert_eq!(taken(SECOND * 60), 10);
+        rate.refund(10);
+        assert_eq!(taken(SECOND * 60), 1);
+    }
+}

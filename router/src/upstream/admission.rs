@@ -1,0 +1,267 @@
+//! Admits requests and connections under the limits of their tenant and upstream.
+//!
+//! Each admission is a value that gives back what it took when it is dropped.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock};
+use std::time::Instant;
+
+use config::limits::TrafficLimits;
+use hashbrown::HashMap;
+
+use super::endpoint::Upstream;
+use crate::limits::{Budget, Limit, Slots, Tenant, Usage, is_within_share};
+use crate::observe::metrics::Shard;
+use crate::settings::Settings;
+
+/// The gates of one worker.
+pub(crate) struct Admission {
+    worker: Rc<WorkerLoad>,
+    /// By the id of the upstream.
+    gates: RefCell<HashMap<u64, Rc<Gate>>>,
+    /// Requests in flight on this worker, by tenant.
+    tenants: RefCell<HashMap<Arc<str>, Rc<Cell<usize>>>>,
+}
+
+struct WorkerLoad {
+    budget: Arc<Budget>,
+    metrics: Arc<Shard>,
+    requests: Cell<usize>,
+}
+
+/// One worker's access to one upstream. Requests hold this instead of the shared reference count.
+pub(crate) struct Gate {
+    upstream: Arc<Upstream>,
+    tenant_requests: Rc<Cell<usize>>,
+    worker: Rc<WorkerLoad>,
+}
+
+/// A request in flight.
+pub(crate) struct Admitted(Permit);
+
+/// A slot under the configured limits of the tenant and of the upstream, where they are set.
+pub(crate) struct Permit {
+    gate: Rc<Gate>,
+    resource: Resource,
+    /// Whether a slot of the tenant and of the upstream was taken.
+    taken: [bool; 2],
+}
+
+#[derive(Clone, Copy)]
+enum Resource {
+    Request,
+    Connection,
+}
+
+/// A file descriptor for a connection to an endpoint.
+pub(crate) struct Descriptor {
+    tenant: Arc<Tenant>,
+    worker: Rc<WorkerLoad>,
+    /// Descriptors for all endpoints together, when this one was taken.
+    capacity: usize,
+}
+
+impl Admission {
+    pub(crate) fn new(budget: Arc<Budget>, metrics: Arc<Shard>) -> Self {
+        Self {
+            worker: Rc::new(WorkerLoad {
+                budget,
+                metrics,
+                requests: Cell::new(0),
+            }),
+            gates: RefCell::default(),
+            tenants: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn gate(&self, upstream: &Arc<Upstream>) -> Rc<Gate> {
+        let mut gates = self.gates.borrow_mut();
+        Rc::clone(gates.entry(upstream.id).or_insert_with(|| {
+            let mut tenants = self.tenants.borrow_mut();
+            let tenant_requests = tenants.entry(Arc::clone(&upstream.tenant)).or_default();
+            Rc::new(Gate {
+                upstream: Arc::clone(upstream),
+                tenant_requests: Rc::clone(tenant_requests),
+                worker: Rc::clone(&self.worker),
+            })
+        }))
+    }
+
+    /// Forgets the gates that no request holds.
+    pub(crate) fn sweep(&self) {
+        let (mut gates, mut tenants) = (self.gates.borrow_mut(), self.tenants.borrow_mut());
+        gates.retain(|_, gate| Rc::strong_count(gate) > 1);
+        tenants.retain(|_, requests| Rc::strong_count(requests) > 1);
+    }
+}
+
+impl Gate {
+    /// Admits a request.
+    pub(crate) fn request(self: &Rc<Self>, settings: &Settings) -> Result<Admitted, Limit> {
+        let (own, all) = (self.tenant_requests.get(), self.worker.requests.get());
+        // A request can occupy a client connection, so the tenants share as many as there are of those.
+        let capacity = self.worker.budget.clients(settings.limits.connections);
+        if own > 0 && !is_within_share(own, all, capacity) && !self.upstream.owner.is_alone() {
+            return Err(self.reject(Limit::RequestShare));
+        }
+        let [tenant, upstream] = self.limits();
+        let permit = self.permit(Resource::Request, [tenant.requests, upstream.requests])?;
+        self.take_tokens(tenant.requests_per_second, upstream.requests_per_second)?;
+        self.tenant_requests.set(own + 1);
+        self.worker.requests.set(all + 1);
+        Ok(Admitted(permit))
+    }
+
+    /// Admits the use of a connection, new or pooled.
+    pub(super) fn connection(self: &Rc<Self>) -> Result<Permit, Limit> {
+        let limits = self.limits().map(|limits| limits.connections);
+        self.permit(Resource::Connection, limits)
+    }
+
+    /// Admits a new connection for a request.
+    pub(super) fn descriptor(&self, settings: &Settings) -> Result<Descriptor, Limit> {
+        self.spare_descriptor(settings)
+            .ok_or_else(|| self.reject(Limit::ConnectionShare))
+    }
+
+    /// A descriptor, if the tenant's share has room for one.
+    pub(super) fn spare_descriptor(&self, settings: &Settings) -> Option<Descriptor> {
+        let (tenant, budget) = (&self.upstream.owner, &self.worker.budget);
+        let capacity = budget.endpoints(settings.limits.connections);
+        let own = if tenant.is_alone() {
+            0
+        } else {
+            tenant.sockets()
+        };
+        let next = |used| is_within_share(own, used, capacity).then(|| used + 1);
+        budget.sockets.fetch_update(Relaxed, Relaxed, next).ok()?;
+        tenant.sockets.fetch_add(1, Relaxed);
+        self.worker.metrics.upstream_connections_open.increment();
+        Some(Descriptor {
+            tenant: Arc::clone(tenant),
+            worker: Rc::clone(&self.worker),
+            capacity,
+        })
+    }
+
+    /// The limits of the tenant and of the upstream.
+    fn limits(&self) -> [TrafficLimits; 2] {
+        let Upstream { owner, limits, .. } = &*self.upstream;
+        [
+            owner.per_tenant.get(),
+            owner.per_upstream.get().lowest(*limits),
+        ]
+    }
+
+    /// The counters of the tenant and of the upstream.
+    fn usage(&self) -> [&Usage; 2] {
+        [&self.upstream.owner.usage, &self.upstream.usage]
+    }
+
+    fn permit(
+        self: &Rc<Self>,
+        resource: Resource,
+        limits: [Option<u32>; 2],
+    ) -> Result<Permit, Limit> {
+        let mut permit = Permit {
+            gate: Rc::clone(self),
+            resource,
+            taken: [false; 2],
+        };
+        for (level, limit) in limits.into_iter().enumerate() {
+            let Some(limit) = limit else { continue };
+            permit.taken[level] = resource.slots(self.usage()[level]).take(limit);
+            if !permit.taken[level] {
+                return Err(self.reject(resource.limits()[level]));
+            }
+        }
+        Ok(permit)
+    }
+
+    fn take_tokens(&self, of_tenant: Option<u32>, of_upstream: Option<u32>) -> Result<(), Limit> {
+        if of_tenant.is_none() && of_upstream.is_none() {
+            return Ok(());
+        }
+        let now = u64::try_from(EPOCH.elapsed().as_nanos()).unwrap_or(u64::MAX / 2);
+        let [tenant, upstream] = self.usage();
+        if of_upstream.is_some_and(|rate| !upstream.rate.take(rate, now)) {
+            return Err(self.reject(Limit::UpstreamRate));
+        }
+        if of_tenant.is_some_and(|rate| !tenant.rate.take(rate, now)) {
+            if let Some(rate) = of_upstream {
+                upstream.rate.refund(rate);
+            }
+            return Err(self.reject(Limit::TenantRate));
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn reject(&self, limit: Limit) -> Limit {
+        let Upstream { owner, name, .. } = &*self.upstream;
+        owner.reject(limit, name, EPOCH.elapsed().as_secs());
+        limit
+    }
+}
+
+/// Zero of the clock that all workers share.
+static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+impl Resource {
+    fn slots(self, usage: &Usage) -> &Slots {
+        match self {
+            Self::Request => &usage.requests,
+            Self::Connection => &usage.connections,
+        }
+    }
+
+    /// What is exceeded at the tenant and at the upstream.
+    fn limits(self) -> [Limit; 2] {
+        match self {
+            Self::Request => [Limit::TenantRequests, Limit::UpstreamRequests],
+            Self::Connection => [Limit::TenantConnections, Limit::UpstreamConnections],
+        }
+    }
+}
+
+impl Admitted {
+    /// Where the request goes.
+    pub(crate) fn upstream(&self) -> &Arc<Upstream> {
+        &self.0.gate.upstream
+    }
+}
+
+impl Descriptor {
+    /// Whether the connection may stay open while it is idle: only while the tenant is well within
+    /// its share, since one worker cannot use the idle connections of another.
+    pub(super) fn may_idle(&self) -> bool {
+        let used = self.worker.budget.sockets.load(Relaxed);
+        is_within_share(2 * self.tenant.sockets(), used, self.capacity)
+    }
+}
+
+impl Drop for Admitted {
+    fn drop(&mut self) {
+        let gate = &self.0.gate;
+        gate.tenant_requests.set(gate.tenant_requests.get() - 1);
+        gate.worker.requests.set(gate.worker.requests.get() - 1);
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        for level in (0..2).filter(|level| self.taken[*level]) {
+            self.resource.slots(self.gate.usage()[level]).release();
+        }
+    }
+}
+
+impl Drop for Descriptor {
+    fn drop(&mut self) {
+        self.tenant.sockets.fetch_sub(1, Relaxed);
+        self.worker.budget.sockets.fetch_sub(1, Relaxed);
+        self.worker.metrics.upstream_connections_open.decrement();
+    }
+}

@@ -1,0 +1,237 @@
+//! Limits per tenant and per upstream: one tenant's load stays its own problem.
+
+use std::time::Instant;
+
+use harness::ca::KeyKind;
+use harness::clients::http1::{Connection, Response, TlsClient};
+use harness::clients::http2::{self, H2Connection};
+use harness::edge::{Edge, HOST};
+use harness::servers::backend::Backend;
+use harness::servers::http2::Http2Backend;
+use harness::wait;
+
+/// A second upstream of the tenant that owns [`HOST`].
+const SIBLING: &str = "api.acme.example.org";
+/// A host of another tenant.
+const NEIGHBOUR: &str = "www.globex.example.org";
+
+/// Two tenants. `tenant` and `upstream` are more fields for acme's route file and for the upstream of [`HOST`].
+fn two_tenants(label: &str, tenant: &str, upstream: &str) -> (Edge, Backend) {
+    let edge = Edge::new(label).unwrap();
+    edge.certificate("all", &[HOST, SIBLING, NEIGHBOUR], KeyKind::Ecdsa)
+        .unwrap();
+    let backend = Backend::hanging(edge.port(9001)).unwrap();
+    write_acme(&edge, 9001, tenant, upstream);
+    let globex = format!(
+        "tenant: globex\nupstreams: {{web: {{endpoints: ['{}']}}}}\nroutes: [{{host: {NEIGHBOUR}, upstream: web}}]\n",
+        backend.address()
+    );
+    edge.routes("globex", &globex).unwrap();
+    (edge, backend)
+}
+
+fn write_acme(edge: &Edge, port: u16, tenant: &str, upstream: &str) {
+    let (shop, api) = (edge.port(port), edge.port(9001));
+    let text = format!(
+        "tenant: acme\n{tenant}\nupstreams:\n  shop: {{endpoints: ['{shop}'], {upstream}}}\n  api: {{endpoints: ['{api}']}}\n\
+         routes: [{{host: {HOST}, upstream: shop}}, {{host: {SIBLING}, upstream: api}}]\n"
+    );
+    edge.routes("acme", &text).unwrap();
+}
+
+pub(crate) fn send(edge: &Edge, host: &str, path: &str) -> Connection {
+    let mut client = edge.connect(host).unwrap();
+    client
+        .send(format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n"))
+        .unwrap();
+    client
+}
+
+pub(crate) fn get(edge: &Edge, host: &str) -> Response {
+    send(edge, host, "/").response("GET").unwrap()
+}
+
+/// Opens a watch. `Err` has the head of the response that rejected it.
+pub(crate) fn watch(edge: &Edge, host: &str) -> Result<Connection, String> {
+    let mut client = send(edge, host, "/watch");
+    let head = String::from_utf8(client.take_through(b"\r\n\r\n").unwrap()).unwrap();
+    if head.starts_with("HTTP/1.1 200") {
+        Ok(client)
+    } else {
+        Err(head)
+    }
+}
+
+fn limited(limit: &str) -> String {
+    format!("router_tenant_limited_total{{tenant=\"acme\",limit=\"{limit}\"}}")
+}
+
+#[test]
+fn a_hung_backend_cannot_take_every_file_descriptor() {
+    let (edge, backend) = two_tenants("limit-descriptors", "", "");
+    let router = edge.start_under(&["prlimit", "--nofile=300"]).unwrap();
+    let tls = TlsClient::new(&edge.ca, &["h2"]);
+    http2::run(async {
+        let mut held = Vec::new();
+        for _ in 0..3 {
+            let mut client = H2Connection::open(&tls, edge.https[0], HOST).await?;
+            let mut watches = Vec::new();
+            for _ in 0..100 {
+                let request = http::Request::get(format!("https://{HOST}/watch")).body(())?;
+                watches.push(client.start(request).await?.await?);
+            }
+            held.push((client, watches));
+        }
+        let last = held[2].1.last().unwrap();
+        assert_eq!(last.status(), 503);
+        assert_eq!(last.headers()["retry-after"], "1");
+        assert_eq!(get(&edge, NEIGHBOUR).status, 200);
+        let rejected = router.metric(&limited("tenant-connection-share"))?;
+        assert_eq!(rejected, 300 - backend.count("GET /watch") as u64);
+        Ok(())
+    })
+    .unwrap();
+    wait::until_true("the tenant to be served again", || {
+        get(&edge, HOST).status == 200
+    })
+    .unwrap();
+}
+
+#[test]
+fn a_hung_backend_cannot_take_every_client_connection() {
+    let (mut edge, _backend) = two_tenants("limit-clients", "", "");
+    edge.more = "limits: {connections: 20}\n".into();
+    let router = edge.start().unwrap();
+    let watches: Vec<_> = (0..15).filter_map(|_| watch(&edge, HOST).ok()).collect();
+    assert_eq!(watches.len(), 10);
+    assert_eq!(get(&edge, NEIGHBOUR).status, 200);
+    assert_eq!(router.metric(&limited("tenant-request-share")).unwrap(), 5);
+    router
+        .wait_for_log(&["WARN", "over a limit", "acme"])
+        .unwrap();
+}
+
+#[test]
+fn limits_on_requests_and_connections_are_exact_over_all_workers() {
+    for (field, name) in [("requests", "request"), ("connections", "connection")] {
+        let limits = format!("limits: {{{field}: 4}}");
+        for (level, tenant, upstream, sibling) in [
+            ("tenant", &*limits, "", 503),
+            ("upstream", "", &*limits, 200),
+        ] {
+            let (mut edge, _backend) = two_tenants("limit-exact", tenant, upstream);
+            edge.workers = 3;
+            let router = edge.start().unwrap();
+            let mut watches: Vec<_> = (0..4).map(|_| watch(&edge, HOST).unwrap()).collect();
+            let rejected = get(&edge, HOST);
+            assert_eq!(
+                (rejected.status, rejected.header("retry-after")),
+                (503, Some("1"))
+            );
+            let limit = format!("{level}-{name}-limit");
+            assert_eq!(router.metric(&limited(&limit)).unwrap(), 1, "{limit}");
+            router.wait_for_log(&["access", &limit, "acme"]).unwrap();
+            assert_eq!(get(&edge, SIBLING).status, sibling, "{limit}");
+            assert_eq!(get(&edge, NEIGHBOUR).status, 200, "{limit}");
+            watches.pop();
+            wait::until_true("the slot to be free", || get(&edge, HOST).status == 200).unwrap();
+        }
+    }
+}
+
+#[test]
+fn http2_connections_count_while_they_carry_a_request() {
+    let (edge, _backend) = two_tenants("limit-http2", "", "");
+    let _http2 = Http2Backend::start(edge.port(9002), 2, |request, mut respond| async move {
+        let is_watch = request.uri().path() == "/watch";
+        let mut body = respond.send_response(http::Response::new(()), !is_watch)?;
+        if is_watch {
+            std::future::poll_fn(|cx| body.poll_reset(cx)).await?;
+        }
+        Ok(())
+    })
+    .unwrap();
+    write_acme(&edge, 9002, "", "protocol: http2, limits: {connections: 2}");
+    let router = edge.start().unwrap();
+    for round in 1..=2 {
+        let watches: Vec<_> = (0..5).filter_map(|_| watch(&edge, HOST).ok()).collect();
+        assert_eq!(watches.len(), 4);
+        assert_eq!(
+            router
+                .metric(&limited("upstream-connection-limit"))
+                .unwrap(),
+            round
+        );
+        drop(watches);
+        router
+            .wait_for_metric("router_requests_total{", 5 * round)
+            .unwrap();
+    }
+}
+
+#[test]
+fn requests_over_the_rate_get_429() {
+    let limits = "limits: {requests_per_second: 3}";
+    for (limit, tenant, upstream) in [
+        ("tenant-rate-limit", limits, ""),
+        ("upstream-rate-limit", "", limits),
+    ] {
+        let (edge, backend) = two_tenants("limit-rate", tenant, upstream);
+        let router = edge.start().unwrap();
+        let started = Instant::now();
+        let mut client = edge.connect(HOST).unwrap();
+        let request = format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
+        let rejected = wait::until("a rejection", wait::PATIENCE, || {
+            Some(client.exchange(&request).unwrap()).filter(|it| it.status != 200)
+        })
+        .unwrap();
+        assert_eq!(
+            (rejected.status, rejected.header("retry-after")),
+            (429, Some("1"))
+        );
+        let allowed = 3..=3 * (started.elapsed().as_secs() as usize + 2);
+        assert!(allowed.contains(&backend.count("GET / ")));
+        assert_eq!(router.metric(&limited(limit)).unwrap(), 1);
+        assert_eq!(get(&edge, NEIGHBOUR).status, 200);
+        wait::until_true("the rate to refill", || get(&edge, HOST).status == 200).unwrap();
+    }
+}
+
+#[test]
+fn only_the_operator_raises_a_limit() {
+    let (mut edge, _backend) = two_tenants("limit-operator", "limits: {requests: 100}", "");
+    edge.more = "limits: {per_tenant: {requests: 1}}\n".into();
+    let router = edge.start().unwrap();
+    let _first = watch(&edge, HOST).unwrap();
+    assert_eq!(get(&edge, HOST).status, 503);
+    edge.more =
+        "limits: {per_tenant: {requests: 1}, tenants: {acme: {per_tenant: {requests: 2}}}}\n"
+            .into();
+    edge.write_settings().unwrap();
+    router
+        .wait_for_metric("router_snapshot_generation ", 2)
+        .unwrap();
+    let _second = watch(&edge, HOST).unwrap();
+    assert_eq!(get(&edge, HOST).status, 503);
+}
+
+#[test]
+fn a_watch_does_not_keep_an_old_snapshot() {
+    let (edge, _backend) = two_tenants("limit-snapshots", "", "");
+    let router = edge.start().unwrap();
+    let tls = TlsClient::new(&edge.ca, &["h2"]);
+    http2::run(async {
+        let mut client = H2Connection::open(&tls, edge.https[0], HOST).await?;
+        let request = http::Request::get(format!("https://{HOST}/watch")).body(())?;
+        let _stream = client.start(request).await?.await?;
+        let _connection = watch(&edge, HOST).unwrap();
+        write_acme(&edge, 9002, "", "");
+        router.wait_for_metric("router_snapshot_generation ", 2)?;
+        router.wait_for_metric("router_snapshots_retained ", 0)?;
+        router.wait_for_metric(
+            "router_tenant_upstream_connections_open{tenant=\"acme\"}",
+            2,
+        )
+    })
+    .unwrap();
+}
