@@ -11,7 +11,7 @@ registry:
     certificate: certs/registry.crt
     key: certs/registry.key
     client_ca: ca/tenants.pem             # certificates
-    operators: secrets/operators.tokens   # and tokens; the same file on each router
+    operators: operators.tokens           # and tokens; the same file on each router
   store:
     etcd:
       endpoints:

@@ -26,19 +26,25 @@ trusted_proxies:
   - 192.0.2.10
   - 2001:db8:1::/64
 
+# TCP balancers that name the client with the PROXY protocol. Default: none.
+proxy_protocol: [192.0.2.16/28]
+
 workers: 2                # default: one per core
 admin: 127.0.0.1:9180     # metrics, health, routes; loopback only. Default: none
+readiness: 10.0.0.11:9181 # /readyz and /healthz for other hosts. Default: none
 
 timeouts:
   handshake: 10s
   request_head: 10s
   client_idle: 60s
+  client_keepalive: 30s
   body_idle: 60s
   response_head: 0        # none, for long polls and watches
   connect: 3s             # and how long an endpoint's host may leave a request unacknowledged
   upstream_idle: 55s      # below the ingress' own 75s
   upgraded_idle: 1h
   endpoint_rest: 5s
+  slow_start: 10s
   drain_delay: 0          # with a virtual address or health-checked DNS: 5s, or as long as those take to move
   drain: 30s
 

@@ -30,10 +30,14 @@ pub struct RouterConfig {
     pub routes: Vec<PathBuf>,
     /// Peers whose `X-Forwarded-*` and `Forwarded` are kept and appended to. Empty by default.
     pub trusted_proxies: Vec<IpRange>,
+    /// Peers that begin each connection with a PROXY protocol header. Empty by default.
+    pub proxy_protocol: Vec<IpRange>,
     /// Data-plane threads; one per available core when absent.
     pub workers: Option<NonZeroUsize>,
     /// Address of the admin page (metrics, health, routes); loopback only. Absent: none.
     pub admin: Option<SocketAddr>,
+    /// Address that serves only `/readyz` and `/healthz`, for load balancers. Absent: none.
+    pub readiness: Option<SocketAddr>,
     /// How long things may take.
     pub timeouts: Timeouts,
     /// How large things may be.
@@ -148,6 +152,8 @@ pub struct Timeouts {
     pub request_head: Duration,
     /// A client connection without a request. 60 s.
     pub client_idle: Duration,
+    /// Silence on a client connection before TCP keepalive probes it. 30 s.
+    pub client_keepalive: Duration,
     /// A body, in either direction, without progress. 60 s.
     pub body_idle: Duration,
     /// From the request's end to the answer's head. 0 is none; long polls need that. 0.
@@ -161,9 +167,10 @@ pub struct Timeouts {
     pub upstream_idle: Duration,
     /// An upgraded connection without a byte. 1 h.
     pub upgraded_idle: Duration,
-    /// How long an endpoint that refused a connection, or whose host fell silent, is passed over.
-    /// 5 s.
+    /// How long an endpoint that failed is ejected the first time. 5 s.
     pub endpoint_rest: Duration,
+    /// How long an endpoint takes to get its full share of requests after an ejection. 10 s.
+    pub slow_start: Duration,
     /// How long the router goes on as before at the end while it says that it is not ready, so that
     /// health checks send clients elsewhere before the drain begins. Up to 5 min. 0.
     pub drain_delay: Duration,

@@ -11,7 +11,7 @@ const INTRODUCTION: &str = "\
 # Configuration
 
 Every field of every file, made from the declarations that the programs read them by. `[]` stands for each item of a list. Relative paths start
-at the folder of the file that names them. Commented examples are in [config/examples](../config/examples), JSON Schemas for editors in
+at the folder of the file that names them; `~` is the home directory. Commented examples are in [config/examples](../config/examples), JSON Schemas for editors in
 [config/schemas](../config/schemas).
 ";
 

@@ -113,6 +113,13 @@ pub fn start(
     Ok(Logs { lines, ended })
 }
 
+static DROPPED: AtomicU64 = AtomicU64::new(0);
+
+/// How many lines this process has lost to a full queue or a failed write.
+pub fn dropped_lines() -> u64 {
+    DROPPED.load(Relaxed)
+}
+
 impl Logs {
     /// Writes what is left and ends the thread; waits for a second, not for ever.
     pub fn finish(self) {
@@ -210,14 +217,16 @@ impl Drop for LineWriter<'_> {
         }
         if self.queue.lines.try_send(Line::Text(text)).is_err() {
             self.queue.dropped.fetch_add(dropped + 1, Relaxed);
+            DROPPED.fetch_add(1, Relaxed);
         }
     }
 }
 
 fn write_lines(queue: &Receiver<Line>, output: &mut impl Write) {
     while let Ok(Line::Text(text)) = queue.recv() {
-        // There is nowhere to report a stderr that is gone.
-        let _ = output.write_all(&text);
+        if output.write_all(&text).is_err() {
+            DROPPED.fetch_add(1, Relaxed);
+        }
     }
 }
 

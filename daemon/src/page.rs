@@ -59,6 +59,26 @@ pub async fn serve<H>(listener: StdListener, respond: H) -> io::Result<()>
 where
     H: Fn(&Request) -> Response + Send + Sync + 'static,
 {
+    let respond = move |request: &Request| refusal(request).unwrap_or_else(|| respond(request));
+    serve_with(listener, true, respond).await
+}
+
+/// Serves health checks from other hosts, one on each connection. Load balancers use any method and
+/// any Host, so `respond` gets every request and must reveal nothing.
+///
+/// # Errors
+/// When the runtime cannot take the listener.
+pub async fn serve_health<H>(listener: StdListener, respond: H) -> io::Result<()>
+where
+    H: Fn(&Request) -> Response + Send + Sync + 'static,
+{
+    serve_with(listener, false, respond).await
+}
+
+async fn serve_with<H>(listener: StdListener, keep_alive: bool, respond: H) -> io::Result<()>
+where
+    H: Fn(&Request) -> Response + Send + Sync + 'static,
+{
     let listener = TcpListener::from_std(listener)?;
     let respond = Arc::new(respond);
     let places = Arc::new(Semaphore::new(CONNECTIONS));
@@ -79,12 +99,12 @@ where
         let respond = Arc::clone(&respond);
         tokio::spawn(async move {
             let service = service_fn(|request: http::Request<_>| {
-                let request = request.map(drop);
-                let response = refusal(&request).unwrap_or_else(|| respond(&request));
+                let response = respond(&request.map(drop));
                 async { Ok::<_, Infallible>(response.map(Full::new)) }
             });
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
+                .keep_alive(keep_alive)
                 .header_read_timeout(HEAD_TIMEOUT)
                 .serve_connection(TokioIo::new(tcp), service);
             // How a scraper's connection ends is of no interest.

@@ -44,6 +44,7 @@ const MAX_LEFT_OUT: usize = 1_000;
 const MAX_TOLD: usize = 20;
 
 /// What the admin page shows.
+#[derive(Clone)]
 pub struct Admin {
     /// The configuration.
     pub control: Arc<Control>,
@@ -64,7 +65,7 @@ impl Admin {
             }
             // There is a snapshot from the first moment on: without one, nothing is started.
             "/healthz" => answer(StatusCode::OK, TEXT, "ok\n"),
-            "/readyz" => self.ready(request.uri().query() == Some("verbose")),
+            "/readyz" => self.ready(request.uri().query().unwrap_or_default()),
             "/routes" => page::json(&self.routes(MAX_ROUTES)),
             "/config" => {
                 let registry = self.control.registry_status(MAX_LEFT_OUT);
@@ -75,13 +76,28 @@ impl Admin {
         }
     }
 
+    /// Responds on the `readiness` address: with the status of the two health checks, and none of the
+    /// details, which name tenants and files.
+    pub fn respond_publicly(&self, request: &Request) -> Response {
+        let status = match request.uri().path() {
+            "/healthz" | "/readyz" => self.respond(request).status(),
+            _ => StatusCode::NOT_FOUND,
+        };
+        answer(status, TEXT, format!("{status}\n"))
+    }
+
     /// Routes that were known before are as good as new ones; none at all would be 404 for everybody,
     /// where another router may know better. One tenant's broken file takes no router off the air, but
     /// it is told of.
     ///
     /// Monitors compare the text. What a tenant announces without a certificate is told to the tenant, and
     /// here to who asks for more: it would keep shared routers from ever being `ok`.
-    fn ready(&self, verbose: bool) -> Response {
+    fn ready(&self, query: &str) -> Response {
+        let has = |parameter| query.split('&').any(|it| it == parameter);
+        if self.metrics.is_at_connection_limit() && !has("exclude=connections") {
+            let text = "at the connection limit: new connections are rejected\n";
+            return answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, text);
+        }
         let mut text = "ok\n".to_owned();
         if let Some(routes) = &self.routes {
             if !routes.knows_routes() {
@@ -102,7 +118,7 @@ impl Admin {
         self.tell_refused(&mut text);
         let uncovered = self.control.uncovered();
         tell_uncovered(&uncovered.files, &mut text);
-        if verbose {
+        if has("verbose") {
             tell_uncovered(&uncovered.registry, &mut text);
         }
         answer(StatusCode::OK, TEXT, text)

@@ -23,10 +23,12 @@ mod h2_to_h2;
 mod http2_upstream;
 mod linger;
 mod log;
+mod raw_paths;
 mod respond;
 mod sending;
 mod stream;
 mod upgrade;
+mod verdict;
 mod window;
 
 pub(crate) use client::Client;

@@ -6,6 +6,7 @@
 //!
 //! - [`scan`]: is it worth parsing yet;
 //! - [`head`]: a request head, [`response`]: an upstream's head;
+//! - [`target`]: request targets that are not ASCII;
 //! - [`body`]: where a body ends, and chunked coding in both directions;
 //! - [`rewrite`]: what is passed on to the other side;
 //! - [`refusal`]: why a request is refused, with status and a stable word for logs.
@@ -25,6 +26,7 @@ pub mod response;
 pub mod rewrite;
 pub mod scan;
 mod syntax;
+pub mod target;
 pub mod trailers;
 
 #[cfg(test)]

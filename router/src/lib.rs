@@ -11,8 +11,10 @@
 pub mod limits;
 
 pub mod host;
+pub mod hpack;
 pub mod http1;
 pub mod observe;
+pub mod proxy_protocol;
 pub(crate) mod timers;
 
 pub mod settings;

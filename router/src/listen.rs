@@ -1,11 +1,15 @@
 //! Sockets that clients connect to.
 
 mod https;
+mod ipv6;
 mod listener;
+mod overload;
+mod proxied;
 mod redirect;
 mod refused_names;
 
 pub(crate) use https::serve as serve_https;
+pub(crate) use ipv6::fit_to_host;
 pub use listener::Neighbours;
-pub(crate) use listener::{bind, serve};
+pub(crate) use listener::{bind, probe_clients, serve};
 pub(crate) use redirect::serve as serve_redirect;

@@ -6,4 +6,5 @@
 pub mod access_log;
 mod counters;
 pub mod logging;
+mod lossy;
 pub mod metrics;

@@ -18,6 +18,8 @@ pub struct Settings {
     pub http2: bool,
     /// Peers whose forwarding headers are kept.
     pub trusted_proxies: Vec<IpRange>,
+    /// Peers that send a PROXY protocol header.
+    pub proxy_protocol: Vec<IpRange>,
     /// Protocols a request may switch to, lower case.
     pub upgrades: Vec<String>,
     /// How long things may take.

@@ -28,7 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::admin::Admin;
 use crate::control::watch::watch;
 use crate::control::{Control, drop_superseded, look_for_uncovered};
-use crate::listen::Neighbours;
+use crate::listen::{Neighbours, fit_to_host};
 use crate::observe::access_log::LogSender;
 use crate::observe::metrics::Metrics;
 use crate::upstream::health;
@@ -50,11 +50,19 @@ pub fn run(configuration: &Path, neighbours: Neighbours, log: &LogSender) -> any
             return Ok(false);
         }
     };
-    let config = control.started();
+    let (config, skipped) =
+        fit_to_host(control.started()).map_err(|error| anyhow::anyhow!("{error}"))?;
+    let config = &config;
+    for warning in skipped {
+        tracing::warn!("{warning}");
+    }
     let page = config
         .admin
-        .map(|address| AdminPage::bind(address, neighbours));
-    let page = page.transpose()?;
+        .map(|address| AdminPage::bind("admin page", address, neighbours));
+    let readiness = config
+        .readiness
+        .map(|address| AdminPage::bind("readiness", address, neighbours));
+    let pages = (page.transpose()?, readiness.transpose()?);
     let (vital, ends) = vital::vital();
     let (orders, checking) = health::checks(Arc::clone(&metrics));
     control.report_checks_to(orders);
@@ -98,7 +106,7 @@ pub fn run(configuration: &Path, neighbours: Neighbours, log: &LogSender) -> any
     // Ends with the process: it holds nothing that has to be put away.
     std::thread::Builder::new()
         .name("control".to_owned())
-        .spawn(move || control_thread(control, page, admin, checking, ending))
+        .spawn(move || control_thread(control, pages, admin, checking, ending))
         .context("cannot start the control thread")?;
     workers.join().context("a worker failed")?;
     if let Some(api) = api {
@@ -126,7 +134,7 @@ fn raise_descriptor_limit() -> usize {
 /// The control runtime: signals, file changes, the admin page, checks of endpoints.
 fn control_thread(
     control: Arc<Control>,
-    page: Option<AdminPage>,
+    (page, readiness): (Option<AdminPage>, Option<AdminPage>),
     admin: Admin,
     checking: impl Future<Output = ()> + Send + 'static,
     mut ending: Ending,
@@ -153,6 +161,19 @@ fn control_thread(
         drop(tokio::spawn(drop_superseded(Arc::clone(&control))));
         drop(tokio::spawn(look_for_uncovered(Arc::clone(&control))));
         drop(tokio::spawn(checking));
+        if let Some(readiness) = readiness {
+            let admin = admin.clone();
+            tokio::spawn(async move {
+                let served = async {
+                    let listener = readiness.listener().await?;
+                    page::serve_health(listener, move |request| admin.respond_publicly(request))
+                        .await
+                };
+                if let Err(error) = served.await {
+                    tracing::error!(%error, "cannot serve the readiness address");
+                }
+            });
+        }
         if let Some(page) = page {
             tokio::spawn(async move {
                 let served = async {

@@ -5,6 +5,8 @@
 //! at all slots (some 20,000 of them at ten ticks a second are 0.02 % of a core). A deadline fires
 //! up to two ticks late and never early.
 
+mod idle;
+
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -33,11 +35,24 @@ pub(crate) struct Timer {
 struct Slots {
     entries: Vec<Slot>,
     free: Vec<usize>,
+    idle: idle::Candidates,
 }
 
 struct Slot {
     deadline: u64,
     waker: Option<Waker>,
+    /// From when its connection may be closed to make room for another.
+    idle_from: u64,
+    evicted: bool,
+}
+
+impl Slot {
+    const UNSET: Self = Self {
+        deadline: NEVER,
+        waker: None,
+        idle_from: NEVER,
+        evicted: false,
+    };
 }
 
 impl Timers {
@@ -67,10 +82,7 @@ impl Timers {
     /// A new slot.
     pub(crate) fn timer(self: &Rc<Self>) -> Timer {
         let mut slots = self.slots.borrow_mut();
-        let slot = Slot {
-            deadline: NEVER,
-            waker: None,
-        };
+        let slot = Slot::UNSET;
         let key = match slots.free.pop() {
             Some(key) => {
                 slots.entries[key] = slot;
@@ -99,6 +111,7 @@ impl Timers {
     pub(crate) fn tick(&self, now: Instant) {
         let now = now.duration_since(self.started).as_millis() as u64;
         self.now.set(now);
+        self.slots.borrow_mut().idle.may_be_more = true;
         let mut due = Vec::new();
         for slot in &mut self.slots.borrow_mut().entries {
             if slot.deadline <= now {
@@ -145,10 +158,7 @@ impl Timer {
 impl Drop for Timer {
     fn drop(&mut self) {
         let mut slots = self.timers.slots.borrow_mut();
-        slots.entries[self.key] = Slot {
-            deadline: NEVER,
-            waker: None,
-        };
+        slots.entries[self.key] = Slot::UNSET;
         slots.free.push(self.key);
     }
 }

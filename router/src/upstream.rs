@@ -15,7 +15,9 @@ mod upload;
 pub(crate) use admission::Admitted;
 pub use endpoint::{Endpoint, Retired, Upstream};
 pub(crate) use http2::Place;
-pub(crate) use pool::{Active, EndpointState, Http2Lease, Lease, NoEndpoint, Pools, Tried};
+pub(crate) use pool::{
+    Active, EndpointState, Http2Lease, Lease, NoEndpoint, Pools, Tried, Verdict,
+};
 pub(crate) use presence::{is_gone, patience};
 pub(crate) use stream::Stream;
 pub(crate) use upload::Upload;

@@ -15,6 +15,7 @@ use router::http1::body::{BodyDecoder, Event};
 use router::http1::fuzz;
 use router::http1::head::{Framing, HeadLimits, parse_request};
 use router::http1::response::{RequestKind, parse_response};
+use router::proxy_protocol;
 
 /// The limits that the invariants use.
 const LIMITS: HeadLimits = HeadLimits {
@@ -107,6 +108,32 @@ fn pem_files() {
         };
         verdict.into()
     });
+}
+
+#[test]
+fn header_blocks() {
+    let parse = |data: &[u8]| {
+        router::hpack::fuzz(data);
+    };
+    replay("header_block", parse, |data| {
+        match router::hpack::fuzz(data) {
+            true => "accepted".into(),
+            false => "refused-no-path".into(),
+        }
+    });
+}
+
+#[test]
+fn proxy_headers() {
+    replay(
+        "proxy_header",
+        proxy_protocol::fuzz,
+        |data| match proxy_protocol::parse(data) {
+            Ok(Some(_)) => "accepted".into(),
+            Ok(None) => "incomplete".into(),
+            Err(invalid) => format!("refused-{}", invalid.reason()),
+        },
+    );
 }
 
 fn replay(target: &str, invariants: fn(&[u8]), verdict: fn(&[u8]) -> String) {

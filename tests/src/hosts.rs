@@ -3,4 +3,6 @@
 pub mod faketime;
 pub mod machine;
 pub mod namespace;
+#[allow(unsafe_code)]
+pub mod no_ipv6;
 pub mod real_host;

@@ -301,7 +301,7 @@ impl<T> Kind for TextOrNumber<T> {
     }
 }
 
-/// A path; a relative one is resolved against the file's folder.
+/// A path; a relative one is resolved against the file's folder, and `~` is the home directory.
 #[derive(Clone, Copy, Debug)]
 pub struct FilePath;
 
@@ -321,11 +321,30 @@ impl Kind for FilePath {
             reader.refuse(node.position, reason);
             return None;
         }
-        Some(reader.folder().join(text))
+        match expand_home(text, std::env::var_os("HOME")) {
+            Ok(path) => Some(reader.folder().join(path)),
+            Err(reason) => {
+                reader.refuse(node.position, reason);
+                None
+            }
+        }
     }
 
     fn schema(&self) -> Json {
         json!({ "type": "string", "minLength": 1 })
+    }
+}
+
+/// Replaces a leading `~` or `~/` with `home`, as a shell does.
+fn expand_home(path: &str, home: Option<std::ffi::OsString>) -> Result<PathBuf, InvalidValue> {
+    let Ok(rest) = std::path::Path::new(path).strip_prefix("~") else {
+        return Ok(path.into());
+    };
+    match home.map(PathBuf::from).filter(|home| home.is_absolute()) {
+        Some(home) => Ok(home.join(rest)),
+        None => Err(InvalidValue::new(
+            "`~` means the home directory, but $HOME is not set: write the full path",
+        )),
     }
 }
 

@@ -61,6 +61,13 @@ impl Mapping for RouterConfig {
             list(placed(ip_range())),
             json!([]),
         );
+        let proxy_protocol = f.defaulted(
+            "proxy_protocol",
+            "Load balancers (addresses or ranges) that name the client with the PROXY protocol, version 1 \
+             or 2. They must send the header on every connection; no other peer may.",
+            list(placed(ip_range())),
+            json!([]),
+        );
         let workers = f.optional(
             "workers",
             "Data-plane threads. One per available core when absent.",
@@ -69,6 +76,12 @@ impl Mapping for RouterConfig {
         let admin = f.optional(
             "admin",
             "Address of the admin page (metrics, health, routes); loopback only. None when absent.",
+            placed(socket_address()),
+        );
+        let readiness = f.optional(
+            "readiness",
+            "Address that serves only /readyz and /healthz, in plain HTTP, for health checks from other \
+             hosts. None when absent.",
             placed(socket_address()),
         );
         let timeouts = f.defaulted(
@@ -123,7 +136,7 @@ impl Mapping for RouterConfig {
                 name.to_ascii_lowercase()
             });
         }
-        if let Some(ranges) = &trusted_proxies {
+        for ranges in [&trusted_proxies, &proxy_protocol].into_iter().flatten() {
             refuse_twice(f, ranges, "this range", |range| *range);
         }
         if let Some(Some(admin)) = &admin
@@ -138,6 +151,7 @@ impl Mapping for RouterConfig {
             .flat_map(|http| &http.addresses)
             .chain(https.iter().flat_map(|https| &https.addresses))
             .chain(admin.iter().flatten())
+            .chain(readiness.iter().flatten())
             .chain(registry.iter().flatten().flat_map(|read| &read.listeners));
         refuse_overlaps(f, listeners.collect());
 
@@ -147,8 +161,10 @@ impl Mapping for RouterConfig {
             certificates: certificates?,
             routes: values(routes?),
             trusted_proxies: values(trusted_proxies?),
+            proxy_protocol: values(proxy_protocol?),
             workers: workers?.and_then(|count| NonZeroUsize::new(usize::try_from(count).ok()?)),
             admin: admin?.map(|admin| admin.value),
+            readiness: readiness?.map(|readiness| readiness.value),
             timeouts: timeouts?,
             limits: limits?,
             upgrades: values(upgrades?),
@@ -291,6 +307,13 @@ impl Mapping for Timeouts {
             duration(),
             json!("60s"),
         );
+        let client_keepalive = f.defaulted(
+            "client_keepalive",
+            "Silence on a client connection before TCP keepalive probes it. A client that has vanished is \
+             disconnected after about twice this time. 1s to 2h.",
+            duration().within(Duration::from_secs(1), Duration::from_secs(2 * 3600)),
+            json!("30s"),
+        );
         let body_idle = f.defaulted(
             "body_idle",
             "A body, in either direction, without progress.",
@@ -331,11 +354,17 @@ impl Mapping for Timeouts {
         );
         let endpoint_rest = f.defaulted(
             "endpoint_rest",
-            "How long an endpoint that refused a connection, or whose host fell silent, is passed \
-             over. Then the router looks by itself whether it is back, and each time that it is not, \
-             waits twice as long, up to a minute.",
+            "How long an endpoint that failed is ejected. Each further failure doubles the time, up to \
+             a minute.",
             duration(),
             json!("5s"),
+        );
+        let slow_start = f.defaulted(
+            "slow_start",
+            "How long an endpoint takes to get its full share of requests after an ejection. 0 is at \
+             once.",
+            duration().or_zero(),
+            json!("10s"),
         );
         let drain_delay = f.defaulted(
             "drain_delay",
@@ -365,6 +394,7 @@ impl Mapping for Timeouts {
             handshake: handshake?,
             request_head: request_head?,
             client_idle: client_idle?,
+            client_keepalive: client_keepalive?,
             body_idle: body_idle?,
             response_head: response_head?,
             connect: connect?,
@@ -372,6 +402,7 @@ impl Mapping for Timeouts {
             response_idle: response_idle?,
             upgraded_idle: upgraded_idle?,
             endpoint_rest: endpoint_rest?,
+            slow_start: slow_start?,
             drain_delay: drain_delay?,
             drain: drain?,
         })
@@ -389,7 +420,8 @@ impl Mapping for Limits {
         let head_fields = f.defaulted("head_fields", "Fields in a head.", count(256), json!(100));
         let connections = f.defaulted(
             "connections",
-            "Client connections per worker.",
+            "Client connections per worker. At the limit the longest idle one is closed; if none is idle, \
+             the new one is.",
             count(1_000_000),
             json!(20_000),
         );

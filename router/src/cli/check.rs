@@ -12,6 +12,7 @@ use serde_json::json;
 use super::{ConfigArgs, FAILED, OK};
 use crate::control::Refused;
 use crate::control::build::{Built, build_once};
+use crate::listen::fit_to_host;
 use crate::tls::help_for;
 
 #[derive(Debug, Args)]
@@ -25,7 +26,10 @@ pub(super) struct CheckArgs {
 
 pub(super) fn check(args: &CheckArgs) -> anyhow::Result<u8> {
     let file = &args.config.config;
-    let result = build_once(file, SystemTime::now()).and_then(|built| {
+    let result = build_once(file, SystemTime::now()).and_then(|mut built| {
+        let (_, skipped) =
+            fit_to_host(&built.router).map_err(|reason| ConfigErrors::whole_file(file, reason))?;
+        built.warnings.extend(skipped);
         let Some(config) = &built.router.registry else {
             return Ok(built);
         };

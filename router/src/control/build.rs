@@ -394,6 +394,7 @@ pub(super) fn settings(router: &RouterConfig) -> Settings {
         https_port: router.http.https_port,
         http2: router.https.http2,
         trusted_proxies: router.trusted_proxies.clone(),
+        proxy_protocol: router.proxy_protocol.clone(),
         upgrades: router
             .upgrades
             .iter()

@@ -16,6 +16,11 @@ pub(super) fn needs_restart(started: &RouterConfig, now: &RouterConfig) -> Vec<&
         ),
         ("workers", started.workers != now.workers),
         ("admin", started.admin != now.admin),
+        ("readiness", started.readiness != now.readiness),
+        (
+            "timeouts.client_keepalive",
+            started.timeouts.client_keepalive != now.timeouts.client_keepalive,
+        ),
         ("registry", started.registry != now.registry),
         ("state", started.state() != now.state()),
     ];

@@ -23,12 +23,15 @@ use super::linger::{SILENCE, linger};
 use super::log::Transaction;
 use super::respond::Answer;
 use super::upgrade::{self, allowed_upgrade};
+use super::verdict::verdict;
 use crate::http1::FieldSlots;
 use crate::http1::body::BodyDecoder;
-use crate::http1::head::{Framing, RequestHead, parse_request};
+use crate::http1::head::{Framing, RequestHead, Version, parse_request};
+use crate::http1::refusal::Refusal;
 use crate::http1::response::RequestKind;
 use crate::http1::rewrite::{self, Forwarding};
 use crate::http1::scan::HeadScanner;
+use crate::http1::target;
 use crate::observe::access_log::RequestLine;
 use crate::observe::metrics::ClientProtocol;
 use crate::settings::Settings;
@@ -88,6 +91,7 @@ where
     C: AsyncBufRead + AsyncWrite + Unpin,
 {
     let timer = worker.timers.timer();
+    timer.mark_new();
     let mut connection = Connection {
         io,
         client,
@@ -119,15 +123,20 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
                         seen = Some(self.input.len());
                         continue;
                     }
-                    Err(answer) => {
-                        if self.worker.settings().access_log && !log.is_recorded() {
-                            // What it asked for cannot be told apart from garbage.
-                            log.asked(&self.client, RequestLine::default());
-                        }
-                        Next::Answer(answer, true)
+                    Err(answer)
+                        if answer.reason == Refusal::BadTarget.reason()
+                            && target::make_utf8(&mut self.input) =>
+                    {
+                        (scanner, seen) = (HeadScanner::new(), Some(0));
+                        continue;
                     }
+                    Err(answer) => Next::Answer(answer, true),
                 },
             };
+            if !log.is_recorded() && self.worker.settings().access_log {
+                // What it asked for cannot be told apart from garbage.
+                log.asked(&self.client, RequestLine::default());
+            }
             let persistent = match next {
                 // Boxed: between requests, which is where most connections are, it takes no room.
                 Next::Forward(plan) => Box::pin(self.forward(plan, &mut log)).await,
@@ -148,9 +157,11 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
                 None => return,
             }
             (scanner, seen) = (HeadScanner::new(), None);
+            self.head_only = false;
             self.worker.buffers.give(std::mem::take(&mut self.head));
             if self.input.is_empty() {
                 self.worker.buffers.give(std::mem::take(&mut self.input));
+                self.timer.mark_idle();
             }
         }
     }
@@ -175,7 +186,10 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         while self.input.len() <= seen.unwrap_or(0) || !scanner.ready(&self.input, &limits) {
             let started = !self.input.is_empty();
             match self.read(started).await {
-                Waited::Bytes if !started => self.timer.set(head),
+                Waited::Bytes if !started => {
+                    self.timer.mark_busy();
+                    self.timer.set(head);
+                }
                 Waited::Bytes => {}
                 Waited::Late if !started => return Waited::Gone,
                 other => return other,
@@ -237,7 +251,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             Ok(admitted) => admitted,
             Err(answer) => {
                 // A body that nobody reads would be taken for the next request.
-                let close = !request.persistent || !request.framing.is_bodyless();
+                let close = !request.is_persistent_by_default() || !request.framing.is_bodyless();
                 let length = request.len;
                 self.head_only = request.method == "HEAD";
                 self.input.advance(length);
@@ -339,6 +353,10 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             let (mut request, mut response) = exchange.into_flows();
             self.input = std::mem::take(&mut request.inbox);
             log.transferred(status, request.body_bytes, response.body_bytes);
+            let verdict = verdict(status, result.as_ref().err(), lease.reused, || log.age());
+            worker
+                .pools
+                .report(upstream, &lease.active, verdict, settings);
             match result {
                 Ok(end) if end.switched => {
                     worker.buffers.give(request.outbox);
@@ -428,7 +446,8 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         plan: &Plan,
         log: &mut Transaction,
     ) -> Option<bool> {
-        let close = !plan.request.persistent || !bodyless || self.worker.is_draining();
+        let persistent = plan.request.persistent && plan.request.version == Version::Http11;
+        let close = !persistent || !bodyless || self.worker.is_draining();
         let sent = self.answer(answer, close, log).await;
         sent.then_some(!close)
     }
@@ -453,8 +472,12 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
     /// Closes our side. With a deadline: what was answered before may fill the socket of a client
     /// that reads nothing.
     async fn close(&mut self) {
-        self.timer.set(SILENCE);
+        if !self.timer.is_evicted() {
+            self.timer.mark_busy();
+            self.timer.set(SILENCE);
+        }
         tokio::select! {
+            biased;
             _ = self.io.shutdown() => {}
             () = self.timer.expired() => {}
         }

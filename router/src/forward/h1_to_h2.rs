@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use config::router::Timeouts;
 use http::HeaderMap;
+use http::header::CONTENT_LENGTH;
 use http::request::Parts;
 use tokio::io::{AsyncBufRead, AsyncWrite};
 
@@ -22,7 +23,6 @@ use super::sending::{Piece, Source};
 use super::stream::Failed;
 use crate::http1::body::{self, BodyDecoder, Decoded, Event};
 use crate::http1::head::{Framing, Version};
-use crate::http1::response::RequestKind;
 use crate::http1::rewrite::{self, FieldSink};
 use crate::settings::Settings;
 use crate::timers::Timer;
@@ -80,7 +80,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> FromHttp1<'_, C> {
         parts: &Parts,
         log: &mut Transaction,
     ) -> Result<bool, FromHttp1Error> {
-        let Facts { version, kind, .. } = self.facts;
+        let version = self.facts.version;
         let mut client = Client {
             io: self.io,
             input: self.input,
@@ -94,9 +94,17 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> FromHttp1<'_, C> {
         let by = (worker, self.settings, self.timer);
         let sent = http2_upstream::send(by, upstream, request, &mut client, log);
         let mut arrived = Box::pin(sent).await?;
+        let absent = arrived.forbids_body || arrived.body.is_end_stream();
+        if absent && !arrived.forbids_body {
+            // Without a length the client would wait for a body until the connection closes.
+            arrived
+                .head
+                .headers
+                .entry(CONTENT_LENGTH)
+                .or_insert(0.into());
+        }
         let head = &arrived.head;
-        let absent = kind == RequestKind::Head || arrived.body.is_end_stream();
-        let length = head.headers.contains_key(http::header::CONTENT_LENGTH);
+        let length = head.headers.contains_key(CONTENT_LENGTH);
         let framed = Framed {
             chunked: !absent && !length && version == Version::Http11,
             absent,
@@ -111,13 +119,14 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> FromHttp1<'_, C> {
         let mut out = worker.buffers.take();
         out.extend_from_slice(&client.out);
         client.out = out;
-        write_head(head, framed.chunked, persistent, &mut client.out);
+        write_head(head, framed.chunked, persistent, version, &mut client.out);
         log.transferred(Some(head.status.as_u16()), 0, 0);
         let mut sent = 0;
         let result = client
             .answer(&mut arrived, framed, (self.settings, self.timer), &mut sent)
             .await;
         log.transferred(None, arrived.upload.bytes, sent);
+        arrived.report((worker, self.settings), upstream, result.as_ref().err());
         worker.buffers.give(client.out);
         result.map_err(FromHttp1Error::Begun)?;
         Ok(persistent)
@@ -144,7 +153,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Client<'_, C> {
         sent: &mut u64,
     ) -> Result<(), Failure> {
         // Whether the answer has been read to its end, and how that was.
-        let mut ended = None;
+        let mut ended = framed.absent.then_some(Ok(()));
         let mut stall = Stall::default();
         poll_fn(|cx| {
             let mut moved = false;
@@ -188,7 +197,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Client<'_, C> {
         match ready!(arrived.body.poll_data(cx)) {
             Some(Ok(data)) => {
                 let _ = arrived.body.flow_control().release_capacity(data.len());
-                if !framed.absent && !data.is_empty() {
+                if !data.is_empty() {
                     *sent += data.len() as u64;
                     if framed.chunked {
                         body::write_chunk(&data, &mut self.out);
@@ -303,7 +312,13 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Source for Client<'_, C> {
     }
 }
 
-fn write_head(head: &http::response::Parts, chunked: bool, persistent: bool, out: &mut BytesMut) {
+fn write_head(
+    head: &http::response::Parts,
+    chunked: bool,
+    persistent: bool,
+    client: Version,
+    out: &mut BytesMut,
+) {
     out.extend_from_slice(b"HTTP/1.1 ");
     out.extend_from_slice(head.status.as_str().as_bytes());
     out.extend_from_slice(b" ");
@@ -320,6 +335,8 @@ fn write_head(head: &http::response::Parts, chunked: bool, persistent: bool, out
     }
     if !persistent {
         out.extend_from_slice(b"Connection: close\r\n");
+    } else if client == Version::Http10 {
+        out.extend_from_slice(b"Connection: keep-alive\r\n");
     }
     out.extend_from_slice(b"\r\n");
 }

@@ -9,15 +9,20 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use h2::server::{Builder, Connection};
-use h2::{Ping, PingPong};
+use h2::{Ping, PingPong, Reason};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::abandoned::{Answered, Unended};
 use super::client::Client;
 use super::coalesce::{Coalesced, Flusher, coalesce};
 use super::linger::linger;
+use super::log::Transaction;
+use super::raw_paths::{RawPaths, Replacing};
+use super::respond::Answer;
 use super::stream;
 use super::window::{self, Next, Window};
+use crate::observe::access_log::RequestLine;
+use crate::observe::metrics::ClientProtocol;
 use crate::timers::Timer;
 use crate::worker::Worker;
 
@@ -38,7 +43,8 @@ where
     let (connect, idle) = {
         let snapshot = worker.snapshot();
         let limits = &snapshot.settings.limits;
-        let (io, flusher) = coalesce(Unended::new(io, streams.answered.clone()));
+        let io = Unended::new(io, streams.answered.clone());
+        let (io, flusher) = coalesce(Replacing::new(io, Rc::clone(&streams.paths)));
         let mut builder = Builder::new();
         builder
             .initial_window_size(window::USUAL)
@@ -63,6 +69,7 @@ where
     };
     let timer = worker.timers.timer();
     timer.set(idle);
+    timer.mark_new();
     let connected = tokio::select! {
         connected = connect => connected,
         () = timer.expired() => None,
@@ -80,6 +87,7 @@ where
         window: Window::new(Rc::clone(&worker.lent)),
         ping: None,
         busy: true,
+        marked_idle: true,
         leaving: false,
         worker,
     };
@@ -93,6 +101,7 @@ where
         ..
     } = session;
     drop(connection);
+    timer.mark_busy();
     if streams.early.get()
         && let Some(mut io) = flusher.into_io()
     {
@@ -102,8 +111,8 @@ where
 
 /// One client connection.
 struct Session<C: AsyncRead + AsyncWrite + Unpin> {
-    connection: Connection<Coalesced<Unended<C>>, Bytes>,
-    flusher: Flusher<Unended<C>>,
+    connection: Connection<Coalesced<Replacing<Unended<C>>>, Bytes>,
+    flusher: Flusher<Replacing<Unended<C>>>,
     client: Rc<Client>,
     timer: Timer,
     idle: Duration,
@@ -112,6 +121,8 @@ struct Session<C: AsyncRead + AsyncWrite + Unpin> {
     /// Present once the window has asked for it.
     ping: Option<PingPong>,
     busy: bool,
+    /// Whether the timer says that the connection may be evicted.
+    marked_idle: bool,
     leaving: bool,
     worker: Rc<Worker>,
 }
@@ -123,6 +134,7 @@ struct Streams {
     /// Bytes of their bodies that endpoints have taken.
     taken: Rc<Cell<u64>>,
     answered: Answered,
+    paths: Rc<RawPaths>,
     /// One was answered before its end.
     early: Cell<bool>,
     /// The connection's own task, told when the last of them ends.
@@ -159,7 +171,16 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
                 }
             }
         }
-        if let Poll::Ready(Err(_)) = self.flusher.poll_flush(cx) {
+        let flushed = self.flusher.poll_flush(cx);
+        if let Poll::Ready(Err(_)) = flushed {
+            return Poll::Ready(());
+        }
+        if self.timer.is_evicted() {
+            // GOAWAY names the last stream that was processed, so the client can retry any later one.
+            self.connection.abrupt_shutdown(Reason::NO_ERROR);
+            let _ = self.connection.poll_closed(cx);
+            let _ = self.flusher.poll_flush(cx);
+            self.streams.early.set(false);
             return Poll::Ready(());
         }
         // Streams with a task have deadlines of their own. One that only waits for the client to
@@ -179,6 +200,10 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
             self.timer.set(if wide { WIDE } else { self.idle });
         }
         self.busy = busy;
+        if !busy && !self.marked_idle && flushed.is_ready() && !self.connection.has_streams() {
+            self.marked_idle = true;
+            self.timer.mark_idle();
+        }
         if self.timer.poll_expired(cx).is_ready() {
             if self.window.is_wide() && self.set_window(window::USUAL) {
                 // Others may have what it was lent.
@@ -196,7 +221,11 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
     /// Takes one stream. False: there is none now. Break: the connection is over.
     fn accept(&mut self, cx: &mut Context<'_>) -> ControlFlow<(), bool> {
         match self.connection.poll_accept(cx) {
-            Poll::Ready(Some(Ok((request, respond)))) => {
+            Poll::Ready(Some(Ok((mut request, respond)))) => {
+                if std::mem::take(&mut self.marked_idle) {
+                    self.timer.mark_busy();
+                }
+                self.streams.paths.restore(&mut request);
                 let client = Rc::clone(&self.client);
                 let worker = Rc::clone(&self.worker);
                 self.streams.open.set(self.streams.open.get() + 1);
@@ -213,11 +242,31 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
             }
             Poll::Ready(Some(Err(error))) => {
                 tracing::debug!(peer = %self.client.peer, %error, "HTTP/2 connection failed");
+                if error.is_library() {
+                    self.log_rejection("http2-protocol-error");
+                }
                 ControlFlow::Break(())
             }
             Poll::Ready(None) => ControlFlow::Break(()),
-            Poll::Pending => ControlFlow::Continue(false),
+            Poll::Pending => {
+                for _ in 0..self.streams.paths.take_rejected() {
+                    self.worker.metrics.h2_streams_reset.increment();
+                    self.log_rejection("http2-stream-rejected");
+                }
+                ControlFlow::Continue(false)
+            }
         }
+    }
+
+    /// Counts and logs a request that h2 rejected by itself; what it asked for is not known.
+    #[cold]
+    fn log_rejection(&self, reason: &'static str) {
+        let mut log = Transaction::begin(ClientProtocol::Http2);
+        if self.worker.settings().access_log {
+            log.asked(&self.client, RequestLine::default());
+        }
+        log.answered(&self.worker, Answer::new(400, reason), 0);
+        log.end(&self.worker);
     }
 
     /// Lets the client send further ahead, where its line is long and endpoints keep up.

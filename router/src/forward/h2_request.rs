@@ -6,10 +6,12 @@ use http::header::{EXPECT, HOST, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method};
 
+use super::raw_paths::RawPath;
 use super::respond::Answer;
 use crate::http1::head::{Framing, declared_length};
 use crate::http1::host::HostPort;
 use crate::http1::rewrite::{self, Forwarding};
+use crate::http1::target::is_target;
 use crate::observe::access_log::RequestLine;
 use crate::upstream::Upload;
 
@@ -41,12 +43,20 @@ pub(crate) fn authority(parts: &Parts) -> Result<HostPort<'_>, Answer> {
 
 /// The path as a request line may hold it.
 pub(crate) fn path(parts: &Parts) -> Result<&str, Answer> {
-    let path = parts.uri.path_and_query().map_or("/", |p| p.as_str());
+    let path = sent_path(parts).unwrap_or("/");
     let fits = path.starts_with('/') || (path == "*" && parts.method == Method::OPTIONS);
-    if !fits || !path.bytes().all(|b| b.is_ascii_graphic()) {
+    if !fits || !is_target(path) {
         return Err(Answer::new(400, "bad-target"));
     }
     Ok(path)
+}
+
+fn sent_path(parts: &Parts) -> Option<&str> {
+    match parts.extensions.get::<RawPath>() {
+        // Without a fragment, like a path that went through `Uri`.
+        Some(RawPath(path)) => path.split('#').next(),
+        None => parts.uri.path_and_query().map(|p| p.as_str()),
+    }
 }
 
 pub(crate) fn framing(parts: &Parts, body: &Upload) -> Result<Framing, Answer> {
@@ -99,10 +109,7 @@ pub(crate) fn request_line(parts: &Parts) -> RequestLine<'_> {
     RequestLine {
         method: parts.method.as_str().as_bytes(),
         host: authority.map_or_else(|| text(HOST), |a| a.as_str().as_bytes()),
-        path: parts
-            .uri
-            .path_and_query()
-            .map_or(b"", |p| p.as_str().as_bytes()),
+        path: sent_path(parts).unwrap_or_default().as_bytes(),
         user_agent: text(USER_AGENT),
     }
 }

@@ -61,20 +61,22 @@ pub(crate) async fn forward(
     *response.status_mut() = arrived.head.status;
     rewrite::response_fields(fields(&arrived.head.headers), response.headers_mut());
     log.transferred(Some(arrived.head.status.as_u16()), 0, 0);
-    let ends = arrived.body.is_end_stream();
+    let ends = arrived.forbids_body || arrived.body.is_end_stream();
     client
         .reply
         .begin(response, ends)
         .map_err(Failed::Exchange)?;
-    if ends {
-        log.transferred(None, arrived.upload.bytes, 0);
-        return Ok(());
-    }
     let mut sent = 0;
-    let result = client
-        .answer(&mut arrived, (settings, &timer), &mut sent)
-        .await;
+    let result = match ends {
+        true => Ok(()),
+        false => {
+            client
+                .answer(&mut arrived, (settings, &timer), &mut sent)
+                .await
+        }
+    };
     log.transferred(None, arrived.upload.bytes, sent);
+    arrived.report((worker, settings), upstream, result.as_ref().err());
     result.map_err(Failed::Exchange)
 }
 

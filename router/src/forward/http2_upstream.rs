@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use config::router::Timeouts;
 use h2::{Reason, RecvStream, SendStream};
-use http::header::EXPECT;
+use http::header::{CONTENT_LENGTH, EXPECT};
 use http::request::Parts;
-use http::{Method, Request, Uri, Version as HttpVersion, response};
+use http::{Method, Request, StatusCode, Uri, Version as HttpVersion, response};
 
 use super::attempts::Attempts;
 use super::failure::Failure;
@@ -19,8 +19,11 @@ use super::log::Transaction;
 use super::respond::Answer;
 use super::sending::{Awaits, Sending, Source};
 use super::stream::Failed;
+use super::verdict::verdict;
 use crate::http1::head::Framing;
+use crate::http1::response::Fault;
 use crate::http1::rewrite::{self, FieldSink, Forwarding};
+use crate::http1::target;
 use crate::settings::Settings;
 use crate::timers::Timer;
 use crate::upstream::{Active, Place, Upstream};
@@ -41,7 +44,7 @@ pub(crate) fn head<'a>(
     let uri = Uri::builder()
         .scheme(if tls { "https" } else { "http" })
         .authority(forwarding.host)
-        .path_and_query(path)
+        .path_and_query(&*target::for_http2(path))
         .build()
         .map_err(|_| Answer::new(400, "bad-target"))?;
     let mut request = Request::new(());
@@ -70,14 +73,34 @@ pub(crate) fn expects_continue(parts: &Parts) -> bool {
 pub(crate) struct Arrived {
     pub(crate) head: response::Parts,
     pub(crate) body: RecvStream,
+    /// The method or the status rules out a body, whatever the stream still brings.
+    pub(crate) forbids_body: bool,
     pub(crate) upload: Sending,
     out: SendStream<Bytes>,
     /// After the streams, so that nobody takes the place before they have ended.
     place: Place,
-    _active: Active,
+    active: Active,
 }
 
 impl Arrived {
+    /// Reports to the pools how the exchange ended.
+    pub(crate) fn report(
+        &self,
+        (worker, settings): (&Worker, &Settings),
+        upstream: &Arc<Upstream>,
+        failure: Option<&Failure>,
+    ) {
+        let verdict = verdict(
+            Some(self.head.status.as_u16()),
+            failure,
+            true,
+            Duration::default,
+        );
+        worker
+            .pools
+            .report(upstream, &self.active, verdict, settings);
+    }
+
     /// Moves the rest of the request on. True if anything moved.
     pub(crate) fn poll_upload(
         &mut self,
@@ -147,23 +170,36 @@ pub(crate) async fn send(
         log.attempted(worker, lease.endpoint.endpoint.address, lease.reused);
         let mut request = Request::from_parts(parts.clone(), ());
         request.headers_mut().remove(EXPECT);
+        let report = |failure: &Failure, shared, log: &Transaction| {
+            let verdict = verdict(None, Some(failure), shared, || log.age());
+            worker
+                .pools
+                .report(upstream, &lease.active, verdict, settings);
+        };
         let (error, unread) = match lease.place.open(request, bodyless) {
             Ok((answer, mut out)) => {
                 let under_way = (&mut upload, &mut out, &lease.place);
                 match exchange(answer, under_way, source, (settings, timer)).await {
                     Ok(response) => {
                         upload.forget();
-                        let (head, body) = response.into_parts();
+                        let (mut head, body) = response.into_parts();
+                        if let Err(failure) = check_length(&mut head) {
+                            report(&failure, false, log);
+                            return Err(Failed::Exchange(failure));
+                        }
                         return Ok(Arrived {
+                            forbids_body: parts.method == Method::HEAD
+                                || matches!(head.status.as_u16(), 204 | 304),
                             head,
                             body,
                             upload,
                             out,
                             place: lease.place,
-                            _active: lease.active,
+                            active: lease.active,
                         });
                     }
                     Err(Broken::Exchange(failure)) => {
+                        report(&failure, lease.reused, log);
                         log.transferred(None, upload.bytes, 0);
                         return Err(Failed::Exchange(failure));
                     }
@@ -186,6 +222,7 @@ pub(crate) async fn send(
             Some(error) => Failure::of_upstream(error),
             None => Failure::UpstreamGone,
         };
+        report(&failure, lease.reused || error.is_reset(), log);
         let request = (bodyless, parts.method.is_idempotent());
         if !attempts.again_http2((&worker.pools, settings), &lease, &failure, request) {
             log.transferred(None, upload.bytes, 0);
@@ -193,6 +230,18 @@ pub(crate) async fn send(
         }
         log.retried(worker);
     }
+}
+
+/// Holds Content-Length to the rules for HTTP/1 endpoints: at most one, and none in a 204 (RFC 9110,
+/// section 8.6).
+fn check_length(head: &mut response::Parts) -> Result<(), Failure> {
+    if head.headers.get_all(CONTENT_LENGTH).iter().count() > 1 {
+        return Err(Failure::UpstreamHead(Fault::RepeatedLength));
+    }
+    if head.status == StatusCode::NO_CONTENT {
+        head.headers.remove(CONTENT_LENGTH);
+    }
+    Ok(())
 }
 
 /// Whether the endpoint says that it has not looked at a request: its stream is above the last one

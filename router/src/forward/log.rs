@@ -1,7 +1,7 @@
 //! What is counted and logged of one request. Without an access log nothing is copied.
 
 use std::net::SocketAddr;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use super::client::Client;
 use super::failure::Failure;
@@ -46,6 +46,11 @@ impl Transaction {
             line,
         );
         self.record = Some(Box::new(record));
+    }
+
+    /// The time since its head arrived.
+    pub(crate) fn age(&self) -> Duration {
+        self.started.elapsed()
     }
 
     /// Whether it will be logged.

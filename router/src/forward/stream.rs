@@ -25,6 +25,7 @@ use super::h2_to_h2;
 use super::http2_upstream;
 use super::log::Transaction;
 use super::respond::{self, Answer};
+use super::verdict::verdict;
 use crate::http1::rewrite::Forwarding;
 use crate::observe::metrics::ClientProtocol;
 use crate::upstream::Upload;
@@ -62,6 +63,9 @@ pub(crate) async fn serve(
         }
         Err(Failed::Exchange(failure)) => {
             log.failed(&failure);
+            if reply.body.is_some() || matches!(failure, Failure::ClientGone) {
+                worker.metrics.h2_streams_reset.increment();
+            }
             if reply.body.is_some() {
                 // The answer has begun: only a reset tells that it is not whole.
                 reply.reset();
@@ -173,6 +177,10 @@ async fn forward(
             buffers,
         } = exchange.end();
         log.transferred(status, sent, received);
+        let verdict = verdict(status, result.as_ref().err(), lease.reused, || log.age());
+        worker
+            .pools
+            .report(upstream, &lease.active, verdict, settings);
         buffers.into_iter().for_each(|b| worker.buffers.give(b));
         match result {
             Ok(()) => {

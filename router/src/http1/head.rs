@@ -8,6 +8,7 @@ use super::host::HostPort;
 use super::names::{self, Name};
 use super::refusal::{FieldFault, Refusal};
 use super::syntax::{self, Line, trim};
+use super::target::is_target;
 
 /// The longest method, in bytes. The longest registered one has 18.
 pub const MAX_METHOD: usize = 32;
@@ -82,6 +83,14 @@ pub struct RequestHead<'h, 'b> {
     pub(crate) length_at: Option<usize>,
     /// Whether TE lists `trailers`.
     pub(crate) te_trailers: bool,
+}
+
+impl RequestHead<'_, '_> {
+    /// Whether the connection stays open after a response without a Connection field. An HTTP/1.0
+    /// client waits for the close unless the response says `keep-alive`.
+    pub fn is_persistent_by_default(&self) -> bool {
+        self.persistent && self.version == Version::Http11
+    }
 }
 
 /// Parses and checks the head at the beginning of `buf`.
@@ -353,13 +362,6 @@ pub(crate) fn lists_trailers(value: &[u8]) -> bool {
         .any(|coding| trim(coding).eq_ignore_ascii_case(b"trailers"))
 }
 
-fn is_target(target: &str) -> bool {
-    // Without a branch per byte, so that it is done many bytes at a time.
-    target
-        .bytes()
-        .fold(true, |good, b| good & (b > b' ') & (b < 0x7f) & (b != b'#'))
-}
-
 /// The verdict on a head that is not known to be good: `Ok(None)` if its end is still to come.
 #[cold]
 fn incomplete_or_bad<T>(head: &[u8], full: bool, max: usize) -> Result<Option<T>, Refusal> {
@@ -410,12 +412,15 @@ fn check_request_line(head: &[u8]) -> Result<Option<usize>, Refusal> {
         match head.get(at) {
             None => return Ok(None),
             Some(b' ') if at == target => return Err(Refusal::BlankInRequestLine),
+            Some(b' ') if std::str::from_utf8(&head[target..at]).is_err() => {
+                return Err(Refusal::BadTarget);
+            }
             Some(b' ') => break,
             Some(b'\t') => return Err(Refusal::BlankInRequestLine),
             Some(b'#') => return Err(Refusal::Fragment),
             // HTTP/0.9 had no version.
             Some(b'\r') => return stray(head, at, Refusal::BadVersion),
-            Some(b) if b.is_ascii_graphic() => at += 1,
+            Some(b) if !b.is_ascii_control() => at += 1,
             Some(_) => return stray(head, at, Refusal::BadTarget),
         }
     }

@@ -20,7 +20,7 @@ pub enum Refusal {
     /// Other than one space between the parts of the request line, or blanks around them.
     #[error("stray blank in the request line")]
     BlankInRequestLine,
-    /// A target in none of the forms of RFC 9112 section 3.2, or with bytes outside visible ASCII.
+    /// A target in none of the forms of RFC 9112 section 3.2, or one that is not UTF-8.
     #[error("bad request target")]
     BadTarget,
     /// A target with `#`, which clients never send.

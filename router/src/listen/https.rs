@@ -7,7 +7,7 @@ use std::rc::Rc;
 use rustls::{HandshakeKind, ProtocolVersion};
 use tokio::net::TcpStream;
 
-use super::refused_names;
+use super::{proxied, refused_names};
 use crate::forward::{self, Client};
 use crate::observe::access_log::Tls;
 use crate::observe::metrics::Handshake;
@@ -26,11 +26,22 @@ pub(crate) async fn serve(tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) 
 }
 
 /// Shakes hands, and gives what serves the client from then on.
-async fn establish(tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) -> Option<Served> {
-    let local = tcp.local_addr().ok()?;
+async fn establish(mut tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) -> Option<Served> {
+    let timer = worker.timers.timer();
+    timer.mark_new();
+    let (peer, local) = match proxied::read(&mut tcp, peer, &worker, &timer).await.ok()? {
+        Some(named) => (named.source, named.destination),
+        None => (peer, tcp.local_addr().ok()?),
+    };
     let timeout = worker.snapshot().settings.timeouts.handshake;
     let select = |sni: Option<&str>| worker.snapshot().certificates.select(sni);
-    let accepted = match accept(tcp, select, timeout).await {
+    let accepted = tokio::select! {
+        biased;
+        accepted = accept(tcp, select, timeout) => accepted,
+        // It has no deadline, so this is an eviction.
+        () = timer.expired() => Err(AcceptError::Timeout),
+    };
+    let accepted = match accepted {
         Ok(accepted) => {
             worker.metrics.handshake(Handshake::Ok);
             accepted

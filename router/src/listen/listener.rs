@@ -6,15 +6,16 @@ use std::net::{SocketAddr, TcpListener as StdListener};
 use std::rc::Rc;
 use std::time::Duration;
 
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream};
 
+use super::overload::{Throttle, make_room};
 use crate::observe::metrics::Listener;
 use crate::worker::Worker;
 
 /// Connections that the kernel keeps for us while we are busy. Its own limit (somaxconn) caps it.
 const BACKLOG: i32 = 4096;
-/// How long accepting pauses when the process is out of descriptors or over its limit.
+/// How long accepting pauses when the process is out of descriptors.
 const PAUSE: Duration = Duration::from_millis(50);
 /// How often an address is tried again that somebody else seems to claim at the same moment.
 const ATTEMPTS: u32 = 10;
@@ -101,6 +102,14 @@ fn explain_taken(error: io::Error) -> io::Error {
     io::Error::new(io::ErrorKind::AddrInUse, why)
 }
 
+/// Turns on TCP keepalive for every connection that `listener` accepts: they inherit its options, which
+/// saves four system calls for each. Three probes take as long as the silence before the first.
+pub(crate) fn probe_clients(listener: &StdListener, after: Duration) -> io::Result<()> {
+    let interval = (after / 3).max(Duration::from_secs(1));
+    let keepalive = TcpKeepalive::new().with_time(after).with_interval(interval);
+    SockRef::from(listener).set_tcp_keepalive(&keepalive.with_retries(3))
+}
+
 /// Accepts until the future is dropped, and hands every connection to `handle`.
 pub(crate) async fn serve<F>(
     listener: TcpListener,
@@ -110,13 +119,11 @@ pub(crate) async fn serve<F>(
 ) where
     F: Future<Output = ()> + 'static,
 {
+    let (mut warnings, mut errors) = (Default::default(), Throttle::default());
     loop {
-        while worker.is_full() {
-            tokio::time::sleep(PAUSE).await;
-        }
         match listener.accept().await {
             Ok((stream, peer)) => {
-                if stream.set_nodelay(true).is_err() {
+                if !make_room(&worker, &mut warnings).await || stream.set_nodelay(true).is_err() {
                     continue;
                 }
                 let open = worker.open_connection(kind);
@@ -128,7 +135,12 @@ pub(crate) async fn serve<F>(
             }
             Err(error) if is_of_one_connection(&error) => {}
             Err(error) => {
-                tracing::error!(%error, "cannot accept connections; trying again");
+                worker.metrics.accept_errors.increment();
+                if errors.is_due(&worker) {
+                    tracing::error!(%error, "cannot accept connections; trying again");
+                }
+                // Most likely out of descriptors, and this frees one.
+                worker.timers.evict_idle();
                 tokio::time::sleep(PAUSE).await;
             }
         }

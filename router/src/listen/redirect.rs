@@ -12,19 +12,27 @@ use config::router::RedirectStatus;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::proxied;
 use crate::forward::{Answer, linger, request_line};
 use crate::http1::FieldSlots;
 use crate::http1::head::parse_request;
+use crate::http1::refusal::Refusal;
 use crate::http1::scan::HeadScanner;
-use crate::observe::access_log::Record;
+use crate::http1::target;
+use crate::observe::access_log::{Record, RequestLine};
 use crate::observe::metrics::ClientProtocol;
 use crate::settings::Settings;
 use crate::timers::Timer;
 use crate::worker::Worker;
 
 /// Serves one connection: redirects one request after another.
-pub(crate) async fn serve(tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) {
+pub(crate) async fn serve(mut tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) {
     let timer = worker.timers.timer();
+    timer.mark_new();
+    let Ok(named) = proxied::read(&mut tcp, peer, &worker, &timer).await else {
+        return;
+    };
+    let peer = named.map_or(peer, |it| it.source);
     let mut redirect = Redirect {
         tcp,
         peer,
@@ -84,7 +92,7 @@ impl Redirect {
                 biased;
                 read = self.tcp.read_buf(&mut self.input) => match read {
                     Ok(0) | Err(_) => return false,
-                    Ok(_) => {}
+                    Ok(_) => self.timer.mark_busy(),
                 },
                 () = self.timer.expired() => return false,
             }
@@ -103,6 +111,9 @@ impl Redirect {
         if sent && !goes_on {
             linger(&mut self.tcp, &self.timer, &self.worker).await;
         }
+        if self.input.is_empty() {
+            self.timer.mark_idle();
+        }
         sent && goes_on
     }
 
@@ -115,6 +126,18 @@ impl Redirect {
             self.timer.poll_expired(cx)
         })
         .await;
+    }
+
+    fn log(&self, line: RequestLine<'_>, status: u16, reason: Option<&'static str>) {
+        let mut record = Record::new(
+            SystemTime::now(),
+            self.peer,
+            ClientProtocol::Http1,
+            None,
+            line,
+        );
+        (record.status, record.reason) = (status, reason);
+        self.worker.log.borrow_mut().push(record);
     }
 
     /// Answers every whole request in the input. False: the last answer closes.
@@ -132,6 +155,17 @@ impl Redirect {
                 Ok(Some(request)) => request,
                 Ok(None) => return true,
                 Err(refusal) => {
+                    drop(slots);
+                    if refusal == Refusal::BadTarget && target::make_utf8(&mut self.input) {
+                        continue;
+                    }
+                    if settings.access_log {
+                        self.log(
+                            RequestLine::default(),
+                            refusal.status(),
+                            Some(refusal.reason()),
+                        );
+                    }
                     self.worker.metrics.refusals.increment(refusal.reason());
                     let answer = Answer::new(refusal.status(), refusal.reason());
                     answer.write_http1(&date, false, true, &mut self.output);
@@ -139,8 +173,9 @@ impl Redirect {
                 }
             };
             // A body is not read: the connection ends instead.
-            let close =
-                !request.persistent || !request.framing.is_bodyless() || self.worker.is_draining();
+            let close = !request.is_persistent_by_default()
+                || !request.framing.is_bodyless()
+                || self.worker.is_draining();
             write(
                 settings,
                 request.host.name,
@@ -151,16 +186,7 @@ impl Redirect {
             );
             self.worker.metrics.redirects.increment();
             if settings.access_log {
-                let line = request_line(&request);
-                let mut record = Record::new(
-                    SystemTime::now(),
-                    self.peer,
-                    ClientProtocol::Http1,
-                    None,
-                    line,
-                );
-                record.status = settings.redirect.code();
-                self.worker.log.borrow_mut().push(record);
+                self.log(request_line(&request), settings.redirect.code(), None);
             }
             let length = request.len;
             self.input.advance(length);

@@ -5,6 +5,7 @@
 //! cannot stop a worker.
 
 use std::io::{self, BufWriter, IsTerminal, Write};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,6 +17,14 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{EnvFilter, Layer};
 
 use super::access_log::{self, AccessLog, LogSender};
+use super::lossy::Lossy;
+
+static UNWRITTEN: AtomicU64 = AtomicU64::new(0);
+
+/// How many records of the access log could not be written.
+pub(super) fn unwritten_records() -> u64 {
+    UNWRITTEN.load(Relaxed)
+}
 
 /// Modules, and where they are now.
 const MOVED: [(&str, &str); 2] = [
@@ -109,14 +118,27 @@ where
 pub(super) struct Output(Arc<Mutex<BufWriter<Sink>>>);
 
 enum Sink {
-    Stdout(io::Stdout),
+    Stdout(Lossy<Stdout>),
     #[cfg(test)]
     Memory(Vec<u8>),
 }
 
+/// Standard output without the buffer of [`io::Stdout`], which would hide how much was written.
+struct Stdout;
+
+impl Write for Stdout {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Ok(nix::unistd::write(io::stdout(), bytes)?)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 impl Output {
     fn stdout() -> Self {
-        Self::new(Sink::Stdout(io::stdout()))
+        Self::new(Sink::Stdout(Lossy::new(Stdout, &UNWRITTEN)))
     }
 
     fn new(sink: Sink) -> Self {

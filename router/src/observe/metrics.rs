@@ -112,6 +112,10 @@ pub struct Shard {
     connections_open: [Gauge; Listener::ALL.len()],
     /// Connections closed at once because `limits.connections` was reached.
     pub connections_over_limit: Counter,
+    /// Idle connections closed to make room for new ones.
+    pub connections_evicted: Counter,
+    /// 1 from a rejected connection until the worker has room again.
+    pub at_connection_limit: Gauge,
     /// Errors of accept(2), running out of descriptors for instance.
     pub accept_errors: Counter,
     handshakes: [Counter; Handshake::ALL.len()],
@@ -133,7 +137,7 @@ pub struct Shard {
     upstream_requests: [Counter; UpstreamConnection::ALL.len()],
     /// Requests sent once more because a connection out of the pool died without an answer.
     pub retries: Counter,
-    /// Times an endpoint was put to rest because it could not be connected to.
+    /// Times an endpoint was ejected.
     pub endpoint_rests: Counter,
     /// Answers 502, 503 or 504 of the router's own making, by reason.
     pub upstream_faults: Reasons,
@@ -237,6 +241,13 @@ impl Metrics {
         shard
     }
 
+    /// Whether a worker rejects new connections now.
+    pub fn is_at_connection_limit(&self) -> bool {
+        self.lock()
+            .iter()
+            .any(|shard| shard.at_connection_limit.value() > 0)
+    }
+
     fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Arc<Shard>>> {
         // A Vec of Arcs is whole at every moment, so a panic elsewhere cannot have torn it.
         self.shards.lock().unwrap_or_else(PoisonError::into_inner)
@@ -305,6 +316,16 @@ fn render_clients(page: &mut Page, shards: &[Arc<Shard>]) {
         "router_connections_over_limit_total",
         "Connections closed at once because limits.connections was reached.",
         total(|s| &s.connections_over_limit),
+    );
+    page.counter(
+        "router_connections_evicted_total",
+        "Idle connections closed to make room for new ones at limits.connections.",
+        total(|s| &s.connections_evicted),
+    );
+    page.gauge(
+        "router_workers_at_connection_limit",
+        "Workers that reject new connections now.",
+        sum(shards, |s| s.at_connection_limit.value()),
     );
     page.counter(
         "router_accept_errors_total",
@@ -390,8 +411,13 @@ fn render_clients(page: &mut Page, shards: &[Arc<Shard>]) {
     );
     page.counter(
         "router_access_log_dropped_total",
-        "Access log records dropped because the log could not keep up.",
-        total(|s| &s.access_log_dropped),
+        "Access log records dropped because the log could not keep up or could not be written.",
+        total(|s| &s.access_log_dropped) + super::logging::unwritten_records(),
+    );
+    page.counter(
+        "router_log_dropped_total",
+        "Diagnostic log lines dropped because the log could not keep up or could not be written.",
+        daemon::logging::dropped_lines(),
     );
 }
 
@@ -428,7 +454,7 @@ fn render_upstreams(page: &mut Page, shards: &[Arc<Shard>]) {
     );
     page.counter(
         "router_upstream_endpoint_rests_total",
-        "Times an endpoint was passed over for a while because it could not be connected to.",
+        "Times an endpoint was ejected after failed connections or requests.",
         total(|s| &s.endpoint_rests),
     );
     page.family(

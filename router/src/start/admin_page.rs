@@ -1,4 +1,4 @@
-//! The admin page's address: ours at once, or when a predecessor leaves it.
+//! The address of the admin page or of `readiness`: ours at once, or when a predecessor leaves it.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
@@ -17,7 +17,11 @@ pub(super) enum AdminPage {
 }
 
 impl AdminPage {
-    pub(super) fn bind(address: SocketAddr, neighbours: Neighbours) -> anyhow::Result<Self> {
+    pub(super) fn bind(
+        field: &str,
+        address: SocketAddr,
+        neighbours: Neighbours,
+    ) -> anyhow::Result<Self> {
         match page::bind(address) {
             Ok(listener) => Ok(Self::Bound(listener)),
             Err(error)
@@ -27,7 +31,7 @@ impl AdminPage {
                 Ok(Self::Awaited(address))
             }
             Err(error) => {
-                Err(error).with_context(|| format!("admin page: cannot listen on {address}"))
+                Err(error).with_context(|| format!("{field}: cannot listen on {address}"))
             }
         }
     }

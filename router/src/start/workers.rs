@@ -74,6 +74,12 @@ pub(super) fn start(
         let mut shares: Vec<Vec<StdListener>> = (0..count).map(|_| Vec::new()).collect();
         for &address in addresses {
             let sockets = listen::bind(address, count, neighbours)
+                .and_then(|sockets| {
+                    for socket in &sockets {
+                        listen::probe_clients(socket, config.timeouts.client_keepalive)?;
+                    }
+                    Ok(sockets)
+                })
                 .map_err(|error| StartError::Listen { address, error })?;
             for (share, socket) in shares.iter_mut().zip(sockets) {
                 share.push(socket);

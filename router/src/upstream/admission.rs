@@ -111,6 +111,7 @@ impl Gate {
         self.take_tokens(tenant.requests_per_second, upstream.requests_per_second)?;
         self.tenant_requests.set(own + 1);
         self.worker.requests.set(all + 1);
+        self.worker.metrics.requests_open.increment();
         Ok(Admitted(permit))
     }
 
@@ -247,6 +248,7 @@ impl Drop for Admitted {
         let gate = &self.0.gate;
         gate.tenant_requests.set(gate.tenant_requests.get() - 1);
         gate.worker.requests.set(gate.worker.requests.get() - 1);
+        gate.worker.metrics.requests_open.decrement();
     }
 }
 

@@ -4,6 +4,7 @@
 //! in, first out: the others age and are closed before the ingress closes them (its default is
 //! 75 s), which is what makes a request on a dying connection rare.
 
+mod ejection;
 #[cfg(test)]
 mod tests;
 
@@ -13,14 +14,11 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
-use config::route::UpstreamProtocol;
-use config::router::Timeouts;
 use hashbrown::HashMap;
 use tokio::io::{AsyncRead, ReadBuf};
 
-use super::admission::{Admission, Admitted, Descriptor, Gate, Permit};
+use super::admission::{Admission, Admitted, Descriptor, Permit};
 use super::balance::{Balance, LeastOfTwo, Load};
 use super::connect::{ConnectError, Wanted, connect};
 use super::endpoint::{Endpoint, Upstream};
@@ -31,6 +29,7 @@ use crate::limits::{Budget, Limit};
 use crate::observe::metrics::{Connect, Shard};
 use crate::settings::Settings;
 use crate::timers::Timers;
+pub(crate) use ejection::Verdict;
 
 /// All endpoints of one worker.
 pub(crate) struct Pools {
@@ -74,7 +73,7 @@ pub(crate) struct Lease {
     pub(crate) reused: bool,
     descriptor: Descriptor,
     _permit: Permit,
-    _active: Active,
+    pub(crate) active: Active,
 }
 
 /// One request's claim on a connection of HTTP/2.
@@ -87,14 +86,10 @@ pub(crate) struct Http2Lease {
 }
 
 /// Counts a request as active on its endpoint for as long as it lives.
-pub(crate) struct Active(Rc<EndpointState>);
-
-/// How an attempt that failed is counted.
-fn outcome(error: &ConnectError) -> Connect {
-    match error {
-        ConnectError::Timeout => Connect::Timeout,
-        _ => Connect::Failed,
-    }
+pub(crate) struct Active {
+    state: Rc<EndpointState>,
+    /// The endpoint was chosen though it is ejected, because no other was left.
+    while_ejected: bool,
 }
 
 /// The endpoints that one request has tried.
@@ -159,7 +154,7 @@ impl Pools {
                     reused: true,
                     descriptor: idle.descriptor,
                     _permit: permit,
-                    _active: active,
+                    active,
                 });
             }
             let descriptor = gate.descriptor(settings)?;
@@ -167,14 +162,14 @@ impl Pools {
             let connecting = connect(&state.endpoint, Wanted::Http1, settings.timeouts.connect);
             match Box::pin(connecting).await {
                 Ok(stream) => {
-                    self.connected(&state);
+                    self.metrics.upstream_connect(Connect::Ok);
                     return Ok(Lease {
                         endpoint: state,
                         stream,
                         reused: false,
                         descriptor,
                         _permit: permit,
-                        _active: active,
+                        active,
                     });
                 }
                 Err(error) => {
@@ -206,7 +201,7 @@ impl Pools {
             match Box::pin(place).await {
                 Ok((place, reused)) => {
                     if !reused {
-                        self.connected(&endpoint);
+                        self.metrics.upstream_connect(Connect::Ok);
                     }
                     return Ok(Http2Lease {
                         endpoint,
@@ -254,102 +249,22 @@ impl Pools {
             self.look_for(state, &self.admission.gate(upstream), settings);
         }
         let random = self.next_random();
-        let load = |i: usize, resting: bool| Load {
-            active: states[i].active.get(),
-            excluded: tried.has(&states[i])
-                || (!resting
-                    && (states[i].rest.is_on()
-                        || upstream.is_unhealthy(i)
-                        || states[i].http2.is_full())),
+        let is_available = |i: usize| {
+            !states[i].rest.is_on() && !upstream.is_unhealthy(i) && !states[i].http2.is_full()
         };
-        LeastOfTwo
-            .choose(states.len(), |i| load(i, false), random)
-            .or_else(|| LeastOfTwo.choose(states.len(), |i| load(i, true), random))
+        let choose = |is_candidate: &dyn Fn(usize) -> bool| {
+            let load = |i: usize| Load {
+                active: states[i].active.get(),
+                excluded: tried.has(&states[i]) || !is_candidate(i),
+            };
+            LeastOfTwo.choose(states.len(), load, random)
+        };
+        // During slow start an endpoint takes part in only some of the choices.
+        let draw = self.next_random() % 100;
+        choose(&|i| is_available(i) && draw < states[i].rest.weight(now))
+            .or_else(|| choose(&is_available))
+            .or_else(|| choose(&|_| true))
             .map(|i| Rc::clone(&states[i]))
-    }
-
-    pub(crate) fn connected(&self, state: &EndpointState) {
-        self.metrics.upstream_connect(Connect::Ok);
-        state.rest.end();
-    }
-
-    /// Looks whether an endpoint is back, by a connection that no client waits for.
-    fn look_for(&self, state: &Rc<EndpointState>, gate: &Gate, settings: &Settings) {
-        let Some(descriptor) = gate.spare_descriptor(settings) else {
-            return;
-        };
-        state.rest.look();
-        let wanted = match state.endpoint.protocol {
-            UpstreamProtocol::Http1 => Wanted::Http1,
-            UpstreamProtocol::Http2 => Wanted::Http2,
-        };
-        let Timeouts {
-            connect: within,
-            endpoint_rest,
-            upstream_idle,
-            ..
-        } = settings.timeouts;
-        let state = Rc::clone(state);
-        let (timers, metrics) = (Rc::clone(&self.timers), Arc::clone(&self.metrics));
-        tokio::task::spawn_local(async move {
-            match connect(&state.endpoint, wanted, within).await {
-                Ok(stream) => {
-                    metrics.upstream_connect(Connect::Ok);
-                    state.rest.end();
-                    if matches!(wanted, Wanted::Http1) {
-                        let expires = timers.later(upstream_idle);
-                        state.idle.borrow_mut().push(Idle {
-                            stream,
-                            descriptor,
-                            expires,
-                        });
-                    }
-                }
-                Err(error) => {
-                    metrics.upstream_connect(outcome(&error));
-                    let later = |after| timers.later(after);
-                    state.rest.begin(endpoint_rest, timers.now(), later);
-                }
-            }
-        });
-    }
-
-    /// Notes that `state` could not be connected to: it rests.
-    pub(crate) fn failed(&self, state: &EndpointState, error: &ConnectError, rest: Duration) {
-        self.metrics.upstream_connect(outcome(error));
-        if self.rest(state, rest) {
-            tracing::warn!(
-                endpoint = %state.endpoint.address,
-                %error,
-                rest_ms = rest.as_millis() as u64,
-                "endpoint cannot be connected to and is passed over"
-            );
-        }
-    }
-
-    /// Notes that the host of `state` has left a connection without acknowledging anything: it
-    /// rests.
-    pub(crate) fn lost(&self, state: &EndpointState, rest: Duration) {
-        if self.rest(state, rest) {
-            tracing::warn!(
-                endpoint = %state.endpoint.address,
-                rest_ms = rest.as_millis() as u64,
-                "endpoint's host acknowledges nothing and is passed over"
-            );
-        }
-        state.http2.close();
-    }
-
-    /// Passes it over for a while, and closes its unused connections, which very likely are as
-    /// dead. True if it was not passed over before.
-    fn rest(&self, state: &EndpointState, rest: Duration) -> bool {
-        state.idle.borrow_mut().clear();
-        let later = |after| self.timers.later(after);
-        let begins = state.rest.begin(rest, self.timers.now(), later);
-        if begins {
-            self.metrics.endpoint_rests.increment();
-        }
-        begins
     }
 
     /// Closes unused connections that are too old or that the endpoint has closed, and forgets what
@@ -442,7 +357,10 @@ impl EndpointState {
     /// Counts a request as active until the value is dropped.
     pub(crate) fn active(self: &Rc<Self>) -> Active {
         self.active.set(self.active.get() + 1);
-        Active(Rc::clone(self))
+        Active {
+            state: Rc::clone(self),
+            while_ejected: self.rest.is_on(),
+        }
     }
 
     /// Closes unused connections, since one of their kind has just been found dead.
@@ -515,7 +433,7 @@ impl From<Limit> for NoEndpoint {
 
 impl Drop for Active {
     fn drop(&mut self) {
-        self.0.active.set(self.0.active.get() - 1);
+        self.state.active.set(self.state.active.get() - 1);
     }
 }
 

@@ -59,7 +59,7 @@ pub(super) fn watch(tcp: &TcpStream, wanted: Wanted, connect: Duration) -> io::R
                 .with_interval(PROBED_EVERY)
                 .with_retries(PROBES),
         ),
-        // It probes by its own PING, and has flow control of its own: a window of zero is a fault.
+        // It probes by frames of its own, and has flow control of its own: a window of zero is a fault.
         Wanted::Http2 => socket.set_tcp_user_timeout(Some(patience(connect))),
     }
 }

@@ -138,6 +138,10 @@ impl Worker {
     /// Ten times a second: deadlines. Once a second: the date, dead connections, the log.
     pub(crate) fn tick(&self, count: u64) {
         self.timers.tick(Instant::now());
+        let at_limit = &self.metrics.at_connection_limit;
+        if at_limit.value() > 0 && (!self.is_full() || self.timers.has_idle()) {
+            at_limit.set(0);
+        }
         self.log.borrow_mut().flush();
         if count.is_multiple_of(10) {
             self.date.replace(http_date());

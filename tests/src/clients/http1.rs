@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use nix::sys::socket::{setsockopt, sockopt::TcpRepair};
 use rustls::client::WantsClientCert;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -100,6 +101,21 @@ impl TlsClient {
         let tcp = TcpStream::connect_timeout(&address, patience)
             .with_context(|| format!("connect to {address}"))?;
         self.handshake(settle(tcp, patience)?, name)
+    }
+
+    /// As [`TlsClient::connect`], after sending each of `pieces` in plain text by itself.
+    ///
+    /// # Errors
+    /// If the connection or the handshake fails.
+    pub fn connect_after(
+        &self,
+        pieces: &[&[u8]],
+        address: SocketAddr,
+        name: &str,
+    ) -> Result<Connection> {
+        let mut tcp = tcp(address)?;
+        pieces.iter().try_for_each(|piece| tcp.write_all(piece))?;
+        self.handshake(tcp, name)
     }
 
     fn handshake(&self, tcp: TcpStream, name: &str) -> Result<Connection> {
@@ -265,6 +281,16 @@ impl Connection {
         self.stream.write_all(bytes.as_ref())?;
         self.stream.flush()?;
         Ok(())
+    }
+
+    /// Forgets the connection without sending anything, as a host does that loses power.
+    ///
+    /// # Errors
+    /// Without the privilege to do so.
+    pub fn vanish(self) -> Result<()> {
+        // A delayed acknowledgement would never be sent, and the retransmission would give us away.
+        socket2::SockRef::from(&self.tcp).set_tcp_quickack(true)?;
+        Ok(setsockopt(&self.tcp, TcpRepair, &1)?)
     }
 
     /// Ends our half of the connection.

@@ -149,6 +149,39 @@ impl Router {
         Ok(values.map(str::parse::<u64>).sum::<Result<_, _>>()?)
     }
 
+    /// The name of every metric.
+    ///
+    /// # Errors
+    /// If its metrics cannot be read.
+    pub fn metric_names(&self) -> Result<BTreeSet<String>> {
+        let page = self.admin("/metrics")?;
+        let types = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+        Ok(types
+            .filter_map(|it| it.split(' ').next())
+            .map(str::to_owned)
+            .collect())
+    }
+
+    /// The names of the metrics that have a sample other than zero.
+    ///
+    /// # Errors
+    /// If its metrics cannot be read.
+    pub fn moved_metrics(&self) -> Result<BTreeSet<String>> {
+        let (mut moved, mut name) = (BTreeSet::new(), "");
+        let page = self.admin("/metrics")?;
+        for line in page.lines() {
+            if let Some(comment) = line.strip_prefix("# ") {
+                name = comment
+                    .split(' ')
+                    .nth(1)
+                    .context("a comment names its metric")?;
+            } else if line.rsplit(' ').next().unwrap_or_default().parse::<f64>()? != 0.0 {
+                moved.insert(name.to_owned());
+            }
+        }
+        Ok(moved)
+    }
+
     /// Waits until [`Router::metric`] is `expected`.
     ///
     /// # Errors

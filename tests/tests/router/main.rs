@@ -4,18 +4,26 @@
 
 mod cli;
 mod clocks;
+mod connection_limit;
 mod deadlines;
 mod early_answers;
+mod ejection;
 mod far_clients;
 mod forwarding;
+mod framing;
 mod http2;
 mod http2_endpoints;
+mod keepalive;
+mod load_balancer;
+mod metrics;
+mod no_ipv6;
 mod redirect;
 mod refusals;
 mod reload;
 mod routing;
 mod separate_hosts;
 mod streaming;
+mod targets;
 mod tenant_limits;
 mod tls;
 mod two_routers;

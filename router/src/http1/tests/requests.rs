@@ -151,11 +151,6 @@ fn request_lines() {
             "GET /a b HTTP/1.1",
             "GET /a%20b HTTP/1.1",
         ),
-        (
-            Refusal::BadTarget,
-            "GET /\u{e4} HTTP/1.1",
-            "GET /%c3%a4 HTTP/1.1",
-        ),
         (Refusal::BadTarget, "GET a HTTP/1.1", "GET /a HTTP/1.1"),
         (
             Refusal::BadTarget,

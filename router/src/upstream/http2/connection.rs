@@ -9,8 +9,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use h2::SendStream;
 use h2::client::{Builder, Connection as Driver, ResponseFuture, SendRequest};
-use h2::{Ping, PingPong, SendStream};
 use http::Request;
 
 use super::Line;
@@ -75,13 +75,14 @@ pub(crate) struct Place {
     blocked: Cell<bool>,
 }
 
-/// Asks the endpoint now and then whether it is there, while requests wait for it.
+/// Checks now and then that the endpoint is alive, while requests wait for it.
+///
+/// The probe is a SETTINGS frame that changes nothing, which must be acknowledged (RFC 9113, section
+/// 6.5.3). It is no PING because gRPC servers by default close a connection that pings more than once
+/// in five minutes (`too_many_pings`).
 struct Keepalive {
-    pings: Option<PingPong>,
     timer: Timer,
     every: Duration,
-    patience: Duration,
-    asked: bool,
 }
 
 /// Connects, and waits for the endpoint's SETTINGS, which are the first thing it says (RFC 9113,
@@ -109,7 +110,7 @@ pub(super) async fn open(
             .handshake(stream)
             .await
             .map_err(failed)?;
-        let keepalive = Keepalive::new(&mut driver, settings, timers);
+        let keepalive = Keepalive::new(settings, timers);
         poll_fn(|cx| {
             let polled = Pin::new(&mut driver).poll(cx);
             if driver.max_concurrent_send_streams() > 0 {
@@ -176,7 +177,7 @@ async fn drive(
     let ended = poll_fn(|cx| {
         let known = connection.upgrade();
         let busy = known.as_ref().is_none_or(|it| !it.is_unused());
-        let silent = keepalive.poll(busy, cx).is_ready();
+        let silent = keepalive.poll(&mut driver, busy, cx).is_ready();
         let polled = match silent {
             true => Poll::Ready(Ok(())),
             false => Pin::new(&mut driver).poll(cx),
@@ -298,41 +299,29 @@ impl Drop for Place {
 }
 
 impl Keepalive {
-    fn new(driver: &mut Driver<Stream, Bytes>, settings: &Settings, timers: &Rc<Timers>) -> Self {
-        let every = settings.timeouts.upstream_idle;
+    fn new(settings: &Settings, timers: &Rc<Timers>) -> Self {
+        let every = settings
+            .timeouts
+            .upstream_idle
+            .max(settings.timeouts.connect);
         let timer = timers.timer();
         timer.set(every);
-        Self {
-            pings: driver.ping_pong(),
-            timer,
-            every,
-            patience: settings.timeouts.connect,
-            asked: false,
-        }
+        Self { timer, every }
     }
 
-    /// Ready if the endpoint was asked and says nothing. If its host is gone, the kernel tells.
-    fn poll(&mut self, busy: bool, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(pings) = &mut self.pings else {
-            return Poll::Pending;
-        };
-        if self.asked && pings.poll_pong(cx).is_ready() {
-            self.asked = false;
-            self.timer.set(self.every);
-        }
+    /// Ready if the last probe is still unacknowledged when the next is due. If the endpoint's host is
+    /// gone, the kernel reports that sooner.
+    fn poll(
+        &mut self,
+        driver: &mut Driver<Stream, Bytes>,
+        busy: bool,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
         while self.timer.poll_expired(cx).is_ready() {
-            if self.asked {
+            if busy && driver.set_initial_window_size(STREAM_WINDOW).is_err() {
                 return Poll::Ready(());
             }
-            self.asked = busy && pings.send_ping(Ping::opaque()).is_ok();
-            self.timer.set(if self.asked {
-                self.patience
-            } else {
-                self.every
-            });
-            if self.asked && pings.poll_pong(cx).is_ready() {
-                self.asked = false;
-            }
+            self.timer.set(self.every);
         }
         Poll::Pending
     }

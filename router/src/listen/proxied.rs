@@ -1,0 +1,80 @@
+//! Reads the PROXY protocol header of a connection from a load balancer.
+
+use std::net::SocketAddr;
+use std::time::SystemTime;
+
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+
+use crate::observe::access_log::{Record, RequestLine};
+use crate::observe::metrics::ClientProtocol;
+use crate::proxy_protocol::{Addresses, Invalid, MAX_NEEDED, parse};
+use crate::timers::Timer;
+use crate::worker::Worker;
+
+/// The connection is to be closed.
+pub(super) struct NoHeader(Option<Invalid>);
+
+/// The addresses that `peer` names, if it is a balancer and names any. Reads the header and no more.
+pub(super) async fn read(
+    tcp: &mut TcpStream,
+    peer: SocketAddr,
+    worker: &Worker,
+    timer: &Timer,
+) -> Result<Option<Addresses>, NoHeader> {
+    drop(worker.snapshot());
+    let settings = worker.settings();
+    if !settings
+        .proxy_protocol
+        .iter()
+        .any(|range| range.contains(peer.ip()))
+    {
+        return Ok(None);
+    }
+    timer.set(settings.timeouts.handshake);
+    // Boxed, so that connections without a header do not pay for its buffer.
+    let result = tokio::select! {
+        biased;
+        result = Box::pin(read_header(tcp)) => result,
+        () = timer.expired() => Err(NoHeader(None)),
+    };
+    timer.clear();
+    // A connection that just ends is a TCP health check.
+    if let Err(NoHeader(Some(invalid))) = result {
+        worker.metrics.refusals.increment(invalid.reason());
+        if settings.access_log {
+            let line = RequestLine::default();
+            let mut record =
+                Record::new(SystemTime::now(), peer, ClientProtocol::Http1, None, line);
+            record.reason = Some(invalid.reason());
+            worker.log.borrow_mut().push(record);
+        }
+    }
+    result
+}
+
+async fn read_header(tcp: &mut TcpStream) -> Result<Option<Addresses>, NoHeader> {
+    let closed = |_| NoHeader(None);
+    let mut buffer = [0; MAX_NEEDED];
+    let mut taken = 0;
+    loop {
+        let seen = taken + tcp.peek(&mut buffer[taken..]).await.map_err(closed)?;
+        if seen == taken {
+            return Err(NoHeader(None));
+        }
+        let Some(header) = parse(&buffer[..seen]).map_err(|invalid| NoHeader(Some(invalid)))?
+        else {
+            // All of it is header. Left in the socket, it would make the next peek return at once.
+            tcp.read_exact(&mut buffer[taken..seen])
+                .await
+                .map_err(closed)?;
+            taken = seen;
+            continue;
+        };
+        while taken < header.bytes {
+            let next = (header.bytes - taken).min(buffer.len());
+            taken += tcp.read_exact(&mut buffer[..next]).await.map_err(closed)?;
+        }
+        return Ok(header.addresses);
+    }
+}

@@ -1,0 +1,229 @@
+//! The header of the PROXY protocol, versions 1 and 2, by which a TCP load balancer names the client. Pure.
+//!
+//! Specified in HAProxy's `doc/proxy-protocol.txt`.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+/// Bytes after which [`parse`] always has a verdict: the longest header of version 1.
+pub const MAX_NEEDED: usize = 107;
+
+const V1: &[u8] = b"PROXY ";
+const V2: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+/// The signature, version and command, family and transport, and the length of the rest.
+const V2_FIXED: usize = 16;
+
+/// A valid header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Header {
+    /// Its length. In version 2 it includes extensions, which need not have arrived and are ignored.
+    pub bytes: usize,
+    /// `None` if the balancer names no TCP client, as in a health check.
+    pub addresses: Option<Addresses>,
+}
+
+/// The two ends of the client's connection to the balancer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Addresses {
+    /// The client.
+    pub source: SocketAddr,
+    /// What it connected to.
+    pub destination: SocketAddr,
+}
+
+/// Why the beginning of a connection is no header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Invalid {
+    /// It has the signature of neither version.
+    Missing,
+    /// It has a signature and breaks the rules after it.
+    Malformed,
+}
+
+impl Invalid {
+    /// Its name in logs and metrics.
+    pub const fn reason(self) -> &'static str {
+        match self {
+            Self::Missing => "proxy-header-missing",
+            Self::Malformed => "proxy-header-malformed",
+        }
+    }
+}
+
+/// Parses the header at the beginning of `input`. `None` means that more bytes are needed.
+///
+/// # Errors
+/// No further bytes can make it a header.
+pub fn parse(input: &[u8]) -> Result<Option<Header>, Invalid> {
+    if input.starts_with(V1) {
+        version_1(&input[..input.len().min(MAX_NEEDED)])
+    } else if input.starts_with(V2) {
+        version_2(input)
+    } else if V1.starts_with(input) || V2.starts_with(input) {
+        Ok(None)
+    } else {
+        Err(Invalid::Missing)
+    }
+}
+
+fn version_1(input: &[u8]) -> Result<Option<Header>, Invalid> {
+    let Some(end) = memchr::memchr(b'\n', input) else {
+        return if input.len() < MAX_NEEDED {
+            Ok(None)
+        } else {
+            Err(Invalid::Malformed)
+        };
+    };
+    let line = input[V1.len()..end]
+        .strip_suffix(b"\r")
+        .ok_or(Invalid::Malformed)?;
+    let addresses = match line == b"UNKNOWN" || line.starts_with(b"UNKNOWN ") {
+        true => None,
+        false => Some(text_addresses(line).ok_or(Invalid::Malformed)?),
+    };
+    Ok(Some(Header {
+        bytes: end + 1,
+        addresses,
+    }))
+}
+
+fn text_addresses(line: &[u8]) -> Option<Addresses> {
+    let words: Vec<&str> = std::str::from_utf8(line).ok()?.split(' ').collect();
+    let [family, source, destination, source_port, destination_port] = words[..] else {
+        return None;
+    };
+    let address = |ip: &str, port: &str| {
+        let ip: IpAddr = match family {
+            "TCP4" => ip.parse::<Ipv4Addr>().ok()?.into(),
+            "TCP6" => ip.parse::<Ipv6Addr>().ok()?.into(),
+            _ => return None,
+        };
+        let is_plain = port == "0" || !port.starts_with(['0', '+']);
+        Some(SocketAddr::new(
+            ip.to_canonical(),
+            port.parse().ok().filter(|_| is_plain)?,
+        ))
+    };
+    Some(Addresses {
+        source: address(source, source_port)?,
+        destination: address(destination, destination_port)?,
+    })
+}
+
+fn version_2(input: &[u8]) -> Result<Option<Header>, Invalid> {
+    const LOCAL: u8 = 0x20;
+    const PROXY: u8 = 0x21;
+    let Some(([.., command, family, high, low], rest)) = input.split_first_chunk::<V2_FIXED>()
+    else {
+        return Ok(None);
+    };
+    let length = usize::from(u16::from_be_bytes([*high, *low]));
+    let (needed, addresses) = match (*command, family >> 4, family & 0xf) {
+        (PROXY, 1, 1) => (12, binary_addresses::<4>(rest)),
+        (PROXY, 2, 1) => (36, binary_addresses::<16>(rest)),
+        // Unspecified, UDP or a Unix socket.
+        (LOCAL, ..) | (PROXY, 0..=3, 0..=2) => (0, None),
+        _ => return Err(Invalid::Malformed),
+    };
+    if length < needed {
+        return Err(Invalid::Malformed);
+    }
+    Ok((rest.len() >= needed).then_some(Header {
+        bytes: V2_FIXED + length,
+        addresses,
+    }))
+}
+
+fn binary_addresses<const N: usize>(block: &[u8]) -> Option<Addresses>
+where
+    IpAddr: From<[u8; N]>,
+{
+    let (source, block) = block.split_first_chunk::<N>()?;
+    let (destination, block) = block.split_first_chunk::<N>()?;
+    let [a, b, c, d] = *block.first_chunk()?;
+    let address =
+        |ip, port| SocketAddr::new(IpAddr::from(ip).to_canonical(), u16::from_be_bytes(port));
+    Some(Addresses {
+        source: address(*source, [a, b]),
+        destination: address(*destination, [c, d]),
+    })
+}
+
+/// What must hold for any bytes: the verdict does not depend on how they arrive, comes within
+/// [`MAX_NEEDED`] bytes, and needs no byte that follows the header.
+#[doc(hidden)]
+pub fn fuzz(input: &[u8]) {
+    let whole = parse(input);
+    for end in 0..=input.len().min(2 * MAX_NEEDED) {
+        match parse(&input[..end]) {
+            Ok(None) => {
+                assert!(end < MAX_NEEDED && !matches!(whole, Ok(Some(it)) if it.bytes <= end))
+            }
+            verdict => assert_eq!(verdict, whole, "the first {end} bytes"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Both versions of the header for a connection.
+    fn encoded(ips: [IpAddr; 2], ports: [u16; 2], extensions: &[u8]) -> [Vec<u8>; 2] {
+        let (name, family) = if ips[0].is_ipv4() {
+            ("TCP4", 0x11)
+        } else {
+            ("TCP6", 0x21)
+        };
+        let text = format!(
+            "PROXY {name} {} {} {} {}\r\n",
+            ips[0], ips[1], ports[0], ports[1]
+        );
+        let octets = ips.map(|ip| match ip {
+            IpAddr::V4(ip) => ip.octets().to_vec(),
+            IpAddr::V6(ip) => ip.octets().to_vec(),
+        });
+        let block = [
+            &octets.concat(),
+            &ports.map(u16::to_be_bytes).concat(),
+            extensions,
+        ]
+        .concat();
+        let length = u16::try_from(block.len()).unwrap().to_be_bytes();
+        [
+            text.into_bytes(),
+            [V2, &[0x21, family], &length, &block].concat(),
+        ]
+    }
+
+    fn ips() -> impl Strategy<Value = [IpAddr; 2]> {
+        prop_oneof![
+            any::<[Ipv4Addr; 2]>().prop_map(|ips| ips.map(IpAddr::from)),
+            any::<[Ipv6Addr; 2]>().prop_map(|ips| ips.map(IpAddr::from)),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn a_header_reads_as_it_was_written(ips in ips(), ports: [u16; 2], more in vec(any::<u8>(), 0..200)) {
+            let [source, destination] = [0, 1].map(|at| SocketAddr::new(ips[at].to_canonical(), ports[at]));
+            for header in encoded(ips, ports, &more) {
+                let input = [&header[..], &more].concat();
+                let addresses = Some(Addresses { source, destination });
+                prop_assert_eq!(parse(&input), Ok(Some(Header { bytes: header.len(), addresses })));
+                fuzz(&input);
+            }
+        }
+
+        #[test]
+        fn a_damaged_header_has_one_verdict(ips in ips(), ports: [u16; 2], at: prop::sample::Index, byte: u8) {
+            for mut header in encoded(ips, ports, b"") {
+                *at.get_mut(&mut header) = byte;
+                header.resize(200, b'1');
+                fuzz(&header);
+            }
+        }
+    }
+}

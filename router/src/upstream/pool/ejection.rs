@@ -1,0 +1,161 @@
+//! Passive health checks: the results of requests eject endpoints, and a probe lets them return.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::route::UpstreamProtocol;
+use config::router::Timeouts;
+
+use super::{Active, EndpointState, Idle, Pools};
+use crate::observe::metrics::Connect;
+use crate::settings::Settings;
+use crate::upstream::Upstream;
+use crate::upstream::admission::Gate;
+use crate::upstream::connect::{ConnectError, Wanted, connect};
+
+/// What one attempt says about its endpoint. The texts are reasons for the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// It served the request.
+    Served,
+    /// The request failed, but the request or the application behind the endpoint may be the cause.
+    Suspect(&'static str),
+    /// The endpoint failed.
+    Failed(&'static str),
+    /// Nothing: the client ended the attempt.
+    Unknown,
+}
+
+impl Pools {
+    /// Applies the result of an attempt to its endpoint.
+    pub(crate) fn report(
+        &self,
+        upstream: &Arc<Upstream>,
+        attempt: &Active,
+        verdict: Verdict,
+        settings: &Settings,
+    ) {
+        let (state, timeouts) = (&attempt.state, &settings.timeouts);
+        let later = |after| self.timers.later(after);
+        let reason = match verdict {
+            Verdict::Served => {
+                // A request from before the ejection proves nothing about the endpoint now.
+                if attempt.while_ejected {
+                    state.rest.end(self.timers.now(), timeouts.slow_start);
+                }
+                return state.rest.served();
+            }
+            Verdict::Unknown => return,
+            // Ejecting the only endpoint would change nothing.
+            _ if upstream.endpoints.len() == 1 => return,
+            Verdict::Suspect(reason)
+                if state.rest.suspect(later) && self.can_spare_one(upstream) =>
+            {
+                reason
+            }
+            Verdict::Suspect(_) => return,
+            Verdict::Failed(reason) => reason,
+        };
+        if self.rest(state, timeouts.endpoint_rest) {
+            let (tenant, endpoint) = (&*upstream.tenant, state.endpoint.address);
+            tracing::warn!(tenant, %endpoint, reason, "endpoint ejected after failed requests");
+        }
+    }
+
+    /// Whether half of the endpoints stay available if one more is ejected. One broken application
+    /// makes every endpoint suspect, and must not move all other traffic onto a few of them.
+    fn can_spare_one(&self, upstream: &Arc<Upstream>) -> bool {
+        let states = self.states(upstream);
+        let is_available = |at: &usize| !states[*at].rest.is_on() && !upstream.is_unhealthy(*at);
+        2 * (0..states.len()).filter(is_available).count() >= states.len() + 2
+    }
+
+    /// Looks whether an endpoint is back, by a connection that no client waits for.
+    pub(super) fn look_for(&self, state: &Rc<EndpointState>, gate: &Gate, settings: &Settings) {
+        let Some(descriptor) = gate.spare_descriptor(settings) else {
+            return;
+        };
+        state.rest.look();
+        let wanted = match state.endpoint.protocol {
+            UpstreamProtocol::Http1 => Wanted::Http1,
+            UpstreamProtocol::Http2 => Wanted::Http2,
+        };
+        let Timeouts {
+            connect: within,
+            endpoint_rest,
+            slow_start,
+            upstream_idle,
+            ..
+        } = settings.timeouts;
+        let state = Rc::clone(state);
+        let (timers, metrics) = (Rc::clone(&self.timers), Arc::clone(&self.metrics));
+        tokio::task::spawn_local(async move {
+            match connect(&state.endpoint, wanted, within).await {
+                Ok(stream) => {
+                    metrics.upstream_connect(Connect::Ok);
+                    state.rest.end(timers.now(), slow_start);
+                    if matches!(wanted, Wanted::Http1) {
+                        let expires = timers.later(upstream_idle);
+                        state.idle.borrow_mut().push(Idle {
+                            stream,
+                            descriptor,
+                            expires,
+                        });
+                    }
+                }
+                Err(error) => {
+                    metrics.upstream_connect(outcome(&error));
+                    let later = |after| timers.later(after);
+                    state.rest.begin(endpoint_rest, timers.now(), later);
+                }
+            }
+        });
+    }
+
+    /// Notes that `state` could not be connected to: it rests.
+    pub(crate) fn failed(&self, state: &EndpointState, error: &ConnectError, rest: Duration) {
+        self.metrics.upstream_connect(outcome(error));
+        if self.rest(state, rest) {
+            tracing::warn!(
+                endpoint = %state.endpoint.address,
+                %error,
+                rest_ms = rest.as_millis() as u64,
+                "endpoint cannot be connected to and is passed over"
+            );
+        }
+    }
+
+    /// Notes that the host of `state` has left a connection without acknowledging anything: it
+    /// rests.
+    pub(crate) fn lost(&self, state: &EndpointState, rest: Duration) {
+        if self.rest(state, rest) {
+            tracing::warn!(
+                endpoint = %state.endpoint.address,
+                rest_ms = rest.as_millis() as u64,
+                "endpoint's host acknowledges nothing and is passed over"
+            );
+        }
+        state.http2.close();
+    }
+
+    /// Passes it over for a while, and closes its unused connections, which very likely are as
+    /// dead. True if it was not passed over before.
+    fn rest(&self, state: &EndpointState, rest: Duration) -> bool {
+        state.idle.borrow_mut().clear();
+        let later = |after| self.timers.later(after);
+        let begins = state.rest.begin(rest, self.timers.now(), later);
+        if begins {
+            self.metrics.endpoint_rests.increment();
+        }
+        begins
+    }
+}
+
+/// How an attempt that failed is counted.
+fn outcome(error: &ConnectError) -> Connect {
+    match error {
+        ConnectError::Timeout => Connect::Timeout,
+        _ => Connect::Failed,
+    }
+}
