@@ -50,6 +50,30 @@ pub enum CertificateProblem {
         "names no host: the first certificate has no DNS name among its subject alternative names"
     )]
     NoNames,
+    /// Another pair holds a name, and clients may not accept this one in its place.
+    #[error(
+        "lists {name}, which {} serves with a certificate from another issuer: remove the name \
+         from this certificate, or remove the other pair",
+        holder.display()
+    )]
+    NameTaken {
+        /// The name that both list.
+        name: String,
+        /// The chain file that serves it.
+        holder: PathBuf,
+    },
+    /// The same, where the other pair covers the name with a wildcard.
+    #[error(
+        "lists {name}, which {} serves with a wildcard certificate from another issuer: remove \
+         the name from this certificate, or name this pair {name}.crt and {name}.key to serve it",
+        holder.display()
+    )]
+    NameUnderWildcard {
+        /// The name that this certificate lists.
+        name: String,
+        /// The chain file that serves it.
+        holder: PathBuf,
+    },
     /// The pair that `certificates.default` names is not there.
     #[error("has no pair {0}.crt and {0}.key, which is the default certificate")]
     NoDefault(String),

@@ -10,6 +10,7 @@ pub mod issue;
 pub mod pem;
 #[cfg(any(test, feature = "test-util"))]
 pub mod pki;
+pub mod signature;
 pub mod trust;
 
 pub use error::{CertificateError, CertificateProblem, signing_key};

@@ -55,10 +55,10 @@ limits:
   idle_per_endpoint: 256  # per worker
   h2_streams: 128
   # Default: none. Without them a tenant still never gets more than half of what the others leave.
-  per_tenant: {connections: 2000, requests: 5000, requests_per_second: 10000}
-  per_upstream: {connections: 1000}
-  tenants:
-    acme: {per_tenant: {requests: 8000}}
+  # per_tenant: {connections: 2000, requests: 5000, requests_per_second: 10000}
+  # per_upstream: {connections: 1000}
+  # tenants:
+  #   acme: {per_tenant: {requests: 8000}}
 
 upgrades: [websocket, SPDY/3.1]   # kubectl exec uses both
 access_log: true

@@ -137,18 +137,11 @@ impl Admin {
                 &[]
             }
         };
-        for Refused {
-            file,
-            errors,
-            stays,
-        } in refused.iter().take(MAX_TOLD)
-        {
-            let (file, first) = (file.display(), &errors.errors()[0]);
-            let instead = match stays {
-                true => "what was last good of it is in force",
-                false => "nothing of it is in force",
-            };
-            text.push_str(&format!("left out: {file}: {instead}: {first}\n"));
+        for it in refused.iter().take(MAX_TOLD) {
+            let (file, first, served) = (it.file.display(), &it.errors.errors()[0], it.served());
+            text.push_str(&format!(
+                "left out: {file}: {served} is in force: {first}\n"
+            ));
         }
         let more = refused.len().saturating_sub(MAX_TOLD);
         if more > 0 {

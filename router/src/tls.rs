@@ -7,6 +7,7 @@
 mod accept;
 mod certificate;
 mod chain;
+mod choice;
 mod directory;
 mod entry;
 mod error;

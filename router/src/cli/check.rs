@@ -68,10 +68,7 @@ pub(super) fn check(args: &CheckArgs) -> anyhow::Result<u8> {
 /// What a router does with files that are refused.
 pub(super) fn left_out(refused: &[Refused]) -> String {
     let line = |it: &Refused| {
-        let instead = match it.stays {
-            true => "what was last good of it",
-            false => "nothing of it",
-        };
+        let instead = it.served();
         format!(
             "left out: {}: `run` serves {instead}, and the other files as they are\n",
             it.file.display()

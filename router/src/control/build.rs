@@ -57,9 +57,20 @@ pub struct Refused {
     pub errors: ConfigErrors,
     /// Whether what was last good of it stays in force; nothing of it is otherwise.
     pub stays: bool,
+    /// A pair whose only fault is a name that another pair holds: it serves its other names.
+    pub partly: bool,
 }
 
 impl Refused {
+    /// What is served in its place, as the subject or object of a sentence.
+    pub fn served(&self) -> &'static str {
+        match (self.partly, self.stays) {
+            (true, _) => "the part of it that is not in conflict",
+            (false, true) => "what was last good of it",
+            (false, false) => "nothing of it",
+        }
+    }
+
     /// The errors of all of them; `None` if there are none.
     pub fn all_errors(refused: &[Self]) -> Option<ConfigErrors> {
         let errors = refused.iter().flat_map(|it| it.errors.errors());
@@ -335,6 +346,7 @@ pub(super) fn merge(
         file: it.file.to_path_buf(),
         errors: it.errors,
         stays: it.stays,
+        partly: false,
     });
     let refused = read.refused.iter().cloned().chain(refused).collect();
     Merged {
@@ -475,7 +487,10 @@ fn certificates(
         files: vec![pair.chain, pair.key],
         digest: pair.digest,
     });
-    let stays = notes.refused.iter().filter(|pair| pair.stays);
+    let stays = notes
+        .refused
+        .iter()
+        .filter(|pair| pair.stays || pair.partly);
     let stays = stays.map(|pair| Unit::as_it_is(pair_unit(&pair.name)));
     let pairs = read.chain(stays).collect();
     let refused = notes.refused.iter().filter_map(|pair| {
@@ -483,6 +498,7 @@ fn certificates(
             file: pair.errors.first()?.file.clone(),
             errors: ConfigErrors::from_errors(pair.errors.iter().map(told).collect())?,
             stays: pair.stays,
+            partly: pair.partly,
         })
     });
     Some(Certificates {

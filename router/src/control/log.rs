@@ -22,7 +22,7 @@ pub(super) fn report(report: &ReloadReport, told: &[String], size: &SnapshotSize
         }
         match stays {
             true => tracing::error!(%file, "refused: what was last good of it stays in force"),
-            false => tracing::error!(%file, "refused: nothing of it is in force"),
+            false => tracing::error!(%file, "refused: {} is in force", refused.served()),
         }
     }
     let more = report.refused.len().saturating_sub(MAX_LOGGED);

@@ -10,7 +10,7 @@ use rustls::SignatureScheme;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::{CertifiedKey, SigningKey};
-use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate};
+use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, ParsedExtension, X509Certificate};
 
 use super::error::{Warning, WarningKind};
 use crate::host::Host;
@@ -42,6 +42,7 @@ pub struct ServedCertificate {
     unusable: Box<[Box<str>]>,
     not_before: i64,
     not_after: i64,
+    issuer: Option<Box<[u8]>>,
     schemes: Box<[SignatureScheme]>,
     key: Arc<CertifiedKey>,
     digest: [u8; 32],
@@ -95,6 +96,28 @@ impl ServedCertificate {
         };
         !host.is_literal()
             && (holds(&self.exact, host.as_bytes()) || holds(&self.wildcards, host.parent()))
+    }
+
+    /// Whether it lists exactly this name: `a.test` or `*.a.test`.
+    pub(super) fn lists(&self, name: &str) -> bool {
+        let (names, name) = match name.strip_prefix("*.") {
+            Some(parent) => (&self.wildcards, parent),
+            None => (&self.exact, name),
+        };
+        names.binary_search_by(|held| (**held).cmp(name)).is_ok()
+    }
+
+    pub(super) fn is_self_signed(&self) -> bool {
+        self.issuer.is_none()
+    }
+
+    /// Whether both name the same CA as their issuer.
+    pub(super) fn has_same_issuer(&self, other: &Self) -> bool {
+        self.issuer.is_some() && self.issuer == other.issuer
+    }
+
+    pub(super) fn not_before(&self) -> i64 {
+        self.not_before
     }
 
     pub(super) fn exact(&self) -> &[Box<str>] {
@@ -200,6 +223,7 @@ impl ServedCertificate {
             unusable: leaf.unusable,
             not_before: leaf.not_before,
             not_after: leaf.not_after,
+            issuer: leaf.issuer,
             schemes: schemes.collect(),
             key: Arc::new(key),
             digest: source.digest(),
@@ -239,6 +263,19 @@ pub(super) fn is_authority(chain: &[u8]) -> Result<bool, CertificateProblem> {
     Ok(certificate.is_ca())
 }
 
+/// The DNS names of the first certificate of a chain file.
+pub(super) fn names_in(chain: &[u8]) -> Option<Vec<String>> {
+    let leaf = Leaf::parse(parse_chain(chain).ok()?.first()?).ok()?;
+    let wildcards = leaf.wildcards.iter().map(|parent| format!("*.{parent}"));
+    Some(
+        leaf.exact
+            .into_iter()
+            .map(String::from)
+            .chain(wildcards)
+            .collect(),
+    )
+}
+
 /// What the store needs from a server's own certificate.
 struct Leaf {
     exact: Box<[Box<str>]>,
@@ -246,6 +283,8 @@ struct Leaf {
     unusable: Box<[Box<str>]>,
     not_before: i64,
     not_after: i64,
+    /// Name and key identifier of the CA; `None` if the certificate is self-signed.
+    issuer: Option<Box<[u8]>>,
 }
 
 impl Leaf {
@@ -286,8 +325,22 @@ impl Leaf {
             unusable: unusable.into(),
             not_before: validity.not_before.timestamp(),
             not_after: validity.not_after.timestamp(),
+            issuer: issuer_of(&certificate),
         })
     }
+}
+
+fn issuer_of(certificate: &X509Certificate<'_>) -> Option<Box<[u8]>> {
+    let issuer = certificate.issuer();
+    if issuer == certificate.subject() {
+        return None;
+    }
+    let mut extensions = certificate.iter_extensions();
+    let key = extensions.find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::AuthorityKeyIdentifier(it) => Some(it.key_identifier.as_ref()?.0),
+        _ => None,
+    });
+    Some([issuer.as_raw(), key.unwrap_or_default()].concat().into())
 }
 
 fn parse_key(

@@ -74,10 +74,11 @@ pub(super) fn pairs(directory: &Path) -> Result<Found, CertificateError> {
 }
 
 fn look_into(folders: &[PathBuf], depth: usize, found: &mut Found) {
-    // certbot keeps what was before in `archive`, and accounts and requests beside it.
-    let live = folders.iter().find(|it| it.ends_with("live"));
-    let only = live.map(std::slice::from_ref);
-    for folder in only.unwrap_or(folders) {
+    let has_live = folders.iter().any(|it| it.ends_with("live"));
+    for folder in folders {
+        if has_live && is_certbots_own(folder) {
+            continue;
+        }
         found.folders.push(folder.clone());
         let name = name_of(folder);
         let entries = match Entries::read(folder) {
@@ -103,9 +104,33 @@ fn look_into(folders: &[PathBuf], depth: usize, found: &mut Found) {
     }
 }
 
+/// Whether a sibling of `live` holds certbot's old certificates, accounts or requests. A directory
+/// with such a name that holds a pair itself is somebody else's.
+fn is_certbots_own(folder: &Path) -> bool {
+    const NAMES: [&str; 6] = [
+        "archive",
+        "accounts",
+        "csr",
+        "keys",
+        "renewal",
+        "renewal-hooks",
+    ];
+    let name = name_of(folder);
+    if !NAMES.contains(&name.as_str()) {
+        return false;
+    }
+    let mut found = Found::default();
+    if let Ok(entries) = Entries::read(folder) {
+        entries.pairs(Some(&name), &mut found);
+    }
+    found.pairs.is_empty()
+}
+
 /// Pairs in folders of one name, or called like a pair beside the folder, get the way to them as
 /// their names.
 fn name_apart(directory: &Path, pairs: &mut [PairFiles]) {
+    // A new pair deeper in the tree must not take the name, and so the history, of another.
+    pairs.sort_by_key(|pair| pair.chain.components().count());
     let mut names = BTreeSet::new();
     for pair in pairs {
         if !names.insert(pair.name.clone()) {

@@ -66,8 +66,8 @@ pub enum WarningKind {
     /// A subject alternative name that no server name can match.
     #[error("names {0:?}, which no client can ask for: ignored")]
     UnusableName(String),
-    /// Another pair with the same kind of key serves this name, because it expires later.
-    #[error("is not served for {name}: {} has the same kind of key and expires later", winner.display())]
+    /// Another pair with the same kind of key serves this name.
+    #[error("is not served for {name} while {} is valid, which has the same kind of key", winner.display())]
     Superseded {
         /// The name both certificates hold.
         name: String,

@@ -1,6 +1,7 @@
 //! All certificates of the edge, by server name.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::thread;
@@ -12,8 +13,9 @@ use config::route::HostMatch;
 use hashbrown::HashMap;
 use rustls::ServerConfig;
 
-use super::certificate::{Algorithm, PairSource, ServedCertificate, is_authority};
+use super::certificate::{PairSource, ServedCertificate, is_authority, names_in};
 use super::chain;
+use super::choice::{ByName, Choices, Conflict, Facts, History, SystemTrust};
 use super::directory::{self, Half, PairFiles};
 use super::entry::CertEntry;
 use super::error::{CertificateErrors, Warning, WarningKind};
@@ -34,6 +36,8 @@ pub struct CertificateStore {
     /// By what follows `*.`.
     wildcards: Names,
     default: Option<Arc<CertEntry>>,
+    /// Pairs, each with a name that it lists and another pair holds.
+    conflicts: BTreeSet<(Box<str>, Box<str>)>,
     /// Exact names by what follows their first dot; made at the first question.
     beneath: OnceLock<HashMap<Box<str>, Vec<Box<str>>, foldhash::fast::RandomState>>,
 }
@@ -62,6 +66,8 @@ pub struct RefusedPair {
     pub errors: Vec<CertificateError>,
     /// Whether what was last good of it is served.
     pub stays: bool,
+    /// Its only fault is a name that another pair holds: it serves its other names.
+    pub partly: bool,
 }
 
 /// Where a pair was read from.
@@ -160,6 +166,7 @@ impl CertificateStore {
                 name: pair.name.clone(),
                 errors,
                 stays: good.is_some(),
+                partly: false,
             });
             good
         };
@@ -226,15 +233,20 @@ impl CertificateStore {
                 None => return Err(notes.into_errors()),
             }
         }
-        notes.refused.sort_by(|a, b| a.name.cmp(&b.name));
+        let recorded = Recorded {
+            earlier,
+            names: RefCell::default(),
+        };
         let store = Self::of(
             certificates,
             foundation,
             default,
             policy,
             previous,
-            &mut notes.warnings,
+            previous.map_or(&recorded, |previous| previous),
+            &mut notes,
         );
+        notes.refused.sort_by(|a, b| a.name.cmp(&b.name));
         Ok((store, notes))
     }
 
@@ -245,9 +257,11 @@ impl CertificateStore {
         default: Option<&str>,
         policy: &TlsPolicy,
         previous: Option<&Self>,
-        warnings: &mut Vec<Warning>,
+        history: &dyn History,
+        notes: &mut LoadNotes,
     ) -> Self {
         let now = unix_time();
+        let warnings = &mut notes.warnings;
         warnings.extend(
             certificates
                 .values()
@@ -259,12 +273,25 @@ impl CertificateStore {
             previous: previous.filter(|previous| previous.policy == *policy),
             entries: HashMap::default(),
         };
+        let mut conflicts = BTreeSet::new();
         let (exact, wildcards, default) = {
-            let mut choices = Choices::of(&certificates, now, warnings);
-            choices.let_wildcards_help();
-            let Choices { exact, wildcards } = choices;
-            let exact = assembly.names(exact, |store| &store.exact);
-            let wildcards = assembly.names(wildcards, |store| &store.wildcards);
+            let system = SystemTrust::new(&foundation.provider);
+            let facts = Facts {
+                history,
+                is_trusted: &|certificate| system.trusts(certificate, now),
+                now,
+            };
+            let choices = Choices::of(certificates.values(), &facts);
+            warnings.extend(choices.warnings);
+            for conflict in choices.conflicts {
+                conflicts.insert((
+                    conflict.challenger.pair().into(),
+                    conflict.name.as_str().into(),
+                ));
+                notes.add_conflict(conflict);
+            }
+            let exact = assembly.names(choices.exact, |store| &store.exact);
+            let wildcards = assembly.names(choices.wildcards, |store| &store.wildcards);
             let default = default
                 .and_then(|pair| certificates.get(pair))
                 .map(|certificate| assembly.default_entry(certificate, &exact, &wildcards));
@@ -278,6 +305,7 @@ impl CertificateStore {
             exact,
             wildcards,
             default,
+            conflicts,
             beneath: OnceLock::new(),
         }
     }
@@ -365,6 +393,28 @@ enum Loaded {
 type LoadResult = Result<Loaded, Vec<CertificateError>>;
 
 impl LoadNotes {
+    fn add_conflict(&mut self, conflict: Conflict<'_>) {
+        let (name, holder) = (conflict.name, conflict.holder.file().into());
+        let error = CertificateError {
+            file: conflict.challenger.file().into(),
+            problem: match conflict.by_wildcard {
+                true => CertificateProblem::NameUnderWildcard { name, holder },
+                false => CertificateProblem::NameTaken { name, holder },
+            },
+        };
+        let pair = conflict.challenger.pair();
+        if let Some(refused) = self.refused.iter_mut().find(|it| it.name == pair) {
+            return refused.errors.push(error);
+        }
+        self.read.retain(|it| it.name != pair);
+        self.refused.push(RefusedPair {
+            name: pair.to_owned(),
+            errors: vec![error],
+            stays: false,
+            partly: true,
+        });
+    }
+
     fn into_errors(self) -> CertificateErrors {
         let errors = self.refused.into_iter().flat_map(|pair| pair.errors);
         let mut errors: Vec<_> = errors.collect();
@@ -478,88 +528,39 @@ fn load_pair(
     }
 }
 
-/// The certificates of each name, at most one per kind of key, preferred first; for an exact name
-/// those of its wildcard follow.
-#[derive(Default)]
-struct Choices<'a> {
-    exact: ByName<'a>,
-    wildcards: ByName<'a>,
-}
-
-type ByName<'a> = HashMap<&'a str, Vec<&'a Arc<ServedCertificate>>, foldhash::fast::RandomState>;
-
-impl<'a> Choices<'a> {
-    fn of(
-        certificates: &'a BTreeMap<Box<str>, Arc<ServedCertificate>>,
-        now: i64,
-        warnings: &mut Vec<Warning>,
-    ) -> Self {
-        let mut choices = Self::default();
-        for certificate in certificates.values() {
-            for name in certificate.exact() {
-                let rivals = choices.exact.entry(name).or_default();
-                add(rivals, certificate, now, &|| name.to_string(), warnings);
-            }
-            for parent in certificate.wildcards() {
-                let rivals = choices.wildcards.entry(parent).or_default();
-                add(
-                    rivals,
-                    certificate,
-                    now,
-                    &|| format!("*.{parent}"),
-                    warnings,
-                );
-            }
-        }
-        choices
+impl History for CertificateStore {
+    fn held(&self, pair: &str, name: &str) -> bool {
+        self.certificates.get(pair).is_some_and(|it| it.lists(name))
+            && !self.conflicts.contains(&(pair.into(), name.into()))
     }
 
-    /// Whoever cannot use a name's own certificate, or comes when it has expired, is shown one that
-    /// holds the name by a wildcard.
-    fn let_wildcards_help(&mut self) {
-        for (name, certificates) in &mut self.exact {
-            let parent = name.split_once('.').map_or("", |(_, parent)| parent);
-            for &wildcard in self.wildcards.get(parent).into_iter().flatten() {
-                let is_as_good = |own: &&Arc<ServedCertificate>| {
-                    own.kind() == wildcard.kind() && own.outlives(wildcard)
-                };
-                if !certificates.iter().any(is_as_good) {
-                    certificates.push(wildcard);
-                }
-            }
-        }
+    fn served(&self, name: &str) -> &[Arc<ServedCertificate>] {
+        let entry = match name.strip_prefix("*.") {
+            Some(parent) => self.wildcards.get(parent),
+            None => self.exact.get(name),
+        };
+        entry.map_or(&[], |entry| entry.certificates())
     }
 }
 
-/// Adds a certificate to those of a name, or lets the better one of the same kind of key stay: the
-/// one that is valid now, then the one that expires last, then the last in the order of pairs.
-fn add<'a>(
-    rivals: &mut Vec<&'a Arc<ServedCertificate>>,
-    certificate: &'a Arc<ServedCertificate>,
-    now: i64,
-    name: &dyn Fn() -> String,
-    warnings: &mut Vec<Warning>,
-) {
-    let kind: (Algorithm, u16) = certificate.kind();
-    match rivals.binary_search_by_key(&kind, |rival| rival.kind()) {
-        Err(at) => rivals.insert(at, certificate),
-        Ok(at) => {
-            let rank = |it: &ServedCertificate| (it.is_valid_at(now), it.not_after());
-            let (winner, loser) = if rank(certificate) >= rank(rivals[at]) {
-                (certificate, rivals[at])
-            } else {
-                (rivals[at], certificate)
-            };
-            rivals[at] = winner;
-            let kind = WarningKind::Superseded {
-                name: name(),
-                winner: winner.file().into(),
-            };
-            warnings.push(Warning {
-                file: loser.file().into(),
-                kind,
-            });
-        }
+/// The pairs that an earlier process recorded as good. A pair in conflict is never recorded.
+struct Recorded<'a> {
+    earlier: Earlier<'a>,
+    names: RefCell<BTreeMap<Box<str>, Vec<String>>>,
+}
+
+impl History for Recorded<'_> {
+    fn held(&self, pair: &str, name: &str) -> bool {
+        let read = || names_in(&(self.earlier)(pair)?.0);
+        let mut names = self.names.borrow_mut();
+        let names = names
+            .entry(pair.into())
+            .or_insert_with(|| read().unwrap_or_default());
+        names.iter().any(|held| held == name)
+    }
+
+    fn served(&self, _: &str) -> &[Arc<ServedCertificate>] {
+        &[]
     }
 }
 
@@ -629,10 +630,14 @@ impl Assembly<'_> {
         first(certificate.exact(), exact)
             .or_else(|| first(certificate.wildcards(), wildcards))
             .filter(|entry| {
-                entry
-                    .certificates()
+                let is_peer = |it: &Arc<ServedCertificate>| {
+                    it.kind() != certificate.kind() || it.names().eq(certificate.names())
+                };
+                let certificates = entry.certificates();
+                let at = certificates
                     .iter()
-                    .any(|it| Arc::ptr_eq(it, certificate))
+                    .position(|it| Arc::ptr_eq(it, certificate));
+                at.is_some_and(|at| certificates[..at].iter().all(is_peer))
             })
             .unwrap_or_else(|| {
                 let before = self.previous.and_then(|previous| previous.default.as_ref());

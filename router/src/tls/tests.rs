@@ -3,6 +3,7 @@
 mod beside_wildcards;
 mod certificates;
 mod clients;
+mod conflicts;
 mod handshake;
 mod layouts;
 mod pairs;

@@ -50,7 +50,14 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        either!(self, s => Pin::new(s).poll_read(cx, buf))
+        match either!(self, s => Pin::new(s).poll_read(cx, buf)) {
+            // Many servers close without close_notify. As in NGINX, that is an ordinary end of the
+            // stream: HTTP's own framing tells whether the response is complete.
+            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Poll::Ready(Ok(()))
+            }
+            other => other,
+        }
     }
 }
 

@@ -26,6 +26,7 @@ mod streaming;
 mod targets;
 mod tenant_limits;
 mod tls;
+mod tls_endpoints;
 mod two_routers;
 mod upgrade;
 mod upstream_answers;

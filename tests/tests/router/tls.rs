@@ -1,7 +1,8 @@
 //! The handshake: versions, ALPN, which certificate, key exchange.
 
-use harness::ca::KeyKind;
+use harness::ca::{Ca, KeyKind};
 use harness::clients::http1::TlsClient;
+use harness::edge::router::tool;
 use harness::edge::{Edge, HOST, Upstream, route_file};
 use harness::servers::backend::{Backend, OK};
 use harness::tool::{Output, Tool};
@@ -375,4 +376,33 @@ fn what_is_not_tls_is_turned_away() {
     assert_eq!(backend.connections(), 0);
     let tls = TlsClient::new(&edge.ca, &["http/1.1"]);
     assert!(tls.connect(edge.https[0], HOST).is_ok());
+}
+
+#[test]
+fn a_certificate_from_another_ca_takes_no_name_even_after_a_restart() {
+    let edge = Edge::with_backend("tls-conflict", 9001).unwrap();
+    let _backend = Backend::answering(edge.port(9001), OK).unwrap();
+    let mut router = edge.start().unwrap();
+    let other = Ca::new("tenant's own").unwrap();
+    let leaf = other.issue(&["dev.test", HOST], KeyKind::Ecdsa).unwrap();
+    leaf.write(&edge.folder().join("certs"), "z-tenant")
+        .unwrap();
+    router.reload();
+    router.wait_for_metric("router_certificates ", 2).unwrap();
+    edge.connect(HOST).unwrap();
+    router
+        .wait_for_log(&["z-tenant.crt", "another issuer"])
+        .unwrap();
+    drop(router);
+
+    let configuration = edge.configuration();
+    let check = tool(&["check", "--config", configuration.to_str().unwrap()]);
+    let check = check.unwrap().run().unwrap();
+    assert!(
+        !check.status.success() && check.stderr.contains(HOST),
+        "{}",
+        check.stderr
+    );
+    let _router = edge.start().unwrap();
+    edge.connect(HOST).unwrap();
 }

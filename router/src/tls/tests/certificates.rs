@@ -108,22 +108,23 @@ fn of_two_with_the_same_kind_of_key_the_one_that_expires_last_serves() {
     let (store, warnings) = directory.try_load(None).expect("valid pairs");
     assert_eq!(
         selected(&store, Some("x.test")),
-        Some(vec!["a-new".to_owned()])
+        Some(vec!["c-future".to_owned(), "a-new".to_owned()])
     );
     assert_eq!(
         selected(&store, Some("y.test")),
         Some(vec!["b-old".to_owned()])
     );
-    for loser in ["b-old.crt", "c-future.crt"] {
-        let superseded = warnings.iter().any(|warning| {
-            warning.file == directory.file(loser)
-                && warning.kind
-                    == WarningKind::Superseded {
-                        name: "x.test".into(),
-                        winner: directory.file("a-new.crt"),
-                    }
-        });
-        assert!(superseded, "{loser}: {warnings:?}");
+    let superseded = WarningKind::Superseded {
+        name: "x.test".into(),
+        winner: directory.file("a-new.crt"),
+    };
+    let is_reported =
+        |it: &crate::tls::Warning| it.file == directory.file("b-old.crt") && it.kind == superseded;
+    assert!(warnings.iter().any(is_reported), "{warnings:?}");
+    let entry = store.select(Some("x.test")).expect("an entry");
+    for (year, pair) in [(2030, "a-new"), (2090, "c-future"), (2094, "c-future")] {
+        let shown = entry.for_any_client((year - 1970) * 31_557_600);
+        assert_eq!(shown.certificates()[0].pair(), pair, "in {year}");
     }
 }
 

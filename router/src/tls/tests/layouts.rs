@@ -219,3 +219,27 @@ fn a_leaf_without_its_intermediate_is_told() {
         assert_eq!(told, usize::from(is_told));
     }
 }
+
+#[test]
+fn a_directory_named_live_hides_only_what_certbot_keeps_beside_it() {
+    let directory = Directory::new();
+    for (host, chain, key) in [
+        (
+            "a.test",
+            "live/a.test/fullchain.pem",
+            "live/a.test/privkey.pem",
+        ),
+        (
+            "old.test",
+            "archive/old.test/fullchain1.pem",
+            "archive/old.test/privkey1.pem",
+        ),
+        ("b.test", "shop/tls.crt", "shop/tls.key"),
+        ("c.test", "accounts/tls.crt", "accounts/tls.key"),
+    ] {
+        write(&directory, host, chain, key);
+    }
+    let (store, _) = load(&directory);
+    let pairs: Vec<_> = store.iter().map(|it| it.pair()).collect();
+    assert_eq!(pairs, ["a.test", "accounts", "shop"]);
+}

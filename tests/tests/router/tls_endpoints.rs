@@ -1,0 +1,123 @@
+//! TLS endpoints as they are found in practice: old certificates, no close_notify.
+
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+
+use harness::clients::http1::Response;
+use harness::edge::{Edge, HOST, Upstream, route_file};
+use harness::tool::Tool;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::{TLS12, TLS13};
+use rustls::{ServerConfig, ServerConnection, StreamOwned, SupportedProtocolVersion};
+
+const UNVERIFIED: &str = "verify: insecure-accept-any-certificate";
+
+/// Writes `NAME.crt`, a self-signed X.509 version 1 certificate for `back.test`, and `NAME.key`.
+fn version_1(directory: &Path, name: &str) {
+    let openssl = |line: &str| {
+        Tool::new("openssl")
+            .args(line.split(' '))
+            .folder(directory)
+            .succeed()
+    };
+    let key = format!(
+        "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key -subj /CN=back.test"
+    );
+    // OpenSSL 3.2 added the option, and made version 3 the default.
+    if openssl(&format!(
+        "req -x509v1 -config /dev/null {key} -out {name}.crt"
+    ))
+    .is_err()
+    {
+        openssl(&format!("req {key} -out csr")).unwrap();
+        openssl(&format!(
+            "x509 -req -in csr -signkey {name}.key -out {name}.crt"
+        ))
+        .unwrap();
+    }
+    let text = openssl(&format!("x509 -in {name}.crt -noout -text")).unwrap();
+    assert!(text.contains("Version: 1 "), "{text}");
+}
+
+/// One request through the router to an endpoint that signs with `key`, sends `response` and closes
+/// its socket without close_notify.
+#[expect(clippy::disallowed_methods, reason = "openssl writes the files")]
+fn fetch(
+    trust: &str,
+    version: &'static SupportedProtocolVersion,
+    key: &str,
+    response: &'static str,
+) -> anyhow::Result<Response> {
+    let edge = Edge::with_backend("tls-endpoint", 9001).unwrap();
+    version_1(edge.folder(), "back");
+    version_1(edge.folder(), "other");
+    let upstream = Upstream {
+        tls: Some(format!("{{server_name: back.test, {trust}}}")),
+        ..Upstream::plain("web", &[edge.port(9001)])
+    };
+    edge.routes("acme", &route_file("acme", &[upstream], &[(HOST, "web")]))
+        .unwrap();
+
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let chain = CertificateDer::from_pem_file(edge.folder().join("back.crt")).unwrap();
+    let key = PrivateKeyDer::from_pem_file(edge.folder().join(key)).unwrap();
+    let key = provider.key_provider.load_private_key(key).unwrap();
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[version])
+        .unwrap()
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(
+            vec![chain],
+            key,
+        ))));
+    let listener = TcpListener::bind(edge.port(9001)).unwrap();
+    thread::spawn(move || {
+        let connection = ServerConnection::new(Arc::new(config)).unwrap();
+        let mut stream = StreamOwned::new(connection, listener.accept()?.0);
+        let (mut head, mut byte) = (Vec::new(), [0]);
+        while !head.ends_with(b"\r\n\r\n") {
+            stream.read_exact(&mut byte)?;
+            head.extend(byte);
+        }
+        stream.write_all(response.as_bytes())?;
+        stream.flush()
+    });
+    let _router = edge.start().unwrap();
+    crate::tenant_limits::send(&edge, HOST, "/").response("GET")
+}
+
+#[test]
+fn a_version_1_certificate_works_unverified_or_pinned_and_must_own_its_key() {
+    let ok = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
+    for version in [&TLS12, &TLS13] {
+        for trust in [UNVERIFIED, "ca: ../back.crt"] {
+            for (key, status) in [("back.key", 200), ("other.key", 503)] {
+                let response = fetch(trust, version, key, ok).unwrap();
+                assert_eq!(response.status, status, "{version:?}, {trust}, {key}");
+            }
+        }
+    }
+}
+
+#[test]
+fn without_close_notify_the_framing_decides_whether_a_response_is_complete() {
+    let until_close = fetch(
+        UNVERIFIED,
+        &TLS13,
+        "back.key",
+        "HTTP/1.1 200 OK\r\n\r\nall of it",
+    );
+    assert_eq!(until_close.unwrap().body, b"all of it");
+    for cut in [
+        "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nall",
+        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nall\r\n",
+    ] {
+        let response = fetch(UNVERIFIED, &TLS13, "back.key", cut);
+        assert!(!response.is_ok_and(|it| it.status == 200), "{cut:?}");
+    }
+}
