@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::connection::Question;
 use super::{Answer, Client, ClientError, DEADLINE, Events, MAX_ANSWER, MAX_LIST, tag_of};
+use crate::limits::{LimitsPage, LimitsSpec, TenantLimits};
 use crate::types::{
     Announced, Announcement, Health, HostCoverage, Instance, Instances, NewToken, Revoked, Route,
     RouteSpec, Routes, Token, TokenSpec, Tokens, Zone, ZonePut, ZoneSpec, ZoneTaken, Zones,
@@ -59,6 +60,31 @@ impl Client {
         let path = instance_path(tenant, instance);
         let question = with_body(Method::PUT, path, announcement);
         self.json(question, MAX_ANSWER, deadline).await
+    }
+
+    /// Asks whether an announcement would be accepted, and changes nothing. A registry that is too
+    /// old for dry runs has no objection.
+    pub async fn check_announcement(
+        &self,
+        tenant: &str,
+        instance: &str,
+        announcement: &Announcement,
+    ) -> Result<(), ClientError> {
+        let path = query(
+            &instance_path(tenant, instance),
+            &[("dry_run", Some("true"))],
+        );
+        let question = with_body(Method::PUT, path, announcement);
+        let rejects_the_query = |error: &ClientError| {
+            let problem = error.problem();
+            problem.is_some_and(|it| {
+                it.status == StatusCode::BAD_REQUEST && it.detail.starts_with("query:")
+            })
+        };
+        match self.call(question, MAX_ANSWER, DEADLINE).await {
+            Err(error) if !rejects_the_query(&error) => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Withdraws everything of an instance; fine if there is nothing.
@@ -160,6 +186,34 @@ impl Client {
         let mut question = plain(Method::DELETE, zone_path(tenant, pattern, evict));
         question.fields.extend(self.field_of(precondition)?);
         self.json(question, MAX_ANSWER, DEADLINE).await
+    }
+
+    /// The traffic limits of every tenant that the caller may see, or one tenant's.
+    pub async fn limits(&self, tenant: Option<&str>) -> Result<Vec<TenantLimits>, ClientError> {
+        self.pages("/v1/limits", tenant, |page: LimitsPage| {
+            (page.limits, page.next)
+        })
+        .await
+    }
+
+    /// Replaces the traffic limits of a tenant.
+    pub async fn put_limits(
+        &self,
+        tenant: &str,
+        limits: &LimitsSpec,
+    ) -> Result<TenantLimits, ClientError> {
+        let question = with_body(
+            Method::PUT,
+            format!("/v1/limits/{}", encoded(tenant)),
+            limits,
+        );
+        self.json(question, MAX_ANSWER, DEADLINE).await
+    }
+
+    /// Removes the traffic limits of a tenant; fine if it has none.
+    pub async fn delete_limits(&self, tenant: &str) -> Result<(), ClientError> {
+        let question = plain(Method::DELETE, format!("/v1/limits/{}", encoded(tenant)));
+        self.call(question, MAX_ANSWER, DEADLINE).await.map(drop)
     }
 
     /// Every token, or one tenant's, without their secrets.

@@ -15,6 +15,7 @@ mod events;
 mod first_answer;
 pub mod hex;
 pub mod jitter;
+pub mod limits;
 pub mod named;
 pub mod reason;
 mod runtime;

@@ -10,6 +10,7 @@ pub mod extract;
 mod health;
 mod hosts;
 mod instances;
+mod limits;
 mod pages;
 mod queries;
 mod responses;
@@ -101,6 +102,7 @@ fn parts() -> OpenApiRouter<Arc<Api>> {
             (name = "instances", description = "What registrars announce"),
             (name = "routes", description = "Routes, as routers follow them"),
             (name = "zones", description = "Names and addresses that operators lease to tenants"),
+            (name = "limits", description = "Traffic limits that operators set for tenants"),
             (name = "tokens", description = "What proves a tenant"),
             (name = "about", description = "The registry itself"),
         )
@@ -129,6 +131,8 @@ fn parts() -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(instances::put, instances::delete))
         .routes(routes!(zones::list))
         .routes(routes!(zones::get, zones::put, zones::delete))
+        .routes(routes!(limits::list))
+        .routes(routes!(limits::put, limits::delete))
         .routes(routes!(tokens::list, tokens::create))
         .routes(routes!(tokens::revoke))
         .routes(routes!(health::health))

@@ -2,8 +2,10 @@
 //! between. The decisions are pure and stand beside the call that makes them.
 
 mod announce;
+mod dry_run;
 mod evict;
 mod group;
+mod limits;
 mod part;
 mod queue;
 mod quota;
@@ -28,7 +30,9 @@ use super::view::View;
 use crate::problem::{Problem, reason};
 
 pub use announce::{Announce, announce, digest_of, withdraw};
+pub use dry_run::dry_run;
 pub use evict::Evicted;
+pub use limits::set_limits;
 pub use queue::Queue;
 pub use quota::Quota;
 pub use routes::{Expect, PutRoute, RoutePut, delete_route, etag, put_route, represent};

@@ -40,10 +40,17 @@ pub fn check(config: &RegistryConfig) -> Result<(), Unusable> {
     if let Some(api) = &config.api {
         server::check(api)?;
         if let Some(file) = &api.audit_log {
+            if file.metadata().is_ok_and(|it| !it.is_file()) {
+                return Err(Unusable::Writing {
+                    field: "registry.api.audit_log",
+                    path: file.clone(),
+                    error: io::Error::other("is not a regular file"),
+                });
+            }
             let made = if file.exists() {
                 Some(file.as_path())
             } else {
-                file.parent()
+                file.parent().filter(|it| !it.as_os_str().is_empty())
             };
             may_write("registry.api.audit_log", made.unwrap_or(Path::new(".")))?;
         }

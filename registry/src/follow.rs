@@ -13,7 +13,7 @@
 //! slow, or another one than before ([`super::store_id`]) changes nothing. One that was restored from a
 //! backup is listed anew.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use super::keys::{STORE_ID, parse_store_id};
 use super::last_known::{Keeper, LastKnown};
-use super::record::TicketSecrets;
+use super::record::{Limits, TicketSecrets};
 use super::route::{RegistryRoute, RouteChange};
 use super::shared::RouteRegistry;
 use super::store::{Batch, Committed, Listing, Range, Revision, StoreError};
@@ -50,6 +50,8 @@ pub trait Publish: Send + 'static {
     fn routes(&mut self, update: RegistryUpdate);
     /// The secrets of session tickets have changed, or are no longer young.
     fn tickets(&mut self, secrets: Option<&TicketSecrets>, fresh: bool);
+    /// The traffic limits of a tenant have changed; these are all of them.
+    fn limits(&mut self, _: &BTreeMap<Arc<str>, Limits>) {}
     /// The store can be reached or not.
     fn reachable(&mut self, reachable: bool);
     /// Everything up to this revision was taken in.
@@ -326,7 +328,11 @@ impl<P: Publish> Follower<P> {
             drop(view);
             self.publish.tickets(secrets.as_ref(), fresh);
         }
-        if (changes.tickets || changes.store_id || !changes.hosts.is_empty())
+        if changes.limits {
+            let limits = self.registry.view().limits().clone();
+            self.publish.limits(&limits);
+        }
+        if (changes.tickets || changes.limits || changes.store_id || !changes.hosts.is_empty())
             && let Some(keeper) = &self.keeper
         {
             keeper.changed();

@@ -8,6 +8,7 @@
 //! route/<reversed rule>/<tenant>/<source>   RouteSource   source: an instance, or @api
 //! instance/<tenant>/<instance>              Instance
 //! zone/<tenant>/<reversed pattern>          Zone
+//! limits/<tenant>                           Limits
 //! token/<id>                                Token
 //! ticket/secrets                            TicketSecrets
 //! ticket/fresh                              nothing; while it is there, the secrets are young
@@ -63,6 +64,8 @@ pub enum Key<'a> {
         /// The names it covers, as in a host rule.
         pattern: HostMatch,
     },
+    /// The traffic limits of a tenant.
+    Limits(&'a str),
     /// A token.
     Token(&'a str),
     /// [`TICKET_SECRETS`].
@@ -100,6 +103,7 @@ impl<'a> Key<'a> {
                 let pattern = HostMatch::parse(&reversed(pattern)).ok()?;
                 Some(Self::Zone { tenant, pattern })
             }
+            "limits" => Some(Self::Limits(rest)),
             "token" => Some(Self::Token(rest)),
             _ if key == TICKET_SECRETS => Some(Self::TicketSecrets),
             _ if key == TICKET_FRESH => Some(Self::TicketFresh),
@@ -146,6 +150,12 @@ pub fn instance(tenant: &str, instance: &str) -> String {
 #[must_use]
 pub fn zone(tenant: &str, pattern: &HostMatch) -> String {
     format!("zone/{tenant}/{}", reversed(&pattern.to_string()))
+}
+
+/// The traffic limits of a tenant.
+#[must_use]
+pub fn limits(tenant: &str) -> String {
+    format!("limits/{tenant}")
 }
 
 /// A token.

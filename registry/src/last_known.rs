@@ -181,6 +181,9 @@ fn write(folder: &Path, registry: &RouteRegistry) -> io::Result<()> {
             None => break,
         }
     }
+    let limits = registry.view().kept_limits();
+    head.records += limits.len();
+    write_records(&mut out, &limits)?;
     let tickets = registry.view().kept_tickets();
     head.records += usize::from(tickets.is_some());
     write_records(&mut out, tickets.as_slice())?;

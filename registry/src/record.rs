@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use config::net::IpRange;
 // As the API has them: what is stored of them has to stay readable.
+use registry_client::limits::Traffic;
 use registry_client::tolerant;
 pub use registry_client::types::{Check, Pattern, Protocol, Scope, Tls, Trust};
 use serde::{Deserialize, Serialize};
@@ -93,6 +94,15 @@ pub struct Zone {
     /// Whether zones of other tenants may overlap with this one; inside, who claims first holds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub shared: bool,
+}
+
+/// The traffic limits that the operator has set for a tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limits {
+    /// For all of its routes together.
+    pub per_tenant: Traffic,
+    /// For each of its routes.
+    pub per_upstream: Traffic,
 }
 
 /// A bearer token; the token itself is not kept.

@@ -15,7 +15,7 @@ use config::route::HostMatch;
 use registry_client::hex::to_hex;
 
 use super::keys::{self, Key};
-use super::record::{Instance, RouteSource, TicketSecrets, Tls, Token, Trust, Zone};
+use super::record::{Instance, Limits, RouteSource, TicketSecrets, Tls, Token, Trust, Zone};
 use super::route::{RegistryRoute, RouteChange};
 use super::store::{Batch, Event, KeyValue, LeaseId, Revision};
 pub use host_key::HostKey;
@@ -39,6 +39,7 @@ pub struct View {
     zones: BTreeMap<Arc<str>, BTreeMap<HostMatch, ZoneEntry>>,
     /// Tenants whose zones changed, or may have, since they were last asked for.
     rezoned: BTreeSet<Arc<str>>,
+    limits: BTreeMap<Arc<str>, Limits>,
     tokens: BTreeMap<String, Token>,
     tickets: Option<TicketSecrets>,
     tickets_fresh: bool,
@@ -84,6 +85,8 @@ pub struct Changes {
     pub hosts: BTreeSet<HostKey>,
     /// Whether the ticket secrets, or their being fresh, changed.
     pub tickets: bool,
+    /// Whether the limits of a tenant changed.
+    pub limits: bool,
     /// Whether the store's name changed.
     pub store_id: bool,
 }
@@ -261,6 +264,11 @@ impl View {
         std::mem::take(&mut self.rezoned)
     }
 
+    /// Traffic limits, by tenant.
+    pub fn limits(&self) -> &BTreeMap<Arc<str>, Limits> {
+        &self.limits
+    }
+
     /// Tokens in order after an id.
     pub fn tokens_after(&self, after: Option<&str>) -> impl Iterator<Item = (&str, &Token)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -344,6 +352,18 @@ impl View {
     }
 
     /// See [`View::kept_routes`].
+    pub fn kept_limits(&self) -> Vec<KeyValue> {
+        let record = |(tenant, limits): (&Arc<str>, &Limits)| KeyValue {
+            key: keys::limits(tenant),
+            value: serde_json::to_vec(limits).expect("limits are JSON").into(),
+            created: self.revision,
+            modified: self.revision,
+            lease: None,
+        };
+        self.limits.iter().map(record).collect()
+    }
+
+    /// See [`View::kept_routes`].
     pub fn kept_tickets(&self) -> Option<KeyValue> {
         self.tickets.as_ref().map(|secrets| KeyValue {
             key: keys::TICKET_SECRETS.to_owned(),
@@ -381,6 +401,10 @@ impl View {
                 let zone = ZoneEntry { record, modified };
                 self.rezoned.insert(Arc::clone(&tenant));
                 self.zones.entry(tenant).or_default().insert(pattern, zone);
+            }),
+            Some(Key::Limits(tenant)) => parse(&entry).map(|limits| {
+                changes.limits = true;
+                self.limits.insert(tenant.into(), limits);
             }),
             Some(Key::Token(id)) => parse(&entry).map(|token| {
                 self.tokens.insert(id.to_owned(), token);
@@ -486,6 +510,7 @@ impl View {
                 let tenant = self.name(tenant);
                 self.rezoned.insert(tenant);
             }
+            Some(Key::Limits(tenant)) => changes.limits |= self.limits.remove(tenant).is_some(),
             Some(Key::Token(id)) => {
                 self.tokens.remove(id);
             }

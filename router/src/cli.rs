@@ -263,6 +263,6 @@ mod tests {
             Cli::try_parse_from(std::iter::once("router").chain(words)).unwrap();
             count += 1;
         }
-        assert_eq!(count, 17);
+        assert_eq!(count, 18);
     }
 }

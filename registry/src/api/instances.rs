@@ -16,7 +16,7 @@ use super::Api;
 use super::conditions::Unconditional;
 use super::extract::{Json, NoQuery, Path, Query};
 use super::pages::Page;
-use super::queries::ListQuery;
+use super::queries::{DryRunQuery, ListQuery};
 use super::responses::{Always, ForNames};
 use super::valid;
 use crate::auth::Caller;
@@ -88,7 +88,7 @@ pub(super) struct InstancesPage {
 /// The same again renews it; anything else replaces it, so that a route that is left out is
 /// withdrawn. If one route is refused, all are, and `host` says which one it was.
 #[utoipa::path(put, path = "/v1/tenants/{tenant}/instances/{instance}", tag = "instances",
-    params(("tenant" = String, Path, example = "acme"), ("instance" = String, Path, example = "worker-1")),
+    params(("tenant" = String, Path, example = "acme"), ("instance" = String, Path, example = "worker-1"), DryRunQuery),
     request_body = Announcement,
     responses((status = 200, body = Announced), ForNames, Always))]
 pub(super) async fn put(
@@ -96,7 +96,7 @@ pub(super) async fn put(
     Extension(caller): Extension<Caller>,
     Path((tenant, instance)): Path<(String, String)>,
     _: Unconditional,
-    _: NoQuery,
+    Query(query): Query<DryRunQuery>,
     Json(announcement): Json<Announcement>,
 ) -> Result<Response, Problem> {
     let request = Announce {
@@ -111,6 +111,10 @@ pub(super) async fn put(
     valid::in_scope(&caller, |scope| {
         scope::announces(scope, &request.instance, &request.routes)
     })?;
+    if query.dry_run == Some(true) {
+        let judged = change::dry_run(&api.registry, &*api.files, &request).await?;
+        return Ok((Extension(Unchanged), Json(judged)).into_response());
+    }
     let (owner, name) = (request.tenant.as_str().into(), request.instance.clone());
     let hosts = request.routes.iter().map(|(host, _)| host.to_string());
     let endpoints: BTreeSet<SocketAddr> = request

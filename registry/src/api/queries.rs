@@ -40,6 +40,16 @@ pub(super) struct EvictQuery {
     pub evict: Option<bool>,
 }
 
+/// What an announcement takes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct DryRunQuery {
+    /// Validate the announcement and return the same errors, but change nothing.
+    #[param(default = false)]
+    pub dry_run: Option<bool>,
+}
+
 /// What the revocation of a token takes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

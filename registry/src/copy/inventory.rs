@@ -14,6 +14,8 @@ pub struct Inventory {
     pub zones: usize,
     /// Tenants' tokens.
     pub tokens: usize,
+    /// Tenants with traffic limits.
+    pub limits: usize,
     /// Rules with a route.
     pub routes: usize,
     /// Registrars that announce.
@@ -31,6 +33,7 @@ pub fn inventory<'a>(keys: impl IntoIterator<Item = &'a str>) -> Inventory {
             Some(Key::Instance { .. }) => found.instances += 1,
             Some(Key::Zone { .. }) => found.zones += 1,
             Some(Key::Token(_)) => found.tokens += 1,
+            Some(Key::Limits(_)) => found.limits += 1,
             None => found.others += 1,
             Some(Key::TicketSecrets | Key::TicketFresh | Key::StoreId | Key::StoreFormat) => {}
         }
@@ -52,6 +55,7 @@ impl fmt::Display for Inventory {
         let kinds = [
             (self.zones, "zone"),
             (self.tokens, "token"),
+            (self.limits, "tenant limit"),
             (self.routes, "route"),
             (self.instances, "instance"),
             (self.others, "newer record"),

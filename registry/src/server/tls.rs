@@ -143,17 +143,17 @@ impl ApiTls {
 }
 
 impl Files {
-    fn read(&self) -> Result<Contents, CertificateError> {
+    fn read(&self) -> Result<Contents, ApiTlsError> {
         let read = |file: &Option<PathBuf>, most| {
             let file = file.as_deref();
-            file.map(|file| read_up_to(file, most).map_err(blame(file)))
+            file.map(|file| read_up_to(file, most).map_err(|it| blame(file)(it).to_string()))
                 .transpose()
         };
         Ok(Contents {
             chain: read_chain(&self.certificate).map_err(blame(&self.certificate))?,
             key: read_key(&self.key).map_err(blame(&self.key))?,
-            client_ca: read(&self.client_ca, MAX_FILE)?,
-            client_crl: read(&self.client_crl, MOST_REVOKED)?,
+            client_ca: read(&self.client_ca, MAX_FILE).map_err(ApiTlsError::Authorities)?,
+            client_crl: read(&self.client_crl, MOST_REVOKED).map_err(ApiTlsError::Revocation)?,
         })
     }
 

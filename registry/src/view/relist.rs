@@ -45,6 +45,7 @@ impl View {
     fn replace(&mut self, mut fresh: Self, changes: &mut Changes) -> Self {
         changes.tickets =
             (&fresh.tickets, fresh.tickets_fresh) != (&self.tickets, self.tickets_fresh);
+        changes.limits = fresh.limits != self.limits;
         changes.store_id = fresh.store_id != self.store_id;
         fresh.listed = self.listed + 1;
         fresh.void = match fresh.revision < self.revision {

@@ -27,7 +27,7 @@ pub(super) struct AnnounceArgs {
     )]
     config: PathBuf,
     /// Announce nothing: make every check once, ask every registry for its health and whether it
-    /// takes the credential, print what was found, and end; with 1 unless all is well
+    /// would accept the credential and the routes, print what was found, and end; with 1 unless all is well
     #[arg(long, group = "single")]
     check: bool,
     /// Check and announce a single time, print what happened, and end; with 1 unless every route is

@@ -74,15 +74,25 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<u8> {
             return Err(WrongUsage(text).into());
         }
     }
-    let Some(built) = complete(file, args.host.as_ref(), SystemTime::now(), &mut made)? else {
+    let completed = complete(file, args.host.as_ref(), SystemTime::now(), &mut made);
+    let built = completed.as_ref().ok().and_then(Option::as_ref);
+    let registry = built.and_then(|it| it.router.registry.as_ref());
+    let missing = registry.and_then(|it| registry::check::check(it).err());
+    if args.json && (built.is_some() || !made.is_empty()) {
+        output::print(&(serde_json::to_string_pretty(&made)? + "\n"))?;
+    } else if !made.is_empty() || (built.is_some() && missing.is_none()) {
+        output::print(&told(&made))?;
+    }
+    if let Some(missing) = missing {
+        output::complain(&format!(
+            "warning: {missing}\nhelp: provide it yourself, or remove its field from {}\n",
+            file.display()
+        ));
+    }
+    let Some(built) = completed? else {
         return Ok(FAILED);
     };
     let is_complete = built.refused.is_empty();
-    output::print(&if args.json {
-        serde_json::to_string_pretty(&made)? + "\n"
-    } else {
-        told(&made)
-    })?;
     if let (true, false, Some((host, _))) = (is_complete, args.json, route) {
         output::print(&next_steps(file, &built.router, host))?;
     }
@@ -116,6 +126,7 @@ fn complete(
         authority.serve_registry(api, made)?;
         if let Some(operators) = api.operators.as_deref().filter(|it| !it.exists()) {
             let place = operators.with_file_name(format!("{OPERATOR}.token"));
+            parent_folder(operators)?;
             let (_, token) = create_operator(OPERATOR, operators)?;
             write_owners(&place, &format!("{token}\n"))?;
             made.push(Made::new(
@@ -179,6 +190,7 @@ fn folder(place: &Path) -> anyhow::Result<()> {
     if place.is_dir() {
         return Ok(());
     }
+    parent_folder(place)?;
     let make = || {
         fs::create_dir(place)?;
         // Whom the folder above belongs to may put a link in its place, and root is not to give away what that leads to.
@@ -190,6 +202,12 @@ fn folder(place: &Path) -> anyhow::Result<()> {
         give_to_folders_owner(&made, place)
     };
     make().with_context(|| format!("cannot make {}", place.display()))
+}
+
+/// Creates the missing directories above a path.
+fn parent_folder(place: &Path) -> anyhow::Result<()> {
+    let parent = place.parent().filter(|it| !it.as_os_str().is_empty());
+    parent.map_or(Ok(()), folder)
 }
 
 /// Writes a file for its owner alone; what root makes is for the owner of the folder.

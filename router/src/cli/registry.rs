@@ -2,6 +2,7 @@
 
 mod copy;
 mod instance;
+mod limits;
 pub(super) mod operator;
 mod route;
 mod session;
@@ -39,6 +40,8 @@ Examples:
       More addresses for the same names.
   router registry token create --tenant acme --note workers --output acme.token
       Makes a token for the tenant's registrars.
+  router registry limits set acme --requests 5000 --requests-per-second 2000
+      Limits the tenant's traffic on each router.
   router registry route list --tenant acme
   router registry route get www.acme.example.org --json
   router registry route add www.acme.example.org --tenant acme --endpoint 10.0.7.21:8080
@@ -107,9 +110,12 @@ enum Object {
     /// Zones, the names leased to a tenant: list, get, add, extend, delete
     #[command(subcommand)]
     Zone(zone::ZoneCommand),
+    /// Traffic limits of tenants: list, set, delete
+    #[command(subcommand)]
+    Limits(limits::LimitsCommand),
     /// Carry everything over to another store: from a router's own file to etcd, or back
     ///
-    /// Zones, tokens, routes and what instances announced; tokens stay valid, and what was revoked stays
+    /// Zones, limits, tokens, routes and what instances announced; tokens stay valid, and what was revoked stays
     /// so. Asks the stores themselves and no registry, so that neither a URL nor a token is needed, but
     /// what the router reads: run it as the router's user or as root. An embedded store is read and
     /// written while its router is stopped, and what is read stays as it is. Times to live run from the
@@ -135,6 +141,7 @@ pub(super) fn registry(args: &RegistryArgs) -> anyhow::Result<u8> {
         Object::Instance(command) => instance::run(command, connection),
         Object::Token(command) => token::run(command, connection),
         Object::Zone(command) => zone::run(command, connection),
+        Object::Limits(command) => limits::run(command, connection),
         Object::Copy(args) => copy::run(args, connection.json),
     }
 }

@@ -1,5 +1,6 @@
 //! The configuration in force, and how it is replaced.
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -7,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use arc_swap::ArcSwap;
 use config::ConfigErrors;
+use config::limits::TenantLimits;
 use config::route::HostMatch;
 use config::router::RouterConfig;
 use registry::change::FileNames;
@@ -254,6 +256,14 @@ impl Control {
                 Err(errors)
             }
         }
+    }
+
+    /// Replaces the traffic limits from the registry.
+    pub fn apply_registry_limits(&self, limits: HashMap<Arc<str>, TenantLimits>) {
+        lock(&self.state)
+            .interner
+            .tenants
+            .set_registry_limits(limits);
     }
 
     /// Takes what the registry says and publishes a snapshot that shares all else with the one

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use registry_client::types::Announcement;
 use registry_client::{Client, ClientError};
 use tokio::time::{Instant, timeout_at};
 
@@ -65,15 +66,22 @@ impl Registries {
             && before.credentials == loaded.credentials
     }
 
-    /// Asks a registry whether it can take changes, and whether it takes our credential for the
-    /// tenant's. Changes nothing.
+    /// Asks a registry whether it can take changes, whether it takes our credential for the
+    /// tenant's, and whether it would accept an announcement. Changes nothing.
     ///
     /// # Errors
     /// If it does not, or does not answer.
-    pub async fn probe(&self, registry: usize) -> Result<(), ClientError> {
+    pub async fn probe(
+        &self,
+        registry: usize,
+        announcement: &Announcement,
+    ) -> Result<(), ClientError> {
         let client = &self.clients[registry];
         client.health().await?;
-        client.instances(Some(&self.tenant)).await.map(drop)
+        client.instances(Some(&self.tenant)).await?;
+        client
+            .check_announcement(&self.tenant, &self.instance, announcement)
+            .await
     }
 
     /// Whether visitors of a name can be served, by what the first registry says that says it.

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use registry_client::types::Announcement;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
@@ -44,15 +45,14 @@ pub struct TriedRoute {
 pub struct TriedRegistry {
     /// Its address.
     pub registry: String,
-    /// Whether it can take changes, and takes the credential for the tenant's.
+    /// Whether it can take changes, and would accept the credential and the routes.
     pub ok: bool,
     /// Why not.
     pub reason: Option<String>,
 }
 
 /// Makes every check once, and asks every registry, by a connection with the configured credential,
-/// for its health and for the tenant's instances. Whether the registry would take the routes is not
-/// asked: it says that of announcements alone.
+/// for its health, for the tenant's instances and for a dry run of announcing every route.
 pub async fn try_out(loaded: &Loaded) -> Trial {
     let registries = Registries::new(loaded);
     let mut checks = JoinSet::new();
@@ -70,11 +70,15 @@ pub async fn try_out(loaded: &Loaded) -> Trial {
             (index, route)
         });
     }
+    let announcement = Announcement {
+        ttl: u32::try_from(loaded.settings.ttl.as_secs()).unwrap_or(u32::MAX),
+        routes: loaded.wanted.iter().map(|it| it.route.clone()).collect(),
+    };
     let mut questions = JoinSet::new();
     for index in 0..loaded.registries.len() {
-        let registries = registries.clone();
+        let (registries, announcement) = (registries.clone(), announcement.clone());
         questions.spawn(async move {
-            let result = registries.probe(index).await;
+            let result = registries.probe(index, &announcement).await;
             let reason = result.err().map(|error| error.to_string());
             let registry = TriedRegistry {
                 registry: registries.name(index),

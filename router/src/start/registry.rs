@@ -9,6 +9,7 @@
 //!
 //! The first is vital: without it the routes in force would never change again.
 
+use std::collections::BTreeMap;
 use std::fs::DirBuilder;
 use std::io;
 use std::net::SocketAddr;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 use std::sync::mpsc;
 use std::time::{Duration, SystemTime};
 
+use config::limits::TenantLimits;
 use config::router::{RegistryConfig, RegistryStore};
 use daemon::drain::Drain;
 use registry::api::{Api, app};
@@ -26,7 +28,7 @@ use registry::change::{Queue, Quota};
 use registry::follow::{Follower, Publish};
 use registry::last_known::LastKnown;
 use registry::left_behind;
-use registry::record::TicketSecrets;
+use registry::record::{Limits, TicketSecrets};
 use registry::route::RegistryUpdate;
 use registry::server::{self, ApiOptions, ApiServer, ApiStartError};
 use registry::shared::RouteRegistry;
@@ -249,6 +251,17 @@ impl Publish for IntoControl {
         if let Some(feed) = &self.feed {
             feed.tickets(secrets, fresh);
         }
+    }
+
+    fn limits(&mut self, limits: &BTreeMap<Arc<str>, Limits>) {
+        let limits = limits.iter().map(|(tenant, it)| {
+            let limits = TenantLimits {
+                per_tenant: it.per_tenant.into(),
+                per_upstream: it.per_upstream.into(),
+            };
+            (Arc::clone(tenant), limits)
+        });
+        self.control.apply_registry_limits(limits.collect());
     }
 
     fn reachable(&mut self, reachable: bool) {

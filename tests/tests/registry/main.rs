@@ -3,8 +3,11 @@
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
 mod drills;
+mod dry_run;
 mod embedded_store;
 mod etcd_store;
+mod limits;
+mod metrics;
 mod registrar;
 mod restore;
 mod single_router;

@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use harness::ca::KeyKind;
 use harness::clients::http1::TlsClient;
-use harness::edge::router::Router;
+use harness::edge::router::{Router, tool};
 use harness::edge::{Edge, HOST};
 use harness::servers::backend::Backend;
+use harness::tool::Output;
 use harness::wait;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
@@ -18,7 +19,7 @@ use rustls::{ClientConfig, ClientConnection, HandshakeKind, StreamOwned};
 use serde_json::json;
 
 /// An edge without route files, whose registry knows an operator by certificate.
-fn edge(label: &str) -> Edge {
+pub(crate) fn edge(label: &str) -> Edge {
     let mut edge = Edge::new(label).unwrap();
     edge.certificate("acme", &["*.acme.example.org"], KeyKind::Ecdsa)
         .unwrap();
@@ -35,7 +36,7 @@ fn edge(label: &str) -> Edge {
 }
 
 /// Puts something into the registry, as an operator.
-fn put(edge: &Edge, path: &str, body: &serde_json::Value) {
+pub(crate) fn put(edge: &Edge, path: &str, body: &serde_json::Value) {
     let uri = "spiffe://gatehouse/operator/ops";
     let operator = edge.ca.issue_client(uri).unwrap();
     let client = TlsClient::with_identity(&edge.ca, &operator, &["http/1.1"]).unwrap();
@@ -49,6 +50,18 @@ fn put(edge: &Edge, path: &str, body: &serde_json::Value) {
     );
     let answer = connection.exchange(request).unwrap();
     assert_eq!(answer.status, 201, "{path}: {}", answer.text());
+}
+
+/// Runs `router registry` with a client certificate for `who`, such as `operator/ops`.
+pub(crate) fn command(edge: &Edge, who: &str, line: &str) -> Output {
+    let identity = edge.ca.issue_client(&format!("spiffe://gatehouse/{who}"));
+    identity.unwrap().write(edge.folder(), "client").unwrap();
+    let api = edge.port(8444);
+    let line = format!(
+        "registry --registry https://{api} --ca ca.pem --certificate client.crt --key client.key {line}"
+    );
+    let tool = tool(&line.split(' ').collect::<Vec<_>>()).unwrap();
+    tool.folder(edge.folder()).run().unwrap()
 }
 
 /// Says its name to everybody, and to a check whether it is well.

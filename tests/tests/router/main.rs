@@ -9,6 +9,7 @@ mod deadlines;
 mod early_answers;
 mod ejection;
 mod far_clients;
+mod first_checks;
 mod forwarding;
 mod framing;
 mod http2;

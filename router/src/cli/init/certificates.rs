@@ -16,7 +16,7 @@ use rcgen::ExtendedKeyUsagePurpose;
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::{Made, write_own, write_owners, write_public};
+use super::{Made, parent_folder, write_own, write_owners, write_public};
 use crate::control::build::{Built, unix_time};
 use crate::registrar::load::HOSTNAME;
 
@@ -84,9 +84,17 @@ impl LocalAuthority {
         api: &RegistryApi,
         made: &mut Vec<Made>,
     ) -> anyhow::Result<()> {
-        if api.certificate.exists() || api.key.exists() {
-            return Ok(());
+        match (api.certificate.exists(), api.key.exists()) {
+            (true, true) => return Ok(()),
+            (false, false) => {}
+            _ => anyhow::bail!(
+                "only one of {} and {} exists: restore the other, or remove it to get a new pair",
+                api.certificate.display(),
+                api.key.display()
+            ),
         }
+        parent_folder(&api.certificate)?;
+        parent_folder(&api.key)?;
         let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
         let listens = api.addresses.iter().map(|address| address.ip());
         let addresses: BTreeSet<IpAddr> = listens
@@ -124,7 +132,7 @@ impl LocalAuthority {
         let pair = pair.with_context(|| format!("no certificate for {}", names.join(", ")))?;
         write_owners(key, &pair.key)?;
         // Whoever is shown a chain may want to see where it ends.
-        let authority = fs::read_to_string(&self.certificate)?;
+        let authority = read(&self.certificate)?;
         write_public(certificate, &(pair.certificate + &authority))?;
         let note = format!("a certificate for {}", names.join(", "));
         made.push(Made::new(certificate, note));
@@ -145,9 +153,6 @@ impl LocalAuthority {
                 let note = "the authority that signs the others: for those who are to trust it";
                 made.push(Made::new(file, note));
             }
-            let read = |file: &Path| {
-                fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
-            };
             let signer = Signer::read(&read(file)?, &read(&key)?, now);
             let failed = |reason| anyhow::anyhow!("{} {reason}", file.display());
             self.signer = Some(signer.map_err(failed)?);
@@ -167,8 +172,15 @@ fn name_for(rule: &HostMatch) -> String {
     }
 }
 
+/// The text of a PEM file, which must be a regular file of a bounded size.
+fn read(file: &Path) -> anyhow::Result<String> {
+    let bytes = pem::read_chain(file)
+        .map_err(|problem| anyhow::anyhow!("{}: {problem}", file.display()))?;
+    String::from_utf8(bytes).with_context(|| format!("cannot read {}", file.display()))
+}
+
 fn is_ours(file: &Path) -> bool {
-    let chain = fs::read(file)
+    let chain = pem::read_chain(file)
         .ok()
         .and_then(|it| pem::certificates(&it).ok());
     let first = chain.as_ref().and_then(|it| it.first());

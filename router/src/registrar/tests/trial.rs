@@ -11,6 +11,11 @@ async fn a_trial_asks_everybody_and_changes_nothing() {
         path if path.starts_with("/v1/instances?tenant=acme&") => {
             Reply::json(200, &json!({"instances": [], "revision": 1}))
         }
+        // As a registry responds that is too old for dry runs.
+        path if path.ends_with("?dry_run=true") => Reply::json(
+            400,
+            &json!({"status": 400, "title": "Bad Request", "reason": "malformed", "detail": "query: this call takes no parameters"}),
+        ),
         _ => Reply::status(500),
     };
     let first = Scripted::start(&authority, ready).await;
@@ -39,6 +44,6 @@ async fn a_trial_asks_everybody_and_changes_nothing() {
     let trial = try_out(&loaded(&authority, &[&first], vec![wanted("a", one)])).await;
     assert!(trial.ok, "{trial:?}");
     for seen in first.seen().iter().chain(&stranger.seen()) {
-        assert_eq!(seen.method, Method::GET);
+        assert!(seen.method == Method::GET || seen.path.ends_with("?dry_run=true"));
     }
 }
