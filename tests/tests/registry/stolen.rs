@@ -131,6 +131,7 @@ impl Aim {
                 announce(&[(NAME_OF_B, a)]),
                 announce(&[(NAME_OF_B, b), (NAMES_OF_A[2], b)]),
             ],
+            ("put", "/v1/limits/{tenant}") => vec![Some(json!({"per_tenant": {"requests": 1}}))],
             ("put", _) => vec![Some(json!({"addresses": [b.ip()], "shared": true}))],
             ("post", _) => vec![
                 Some(json!({"tenant": A, "note": "stolen"})),
@@ -160,7 +161,13 @@ impl Attempt {
         match self.method.as_str() {
             // What is the thief's own.
             "GET" => {
-                let own = ["/v1/routes", "/v1/instances", "/v1/zones", HOST_OF_B];
+                let own = [
+                    "/v1/routes",
+                    "/v1/instances",
+                    "/v1/zones",
+                    "/v1/limits",
+                    HOST_OF_B,
+                ];
                 !as_a && (open.contains(&path) || own.contains(&path))
             }
             // Of an instance of the thief's tenant that there is not.
