@@ -13,6 +13,8 @@ use crate::process::{self, Cores, Process};
 pub(crate) const SMALL: &str = "/small";
 /// Path of an answer of [`LARGE_BYTES`].
 pub(crate) const LARGE: &str = "/large";
+/// Path of a response that no socket buffer holds.
+pub(crate) const HUGE: &str = "/huge";
 /// Path that answers with the forwarding fields of the request, one per line.
 pub(crate) const FORWARDED: &str = "/forwarded";
 /// Body of [`SMALL`].
@@ -32,6 +34,9 @@ const FIELDS: [&str; 5] = [
 /// Starts the backend on the client's core.
 pub(crate) fn start(address: SocketAddr, home: &Path, cores: Cores) -> Result<Process> {
     fs::write(home.join("large"), vec![b'x'; LARGE_BYTES]).context("body")?;
+    fs::File::create(home.join("huge"))
+        .and_then(|file| file.set_len(1 << 30))
+        .context("body")?;
     let path = home.join("nginx.conf");
     fs::write(&path, configuration(address, home)).context("nginx.conf")?;
     let mut command = process::command("nginx");
@@ -79,6 +84,7 @@ http {{
         root {home};
         location = {SMALL} {{ return 200 \"{small}\"; }}
         location = {LARGE} {{ }}
+        location = {HUGE} {{ }}
         location = {FORWARDED} {{ return 200 '{fields}'; }}
         location / {{ return 404; }}
     }}

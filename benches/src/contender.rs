@@ -34,6 +34,8 @@ pub(crate) struct Place {
     pub(crate) https: SocketAddr,
     /// The backend.
     pub(crate) backend: SocketAddr,
+    /// The backend of a second tenant, which has limits.
+    pub(crate) neighbour: Option<SocketAddr>,
     /// PEM certificate.
     pub(crate) certificate: PathBuf,
     /// PEM private key.

@@ -74,5 +74,6 @@ pub(crate) fn run(row: Row, requests: u32, target: &Target) -> Result<Done> {
         Row::Handshake => handshake::run(Version::Tls13, requests, target),
         Row::HandshakeTls12 => handshake::run(Version::Tls12, requests, target),
         Row::Idle => bail!("idle connections are held, not run"),
+        Row::NoisyNeighbour => bail!("two tenants have a load each"),
     }
 }

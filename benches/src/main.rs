@@ -12,6 +12,7 @@ mod contenders;
 mod load;
 mod machine;
 mod measure;
+mod neighbour;
 mod process;
 mod publication;
 mod record;

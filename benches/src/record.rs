@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::contender::Contender;
 use crate::load::exchange::Choice;
 use crate::machine::Machine;
+use crate::neighbour;
 use crate::row::Row;
 
 /// One run.
@@ -16,6 +17,7 @@ pub(crate) struct Record {
     pub(crate) client: String,
     pub(crate) contenders: Vec<Participant>,
     pub(crate) windows: Vec<Window>,
+    pub(crate) neighbour: neighbour::Results,
     pub(crate) discarded: Vec<Discarded>,
 }
 

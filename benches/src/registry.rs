@@ -15,7 +15,7 @@ mod followed;
 mod memory;
 mod population;
 mod propagation;
-mod quantile;
+pub(crate) mod quantile;
 mod record;
 mod report;
 mod served;

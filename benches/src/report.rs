@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Write};
 
+use crate::neighbour;
 use crate::publication;
 use crate::record::Record;
 use crate::row::Unit;
@@ -21,6 +22,8 @@ pub(crate) fn tables(record: &Record) -> String {
     for summary in RowSummary::of(record) {
         write_row(&mut text, &summary).expect("writing to a String does not fail");
     }
+    neighbour::report::write_table(&mut text, &record.neighbour)
+        .expect("writing to a String does not fail");
     text
 }
 
@@ -47,6 +50,7 @@ fn write_document(text: &mut String, record: &Record) -> fmt::Result {
     for summary in RowSummary::of(record) {
         write_row(text, &summary)?;
     }
+    neighbour::report::write_table(text, &record.neighbour)?;
     write_discarded(text, record)?;
     write_method(text, record)?;
     write_configurations(text, record)
@@ -210,6 +214,13 @@ fn write_configurations(text: &mut String, record: &Record) -> fmt::Result {
             text,
             "### {name}\n\n```\n{}\n```\n",
             configuration.trim_end()
+        )?;
+    }
+    for (contender, configuration) in &record.neighbour.configurations {
+        let (name, configuration) = (contender.name(), configuration.trim_end());
+        writeln!(
+            text,
+            "### {name} with two tenants\n\n```\n{configuration}\n```\n"
         )?;
     }
     Ok(())

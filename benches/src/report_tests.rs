@@ -45,6 +45,7 @@ fn record(windows: Vec<Window>) -> Record {
             participant(Contender::Nginx),
         ],
         windows,
+        neighbour: neighbour::Results::default(),
         discarded: Vec::new(),
     }
 }

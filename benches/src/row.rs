@@ -25,6 +25,8 @@ pub(crate) enum Row {
     HandshakeTls12,
     /// Memory of TLS connections that rest after one request.
     Idle,
+    /// Latency and errors of one tenant while another hangs, floods or downloads slowly.
+    NoisyNeighbour,
 }
 
 /// In what a row counts.
@@ -38,7 +40,7 @@ pub(crate) enum Unit {
 
 impl Row {
     /// Every row, in the order of the report.
-    pub(crate) const ALL: [Row; 8] = [
+    pub(crate) const ALL: [Row; 9] = [
         Row::Redirect,
         Row::H1,
         Row::H2,
@@ -47,6 +49,7 @@ impl Row {
         Row::Handshake,
         Row::HandshakeTls12,
         Row::Idle,
+        Row::NoisyNeighbour,
     ];
 
     /// The name on the command line and in raw results.
@@ -60,6 +63,7 @@ impl Row {
             Row::Handshake => "handshake",
             Row::HandshakeTls12 => "handshake-tls12",
             Row::Idle => "idle",
+            Row::NoisyNeighbour => "noisy-neighbour",
         }
     }
 
@@ -74,6 +78,7 @@ impl Row {
             Row::Handshake => "a connection and a full TLS 1.3 handshake per request",
             Row::HandshakeTls12 => "a connection and a full TLS 1.2 handshake per request",
             Row::Idle => "memory per idle TLS connection",
+            Row::NoisyNeighbour => "tenant B at a fixed rate beside tenant A",
         }
     }
 
@@ -101,6 +106,7 @@ impl Row {
             Row::H1 | Row::H2 => 16_000.0,
             Row::BodyH1 | Row::BodyH2 => 6_000.0,
             Row::Handshake | Row::HandshakeTls12 => 1_500.0,
+            Row::NoisyNeighbour => f64::from(crate::neighbour::steady::RATE),
             Row::Idle => return 0,
         };
         // The command line bounds seconds, so the product fits.

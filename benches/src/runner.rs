@@ -20,9 +20,11 @@ use crate::load::exchange::{Choice, Connection, Version, client};
 use crate::load::{self, Target, idle};
 use crate::machine::Machine;
 use crate::measure;
+use crate::neighbour::{self, Scenario, noise, steady};
 use crate::process::{Cores, Process};
 use crate::publication;
 use crate::record::{Discarded, Participant, Record, Settings, Window};
+use crate::registry::quantile::quantile;
 use crate::report;
 use crate::results;
 use crate::row::Row;
@@ -56,6 +58,7 @@ pub(crate) fn run(bench: RouterBench) -> Result<()> {
     for row in rows {
         match row {
             Row::Idle => rig.hold(&contenders)?,
+            Row::NoisyNeighbour => rig.disturb(&contenders)?,
             row => rig.load(row)?,
         }
     }
@@ -65,7 +68,10 @@ pub(crate) fn run(bench: RouterBench) -> Result<()> {
         let (out, page) = (bench.out.as_deref(), report::document(&record));
         show(&results::write("router", out, &page, &record)?)?;
     }
-    ensure!(!record.windows.is_empty(), "nothing was measured");
+    ensure!(
+        !record.windows.is_empty() || !record.neighbour.windows.is_empty(),
+        "nothing was measured"
+    );
     Ok(())
 }
 
@@ -108,6 +114,7 @@ impl Rig {
             client: first_line("h2load", &["--version"]),
             contenders: Vec::new(),
             windows: Vec::new(),
+            neighbour: neighbour::Results::default(),
             discarded: Vec::new(),
         };
         let mut rig = Rig {
@@ -121,7 +128,7 @@ impl Rig {
             interrupted: interruption()?,
         };
         for contender in contenders {
-            let standing = rig.raise(*contender, contender.name())?;
+            let standing = rig.raise(*contender, contender.name(), None)?;
             rig.record.contenders.push(Participant {
                 contender: *contender,
                 version: contender.version(&rig.built),
@@ -137,12 +144,18 @@ impl Rig {
     }
 
     /// Starts a contender and waits for both its listeners.
-    fn raise(&mut self, contender: Contender, home: &str) -> Result<Standing> {
+    fn raise(
+        &mut self,
+        contender: Contender,
+        home: &str,
+        neighbour: Option<SocketAddr>,
+    ) -> Result<Standing> {
         let place = Place {
             home: self.site.home(home)?,
             http: self.site.address()?,
             https: self.site.address()?,
             backend: self.backend,
+            neighbour,
             certificate: self.site.certificate.clone(),
             key: self.site.key.clone(),
         };
@@ -195,10 +208,53 @@ impl Rig {
                 let contender = contenders[turn];
                 let home = format!("{}-idle-{round}", contender.name());
                 check(&self.interrupted)?;
-                let standing = self.raise(contender, &home)?;
+                let standing = self.raise(contender, &home, None)?;
                 let count = self.record.settings.idle_connections;
                 let measure = || held(round, count, &standing);
                 attempt(&mut self.record, Row::Idle, round, contender, measure);
+            }
+        }
+        Ok(())
+    }
+
+    /// The row `noisy-neighbour`: each window has a new contender, with two tenants.
+    fn disturb(&mut self, contenders: &[Contender]) -> Result<()> {
+        let Settings {
+            rounds, seconds, ..
+        } = self.record.settings;
+        let requests = Row::NoisyNeighbour.requests(seconds);
+        let mut contenders = contenders.to_vec();
+        contenders.retain(|it| *it != Contender::Pingora);
+        for round in 0..rounds {
+            progress(Row::NoisyNeighbour, round, rounds);
+            for scenario in Scenario::ALL {
+                for turn in rotated(contenders.len(), round) {
+                    check(&self.interrupted)?;
+                    let (contender, backend) = (contenders[turn], self.site.address()?);
+                    let name = format!("{}-{scenario:?}-{round}", contender.name());
+                    let mut standing = self.raise(contender, &name, Some(backend))?;
+                    let (target, home) =
+                        (&standing.target, self.site.home(&format!("{name}-noise"))?);
+                    let measure = || steady::run(requests, target);
+                    let latencies =
+                        noise::during(scenario, backend, target, &home, self.cores, measure)
+                            .context(name)?;
+                    standing.process.check()?;
+                    let results = &mut self.record.neighbour;
+                    results.windows.push(neighbour::Window {
+                        scenario,
+                        round,
+                        contender,
+                        requests,
+                        errors: requests - u32::try_from(latencies.len())?,
+                        p99_us: quantile(&latencies, 0.99),
+                    });
+                    if (round, scenario) == (0, Scenario::Alone) {
+                        results
+                            .configurations
+                            .push((contender, standing.configuration));
+                    }
+                }
             }
         }
         Ok(())

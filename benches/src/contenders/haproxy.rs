@@ -5,6 +5,7 @@ use std::fs;
 use anyhow::{Context, Result};
 
 use crate::contender::{Launch, Place, first_line};
+use crate::neighbour::{MAX_RATE, MAX_REQUESTS, NOISY_HOST};
 use crate::process;
 use crate::site::HOST;
 
@@ -40,6 +41,16 @@ fn configuration(place: &Place, pair: &str) -> String {
         backend,
         ..
     } = place;
+    let neighbour = place.neighbour.map_or_else(String::new, |backend| {
+        format!(
+            "    use_backend noisy if {{ req.hdr(host),field(1,:) -m str {NOISY_HOST} }}
+backend noisy
+    http-request return status 429 if {{ be_sess_rate gt {MAX_RATE} }}
+    http-request return status 503 if {{ be_conn gt {MAX_REQUESTS} }}
+    server worker {backend}
+"
+        )
+    });
     format!(
         "\
 global
@@ -67,7 +78,7 @@ frontend secure
     http-request set-header Forwarded for=%[src];host=%[req.hdr(host)];proto=https
     use_backend workers if {{ req.hdr(host),field(1,:) -m str {HOST} }}
     default_backend nobody
-backend workers
+{neighbour}backend workers
     server worker {backend}
 backend nobody
     http-request deny deny_status 404

@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use harness::servers::nginx::temporary_files;
 
 use crate::contender::{Launch, Place, first_line};
+use crate::neighbour::{MAX_RATE, MAX_REQUESTS, NOISY_HOST};
 use crate::process;
 use crate::site::HOST;
 
@@ -41,7 +42,33 @@ fn configuration(place: &Place) -> String {
         certificate,
         key,
         home,
+        neighbour,
     } = place;
+    let neighbour = neighbour.map_or_else(String::new, |backend| {
+        format!(
+            "    limit_conn_zone $server_name zone=requests:1m;
+    limit_req_zone $server_name zone=rate:1m rate={MAX_RATE}r/s;
+    upstream noisy {{
+        server {backend};
+        keepalive 256;
+    }}
+    server {{
+        listen {https} ssl http2;
+        server_name {NOISY_HOST};
+        limit_conn requests {MAX_REQUESTS};
+        limit_req zone=rate burst={MAX_RATE} nodelay;
+        limit_conn_log_level info;
+        limit_req_log_level info;
+        location / {{
+            proxy_pass http://noisy;
+            proxy_http_version 1.1;
+            proxy_max_temp_file_size 0;
+            proxy_set_header Connection \"\";
+        }}
+    }}
+"
+        )
+    });
     let temporary = temporary_files(home);
     let (certificate, key, home) = (certificate.display(), key.display(), home.display());
     format!(
@@ -92,7 +119,7 @@ http {{
             proxy_set_header Forwarded \"for=$remote_addr;host=$host;proto=https\";
         }}
     }}
-}}
+{neighbour}}}
 "
     )
 }

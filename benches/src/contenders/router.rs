@@ -8,6 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::contender::{Launch, Place, first_line};
+use crate::neighbour::{MAX_RATE, MAX_REQUESTS, NOISY_HOST};
 use crate::site::HOST;
 
 /// Writes `router.yaml`, one route file and a certificate folder.
@@ -28,7 +29,21 @@ pub(crate) fn launch(place: &Place, binary: &Path) -> Result<Launch> {
     fs::write(routes.join("bench.yaml"), &route).context("route file")?;
     let mut command = Command::new(binary);
     command.arg("run").arg("--config").arg(&path);
-    let configuration = format!("{settings}\n# routes.d/bench.yaml\n{route}");
+    let mut configuration = format!("{settings}\n# routes.d/bench.yaml\n{route}");
+    if let Some(backend) = place.neighbour {
+        let route = format!(
+            "\
+tenant: noisy
+limits: {{requests: {MAX_REQUESTS}, requests_per_second: {MAX_RATE}}}
+upstreams:
+  workers: {{endpoints: [\"{backend}\"]}}
+routes:
+  - {{host: \"{NOISY_HOST}\", upstream: workers}}
+"
+        );
+        fs::write(routes.join("noisy.yaml"), &route).context("route file")?;
+        configuration = format!("{configuration}\n# routes.d/noisy.yaml\n{route}");
+    }
     Ok(Launch {
         command,
         configuration,

@@ -96,19 +96,39 @@ impl Connection {
         config: &Arc<ClientConfig>,
         path: &str,
     ) -> Result<(Self, Vec<u8>)> {
+        let mut connection = Self::open(address, config, HOST)?;
+        connection.send(HOST, path)?;
+        let body = read_answer(&mut connection.stream)?;
+        Ok((connection, body))
+    }
+
+    /// Connects; the first request makes the handshake.
+    pub(crate) fn open(
+        address: SocketAddr,
+        config: &Arc<ClientConfig>,
+        host: &'static str,
+    ) -> Result<Self> {
         let tcp = TcpStream::connect_timeout(&address, TIMEOUT).context("connect")?;
         tcp.set_nodelay(true).context("TCP_NODELAY")?;
         tcp.set_read_timeout(Some(TIMEOUT))
             .context("read timeout")?;
         tcp.set_write_timeout(Some(TIMEOUT))
             .context("write timeout")?;
-        let name = ServerName::try_from(HOST).context("host name")?;
+        let name = ServerName::try_from(host).context("host name")?;
         let tls = ClientConnection::new(Arc::clone(config), name).context("TLS client")?;
         let stream = StreamOwned::new(tls, tcp);
-        let mut connection = Connection { stream };
-        connection.send(HOST, path)?;
-        let body = read_answer(&mut connection.stream)?;
-        Ok((connection, body))
+        Ok(Connection { stream })
+    }
+
+    /// Reads up to 16 KiB, if there is anything to read.
+    pub(crate) fn read_a_little(&mut self) -> Result<()> {
+        self.stream
+            .sock
+            .set_nonblocking(true)
+            .context("non-blocking socket")?;
+        // The server may have rejected the request and closed the connection.
+        let _ = self.stream.read(&mut [0; 16 * 1024]);
+        Ok(())
     }
 
     /// Asks for the small answer once more and reads it to its end.
