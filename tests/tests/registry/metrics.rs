@@ -67,17 +67,22 @@ fn every_metric_of_the_registry_can_move() {
         &json!({"endpoints": [endpoint]}),
     );
     cross_off(&router, "routes");
+    let silent = TcpStream::connect(edge.port(8444)).unwrap();
+    cross_off(&router, "connections_open");
+    drop(silent);
+    cross_off(&router, "handshakes_failed_total");
+    cross_off(&router, "audit_failures_total");
+
+    // At startup, a file takes a name from the registry.
+    drop(router);
     let file = route_file(
         "platform",
         &[Upstream::plain("web", &[endpoint])],
         &[(HOST, "web")],
     );
     edge.routes("platform", &file).unwrap();
+    let router = edge.start().unwrap();
     cross_off(&router, "left_out");
-    let silent = TcpStream::connect(edge.port(8444)).unwrap();
-    cross_off(&router, "connections_open");
-    drop(silent);
-    cross_off(&router, "handshakes_failed_total");
     cross_off(&router, "etcd_compactions_total");
 
     let large = "x".repeat(100_000);
