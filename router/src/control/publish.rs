@@ -1,5 +1,6 @@
 //! The configuration in force, and how it is replaced.
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -7,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use arc_swap::ArcSwap;
 use config::ConfigErrors;
+use config::limits::TenantLimits;
 use config::route::HostMatch;
 use config::router::RouterConfig;
 use registry::change::FileNames;
@@ -159,6 +161,7 @@ impl Control {
         metrics.control.reload_succeeded(now, built.size(), refused);
         let uncovered = Uncovered::of(&built.snapshot);
         metrics.control.routes_uncovered(uncovered.total());
+        metrics.include_tenants(Arc::clone(&built.interner.tenants));
         let keeper = last_good.keep();
         if let Some(keeper) = &keeper {
             keeper.tell(built.units);
@@ -253,6 +256,14 @@ impl Control {
                 Err(errors)
             }
         }
+    }
+
+    /// Replaces the traffic limits from the registry.
+    pub fn apply_registry_limits(&self, limits: HashMap<Arc<str>, TenantLimits>) {
+        lock(&self.state)
+            .interner
+            .tenants
+            .set_registry_limits(limits);
     }
 
     /// Takes what the registry says and publishes a snapshot that shares all else with the one
@@ -385,7 +396,11 @@ impl Control {
 
     /// Drops snapshots that are no longer in force and that no worker looks at any more.
     pub(super) fn drop_superseded(&self) {
-        lock(&self.superseded).look_at_all();
+        let mut superseded = lock(&self.superseded);
+        superseded.look_at_all();
+        self.metrics
+            .control
+            .snapshots_retained(superseded.len() as u64);
     }
 
     /// How many snapshots are kept that are no longer in force.
@@ -479,7 +494,11 @@ impl Control {
         let snapshot = Arc::new(snapshot);
         let before = std::mem::replace(&mut state.snapshot, Arc::clone(&snapshot));
         // Held from before anybody can be the last one to let go of it.
-        lock(&self.superseded).push(before);
+        let mut superseded = lock(&self.superseded);
+        superseded.push(before);
+        self.metrics
+            .control
+            .snapshots_retained(superseded.len() as u64);
         self.published.store(snapshot);
         self.published_at.store(Arc::new(SystemTime::now()));
     }

@@ -23,18 +23,20 @@ use super::linger::{SILENCE, linger};
 use super::log::Transaction;
 use super::respond::Answer;
 use super::upgrade::{self, allowed_upgrade};
+use super::verdict::verdict;
 use crate::http1::FieldSlots;
 use crate::http1::body::BodyDecoder;
-use crate::http1::head::{Framing, RequestHead, parse_request};
+use crate::http1::head::{Framing, RequestHead, Version, parse_request};
+use crate::http1::refusal::Refusal;
 use crate::http1::response::RequestKind;
 use crate::http1::rewrite::{self, Forwarding};
 use crate::http1::scan::HeadScanner;
+use crate::http1::target;
 use crate::observe::access_log::RequestLine;
 use crate::observe::metrics::ClientProtocol;
-use crate::route::RouteTarget;
 use crate::settings::Settings;
-use crate::snapshot::Snapshot;
 use crate::timers::Timer;
+use crate::upstream::Admitted;
 use crate::worker::Worker;
 
 /// One client connection.
@@ -52,9 +54,9 @@ struct Connection<C> {
 }
 
 /// A request that may be forwarded.
-struct Plan<'s> {
-    settings: &'s Settings,
-    target: &'s RouteTarget,
+struct Plan {
+    settings: Rc<Settings>,
+    admitted: Admitted,
     request: Request,
     framing: Framing,
     /// RFC 9110, section 9.2.2: sending it twice does what sending it once does.
@@ -64,8 +66,8 @@ struct Plan<'s> {
 }
 
 /// What the client asked for, decided.
-enum Next<'s> {
-    Forward(Plan<'s>),
+enum Next {
+    Forward(Plan),
     /// Answer it ourselves; the flag says whether the connection has to close.
     Answer(Answer, bool),
 }
@@ -89,6 +91,7 @@ where
     C: AsyncBufRead + AsyncWrite + Unpin,
 {
     let timer = worker.timers.timer();
+    timer.mark_new();
     let mut connection = Connection {
         io,
         client,
@@ -111,26 +114,29 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
                 Waited::Gone => return Box::pin(self.close()).await,
                 Waited::Late => Some(Answer::new(408, "request-head-timeout")),
             };
-            // Taken now and not before the wait: idle connections must not keep old snapshots.
-            let snapshot = self.worker.snapshot();
             let mut log = Transaction::begin(ClientProtocol::Http1);
             let next = match next {
                 Some(late) => Next::Answer(late, true),
-                None => match self.plan(&snapshot, &mut log) {
+                None => match self.plan(&mut log) {
                     Ok(Some(next)) => next,
                     Ok(None) => {
                         seen = Some(self.input.len());
                         continue;
                     }
-                    Err(answer) => {
-                        if snapshot.settings.access_log && !log.is_recorded() {
-                            // What it asked for cannot be told apart from garbage.
-                            log.asked(&self.client, RequestLine::default());
-                        }
-                        Next::Answer(answer, true)
+                    Err(answer)
+                        if answer.reason == Refusal::BadTarget.reason()
+                            && target::make_utf8(&mut self.input) =>
+                    {
+                        (scanner, seen) = (HeadScanner::new(), Some(0));
+                        continue;
                     }
+                    Err(answer) => Next::Answer(answer, true),
                 },
             };
+            if !log.is_recorded() && self.worker.settings().access_log {
+                // What it asked for cannot be told apart from garbage.
+                log.asked(&self.client, RequestLine::default());
+            }
             let persistent = match next {
                 // Boxed: between requests, which is where most connections are, it takes no room.
                 Next::Forward(plan) => Box::pin(self.forward(plan, &mut log)).await,
@@ -151,9 +157,11 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
                 None => return,
             }
             (scanner, seen) = (HeadScanner::new(), None);
+            self.head_only = false;
             self.worker.buffers.give(std::mem::take(&mut self.head));
             if self.input.is_empty() {
                 self.worker.buffers.give(std::mem::take(&mut self.input));
+                self.timer.mark_idle();
             }
         }
     }
@@ -178,7 +186,10 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         while self.input.len() <= seen.unwrap_or(0) || !scanner.ready(&self.input, &limits) {
             let started = !self.input.is_empty();
             match self.read(started).await {
-                Waited::Bytes if !started => self.timer.set(head),
+                Waited::Bytes if !started => {
+                    self.timer.mark_busy();
+                    self.timer.set(head);
+                }
                 Waited::Bytes => {}
                 Waited::Late if !started => return Waited::Gone,
                 other => return other,
@@ -219,12 +230,9 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
     }
 
     /// Decides on the head at the front of the input. `None`: it is not complete.
-    fn plan<'s>(
-        &mut self,
-        snapshot: &'s Snapshot,
-        log: &mut Transaction,
-    ) -> Result<Option<Next<'s>>, Answer> {
-        let settings = &snapshot.settings;
+    fn plan(&mut self, log: &mut Transaction) -> Result<Option<Next>, Answer> {
+        let snapshot = self.worker.snapshot();
+        let settings = self.worker.settings();
         let mut slots = FieldSlots::new();
         let request = parse_request(&self.input, &mut slots, &settings.head_limits())
             .map_err(|refusal| Answer::new(refusal.status(), refusal.reason()))?;
@@ -234,18 +242,23 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         if settings.access_log {
             log.asked(&self.client, request_line(&request));
         }
-        let target = match decide(snapshot, &self.client.certificate, request.host.name) {
-            Ok(target) => target,
+        let admitted =
+            decide(&snapshot, &self.client.certificate, request.host.name).and_then(|target| {
+                log.routed(target);
+                Ok(self.worker.pools.admit(&target.upstream, &settings)?)
+            });
+        let admitted = match admitted {
+            Ok(admitted) => admitted,
             Err(answer) => {
                 // A body that nobody reads would be taken for the next request.
-                let close = !request.persistent || !request.framing.is_bodyless();
+                let close = !request.is_persistent_by_default() || !request.framing.is_bodyless();
                 let length = request.len;
                 self.head_only = request.method == "HEAD";
                 self.input.advance(length);
                 return Ok(Some(Next::Answer(answer, close)));
             }
         };
-        log.routed(target);
+        let upstream = admitted.upstream();
         let upgrade = allowed_upgrade(&request, &settings.upgrades);
         let forwarding = Forwarding {
             client: self.client.peer.ip(),
@@ -255,14 +268,14 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         };
         let method = Method::from_bytes(request.method.as_bytes()).unwrap_or(Method::POST);
         // What switches protocols does so over HTTP/1.1, whatever the endpoint speaks otherwise.
-        let http2 = if target.upstream.protocol == UpstreamProtocol::Http2 && upgrade.is_none() {
+        let http2 = if upstream.protocol == UpstreamProtocol::Http2 && upgrade.is_none() {
             let parts = http2_upstream::head(
                 method.clone(),
                 request.path,
                 request.end_to_end_fields(),
                 request.framing,
                 &forwarding,
-                target.upstream.is_tls(),
+                upstream.is_tls(),
             )?;
             Some(Box::new(parts))
         } else {
@@ -285,7 +298,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             },
             framing: request.framing,
             idempotent: method.is_idempotent(),
-            target,
+            admitted,
             settings,
             http2,
         };
@@ -297,10 +310,10 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
 
     /// Forwards a request and its answer. `None`: the connection is of no more use.
     /// Otherwise the flag says whether it may carry another request.
-    async fn forward(&mut self, plan: Plan<'_>, log: &mut Transaction) -> Option<bool> {
+    async fn forward(&mut self, plan: Plan, log: &mut Transaction) -> Option<bool> {
         let worker = Rc::clone(&self.worker);
-        let settings = plan.settings;
-        let upstream = &plan.target.upstream;
+        let settings = &*plan.settings;
+        let upstream = plan.admitted.upstream();
         let draining = || worker.is_draining();
         let bodyless = plan.framing.is_bodyless();
         if let Some(parts) = &plan.http2 {
@@ -340,6 +353,10 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             let (mut request, mut response) = exchange.into_flows();
             self.input = std::mem::take(&mut request.inbox);
             log.transferred(status, request.body_bytes, response.body_bytes);
+            let verdict = verdict(status, result.as_ref().err(), lease.reused, || log.age());
+            worker
+                .pools
+                .report(upstream, &lease.active, verdict, settings);
             match result {
                 Ok(end) if end.switched => {
                     worker.buffers.give(request.outbox);
@@ -392,7 +409,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
     /// Forwards a request to an endpoint of HTTP/2; returns as [`Self::forward`] does.
     async fn forward_http2(
         &mut self,
-        plan: &Plan<'_>,
+        plan: &Plan,
         parts: &Parts,
         log: &mut Transaction,
     ) -> Option<bool> {
@@ -401,11 +418,14 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             io: &mut self.io,
             input: &mut self.input,
             timer: &self.timer,
-            settings: plan.settings,
+            settings: &plan.settings,
             framing: plan.framing,
             facts: plan.request,
         };
-        match exchange.run(&worker, plan.target, parts, log).await {
+        match exchange
+            .run(&worker, plan.admitted.upstream(), parts, log)
+            .await
+        {
             Ok(persistent) => Some(persistent),
             Err(FromHttp1Error::Answer(answer)) => {
                 let bodyless = plan.framing.is_bodyless();
@@ -423,10 +443,11 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         &mut self,
         answer: Answer,
         bodyless: bool,
-        plan: &Plan<'_>,
+        plan: &Plan,
         log: &mut Transaction,
     ) -> Option<bool> {
-        let close = !plan.request.persistent || !bodyless || self.worker.is_draining();
+        let persistent = plan.request.persistent && plan.request.version == Version::Http11;
+        let close = !persistent || !bodyless || self.worker.is_draining();
         let sent = self.answer(answer, close, log).await;
         sent.then_some(!close)
     }
@@ -451,8 +472,12 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
     /// Closes our side. With a deadline: what was answered before may fill the socket of a client
     /// that reads nothing.
     async fn close(&mut self) {
-        self.timer.set(SILENCE);
+        if !self.timer.is_evicted() {
+            self.timer.mark_busy();
+            self.timer.set(SILENCE);
+        }
         tokio::select! {
+            biased;
             _ = self.io.shutdown() => {}
             () = self.timer.expired() => {}
         }

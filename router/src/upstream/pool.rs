@@ -4,6 +4,7 @@
 //! in, first out: the others age and are closed before the ingress closes them (its default is
 //! 75 s), which is what makes a request on a dying connection rare.
 
+mod ejection;
 #[cfg(test)]
 mod tests;
 
@@ -13,27 +14,28 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
-use config::route::UpstreamProtocol;
-use config::router::Timeouts;
 use hashbrown::HashMap;
 use tokio::io::{AsyncRead, ReadBuf};
 
+use super::admission::{Admission, Admitted, Descriptor, Permit};
 use super::balance::{Balance, LeastOfTwo, Load};
 use super::connect::{ConnectError, Wanted, connect};
 use super::endpoint::{Endpoint, Upstream};
 use super::http2::{Http2Pool, Place};
 use super::rest::Rest;
 use super::stream::Stream;
+use crate::limits::{Budget, Limit};
 use crate::observe::metrics::{Connect, Shard};
 use crate::settings::Settings;
 use crate::timers::Timers;
+pub(crate) use ejection::Verdict;
 
 /// All endpoints of one worker.
 pub(crate) struct Pools {
     timers: Rc<Timers>,
     metrics: Arc<Shard>,
+    admission: Admission,
     random: Cell<u64>,
     /// By id, as are `endpoints`. Both hold what is in use or was lately, and nothing else, so that
     /// walking over them costs what the traffic is and not what there are routes.
@@ -57,6 +59,7 @@ pub(crate) struct EndpointState {
 
 struct Idle {
     stream: Stream,
+    descriptor: Descriptor,
     /// When it is closed, on the worker's coarse clock.
     expires: u64,
 }
@@ -68,7 +71,9 @@ pub(crate) struct Lease {
     pub(crate) stream: Stream,
     /// Whether the connection had carried a request before.
     pub(crate) reused: bool,
-    _active: Active,
+    descriptor: Descriptor,
+    _permit: Permit,
+    pub(crate) active: Active,
 }
 
 /// One request's claim on a connection of HTTP/2.
@@ -81,14 +86,10 @@ pub(crate) struct Http2Lease {
 }
 
 /// Counts a request as active on its endpoint for as long as it lives.
-pub(crate) struct Active(Rc<EndpointState>);
-
-/// How an attempt that failed is counted.
-fn outcome(error: &ConnectError) -> Connect {
-    match error {
-        ConnectError::Timeout => Connect::Timeout,
-        ConnectError::Tcp(_) | ConnectError::Tls(_) | ConnectError::Busy => Connect::Failed,
-    }
+pub(crate) struct Active {
+    state: Rc<EndpointState>,
+    /// The endpoint was chosen though it is ejected, because no other was left.
+    while_ejected: bool,
 }
 
 /// The endpoints that one request has tried.
@@ -103,14 +104,29 @@ pub(crate) struct NoEndpoint {
 }
 
 impl Pools {
-    pub(crate) fn new(timers: Rc<Timers>, metrics: Arc<Shard>, seed: u64) -> Self {
+    pub(crate) fn new(
+        timers: Rc<Timers>,
+        metrics: Arc<Shard>,
+        budget: Arc<Budget>,
+        seed: u64,
+    ) -> Self {
         Self {
+            admission: Admission::new(budget, Arc::clone(&metrics)),
             timers,
             metrics,
             random: Cell::new(seed | 1),
             upstreams: RefCell::default(),
             endpoints: RefCell::default(),
         }
+    }
+
+    /// Admits a request for `upstream`, unless that would exceed a limit.
+    pub(crate) fn admit(
+        &self,
+        upstream: &Arc<Upstream>,
+        settings: &Settings,
+    ) -> Result<Admitted, Limit> {
+        self.admission.gate(upstream).request(settings)
     }
 
     /// A connection of HTTP/1.1 to the best endpoint of `upstream` that `tried` does not name.
@@ -123,30 +139,37 @@ impl Pools {
         tried: &mut Tried,
         fresh: bool,
     ) -> Result<Lease, NoEndpoint> {
+        let gate = self.admission.gate(upstream);
+        let permit = gate.connection()?;
         let mut last = None;
         loop {
             let Some(state) = self.choose(upstream, settings, tried) else {
                 return Err(NoEndpoint { last });
             };
             let active = state.active();
-            if !fresh && let Some(stream) = state.take_idle() {
+            if !fresh && let Some(idle) = state.take_idle() {
                 return Ok(Lease {
                     endpoint: state,
-                    stream,
+                    stream: idle.stream,
                     reused: true,
-                    _active: active,
+                    descriptor: idle.descriptor,
+                    _permit: permit,
+                    active,
                 });
             }
+            let descriptor = gate.descriptor(settings)?;
             // Boxed: rare beside reuse, and a handshake's state is large in every request's future.
             let connecting = connect(&state.endpoint, Wanted::Http1, settings.timeouts.connect);
             match Box::pin(connecting).await {
                 Ok(stream) => {
-                    self.connected(&state);
+                    self.metrics.upstream_connect(Connect::Ok);
                     return Ok(Lease {
                         endpoint: state,
                         stream,
                         reused: false,
-                        _active: active,
+                        descriptor,
+                        _permit: permit,
+                        active,
                     });
                 }
                 Err(error) => {
@@ -165,6 +188,7 @@ impl Pools {
         settings: &Settings,
         tried: &mut Tried,
     ) -> Result<Http2Lease, NoEndpoint> {
+        let gate = self.admission.gate(upstream);
         let mut last = None;
         loop {
             let Some(endpoint) = self.choose(upstream, settings, tried) else {
@@ -173,11 +197,11 @@ impl Pools {
             let active = endpoint.active();
             let place = endpoint
                 .http2
-                .place(&endpoint.endpoint, settings, &self.timers);
+                .place(&endpoint.endpoint, &gate, settings, &self.timers);
             match Box::pin(place).await {
                 Ok((place, reused)) => {
                     if !reused {
-                        self.connected(&endpoint);
+                        self.metrics.upstream_connect(Connect::Ok);
                     }
                     return Ok(Http2Lease {
                         endpoint,
@@ -186,6 +210,7 @@ impl Pools {
                         active,
                     });
                 }
+                Err(ConnectError::Limited(limit)) => return Err(limit.into()),
                 Err(error) => {
                     // One that is busy works.
                     if !matches!(error, ConnectError::Busy) {
@@ -201,9 +226,10 @@ impl Pools {
     /// Keeps a connection whose last exchange ended cleanly.
     pub(crate) fn put(&self, lease: Lease, settings: &Settings) {
         let mut idle = lease.endpoint.idle.borrow_mut();
-        if idle.len() < settings.limits.idle_per_endpoint {
+        if idle.len() < settings.limits.idle_per_endpoint && lease.descriptor.may_idle() {
             idle.push(Idle {
                 stream: lease.stream,
+                descriptor: lease.descriptor,
                 expires: self.timers.later(settings.timeouts.upstream_idle),
             });
         }
@@ -220,110 +246,37 @@ impl Pools {
         let states = self.states(upstream);
         let now = self.timers.now();
         for state in states.iter().filter(|state| state.rest.is_over(now)) {
-            self.look_for(state, settings);
+            self.look_for(state, &self.admission.gate(upstream), settings);
         }
         let random = self.next_random();
-        let load = |i: usize, resting: bool| Load {
-            active: states[i].active.get(),
-            excluded: tried.has(&states[i])
-                || (!resting
-                    && (states[i].rest.is_on()
-                        || upstream.is_unhealthy(i)
-                        || states[i].http2.is_full())),
+        let is_available = |i: usize| {
+            !states[i].rest.is_on() && !upstream.is_unhealthy(i) && !states[i].http2.is_full()
         };
-        LeastOfTwo
-            .choose(states.len(), |i| load(i, false), random)
-            .or_else(|| LeastOfTwo.choose(states.len(), |i| load(i, true), random))
+        let choose = |is_candidate: &dyn Fn(usize) -> bool| {
+            let load = |i: usize| Load {
+                active: states[i].active.get(),
+                excluded: tried.has(&states[i]) || !is_candidate(i),
+            };
+            LeastOfTwo.choose(states.len(), load, random)
+        };
+        // During slow start an endpoint takes part in only some of the choices.
+        let draw = self.next_random() % 100;
+        choose(&|i| is_available(i) && draw < states[i].rest.weight(now))
+            .or_else(|| choose(&is_available))
+            .or_else(|| choose(&|_| true))
             .map(|i| Rc::clone(&states[i]))
-    }
-
-    pub(crate) fn connected(&self, state: &EndpointState) {
-        self.metrics.upstream_connect(Connect::Ok);
-        state.rest.end();
-    }
-
-    /// Looks whether an endpoint is back, by a connection that no client waits for.
-    fn look_for(&self, state: &Rc<EndpointState>, settings: &Settings) {
-        state.rest.look();
-        let wanted = match state.endpoint.protocol {
-            UpstreamProtocol::Http1 => Wanted::Http1,
-            UpstreamProtocol::Http2 => Wanted::Http2,
-        };
-        let Timeouts {
-            connect: within,
-            endpoint_rest,
-            upstream_idle,
-            ..
-        } = settings.timeouts;
-        let state = Rc::clone(state);
-        let (timers, metrics) = (Rc::clone(&self.timers), Arc::clone(&self.metrics));
-        tokio::task::spawn_local(async move {
-            match connect(&state.endpoint, wanted, within).await {
-                Ok(stream) => {
-                    metrics.upstream_connect(Connect::Ok);
-                    state.rest.end();
-                    if matches!(wanted, Wanted::Http1) {
-                        let expires = timers.later(upstream_idle);
-                        state.idle.borrow_mut().push(Idle { stream, expires });
-                    }
-                }
-                Err(error) => {
-                    metrics.upstream_connect(outcome(&error));
-                    let later = |after| timers.later(after);
-                    state.rest.begin(endpoint_rest, timers.now(), later);
-                }
-            }
-        });
-    }
-
-    /// Notes that `state` could not be connected to: it rests.
-    pub(crate) fn failed(&self, state: &EndpointState, error: &ConnectError, rest: Duration) {
-        self.metrics.upstream_connect(outcome(error));
-        if self.rest(state, rest) {
-            tracing::warn!(
-                endpoint = %state.endpoint.address,
-                %error,
-                rest_ms = rest.as_millis() as u64,
-                "endpoint cannot be connected to and is passed over"
-            );
-        }
-    }
-
-    /// Notes that the host of `state` has left a connection without acknowledging anything: it
-    /// rests.
-    pub(crate) fn lost(&self, state: &EndpointState, rest: Duration) {
-        if self.rest(state, rest) {
-            tracing::warn!(
-                endpoint = %state.endpoint.address,
-                rest_ms = rest.as_millis() as u64,
-                "endpoint's host acknowledges nothing and is passed over"
-            );
-        }
-        state.http2.close();
-    }
-
-    /// Passes it over for a while, and closes its unused connections, which very likely are as
-    /// dead. True if it was not passed over before.
-    fn rest(&self, state: &EndpointState, rest: Duration) -> bool {
-        state.idle.borrow_mut().clear();
-        let later = |after| self.timers.later(after);
-        let begins = state.rest.begin(rest, self.timers.now(), later);
-        if begins {
-            self.metrics.endpoint_rests.increment();
-        }
-        begins
     }
 
     /// Closes unused connections that are too old or that the endpoint has closed, and forgets what
     /// is retired, or at rest in every way. What a request still holds lives on with it.
     pub(crate) fn sweep(&self) {
+        self.admission.sweep();
         let now = self.timers.now();
         let mut endpoints = self.endpoints.borrow_mut();
         for state in endpoints.values() {
-            state
-                .idle
-                .borrow_mut()
-                .retain_mut(|idle| idle.expires > now && is_quiet(&mut idle.stream));
+            state.idle.borrow_mut().retain_mut(|idle| {
+                idle.expires > now && idle.descriptor.may_idle() && is_quiet(&mut idle.stream)
+            });
             state.http2.sweep(now);
         }
         self.upstreams.borrow_mut().retain(|_, known| {
@@ -404,7 +357,10 @@ impl EndpointState {
     /// Counts a request as active until the value is dropped.
     pub(crate) fn active(self: &Rc<Self>) -> Active {
         self.active.set(self.active.get() + 1);
-        Active(Rc::clone(self))
+        Active {
+            state: Rc::clone(self),
+            while_ejected: self.rest.is_on(),
+        }
     }
 
     /// Closes unused connections, since one of their kind has just been found dead.
@@ -428,11 +384,11 @@ impl EndpointState {
         self.http2.close();
     }
 
-    fn take_idle(&self) -> Option<Stream> {
+    fn take_idle(&self) -> Option<Idle> {
         loop {
             let mut idle = self.idle.borrow_mut().pop()?;
             if is_quiet(&mut idle.stream) {
-                return Some(idle.stream);
+                return Some(idle);
             }
         }
     }
@@ -453,14 +409,31 @@ impl NoEndpoint {
             Some(ConnectError::Tcp(_)) => "upstream-connect-failed",
             Some(ConnectError::Tls(_)) => "upstream-tls-failed",
             Some(ConnectError::Busy) => "upstream-busy",
+            Some(ConnectError::Limited(limit)) => limit.reason(),
             None => "upstream-no-endpoint",
+        }
+    }
+
+    /// The limit that kept the request from connecting, if that is the cause.
+    pub(crate) fn limit(&self) -> Option<Limit> {
+        match self.last {
+            Some(ConnectError::Limited(limit)) => Some(limit),
+            _ => None,
+        }
+    }
+}
+
+impl From<Limit> for NoEndpoint {
+    fn from(limit: Limit) -> Self {
+        Self {
+            last: Some(limit.into()),
         }
     }
 }
 
 impl Drop for Active {
     fn drop(&mut self) {
-        self.0.active.set(self.0.active.get() - 1);
+        self.state.active.set(self.state.active.get() - 1);
     }
 }
 

@@ -9,13 +9,14 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use h2::SendStream;
 use h2::client::{Builder, Connection as Driver, ResponseFuture, SendRequest};
-use h2::{Ping, PingPong, SendStream};
 use http::Request;
 
 use super::Line;
 use crate::settings::Settings;
 use crate::timers::{Timer, Timers};
+use crate::upstream::admission::{Descriptor, Permit};
 use crate::upstream::connect::{ConnectError, Wanted, connect};
 use crate::upstream::endpoint::Endpoint;
 use crate::upstream::stream::Stream;
@@ -40,6 +41,7 @@ pub(super) struct Opened {
     requests: SendRequest<Bytes>,
     driver: Driver<Stream, Bytes>,
     keepalive: Keepalive,
+    descriptor: Descriptor,
     idle: Duration,
 }
 
@@ -50,6 +52,10 @@ pub(super) struct Connection {
     /// Streams that the endpoint allows at once.
     allowed: Cell<usize>,
     used: Cell<usize>,
+    /// Held while it carries requests.
+    permit: Cell<Option<Permit>>,
+    /// Shared with its task: the socket lives as long as either.
+    descriptor: Rc<Descriptor>,
     /// The endpoint takes no more requests on it (GOAWAY), or has closed it.
     over: Cell<bool>,
     idle: Duration,
@@ -69,19 +75,21 @@ pub(crate) struct Place {
     blocked: Cell<bool>,
 }
 
-/// Asks the endpoint now and then whether it is there, while requests wait for it.
+/// Checks now and then that the endpoint is alive, while requests wait for it.
+///
+/// The probe is a SETTINGS frame that changes nothing, which must be acknowledged (RFC 9113, section
+/// 6.5.3). It is no PING because gRPC servers by default close a connection that pings more than once
+/// in five minutes (`too_many_pings`).
 struct Keepalive {
-    pings: Option<PingPong>,
     timer: Timer,
     every: Duration,
-    patience: Duration,
-    asked: bool,
 }
 
 /// Connects, and waits for the endpoint's SETTINGS, which are the first thing it says (RFC 9113,
 /// section 3.4): they tell how many streams it takes.
 pub(super) async fn open(
     endpoint: &Endpoint,
+    descriptor: Descriptor,
     settings: &Settings,
     timers: &Rc<Timers>,
 ) -> Result<Opened, ConnectError> {
@@ -102,7 +110,7 @@ pub(super) async fn open(
             .handshake(stream)
             .await
             .map_err(failed)?;
-        let keepalive = Keepalive::new(&mut driver, settings, timers);
+        let keepalive = Keepalive::new(settings, timers);
         poll_fn(|cx| {
             let polled = Pin::new(&mut driver).poll(cx);
             if driver.max_concurrent_send_streams() > 0 {
@@ -120,6 +128,7 @@ pub(super) async fn open(
             requests,
             driver,
             keepalive,
+            descriptor,
             idle: settings.timeouts.upstream_idle,
         })
     };
@@ -131,11 +140,14 @@ pub(super) async fn open(
 impl Opened {
     /// Keeps it going in a task of its own.
     pub(super) fn start(self, number: u64, line: &Rc<Line>, timers: &Timers) -> Rc<Connection> {
+        let descriptor = Rc::new(self.descriptor);
         let connection = Rc::new(Connection {
             number,
             requests: RefCell::new(self.requests),
             allowed: Cell::new(self.driver.max_concurrent_send_streams()),
             used: Cell::new(0),
+            permit: Cell::new(None),
+            descriptor: Rc::clone(&descriptor),
             over: Cell::new(false),
             idle: self.idle,
             expires: Cell::new(timers.later(self.idle)),
@@ -148,7 +160,10 @@ impl Opened {
             Rc::downgrade(&connection),
             Rc::clone(line),
         );
-        tokio::task::spawn_local(driving);
+        tokio::task::spawn_local(async move {
+            driving.await;
+            drop(descriptor);
+        });
         connection
     }
 }
@@ -162,7 +177,7 @@ async fn drive(
     let ended = poll_fn(|cx| {
         let known = connection.upgrade();
         let busy = known.as_ref().is_none_or(|it| !it.is_unused());
-        let silent = keepalive.poll(busy, cx).is_ready();
+        let silent = keepalive.poll(&mut driver, busy, cx).is_ready();
         let polled = match silent {
             true => Poll::Ready(Ok(())),
             false => Pin::new(&mut driver).poll(cx),
@@ -181,6 +196,11 @@ async fn drive(
 }
 
 impl Connection {
+    /// Keeps `permit` until the connection is unused again.
+    pub(super) fn hold(&self, permit: Permit) {
+        self.permit.set(Some(permit));
+    }
+
     pub(super) fn allowed(&self) -> usize {
         self.allowed.get()
     }
@@ -198,7 +218,7 @@ impl Connection {
     }
 
     pub(super) fn is_unused_since(&self, now: u64) -> bool {
-        self.is_unused() && self.expires.get() <= now
+        self.is_unused() && (self.expires.get() <= now || !self.descriptor.may_idle())
     }
 
     /// Whether uploads want to get on and none does. The endpoint's window for the connection may be
@@ -270,47 +290,38 @@ impl Drop for Place {
         self.set_blocked(false);
         let connection = &self.connection;
         connection.used.set(connection.used.get() - 1);
+        if connection.is_unused() {
+            connection.permit.set(None);
+        }
         connection.expires.set(self.timers.later(connection.idle));
         self.line.call();
     }
 }
 
 impl Keepalive {
-    fn new(driver: &mut Driver<Stream, Bytes>, settings: &Settings, timers: &Rc<Timers>) -> Self {
-        let every = settings.timeouts.upstream_idle;
+    fn new(settings: &Settings, timers: &Rc<Timers>) -> Self {
+        let every = settings
+            .timeouts
+            .upstream_idle
+            .max(settings.timeouts.connect);
         let timer = timers.timer();
         timer.set(every);
-        Self {
-            pings: driver.ping_pong(),
-            timer,
-            every,
-            patience: settings.timeouts.connect,
-            asked: false,
-        }
+        Self { timer, every }
     }
 
-    /// Ready if the endpoint was asked and says nothing. If its host is gone, the kernel tells.
-    fn poll(&mut self, busy: bool, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(pings) = &mut self.pings else {
-            return Poll::Pending;
-        };
-        if self.asked && pings.poll_pong(cx).is_ready() {
-            self.asked = false;
-            self.timer.set(self.every);
-        }
+    /// Ready if the last probe is still unacknowledged when the next is due. If the endpoint's host is
+    /// gone, the kernel reports that sooner.
+    fn poll(
+        &mut self,
+        driver: &mut Driver<Stream, Bytes>,
+        busy: bool,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
         while self.timer.poll_expired(cx).is_ready() {
-            if self.asked {
+            if busy && driver.set_initial_window_size(STREAM_WINDOW).is_err() {
                 return Poll::Ready(());
             }
-            self.asked = busy && pings.send_ping(Ping::opaque()).is_ok();
-            self.timer.set(if self.asked {
-                self.patience
-            } else {
-                self.every
-            });
-            if self.asked && pings.poll_pong(cx).is_ready() {
-                self.asked = false;
-            }
+            self.timer.set(self.every);
         }
         Poll::Pending
     }
