@@ -108,7 +108,7 @@ fn webhook(authority: &str, failure_policy: &str) -> Value {
         "webhooks": [{
             "name": "linkerd-proxy-injector.linkerd.io",
             "clientConfig": {"service": service, "caBundle": STANDARD.encode(authority)},
-            "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}],
+            "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods", "services"]}],
             "namespaceSelector": {"matchExpressions": [kept_out]},
             "failurePolicy": failure_policy,
             "sideEffects": "None",
@@ -153,8 +153,7 @@ fn control_plane(flags: &Flags) -> Result<Vec<Value>> {
     });
     let labels = json!({"linkerd.io/control-plane-component": "proxy-injector"});
     // By it the pods begin anew when there is something else in the Secret.
-    let sum =
-        json!({"checksum/config": STANDARD.encode(own.cert.der().split_at(64).1.split_at(32).0)});
+    let sum = json!({"checksum/config": STANDARD.encode(own.signing_key.public_key_raw())});
     let mut pod = json!({
         "serviceAccountName": NAME,
         "containers": [container],
@@ -241,7 +240,8 @@ fn inject() -> Result<()> {
         let own = request["namespace"].as_str().unwrap_or_default();
         let known = namespaces.borrow().clone().unwrap_or_default();
         let namespace = known.iter().find(|(key, _)| key.1 == own);
-        if !asks(&request["object"]) && !namespace.is_some_and(|(_, it)| asks(it)) {
+        let is_wanted = asks(&request["object"]) || namespace.is_some_and(|(_, it)| asks(it));
+        if !is_wanted || request["kind"]["kind"] != "Pod" {
             return json!({"allowed": true});
         }
         let environment =
