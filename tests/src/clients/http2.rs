@@ -80,9 +80,22 @@ impl H2Connection {
             bail!("ALPN chose {chosen:?} instead of h2");
         }
         let (requests, connection) = settings.handshake(stream).await?;
+        let driver = async {
+            match connection.await {
+                // The server closed first, so the client's own GOAWAY and close_notify had no reader.
+                Err(error)
+                    if error
+                        .get_io()
+                        .is_some_and(|it| it.kind() == std::io::ErrorKind::BrokenPipe) =>
+                {
+                    Ok(())
+                }
+                result => result,
+            }
+        };
         Ok(Self {
             requests,
-            driver: tokio::spawn(connection),
+            driver: tokio::spawn(driver),
         })
     }
 
