@@ -1,16 +1,18 @@
 //! What is wrong with hosts before anything is changed: everything at once. Pure.
 
+mod etcd;
 mod versions;
+mod workloads;
 
 use config::plans::Size;
 use config::ports;
 use config::roles::Role;
 
-use crate::component::Shared;
-use crate::facts::{FileFact, KERNEL};
-use crate::phases::{addons, nodes};
-use crate::plan::{Action, Plan, Seen, Step, View};
-use crate::{layout, phases, render};
+use crate::facts::KERNEL;
+use crate::plan::{Seen, View};
+use crate::{phases, render};
+
+pub use workloads::obstacles;
 
 /// Certificates and leases are of no use between clocks that differ by more.
 const MOST_SKEW_MS: i64 = 5_000;
@@ -30,33 +32,6 @@ pub struct Problem {
     pub fatal: bool,
 }
 
-/// What may keep a plan's steps from succeeding: pods that leave a node as their disruption budgets allow.
-#[must_use]
-pub fn obstacles(view: &View<'_>, plan: &Plan) -> Vec<Problem> {
-    let drains = |step: &&Step| {
-        matches!(
-            step.action,
-            Action::Node(nodes::Change::Vacate | nodes::Change::Drain)
-        )
-    };
-    let Some(first) = plan.steps.iter().find(drains) else {
-        return Vec::new();
-    };
-    let budgets: Vec<&str> = nodes::blocking_budgets(view).collect();
-    if budgets.is_empty() {
-        return Vec::new();
-    }
-    let what = format!(
-        "its pods have to leave, and these disruption budgets let none go at the moment: {}",
-        budgets.join(", ")
-    );
-    vec![Problem {
-        host: first.host.clone(),
-        what,
-        fatal: false,
-    }]
-}
-
 /// Everything that is wrong. `now_ms` is the clock here when the hosts were asked.
 #[must_use]
 pub fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
@@ -73,9 +48,8 @@ pub fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
         taken_ports(view, seen, &mut wrong);
         switched_off(view, seen, &mut wrong);
     }
-    problems.extend(lost_keys(view));
-    problems.extend(lost_etcd(view));
-    problems.extend(silent_api(view));
+    problems.extend(etcd::problems(view));
+    problems.extend(workloads::silent_api(view));
     for (host, was) in phases::record::confused(view.spec, &view.hosts) {
         let (name, role, address) = (&was.name, was.role.as_str(), was.address);
         let what = format!(
@@ -117,40 +91,6 @@ pub fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
         });
     }
     problems
-}
-
-/// Where all masters leave that may have etcd's data, nobody is left to join. Who is still joining may have half of them.
-fn lost_etcd(view: &View<'_>) -> Option<Problem> {
-    let old = view.leaving.iter().find(|it| it.role.is_master())?;
-    let there = |seen: &Seen<'_>| {
-        seen.facts.files.contains_key(phases::etcd::PATHS[0])
-            && !phases::etcd::is_joining(seen.facts)
-    };
-    (!view.masters().any(there)).then(|| Problem {
-        host: old.name.clone(),
-        what: "it is in the file no more, and no other master has etcd's data: name it again until others have joined"
-            .to_owned(),
-        fatal: true,
-    })
-}
-
-/// Not fatal: the plan may be what mends it.
-fn silent_api(view: &View<'_>) -> Option<Problem> {
-    let master = view
-        .masters()
-        .find(|it| it.facts.is_active("kube-apiserver.service"))?;
-    let questions = nodes::questions()
-        .into_keys()
-        .chain(addons::questions().into_keys());
-    let open: Vec<String> = questions.filter(|it| view.answer(it).is_none()).collect();
-    (!open.is_empty()).then(|| Problem {
-        host: master.host.name.clone(),
-        what: format!(
-            "its API server runs, but none tells the cluster's {}: this plan is made as if there were none",
-            open.join(", ")
-        ),
-        fatal: false,
-    })
 }
 
 fn machine(seen: &Seen<'_>, now_ms: i64, wrong: &mut impl FnMut(bool, String)) {
@@ -274,31 +214,6 @@ pub fn ports(role: Role) -> Vec<u16> {
         .map(|entry| entry.port)
         .filter(|port| ![ports::INGRESS_HTTP, ports::INGRESS_HTTPS].contains(port))
         .collect()
-}
-
-/// A cluster whose keys are gone is not given new ones: everything that was signed or encrypted with them would be lost.
-fn lost_keys(view: &View<'_>) -> Option<Problem> {
-    if !view.known.shared.is_empty() {
-        return None;
-    }
-    let seen = view.masters().find(|seen| {
-        let data = seen.facts.files.get(phases::etcd::PATHS[0]);
-        matches!(data, Some(FileFact::Folder { empty: false }))
-    })?;
-    let missing: Vec<&str> = Shared::ALL
-        .iter()
-        .map(|shared| layout::shared(*shared))
-        .filter(|path| !seen.facts.files.contains_key(*path))
-        .collect();
-    Some(Problem {
-        host: seen.host.name.clone(),
-        what: format!(
-            "it has etcd's data, and no master has all of the cluster's keys; here these are missing: {}. \
-             Bring them back from a backup, or reset the host if the data are of no use",
-            missing.join(", ")
-        ),
-        fatal: true,
-    })
 }
 
 #[cfg(test)]

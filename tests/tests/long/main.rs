@@ -8,6 +8,7 @@ mod certificates;
 mod changes;
 mod checkov;
 mod docker;
+mod etcd;
 mod floods;
 mod grows;
 mod killed;

@@ -1,0 +1,51 @@
+//! What the tenant's objects mean for a plan.
+
+use super::Problem;
+use crate::phases::{addons, nodes};
+use crate::plan::{Action, Plan, Step, View};
+
+/// What may keep a plan's steps from succeeding: pods that leave a node as their disruption budgets allow.
+#[must_use]
+pub fn obstacles(view: &View<'_>, plan: &Plan) -> Vec<Problem> {
+    let drains = |step: &&Step| {
+        matches!(
+            step.action,
+            Action::Node(nodes::Change::Vacate | nodes::Change::Drain)
+        )
+    };
+    let Some(first) = plan.steps.iter().find(drains) else {
+        return Vec::new();
+    };
+    let budgets: Vec<&str> = nodes::blocking_budgets(view).collect();
+    if budgets.is_empty() {
+        return Vec::new();
+    }
+    let what = format!(
+        "its pods have to leave, and these disruption budgets let none go at the moment: {}",
+        budgets.join(", ")
+    );
+    vec![Problem {
+        host: first.host.clone(),
+        what,
+        fatal: false,
+    }]
+}
+
+/// Not fatal: the plan may be what mends it.
+pub(super) fn silent_api(view: &View<'_>) -> Option<Problem> {
+    let master = view
+        .masters()
+        .find(|it| it.facts.is_active("kube-apiserver.service"))?;
+    let questions = nodes::questions()
+        .into_keys()
+        .chain(addons::questions().into_keys());
+    let open: Vec<String> = questions.filter(|it| view.answer(it).is_none()).collect();
+    (!open.is_empty()).then(|| Problem {
+        host: master.host.name.clone(),
+        what: format!(
+            "its API server runs, but none tells the cluster's {}: this plan is made as if there were none",
+            open.join(", ")
+        ),
+        fatal: false,
+    })
+}

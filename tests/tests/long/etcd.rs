@@ -1,0 +1,1 @@
+//! etcd survives a lost data directory and a full database.
