@@ -1,5 +1,7 @@
 //! axum's extractors with problems in place of their plain-text refusals.
 
+mod shape;
+
 use std::error::Error;
 use std::time::Duration;
 
@@ -12,6 +14,7 @@ use http::StatusCode;
 use http::request::Parts;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 use tokio::time::timeout;
 
 use crate::auth::guard::BodyDeadline;
@@ -43,10 +46,14 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
     async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
         let deadline = request.extensions().get().copied();
         let BodyDeadline(deadline) = deadline.unwrap_or_default();
-        match timeout(deadline, axum::Json::from_request(request, state)).await {
-            Ok(json) => json.map(|axum::Json(value)| Self(value)).map_err(of_json),
-            Err(_) => Err(too_slow(deadline)),
-        }
+        let body = timeout(deadline, axum::Json::from_request(request, state)).await;
+        let body = body.map_err(|_| too_slow(deadline))?;
+        let axum::Json::<Box<RawValue>>(body) = body.map_err(of_json)?;
+        let body = body.get().as_bytes();
+        let axum::Json(value) = axum::Json::from_bytes(body).map_err(of_json)?;
+        let axum::Json(tree) = axum::Json::from_bytes(body).map_err(of_json)?;
+        shape::check::<T>(&tree).map_err(|error| Problem::invalid(words(&error)))?;
+        Ok(Self(value))
     }
 }
 
@@ -242,10 +249,19 @@ mod tests {
                 "PUT",
                 "/things",
                 json,
-                "{}x",
+                "{}",
                 422,
                 "invalid",
                 "missing field `sizes`",
+            ),
+            (
+                "PUT",
+                "/things",
+                json,
+                "[[1]]",
+                422,
+                "invalid",
+                "found an array",
             ),
             (
                 "PUT",
