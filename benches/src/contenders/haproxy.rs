@@ -57,6 +57,7 @@ global
     nbthread 1
     maxconn 9500
     ssl-default-bind-options ssl-min-ver TLSv1.2
+    ssl-default-bind-curves X25519:P-256
 defaults
     mode http
     timeout connect 3s

@@ -323,7 +323,7 @@ impl Kind for Scalar {
     }
 }
 
-/// A path; a relative one is resolved against the file's folder, and `~` is the home directory.
+/// A path; a relative one is resolved against the file's directory, and `~` is the home directory.
 #[derive(Clone, Copy, Debug)]
 pub struct FilePath;
 
