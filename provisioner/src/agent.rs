@@ -9,6 +9,7 @@ mod files;
 pub(crate) mod get;
 mod line;
 mod lock;
+mod owner;
 mod ping;
 mod receipt;
 mod reset;
@@ -111,12 +112,15 @@ impl Agent {
                 let facts = facts::gather(&self.tree, &query)?;
                 return Ok(Answer::Facts(Box::new(facts)));
             }
+            Request::Owner => return Ok(Answer::Owner(owner::read(&self.tree)?)),
             Request::Lock {
+                cluster,
                 holder,
                 command,
                 force,
             } => {
                 self.lock = None;
+                owner::check(&self.tree, &cluster)?;
                 let peer = Arc::clone(&self.peer);
                 let (begun, mut word) = (Instant::now(), HEARTBEAT);
                 let waits = |holder: &str| {
@@ -131,6 +135,8 @@ impl Agent {
                     }
                 };
                 let lock = Lock::take(&self.tree, holder, command, force, peer, waits)?;
+                // The previous holder may have claimed the host meanwhile.
+                owner::check(&self.tree, &cluster)?;
                 self.lock = Some(lock);
             }
             Request::Unlock => self.lock = None,

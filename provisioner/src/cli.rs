@@ -48,8 +48,8 @@ Makes Kubernetes clusters on Debian hosts that are reached by SSH, and keeps the
     routers: [{name: edge-1, addresses: [10.0.0.11]}]
     bundle: bundle.tar
 
-Hosts need SSH, systemd and nothing else; they download nothing. What they say of themselves decides what is done: there is \
-no state file to lose, and every command can be repeated wherever it was cut off.";
+Hosts need SSH, systemd and nothing else; they download nothing. What they say of themselves decides what is done, and \
+every command can be repeated wherever it was cut off.";
 
 const EXAMPLES: &str = "\
 Examples:

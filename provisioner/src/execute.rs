@@ -1,17 +1,20 @@
 //! Does what a plan says.
 
 pub mod journal;
+mod setbacks;
 mod site;
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail};
 
+use self::setbacks::Consequence;
+pub use self::setbacks::Setbacks;
 pub use self::site::Site;
 pub(crate) use self::site::all;
 use crate::component::{Component, Content, File};
 use crate::layout;
-use crate::phases::{self, addons, etcd, ingress, mesh, nodes, registry, sizes};
+use crate::phases::{addons, etcd, ingress, mesh, nodes, registry, sizes};
 use crate::plan::difference::unfinished;
 use crate::plan::{Action, Change, Plan, Step};
 use crate::protocol::{NewFile, Request, Source, UnitAction};
@@ -20,19 +23,20 @@ use journal::Journal;
 /// How long a component may take to work after its start.
 const START_SECONDS: u64 = 120;
 
-/// Does all steps in their order; those that may, on all hosts at once.
+/// Does all steps in their order; those that may, on all hosts at once. Failures that [`Setbacks`] tolerates are noted there and
+/// in [`Site::skipped`].
 ///
 /// # Errors
-/// The first failure of each host. What was begun elsewhere at the same time is finished; nothing else is begun. Hosts that
-/// were skipped are told of in the end.
-pub fn execute(site: &Site<'_>, plan: &Plan, journal: &Journal) -> Result<()> {
+/// Any other first failure of each host. What was begun elsewhere at the same time is finished; nothing else is begun.
+pub fn execute(
+    site: &Site<'_>,
+    plan: &Plan,
+    journal: &Journal,
+    setbacks: &mut Setbacks,
+) -> Result<()> {
     let _shown = site.display.run(plan);
     let mut steps = plan.steps.as_slice();
     while let Some(first) = steps.first() {
-        // Nobody forgets a host that still serves.
-        if first.phase == phases::CLOSING && site.skipped().is_some() {
-            break;
-        }
         let together =
             |step: &&Step| !step.alone && (step.phase, step.turn) == (first.phase, first.turn);
         let count = match first.alone {
@@ -40,30 +44,47 @@ pub fn execute(site: &Site<'_>, plan: &Plan, journal: &Journal) -> Result<()> {
             false => steps.iter().take_while(together).count(),
         };
         let (batch, rest) = steps.split_at(count);
-        execute_batch(site, batch, journal)?;
+        let allowed = batch.iter().filter(|it| setbacks.allows(it));
+        let mut fatal = Vec::new();
+        for (step, error) in execute_batch(site, allowed, journal) {
+            let error = format!("{error:#}");
+            match setbacks.failed(plan, step, &error) {
+                Consequence::Stop => fatal.push(error),
+                _ if site.display.is_interrupted() => fatal.push(error),
+                Consequence::SkipHost => {
+                    let reason = error.strip_prefix(&format!("{}: ", step.host));
+                    site.skip(&step.host, reason.unwrap_or(&error));
+                }
+                Consequence::Continue => {}
+            }
+        }
+        if !fatal.is_empty() {
+            bail!("{}", fatal.join("\n"));
+        }
+        for step in batch.iter().filter(|it| site.is_skipped(&it.host)) {
+            setbacks.skipped(step);
+        }
         steps = rest;
     }
-    match site.skipped() {
-        Some(told) => bail!("{told}\nEverything else is done. Then go on: provisioner apply"),
-        None => Ok(()),
-    }
+    Ok(())
 }
 
-fn execute_batch(site: &Site<'_>, batch: &[Step], journal: &Journal) -> Result<()> {
+/// Returns the first failure of each host.
+fn execute_batch<'a>(
+    site: &Site<'_>,
+    batch: impl Iterator<Item = &'a Step>,
+    journal: &Journal,
+) -> Vec<(&'a Step, anyhow::Error)> {
     let mut steps: BTreeMap<String, Vec<&Step>> = BTreeMap::new();
     for step in batch {
         steps.entry(step.host.clone()).or_default().push(step);
     }
     let hosts: Vec<String> = steps.keys().cloned().collect();
-    let ends = site.on_all(&hosts, |host| {
-        steps[host].iter().try_for_each(|it| one(site, it, journal))
+    let failures = site.on_all(&hosts, |host| {
+        let mut steps = steps[host].iter();
+        steps.find_map(|step| Some((*step, one(site, step, journal).err()?)))
     });
-    let failures = ends.into_iter().filter_map(Result::err);
-    let failures: Vec<String> = failures.map(|error| format!("{error:#}")).collect();
-    if failures.is_empty() {
-        return Ok(());
-    }
-    bail!("{}", failures.join("\n"))
+    failures.into_iter().flatten().collect()
 }
 
 fn one(site: &Site<'_>, step: &Step, journal: &Journal) -> Result<()> {

@@ -1,8 +1,10 @@
 //! Cheap, read-only checks of what runs in a cluster, for `status` and `apply`. [`verify`](crate::verify) is the thorough one.
 
+pub mod addons;
 pub mod ingresses;
 pub mod mesh;
 pub mod network;
+pub mod routes;
 
 use anyhow::Result;
 

@@ -15,6 +15,8 @@ pub mod edge;
 pub mod execute;
 pub mod facts;
 pub mod health;
+pub mod identity;
+mod inventory;
 pub mod layout;
 pub mod phases;
 pub mod pki;

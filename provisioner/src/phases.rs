@@ -11,6 +11,7 @@ pub mod ingress;
 pub mod mesh;
 pub mod network;
 pub mod nodes;
+pub(crate) mod poll;
 pub mod record;
 pub mod registry;
 mod rollout;
@@ -37,10 +38,13 @@ pub struct Phase {
 /// The last phase.
 pub const CLOSING: &str = "closing";
 
+/// Phases that are planned from the cluster's nodes and objects, and wait while those are unknown.
+pub const NEED_THE_API: [&str; 6] = ["workers", "add-ons", "mesh", "sizes", "departures", CLOSING];
+
 /// All of them, in their order.
 #[rustfmt::skip]
 pub const ALL: &[Phase] = &[
-    Phase { name: "record", about: "masters note which hosts there are, before anything is made on them", parts: &[], plan: record::plan_arrivals },
+    Phase { name: "record", about: "hosts store the cluster's identity, and masters list the hosts", parts: &[], plan: record::plan_arrivals },
     Phase { name: "bundle", about: "programs and images go into the hosts' stores", parts: &[], plan: bundle::plan },
     Phase { name: "guard", about: "every guard lets newcomers in, then newcomers get theirs", parts: &["nodeguard"], plan: guard::plan_arrivals },
     Phase { name: "authorities", about: "masters share authorities and keys", parts: &[], plan: authorities::plan },

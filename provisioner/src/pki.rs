@@ -18,7 +18,7 @@ use anyhow::{Context as _, Result};
 use certificates::pem;
 
 pub use certificates::issue::Pair;
-pub use due::due;
+pub use due::{DAY, LIFETIME, RENEWED_BEFORE, due};
 pub use keyring::{Keyring, KeyringError};
 
 /// The certificates of a PEM file, encoded again so that a private key in the same file goes nowhere.

@@ -1,10 +1,11 @@
 //! What has to happen so that the hosts become what `cluster.yaml` says. Pure: a [`View`] goes in, a [`Plan`] comes out.
 
+mod approval;
 pub mod difference;
 pub mod view;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::borrow::Cow;
 
@@ -14,6 +15,7 @@ use crate::component::Component;
 use crate::facts::Facts;
 use crate::phases::{self, Phase};
 
+pub use approval::Approval;
 pub use difference::{Change, Known};
 pub use view::{Seen, View};
 
@@ -22,6 +24,9 @@ pub use view::{Seen, View};
 pub struct Plan {
     /// The steps.
     pub steps: Vec<Step>,
+    /// Whether it leaves out what cannot be known until etcd or an API server runs again.
+    #[serde(skip)]
+    pub is_partial: bool,
 }
 
 /// One step. It can be repeated, whether it was done before, half done or not at all.
@@ -83,6 +88,26 @@ impl Step {
         Self {
             interrupts: Some(what.to_owned()),
             ..self
+        }
+    }
+
+    /// Whether it deletes data, pods or a tenant's changes. Such a step is never taken on an approval that did not show it.
+    #[must_use]
+    pub fn is_destructive(&self) -> bool {
+        use phases::{etcd, ingress, mesh, nodes};
+        match &self.action {
+            Action::Manifest(_) => self.interrupts.is_some(),
+            action => matches!(
+                action,
+                Action::Reset
+                    | Action::Resize
+                    | Action::Node(
+                        nodes::Change::Vacate | nodes::Change::Drain | nodes::Change::Delete
+                    )
+                    | Action::Etcd(etcd::Change::Leave { .. })
+                    | Action::Ingress(ingress::Change::Remove(_))
+                    | Action::Mesh(mesh::Change::Remove)
+            ),
         }
     }
 }
@@ -198,8 +223,15 @@ impl Plan {
 /// The plan for what is seen.
 #[must_use]
 pub fn of(view: &View<'_>) -> Plan {
-    let mut plan = Plan::default();
+    let is_api_unknown = view.is_api_unknown();
+    let mut plan = Plan {
+        is_partial: is_api_unknown || phases::etcd::is_asleep(view),
+        ..Plan::default()
+    };
     for phase in phases::ALL {
+        if is_api_unknown && phases::NEED_THE_API.contains(&phase.name) {
+            continue;
+        }
         (phase.plan)(phase, view, &mut plan);
         // What etcd's members know decides everything else. They are woken first, and then looked at again.
         if phase.name == "etcd" && phases::etcd::is_asleep(view) {

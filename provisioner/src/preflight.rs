@@ -1,6 +1,7 @@
 //! What is wrong with hosts before anything is changed: everything at once. Pure.
 
 mod etcd;
+pub(crate) mod members;
 mod versions;
 mod workloads;
 

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::component::{Probe, Trace};
 use crate::facts::{Facts, Query};
+use crate::identity::Identity;
 
 pub use heartbeat::HEARTBEAT;
 pub(crate) use heartbeat::{Hearing, Peer};
@@ -22,8 +23,12 @@ pub(crate) use heartbeat::{Hearing, Peer};
 pub enum Request {
     /// Look around; changes nothing.
     Facts(Query),
+    /// Which cluster the host belongs to.
+    Owner,
     /// Take the lock, and renew it for as long as this connection lives.
     Lock {
+        /// The cluster to act for. A host of another one refuses, and without the lock nothing is changed.
+        cluster: Identity,
         /// User, machine and process.
         holder: String,
         /// `apply`, `reset`.
@@ -182,6 +187,8 @@ pub enum Answer {
     Nothing,
     /// Of [`Request::Facts`].
     Facts(Box<Facts>),
+    /// Of [`Request::Owner`].
+    Owner(Option<Identity>),
     /// Of [`Request::Lacks`].
     Lacks(Vec<String>),
     /// Of [`Request::Run`], which succeeds whatever the command ends with.

@@ -257,7 +257,7 @@ fn api() -> String {
 }
 
 /// Whether it answers there. No certificate is needed for that.
-pub(crate) fn api_answers() -> Probe {
+fn api_answers() -> Probe {
     Probe::Get {
         url: format!("{}/readyz", api()),
         ca: Some(authority(Authority::Cluster).to_owned()),

@@ -1,6 +1,8 @@
-//! What the provisioner notes on the operator's machine. No plan depends on it, and no secret is in it.
+//! What the provisioner notes on the operator's machine. No secret is in it.
 
 use std::path::PathBuf;
+
+use crate::identity::Identity;
 
 /// Its folder: below `XDG_STATE_HOME`, or `~/.local/state`.
 fn folder() -> PathBuf {
@@ -15,6 +17,11 @@ fn folder() -> PathBuf {
 /// The journal of a cluster's last run.
 pub(crate) fn journal(cluster: &str) -> PathBuf {
     folder().join(format!("{cluster}.journal"))
+}
+
+/// The [`inventory`](crate::inventory) of a cluster.
+pub(crate) fn inventory(cluster: &Identity) -> PathBuf {
+    folder().join(format!("{}.{}.hosts.json", cluster.name, cluster.id))
 }
 
 /// The folder of [`Checked`](crate::bundle::Checked).

@@ -1,6 +1,7 @@
 //! Looks at everything that a plan is made from: the files here, the hosts, the registry.
 
 mod retry;
+pub(crate) mod sick_workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,13 +14,18 @@ use config::cluster::{ClusterSpec, IngressController};
 use crate::bundle::{Bundle, Checked};
 use crate::execute::Site;
 use crate::facts::{Facts, Query};
+use crate::identity::Identity;
+use crate::phases::record::Record;
 use crate::phases::registry::Held;
 use crate::phases::{addons, ingress};
 use crate::plan::{self, Action, Plan, Step, View, view};
 use crate::preflight::{self, Problem};
+use crate::protocol::{Answer, Request};
 use crate::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::stack::{self, Stack};
-use crate::{pki, state_home};
+use crate::{inventory, pki, state_home};
+
+pub use sick_workers::Assessment;
 
 /// How long a question may take that is asked by itself.
 const RETRY_SECONDS: u64 = 15;
@@ -36,6 +42,8 @@ pub struct Wanted {
     items: BTreeMap<String, String>,
     images: BTreeMap<String, String>,
     peers: Vec<Peer>,
+    /// The hosts of an earlier `cluster.yaml` that the operator has named.
+    previous: Vec<Record>,
 }
 
 /// What is.
@@ -43,6 +51,8 @@ pub struct Found {
     stack: Stack,
     facts: BTreeMap<String, Facts>,
     registry: Option<Held>,
+    identity: Identity,
+    inventory: Vec<Record>,
     now_ms: i64,
 }
 
@@ -84,6 +94,7 @@ impl Wanted {
         let images = bundle.images();
         let wanted = Self {
             peers: render::peers(&spec),
+            previous: Vec::new(),
             spec,
             texts: Texts {
                 cluster,
@@ -100,6 +111,27 @@ impl Wanted {
             bail!("{} lacks {}", place.display(), missing.join(", "));
         }
         Ok(wanted)
+    }
+
+    /// Also knows the hosts of an earlier version of `cluster.yaml`, if there is one.
+    ///
+    /// # Errors
+    /// If that cannot be read, or is another cluster's.
+    pub fn after(mut self, previous: Option<&Path>) -> Result<Self> {
+        let Some(file) = previous else {
+            return Ok(self);
+        };
+        let earlier = read_spec(file)?;
+        if earlier.name != self.spec.name {
+            bail!(
+                "{} describes the cluster {}, not {}",
+                file.display(),
+                earlier.name,
+                self.spec.name
+            );
+        }
+        self.previous = Record::all(&earlier);
+        Ok(self)
     }
 
     /// What the bundle lacks for this stack.
@@ -145,10 +177,10 @@ impl Wanted {
         }
     }
 
-    /// Asks all hosts that are connected, and the registry.
+    /// Asks all hosts that are connected, and the registry. A worker that does not answer is [skipped](Site::skipped).
     ///
     /// # Errors
-    /// Whoever does not answer.
+    /// If a master or the registry does not answer.
     pub fn look(&self, site: &Site<'_>) -> Result<Found> {
         // Which of them the cluster has is asked at the same time.
         let any = Stack {
@@ -158,7 +190,7 @@ impl Wanted {
         let queries = self
             .spec
             .hosts()
-            .filter(|(_, host)| site.host(&host.name).is_ok())
+            .filter(|(_, host)| site.host(&host.name).is_ok() && !site.is_skipped(&host.name))
             .map(|(role, host)| {
                 let mut query = view::query(&self.context(&any, role, host), &self.items);
                 query.ports = preflight::ports(role);
@@ -182,6 +214,12 @@ impl Wanted {
             stack,
             facts,
             registry,
+            identity: site.identity.clone(),
+            inventory: [
+                &self.previous[..],
+                &inventory::read(&state_home::inventory(&site.identity))?,
+            ]
+            .concat(),
             now_ms,
         })
     }
@@ -192,9 +230,22 @@ impl Wanted {
         let plan = plan::of(view);
         let mut problems = preflight::problems(view, found.now_ms());
         problems.extend(preflight::obstacles(view, &plan));
+        problems.extend(preflight::members::problems(view));
         problems.extend(self.damages(&plan));
         problems.extend(self.unusable_template(&plan));
         (plan, problems)
+    }
+
+    /// As [`Wanted::plan`], without the workers that have a fatal problem of their own. `skipped` are the hosts that could not
+    /// be asked, with the reasons.
+    #[must_use]
+    pub fn assess(
+        &self,
+        view: &mut View<'_>,
+        found: &Found,
+        skipped: &BTreeMap<String, String>,
+    ) -> Assessment {
+        sick_workers::assess(view, skipped, |view| self.plan(view, found))
     }
 
     /// Why F5's template cannot be patched, if the plan needs it: before the first host is changed.
@@ -243,6 +294,8 @@ impl Wanted {
         let mut view = View::new(&self.spec, &found.stack, &self.images, facts, items, now);
         view.registry.clone_from(&found.registry);
         view.texts.clone_from(&self.texts);
+        view.identity.clone_from(&found.identity);
+        view.inventory.clone_from(&found.inventory);
         view
     }
 }
@@ -257,16 +310,40 @@ impl Found {
 
 /// What hosts say, also those that are busy.
 fn ask(site: &Site<'_>, queries: &BTreeMap<String, Query>) -> Result<BTreeMap<String, Facts>> {
-    let mut facts = site.facts(queries)?;
-    let hosts: Vec<String> = facts.keys().cloned().collect();
+    let hosts: Vec<String> = queries.keys().cloned().collect();
     let answers = site.on_all(&hosts, |host| {
+        let query = &queries[host];
+        let Answer::Facts(facts) = site.call(host, Request::Facts(query.clone()))? else {
+            bail!("the host did not report its state");
+        };
+        let mut facts = requested(*facts, query);
         let ask = |line: &[String]| site.try_run(host, line.to_vec(), "", RETRY_SECONDS);
-        retry::failed(&queries[host], &facts[host], ask).with_context(|| host.to_owned())
+        let again = retry::failed(query, &facts, ask)?;
+        facts.commands.extend(again);
+        Ok(facts)
     });
-    for (own, answers) in facts.values_mut().zip(answers) {
-        own.commands.extend(answers?);
+    let mut all = BTreeMap::new();
+    for (host, answer) in hosts.into_iter().zip(answers) {
+        match answer {
+            Ok(facts) => drop(all.insert(host, facts)),
+            Err(error) if site.is_worker(&host) => site.skip(&host, &format!("{error:#}")),
+            Err(error) => return Err(error.context(host)),
+        }
     }
-    Ok(facts)
+    Ok(all)
+}
+
+/// Drops what a host was not asked for: a worker could otherwise answer the questions that are put to masters.
+fn requested(mut facts: Facts, query: &Query) -> Facts {
+    facts
+        .commands
+        .retain(|name, _| query.commands.contains_key(name));
+    facts
+        .certificates
+        .retain(|stem, _| query.certificates.contains(stem));
+    facts.units.retain(|name, _| query.units.contains(name));
+    facts.ports.retain(|port, _| query.ports.contains(port));
+    facts
 }
 
 /// Reads `cluster.yaml`.
@@ -299,6 +376,26 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn answers_to_questions_that_were_not_asked_are_dropped() {
+        let answer = crate::facts::CommandFact {
+            status: Some(0),
+            stdout: String::new(),
+            stderr: String::new(),
+        };
+        let facts = Facts {
+            commands: ["hosts", "images", "ingress"]
+                .map(|it| (it.to_owned(), answer.clone()))
+                .into(),
+            ..Facts::default()
+        };
+        let query = Query {
+            commands: [("images".to_owned(), Vec::new())].into(),
+            ..Query::default()
+        };
+        assert!(requested(facts, &query).commands.keys().eq(["images"]));
+    }
 
     #[test]
     fn a_bundle_of_another_version_is_refused_whatever_its_components_are_called() {

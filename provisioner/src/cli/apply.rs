@@ -6,21 +6,20 @@ use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use daemon::output;
 
-use super::plan::{shown, told};
+use super::plan::{DepartureArgs, shown, told};
 use super::{ClusterArgs, FAILED, OK};
 use crate::execute::journal::Journal;
-use crate::execute::{self, Site};
+use crate::execute::{self, Setbacks, Site};
 use crate::phases::etcd;
-use crate::phases::record::Record;
 use crate::pki::rotation::{self, Step};
-use crate::plan::View;
+use crate::plan::{Approval, Plan, View};
 use crate::progress::Display;
-use crate::survey::Wanted;
-use crate::{health, state_home};
+use crate::survey::{Assessment, Wanted};
+use crate::{health, inventory, state_home};
 
 /// How often hosts are looked at anew after everything was done. Only what was hidden by a part that did not run, such as
 /// etcd's members while none of them answered, is found later than at first.
-const MOST_ROUNDS: usize = 4;
+const MOST_ROUNDS: usize = 6;
 
 #[derive(Debug, Args)]
 pub(super) struct ApplyArgs {
@@ -32,9 +31,8 @@ pub(super) struct ApplyArgs {
     /// Take over the lock of somebody who is still heard of
     #[arg(long)]
     force_lock: bool,
-    /// A host that is taken out of the file and cannot be reached any more: what is on it stays there. May be repeated
-    #[arg(long, value_name = "HOST")]
-    abandon: Vec<String>,
+    #[command(flatten)]
+    departures: DepartureArgs,
     /// Let another ingress controller take over although it answers otherwise than the one before
     #[arg(long)]
     accept_answers: bool,
@@ -43,6 +41,9 @@ pub(super) struct ApplyArgs {
     /// Whether it ends with a check of the pod network, which must not cut short a rotation or a restore.
     #[arg(skip = true)]
     checks_network: bool,
+    /// Whether it is part of another command, which has asked for approval.
+    #[arg(skip)]
+    is_approved: bool,
 }
 
 /// What changes beside that which is not as the file says.
@@ -59,84 +60,164 @@ pub(super) enum Anew {
 }
 
 impl ApplyArgs {
-    /// For a command that somebody has agreed to.
-    pub(super) fn agreed(cluster: ClusterArgs, anew: Anew) -> Self {
+    /// For a command that somebody has agreed to. Without `yes`, it asks again before a destructive step.
+    pub(super) fn agreed(cluster: ClusterArgs, anew: Anew, yes: bool) -> Self {
         Self {
             cluster,
-            yes: true,
+            yes,
+            is_approved: true,
             force_lock: false,
-            abandon: Vec::new(),
+            departures: DepartureArgs::default(),
             accept_answers: false,
             anew,
             checks_network: false,
+        }
+    }
+
+    /// The same, without these hosts that have left the file.
+    pub(super) fn abandoning(mut self, hosts: &[String]) -> Self {
+        self.departures.abandon = hosts.to_vec();
+        self
+    }
+
+    fn approval(&self) -> Approval {
+        match self.is_approved {
+            true => Approval::of_harmless_steps(),
+            false => Approval::default(),
         }
     }
 }
 
 pub(super) fn run(args: &ApplyArgs) -> Result<u8> {
     let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
+    let wanted = wanted.after(args.departures.previous.as_deref())?;
     let display = Display::new(io::stderr().is_terminal())?;
     let place = state_home::journal(&wanted.spec.name);
     if let Some(left) = Journal::left_at(&place) {
         let (state, host, what) = (&left.state, &left.host, &left.what);
         display.line(&format!("The last run ended early. Its last step was: {host}: {what} ({state}). This one goes on."));
     }
-    let mut site = Site::connect(
-        &wanted.spec,
-        Some(&wanted.bundle),
-        &display,
-        args.cluster.spec.client()?,
-    )?;
+    let client = args.cluster.spec.client()?;
+    let mut site =
+        Site::connect_skipping_workers(&wanted.spec, Some(&wanted.bundle), &display, client)?;
     // Before anything is looked at: what is agreed to is what is done.
-    site.lock("apply", args.force_lock)?;
+    site.lock_skipping_workers("apply", args.force_lock)?;
+    let mut setbacks = None;
+    let end = converge(args, &wanted, &mut site, &mut setbacks);
+    let skipped = site.skipped().into_iter();
+    let mut left: Vec<String> = skipped
+        .map(|(host, reason)| format!("{host} is skipped: {reason}"))
+        .collect();
+    left.extend(setbacks.iter().flat_map(Setbacks::report));
+    let left = left.join("\n");
+    match end {
+        Ok(OK) if left.is_empty() => {
+            output::print(&shown(&Plan::default()))?;
+            if args.checks_network {
+                health::network::wait(&site).context("all changes are applied")?;
+            }
+            Ok(OK)
+        }
+        // Only masters take part in it, and its next step must follow.
+        Ok(OK) if matches!(args.anew, Anew::Encryption(_)) => {
+            display.line(&left);
+            Ok(OK)
+        }
+        Ok(OK) => {
+            bail!("{left}\nEverything else is done. Fix the above, then run: provisioner apply")
+        }
+        Err(error) if !left.is_empty() => bail!("{error:#}\n{left}"),
+        end => end,
+    }
+}
+
+/// Plans and executes until no step is left that may be taken.
+fn converge(
+    args: &ApplyArgs,
+    wanted: &Wanted,
+    site: &mut Site<'_>,
+    setbacks: &mut Option<Setbacks>,
+) -> Result<u8> {
     let mut journal = None;
+    let mut approval = args.approval();
     let mut anew = args.anew;
+    let mut renew_before = None;
     for _ in 0..MOST_ROUNDS {
-        let found = wanted.look(&site)?;
+        let found = wanted.look(site)?;
         let mut view = wanted.view(&found);
-        view.abandoned = args.abandon.iter().cloned().collect();
+        view.abandoned = args.departures.abandon.iter().cloned().collect();
         view.accepts_answers = args.accept_answers;
         site.known = view.known.clone();
         // What is asleep is woken first.
         if !etcd::is_asleep(&view) {
-            make_anew(std::mem::take(&mut anew), &site, &mut view)?;
+            if matches!(anew, Anew::Certificates) {
+                renew_before = Some(view.known.now);
+            }
+            make_anew(std::mem::take(&mut anew), site, &mut view)?;
         }
-        let (plan, problems) = wanted.plan(&view, &found);
-        if !problems.is_empty() {
-            display.line(told(&problems).trim_end());
+        view.known.renew_before = view.known.renew_before.max(renew_before);
+        let known_before = site.skipped();
+        let mut assessment = wanted.assess(&mut view, &found, &known_before);
+        if matches!(args.anew, Anew::Authorities(_)) {
+            // A worker that misses a step would be cut off by the next.
+            assessment.expendable.clear();
         }
-        if problems.iter().any(|it| it.fatal) {
-            display.line("Nothing was changed.");
+        if setbacks.is_some() {
+            assessment
+                .problems
+                .retain(|it| !known_before.contains_key(&it.host));
+        }
+        if !assessment.problems.is_empty() {
+            site.display.line(told(&assessment.problems).trim_end());
+        }
+        if assessment.is_blocked() {
+            site.display.line(match journal {
+                None => "Nothing was changed.",
+                Some(_) => "The remaining steps were not taken.",
+            });
             return Ok(FAILED);
         }
+        let Assessment {
+            mut plan,
+            problems,
+            expendable,
+        } = assessment;
+        for problem in problems.iter().filter(|it| it.fatal) {
+            site.skip(&problem.host, &problem.what);
+        }
+        let setbacks = setbacks.get_or_insert_with(|| Setbacks::new(expendable));
+        let inventory = || inventory::write(&state_home::inventory(&view.identity), &view);
+        for step in plan.steps.iter().filter(|it| site.is_skipped(&it.host)) {
+            setbacks.skipped(step);
+        }
+        plan.steps
+            .retain(|it| !site.is_skipped(&it.host) && setbacks.allows(it));
         if plan.is_empty() {
             if let Some(journal) = &journal {
                 Journal::finish(journal)?;
             }
-            output::print(&shown(&plan))?;
-            if args.checks_network {
-                health::network::wait(&site).context("all changes are applied")?;
-            }
-            return Ok(OK);
+            return inventory().map(|()| OK);
         }
         output::print(&shown(&plan))?;
-        if journal.is_none() && !args.yes && !agreed("")? {
+        if let Some(question) = approval.question(&plan)
+            && !args.yes
+            && !agreed(question)?
+        {
             return Ok(FAILED);
         }
-        let leaving = view.leaving.iter().map(Record::host);
-        let leaving: Vec<_> = leaving
-            .filter(|it| !args.abandon.contains(&it.name))
-            .collect();
+        inventory()?;
         site.known = view.known.clone();
-        site.add(&leaving).context(
-            "hosts that leave are cleared, and so have to be reached; --abandon HOST goes on without one that is no more",
-        )?;
-        site.lock("apply", args.force_lock)?;
+        site.add(&view.hosts_to_reset())
+            .and_then(|()| site.lock("apply", args.force_lock))
+            .context("a host that leaves cannot be reset; `--abandon HOST` forgets it and leaves it as it is")?;
         let journal = match &mut journal {
             Some(journal) => journal,
-            None => journal.insert(Journal::begin(&place)?),
+            None => journal.insert(Journal::begin(&state_home::journal(&wanted.spec.name))?),
         };
-        execute::execute(&site, &plan, journal)?;
+        execute::execute(site, &plan, journal, setbacks)?;
+        if !plan.is_partial {
+            renew_before = None;
+        }
     }
     bail!("the hosts are still not as the file says: `provisioner plan` tells what is left")
 }
@@ -147,8 +228,7 @@ fn make_anew(anew: Anew, site: &Site<'_>, view: &mut View<'_>) -> Result<()> {
     }
     let name = &site.spec.name;
     match anew {
-        Anew::Nothing => {}
-        Anew::Certificates => view.known.renews = true,
+        Anew::Nothing | Anew::Certificates => {}
         Anew::Authorities(step) => {
             view.known.shared = site.change_keyring(|it| rotation::authorities(it, step, name))?;
         }

@@ -228,7 +228,7 @@ pub(super) fn restore(args: RestoreArgs) -> Result<u8> {
     // With it goes the lock, which the next one takes.
     drop(site);
     display.line("The masters have what the backup holds. Now everything is started:");
-    apply::run(&ApplyArgs::agreed(cluster, Anew::Nothing))
+    apply::run(&ApplyArgs::agreed(cluster, Anew::Nothing, args.yes))
 }
 
 fn told(manifest: &Manifest) -> String {

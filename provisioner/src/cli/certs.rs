@@ -153,7 +153,7 @@ pub(super) fn run(args: &CertsArgs) -> Result<u8> {
 
 impl ChangeArgs {
     fn apply(&self, anew: Anew) -> Result<u8> {
-        apply::run(&ApplyArgs::agreed(self.cluster.clone(), anew))
+        apply::run(&ApplyArgs::agreed(self.cluster.clone(), anew, self.yes))
     }
 
     /// Each begins when all hosts are through with the one before.
@@ -200,8 +200,9 @@ fn status(args: &StatusArgs) -> Result<u8> {
     let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
     let display = Display::new(false)?;
     let client = args.cluster.spec.client()?;
-    let (site, unreachable) = Site::reach(&wanted.spec, None, &display, client)?;
+    let (site, mut unreachable) = Site::reach(&wanted.spec, None, &display, client)?;
     let found = wanted.look(&site)?;
+    unreachable.extend(site.skipped());
     let held = certificates(&wanted.view(&found));
     if let Some(file) = &args.metrics {
         write(file, &metrics(&wanted.spec.name, &held))

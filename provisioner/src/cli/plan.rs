@@ -1,6 +1,7 @@
 //! `provisioner plan`: what would be done.
 
 use std::fmt::Write as _;
+use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Args;
@@ -12,35 +13,52 @@ use crate::execute::Site;
 use crate::plan::Plan;
 use crate::preflight::Problem;
 use crate::progress::Display;
-use crate::survey::Wanted;
+use crate::survey::{Assessment, Wanted};
 
 #[derive(Debug, Args)]
 pub(super) struct PlanArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
+    #[command(flatten)]
+    departures: DepartureArgs,
     /// Print JSON: {"problems": [...], "steps": [...]}
     #[arg(long)]
     json: bool,
 }
 
+/// What happens to hosts that were taken out of the file.
+#[derive(Debug, Default, Args)]
+pub(super) struct DepartureArgs {
+    /// A host that was taken out of the file and is unreachable: forget it without resetting it. May be repeated
+    #[arg(long, value_name = "HOST")]
+    pub(super) abandon: Vec<String>,
+    /// An earlier cluster.yaml that has the hosts to remove. Needed if it was never applied from this machine
+    #[arg(long, value_name = "FILE")]
+    pub(super) previous: Option<PathBuf>,
+}
+
 pub(super) fn run(args: &PlanArgs) -> Result<u8> {
     let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
+    let wanted = wanted.after(args.departures.previous.as_deref())?;
     let display = Display::new(false)?;
-    let site = Site::connect(
+    let site = Site::connect_skipping_workers(
         &wanted.spec,
         Some(&wanted.bundle),
         &display,
         args.cluster.spec.client()?,
     )?;
     let found = wanted.look(&site)?;
-    let view = wanted.view(&found);
-    let (plan, problems) = wanted.plan(&view, &found);
+    let mut view = wanted.view(&found);
+    view.abandoned = args.departures.abandon.iter().cloned().collect();
+    let Assessment { plan, problems, .. } = wanted.assess(&mut view, &found, &site.skipped());
     if args.json {
         let text = json!({"problems": problems, "steps": plan.steps});
         output::print(&format!("{text:#}\n"))?;
     } else {
         output::complain(&told(&problems));
-        output::print(&shown(&plan))?;
+        if !plan.is_empty() || !problems.iter().any(|it| it.fatal) {
+            output::print(&shown(&plan))?;
+        }
     }
     Ok(match () {
         () if problems.iter().any(|it| it.fatal) => FAILED,

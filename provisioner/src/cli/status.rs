@@ -35,6 +35,9 @@ struct Status {
     etcd: Quorum,
     hosts: Vec<HostStatus>,
     network: Checked,
+    addons: Checked,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    routes: Option<Checked>,
     #[serde(skip_serializing_if = "Option::is_none")]
     ingress: Option<Checked>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -44,6 +47,14 @@ struct Status {
 #[derive(Debug, Serialize)]
 struct Checked {
     problems: Vec<String>,
+}
+
+impl Checked {
+    fn of(found: Result<Vec<String>>) -> Self {
+        Self {
+            problems: found.unwrap_or_else(|error| vec![format!("not checked: {error:#}")]),
+        }
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -82,13 +93,14 @@ struct HostStatus {
 pub(super) fn run(args: &StatusArgs) -> Result<u8> {
     let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
     let display = Display::new(false)?;
-    let (site, unreachable) = Site::reach(
+    let (site, mut unreachable) = Site::reach(
         &wanted.spec,
         Some(&wanted.bundle),
         &display,
         args.cluster.spec.client()?,
     )?;
     let found = wanted.look(&site)?;
+    unreachable.extend(site.skipped());
     let view = wanted.view(&found);
     let nodes = nodes::nodes(&view);
     let mut hosts: Vec<HostStatus> = view
@@ -117,16 +129,28 @@ pub(super) fn run(args: &StatusArgs) -> Result<u8> {
             health::ingresses::problems(&site, master, &view)
         })
     });
+    let addons = Checked {
+        problems: health::addons::problems(&view),
+    };
+    let edge = site
+        .edge
+        .as_ref()
+        .filter(|_| view.spec.components.registrar);
+    let routes = edge.map(|edge| Checked::of(health::routes::problems(edge, view.spec)));
     let linkerd = view.spec.components.linkerd.then(|| mesh(&site, &view));
     let status = Status {
         well: hosts.iter().all(|host| host.problems.is_empty())
             && etcd.answering == etcd.voters
             && network.problems.is_empty()
+            && addons.problems.is_empty()
+            && routes.iter().all(|it| it.problems.is_empty())
             && ingress.iter().all(|it| it.problems.is_empty())
             && linkerd.iter().all(|it| it.problems.is_empty()),
         etcd,
         hosts,
         network,
+        addons,
+        routes,
         ingress,
         linkerd,
     };
@@ -157,6 +181,9 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>, nodes: &BTreeMap<String, Node>) -> 
             }
             Some(node) if node.ready => {}
             Some(_) => problems.push("Kubernetes does not take the node for ready".to_owned()),
+            None if !nodes::are_known(view) => {
+                problems.push("the state of its node is unknown: no API server answers".to_owned());
+            }
             None => problems.push("Kubernetes does not know the node".to_owned()),
         }
     }
@@ -185,12 +212,8 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>, nodes: &BTreeMap<String, Node>) -> 
 /// Runs a check on a master whose API server answers. A check that cannot run has not passed.
 fn check(view: &View<'_>, problems: impl FnOnce(&str) -> Result<Vec<String>>) -> Checked {
     let master = view.masters().find(|it| it.facts.answer("nodes").is_some());
-    let found = master
-        .context("no API server answers")
-        .and_then(|it| problems(&it.host.name));
-    Checked {
-        problems: found.unwrap_or_else(|error| vec![format!("not checked: {error:#}")]),
-    }
+    let master = master.context("no API server answers");
+    Checked::of(master.and_then(|it| problems(&it.host.name)))
 }
 
 fn mesh(site: &Site<'_>, view: &View<'_>) -> Mesh {
@@ -198,6 +221,11 @@ fn mesh(site: &Site<'_>, view: &View<'_>) -> Mesh {
         Some(names) => names
             .iter()
             .map(|it| format!("{it} has pods that are not ready"))
+            .chain(
+                phases::mesh::missing(view)
+                    .iter()
+                    .map(|it| format!("{it} is missing: run `provisioner apply`")),
+            )
             .chain(check(view, |master| health::mesh::problems(site, master)).problems)
             .collect(),
         None => vec!["no API server tells how it is".to_owned()],
@@ -272,6 +300,12 @@ fn for_people(status: &Status) -> String {
             "pod network",
             Some(&status.network),
             "every host reaches the pods of every worker",
+        ),
+        ("add-ons", Some(&status.addons), "complete and running"),
+        (
+            "routes",
+            status.routes.as_ref(),
+            "every host announces its routes",
         ),
         ("ingress", status.ingress.as_ref(), "no Ingress is rejected"),
     ];

@@ -1,5 +1,7 @@
 //! All hosts of a cluster, connected.
 
+mod access;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,13 +15,13 @@ use crate::bundle::{Bundle, Checked};
 use crate::component::{Probe, Shared};
 use crate::edge::Edge;
 use crate::facts::{CommandFact, Facts, Machine, Query};
+use crate::identity::Identity;
 use crate::pki::{Keyring, KeyringError};
 use crate::plan::Known;
 use crate::progress::Display;
 use crate::protocol::{Answer, Command, NewFile, Request, Told, UnitAction};
 use crate::remote::{Client, Failure, Remote};
-use crate::render::admin::kubectl;
-use crate::render::api_answers;
+use crate::render::admin::{self, kubectl};
 use crate::render::etcd::etcdctl;
 use crate::state_home;
 
@@ -41,6 +43,8 @@ pub struct Site<'a> {
     pub display: &'a Display,
     /// What the plan was made with.
     pub known: Known,
+    /// The cluster that all connected hosts belong to, unless they are new.
+    pub identity: Identity,
     client: Client,
     hosts: BTreeMap<String, Connected>,
     locked: BTreeSet<String>,
@@ -75,7 +79,7 @@ impl<'a> Site<'a> {
     /// As [`Site::connect`], with those that can be reached, and the reason for each of the others.
     ///
     /// # Errors
-    /// If the file's registry makes no sense.
+    /// If the file's registry makes no sense, or its masters belong to different clusters.
     pub fn reach(
         spec: &'a ClusterSpec,
         bundle: Option<&'a Bundle>,
@@ -89,6 +93,7 @@ impl<'a> Site<'a> {
             display,
             client,
             known: Known::default(),
+            identity: Identity::generate(spec)?,
             hosts: BTreeMap::new(),
             locked: BTreeSet::new(),
             lock: None,
@@ -96,7 +101,8 @@ impl<'a> Site<'a> {
             keyring: Mutex::new(None),
         };
         let hosts: Vec<Host> = spec.hosts().map(|(_, host)| host.clone()).collect();
-        let unreachable = site.join(&hosts);
+        let mut unreachable = site.join(&hosts);
+        unreachable.extend(site.identify()?);
         Ok((site, unreachable))
     }
 
@@ -159,7 +165,6 @@ impl<'a> Site<'a> {
 
     /// Leaves a host as it is; the plan's other steps for it are not taken.
     pub fn skip(&self, host: &str, reason: &str) {
-        self.say(host, &format!("is skipped: {reason}"));
         held(&self.skipped).insert(host.to_owned(), reason.to_owned());
     }
 
@@ -168,14 +173,9 @@ impl<'a> Site<'a> {
         held(&self.skipped).contains_key(host)
     }
 
-    /// Which hosts were left as they are, with the reasons; `None`: none.
-    pub fn skipped(&self) -> Option<String> {
-        let skipped = held(&self.skipped);
-        let lines = skipped
-            .iter()
-            .map(|(host, reason)| format!("{host} stays as it was: {reason}"));
-        let lines: Vec<String> = lines.collect();
-        (!lines.is_empty()).then(|| lines.join("\n"))
+    /// The hosts that are left as they are, with the reasons.
+    pub fn skipped(&self) -> BTreeMap<String, String> {
+        held(&self.skipped).clone()
     }
 
     fn connected(&self, name: &str) -> Result<&Connected> {
@@ -212,32 +212,6 @@ impl<'a> Site<'a> {
         Ok(facts)
     }
 
-    /// Takes the lock of every host that it does not hold yet, in their order, for as long as the connections live.
-    ///
-    /// # Errors
-    /// If somebody holds one, with who that is.
-    pub fn lock(&mut self, command: &str, force: bool) -> Result<()> {
-        let user = std::env::var("USER").unwrap_or_else(|_| "somebody".to_owned());
-        let machine = nix::unistd::gethostname().unwrap_or_default();
-        let process = std::process::id();
-        let holder = format!("{user}@{} (pid {process})", machine.to_string_lossy());
-        let lock = Request::Lock {
-            holder,
-            command: command.to_owned(),
-            force,
-        };
-        for host in self.hosts.keys() {
-            if self.locked.contains(host) {
-                continue;
-            }
-            self.call(host, lock.clone())
-                .with_context(|| host.clone())?;
-            self.locked.insert(host.clone());
-        }
-        self.lock = Some(lock);
-        Ok(())
-    }
-
     /// A host by its name.
     ///
     /// # Errors
@@ -260,7 +234,7 @@ impl<'a> Site<'a> {
         // Looked at once: another master may answer.
         let asked = Request::Wait {
             what: "its API server".to_owned(),
-            probe: api_answers(),
+            probe: admin::api_answers(),
             unit: None,
             seconds: 0,
         };

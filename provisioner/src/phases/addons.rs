@@ -1,5 +1,7 @@
 //! What runs in the cluster itself: its name service and the ingress.
 
+pub mod drift;
+
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, anyhow};
@@ -33,7 +35,18 @@ pub fn questions() -> BTreeMap<String, Vec<String>> {
         "-o",
         "json",
     ]);
-    [("manifests".to_owned(), line)].into()
+    [
+        ("manifests".to_owned(), line),
+        (drift::QUESTION.to_owned(), drift::question()),
+    ]
+    .into()
+}
+
+/// Whether an API server has said which manifests were applied. It prints nothing if none were.
+#[must_use]
+pub fn are_known(view: &View<'_>) -> bool {
+    view.answer("manifests")
+        .is_some_and(|it| it.trim().is_empty() || noted_in(view).is_object())
 }
 
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
@@ -59,20 +72,31 @@ fn plan_manifests(phase: &Phase, view: &View<'_>, plan: &mut Plan, is_due: fn(&M
     let noted = noted_in(view);
     let host = &first.host.name;
     let manifests = render::manifests(view.spec, view.stack, view.images);
+    let live = view.items(drift::QUESTION);
     for manifest in manifests.into_iter().filter(is_due) {
         let noted = noted["data"][key(&manifest)].as_str();
-        let reason = match noted {
-            Some(hash) if hash == sha256::of(text(&manifest)) => continue,
-            Some(_) => "the cluster has another version of it",
-            None => "the cluster does not have it",
+        let is_current = noted == Some(&sha256::of(text(&manifest)));
+        let drift = live.as_ref().map(|it| drift::of(&manifest, is_current, it));
+        let reason = match (noted, drift.as_ref().and_then(drift::Drift::damage)) {
+            (None, _) => "the cluster does not have it".to_owned(),
+            _ if !is_current => "the cluster has another version of it".to_owned(),
+            (_, Some(damage)) => damage,
+            (_, None) => continue,
+        };
+        let overwrites = match &drift {
+            Some(drift) => drift.overwrites(),
+            None => noted
+                .map(|_| "any changes to its objects, which no API server has listed".to_owned()),
         };
         if manifest.name == render::ingress::NODE_PORTS {
             plan.steps.extend(ingress::comparison(phase, view, host));
         }
         let what = format!("apply {}", manifest.name);
         let action = Action::Manifest(manifest);
-        plan.steps
-            .push(Step::new(phase.name, host, what, reason, action).alone());
+        plan.steps.push(Step {
+            interrupts: overwrites,
+            ..Step::new(phase.name, host, what, &reason, action).alone()
+        });
     }
 }
 
@@ -87,6 +111,12 @@ fn noted_in(view: &View<'_>) -> Value {
 /// Whether the cluster has some version of a manifest.
 pub(super) fn is_noted(view: &View<'_>, manifest: &Manifest) -> bool {
     noted_as(view, &key(manifest)).is_some()
+}
+
+/// Whether the cluster has another version of a manifest.
+#[must_use]
+pub fn is_outdated(view: &View<'_>, manifest: &Manifest) -> bool {
+    noted_as(view, &key(manifest)).is_some_and(|it| it != sha256::of(text(manifest)))
 }
 
 /// Whether the cluster has exactly the ingress that would be applied now.

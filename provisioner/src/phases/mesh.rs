@@ -27,6 +27,8 @@ use crate::{health, layout, sha256};
 const NAMESPACE: &str = "linkerd";
 /// By which the cluster knows which one it has.
 const NOTE: &str = "linkerd";
+/// Under this key the cluster notes the Deployments that were installed.
+const DEPLOYMENTS: &str = "linkerd-deployments";
 /// The Secret with the anchors.
 const ANCHORS: &str = "gatehouse-mesh";
 /// Where a master keeps the issuer's key while Linkerd's command line reads it. In memory.
@@ -84,6 +86,27 @@ pub fn not_ready(view: &View<'_>) -> Option<Vec<String>> {
     Some(names.map(str::to_owned).collect())
 }
 
+/// Parts of an installed Linkerd that somebody has deleted.
+#[must_use]
+pub fn missing(view: &View<'_>) -> Vec<String> {
+    let installed = addons::noted_as(view, DEPLOYMENTS);
+    let installed = installed
+        .as_deref()
+        .unwrap_or("linkerd-proxy-injector")
+        .split_whitespace();
+    let found = view.items("mesh");
+    let is_gone = |name: &&str| {
+        found
+            .as_ref()
+            .is_some_and(|all| all.iter().all(|it| it["metadata"]["name"] != *name))
+    };
+    let issuer = view.answer("mesh-issuer").filter(|it| it.trim().is_empty());
+    let gone = installed
+        .filter(is_gone)
+        .chain(issuer.map(|_| "linkerd-identity-issuer"));
+    gone.map(str::to_owned).collect()
+}
+
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in view.masters() {
         plan.components(phase, view, seen);
@@ -110,6 +133,7 @@ fn plan_control_plane(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             Some(_) if issuer_end(view).is_some_and(|end| end - view.known.now < SOON) => {
                 "the certificate of its issuer ends soon"
             }
+            Some(_) if !missing(view).is_empty() => "a part of it was deleted",
             Some(_) => return,
         };
         let change = Change::Install(arguments, sum);
@@ -281,6 +305,8 @@ fn install(site: &Site<'_>, arguments: &[String], anchors: &Anchors) -> Result<(
     for name in names.lines() {
         rollout::wait(site, name, &namespace)?;
     }
+    let names = names.replace("deployment.apps/", "");
+    addons::note(site, DEPLOYMENTS, &names.into())?;
     // Each installation gives the injector a new certificate, and replaced pods take a moment to leave its Service.
     let admitted = [
         "create",

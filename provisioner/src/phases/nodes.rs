@@ -1,39 +1,41 @@
 //! Nodes as Kubernetes sees them: they become ready, they are vacated and come back, and those that leave are drained, taken
 //! out and reset.
 
+mod drain;
+mod losses;
+mod replacements;
+
 use std::collections::BTreeMap;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
-use config::cluster::{Blocked, Eviction, Ingress, Version};
+use anyhow::{Context as _, Result};
+use config::cluster::{Ingress, Version};
 use serde_json::Value;
 
-use super::{Phase, etcd};
+use self::drain::vacate;
+use super::{Phase, etcd, poll, workers};
 use crate::execute::Site;
-use crate::plan::{Action, Plan, Step, View};
+use crate::plan::{Action, Plan, Seen, Step, View};
 use crate::render::admin::kubectl;
 use crate::render::ingress::{self, WITHOUT_INGRESS};
 use crate::render::{VOLUMES_NODE, registrar};
 use crate::stack::numbers;
 
-/// How long kubectl may take beside the time that pods have.
-const DRAIN_GRACE_SECONDS: u64 = 60;
-
 /// How long kubelet and pods are waited for when kubelet has begun anew.
-const SETTLE_SECONDS: u64 = 30;
-
-/// How long another controller manager may take to lead: it gives the one before it 15 s.
-const LEAD_SECONDS: u64 = 60;
+const SETTLE: Duration = Duration::from_secs(30);
 
 /// How long an add-on's pod may take to start.
-const START_SECONDS: u64 = 60;
+const START: Duration = Duration::from_secs(60);
 
 /// What `kubectl get nodes` shows as a node's role.
 const LABEL: &str = "node-role.kubernetes.io/worker";
 
 /// Marks a node whose pods we have sent elsewhere, so that whoever comes next takes it back.
 const VACATED: &str = "gatehouse/vacated";
+
+/// The value of [`VACATED`] on a node that somebody else had cordoned. It stays cordoned afterwards.
+const WAS_CORDONED: &str = "was-cordoned";
 
 /// What happens to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +63,8 @@ pub struct Node {
     pub ready: bool,
     /// Whether we have sent its pods elsewhere and it was not taken back yet.
     pub vacated: bool,
+    /// Whether it is closed to new pods, by us or somebody else.
+    pub cordoned: bool,
     /// kubelet's version.
     pub version: Option<Version>,
 }
@@ -76,6 +80,10 @@ pub fn questions() -> BTreeMap<String, Vec<String>> {
     [
         ("nodes", kubectl(&["get", "nodes", "-o", "json", timeout])),
         (
+            "pods",
+            kubectl(&["get", "pods", "--all-namespaces", losses::PODS, timeout]),
+        ),
+        (
             "budgets",
             kubectl(&[&budgets[..], &["-o", BUDGETS, timeout]].concat()),
         ),
@@ -88,14 +96,16 @@ pub fn questions() -> BTreeMap<String, Vec<String>> {
     .into()
 }
 
-/// The nodes, by name. Empty where no API server answers.
+/// Whether an API server has listed the nodes.
+#[must_use]
+pub fn are_known(view: &View<'_>) -> bool {
+    view.items("nodes").is_some()
+}
+
+/// The nodes, by name. Empty unless they [`are_known`].
 #[must_use]
 pub fn nodes(view: &View<'_>) -> BTreeMap<String, Node> {
-    let list: Value = view
-        .answer("nodes")
-        .and_then(|it| serde_json::from_str(it).ok())
-        .unwrap_or_default();
-    let items = list["items"].as_array().map_or(&[][..], Vec::as_slice);
+    let items = view.items("nodes").unwrap_or_default();
     let node = |item: &Value| {
         let conditions = item["status"]["conditions"].as_array()?;
         let ready = conditions
@@ -106,6 +116,7 @@ pub fn nodes(view: &View<'_>) -> BTreeMap<String, Node> {
         let node = Node {
             ready: ready && labelled,
             vacated: item["metadata"]["annotations"][VACATED].is_string(),
+            cordoned: item["spec"]["unschedulable"] == true,
             version: item["status"]["nodeInfo"]["kubeletVersion"]
                 .as_str()
                 .and_then(numbers),
@@ -127,7 +138,7 @@ pub fn blocking_budgets<'a>(view: &'a View<'_>) -> impl Iterator<Item = &'a str>
 
 /// What goes with a node: its pods, and for good what they keep on its disk.
 fn lost_with(view: &View<'_>, node: &str) -> String {
-    let pods = "its pods, which begin anew on other workers";
+    let pods = losses::of_drain(view.answer("pods"), node);
     let Some(claims) = view.answer("claims") else {
         return format!("{pods}, and FOR GOOD what its volumes hold, of which no API server tells");
     };
@@ -137,7 +148,7 @@ fn lost_with(view: &View<'_>, node: &str) -> String {
         .map(|(_, claim)| claim)
         .collect();
     match claims.as_slice() {
-        [] => pods.to_owned(),
+        [] => pods,
         claims => format!("{pods}, and FOR GOOD the data of {}", claims.join(", ")),
     }
 }
@@ -150,7 +161,10 @@ pub(super) fn plan_ready(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         let reason = match nodes.get(name) {
             Some(node) if node.ready || node.vacated => continue,
             Some(_) => "Kubernetes does not take it for ready",
-            None => "Kubernetes does not know it",
+            None => {
+                plan.steps.extend(registration(phase, seen, plan));
+                "Kubernetes does not know it"
+            }
         };
         let what = "wait until the node is ready";
         let action = Action::Node(Change::Ready);
@@ -159,11 +173,24 @@ pub(super) fn plan_ready(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     }
 }
 
+/// kubelet registers its node only when it starts, so a deleted Node needs a restart.
+fn registration(phase: &Phase, seen: &Seen<'_>, plan: &Plan) -> Option<Step> {
+    const UNIT: &str = "kubelet.service";
+    let name = &seen.host.name;
+    let restarts = plan
+        .steps
+        .iter()
+        .any(|it| it.host == *name && workers::restarts_kubelet(it));
+    let (what, reason) = ("restart kubelet", "its Node does not exist");
+    (seen.facts.is_active(UNIT) && !restarts)
+        .then(|| Step::new(phase.name, name, what, reason, Action::Restart(UNIT)))
+}
+
 /// Its pods go elsewhere for a while, if there is an elsewhere.
-pub(super) fn leaving_step(phase: &Phase, host: &str, reason: &str) -> Step {
+pub(super) fn leaving_step(phase: &Phase, view: &View<'_>, host: &str, reason: &str) -> Step {
     let what = "send its pods to other workers";
     Step::new(phase.name, host, what, reason, Action::Node(Change::Vacate))
-        .interrupting("its pods, which begin anew on other workers")
+        .interrupting(&losses::of_drain(view.answer("pods"), host))
 }
 
 /// It takes pods again.
@@ -213,9 +240,12 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             hear(site, host)?;
             ready(site, host)?;
             settle(site, host)?;
-            take_back(site, host)?;
-            replicas_return(site, host)
+            match take_back(site, host)? {
+                true => replicas_return(site, host),
+                false => Ok(()),
+            }
         }
+        Change::Drain if !exists(site, host)? => delete(site, host),
         Change::Drain => match vacate(site, host)? {
             true => {
                 ingress_leaves(site, host)?;
@@ -225,6 +255,11 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
         },
         Change::Delete => delete(site, host),
     }
+}
+
+fn exists(site: &Site<'_>, host: &str) -> Result<bool> {
+    let get = ["get", "node", host, "--ignore-not-found", "-o", "name"];
+    Ok(!site.kubectl(&get, "")?.trim().is_empty())
 }
 
 fn ready(site: &Site<'_>, host: &str) -> Result<()> {
@@ -256,27 +291,15 @@ pub(super) fn capacity(site: &Site<'_>, host: &str) -> Result<(u32, u64)> {
 
 /// Until the API has heard from the kubelet that runs now: before that, it tells how everything was.
 fn hear(site: &Site<'_>, host: &str) -> Result<()> {
-    // Both by the worker's clock, in the form of the API's times.
-    const BEGAN: &str = "date --utc --date=\"$(systemctl show --value --property=ActiveEnterTimestamp kubelet.service)\" +%FT%TZ";
+    // Both by the worker's clock, in the form of the API's times. `date` cannot parse the abbreviations of most time zones.
+    const BEGAN: &str = "export TZ=UTC LC_ALL=C; date --date=\"$(systemctl show --value --property=ActiveEnterTimestamp kubelet.service)\" +%FT%TZ";
     const HEARD: &str = r#"jsonpath={.status.conditions[?(@.type=="Ready")].lastHeartbeatTime}"#;
     let began = site.run(host, &["sh", "-c", BEGAN], "")?;
     let heard = || site.kubectl(&["get", "node", host, "-o", HEARD], "");
-    if !becomes_true(SETTLE_SECONDS, || Ok(heard()?.trim() >= began.trim()))? {
+    if !poll::until(SETTLE, || Ok(heard()?.trim() >= began.trim()))? {
         site.say(host, "goes on, although kubelet has told nothing yet");
     }
     Ok(())
-}
-
-/// Asks until it is so or these seconds are over, and says which.
-fn becomes_true(seconds: u64, mut is_so: impl FnMut() -> Result<bool>) -> Result<bool> {
-    let start = Instant::now();
-    while !is_so()? {
-        if start.elapsed().as_secs() > seconds {
-            return Ok(false);
-        }
-        thread::sleep(Duration::from_millis(500));
-    }
-    Ok(true)
 }
 
 /// Some pods may never be ready, which is their owner's business: nobody waits for them for long.
@@ -291,73 +314,8 @@ fn settle(site: &Site<'_>, host: &str) -> Result<()> {
     let pods = ["wait", "pods", "--for=condition=Ready", "--all-namespaces"];
     let line = kubectl(&[&pods[..], &[&here, "--timeout=3s"]].concat());
     let what = format!("the pods of {host} to be ready");
-    if let Err(error) = site.wait(&site.master()?, &what, line, SETTLE_SECONDS) {
+    if let Err(error) = site.wait(&site.master()?, &what, line, SETTLE.as_secs()) {
         site.say(host, &format!("goes on: {error:#}"));
-    }
-    Ok(())
-}
-
-/// Routers stop to lead here first, then its pods go, as their disruption budgets allow. If they do not, all is as before.
-/// Whether they have gone.
-fn vacate(site: &Site<'_>, host: &str) -> Result<bool> {
-    let known = ["get", "node", host, "--ignore-not-found", "-o", "name"];
-    if site.kubectl(&known, "")?.trim().is_empty() {
-        return Ok(true);
-    }
-    let Eviction {
-        timeout, blocked, ..
-    } = site.spec.eviction;
-    let seconds = timeout.as_secs().max(1);
-    let limit = format!("--timeout={seconds}s");
-    let line = [
-        "drain",
-        host,
-        "--ignore-daemonsets",
-        "--force",
-        "--delete-emptydir-data",
-        &limit,
-    ];
-    controllers_lead(site)?;
-    let mark = format!("{VACATED}=yes");
-    site.kubectl(&["annotate", "node", host, "--overwrite", &mark], "")?;
-    if announces(site) {
-        site.stop(host, registrar::UNIT)?;
-    }
-    let mut end = site.kubectl_for(&line, seconds + DRAIN_GRACE_SECONDS);
-    if end.is_err() && blocked == Blocked::Force {
-        site.say(host, "ends the pods that have not gone");
-        // They have as long to end as most pods, and not as short as they had to leave.
-        let now = ["--disable-eviction", "--grace-period=30", "--timeout=60s"];
-        end = site.kubectl_for(&[&line[..], &now].concat(), 2 * DRAIN_GRACE_SECONDS);
-    }
-    let Err(error) = end else {
-        return Ok(true);
-    };
-    let error = match take_back(site, host) {
-        Ok(()) => error,
-        Err(other) => error.context(format!("{other:#}")),
-    };
-    if blocked == Blocked::Skip {
-        site.skip(host, &format!("{error:#}"));
-        return Ok(false);
-    }
-    Err(error.context(
-        "not all pods leave it, so it stays as it was; change their disruption budget, or say `eviction: {blocked: force}`",
-    ))
-}
-
-/// Until a controller manager leads, as none does for a while after a restart: nobody else tells Services that a pod has gone,
-/// and people would still be led to it.
-fn controllers_lead(site: &Site<'_>) -> Result<()> {
-    const RENEWED: &str = "jsonpath={.spec.renewTime}";
-    let namespace = "--namespace=kube-system";
-    let lease = "lease/kube-controller-manager";
-    let renewed = || site.kubectl(&["get", namespace, lease, "-o", RENEWED], "");
-    let first = renewed()?;
-    if !becomes_true(LEAD_SECONDS, || Ok(renewed()? != first))? {
-        bail!(
-            "no kube-controller-manager leads, and without one Services go on to lead to pods that have gone: look at its journal on the masters"
-        );
     }
     Ok(())
 }
@@ -370,7 +328,7 @@ pub(super) fn ingress_leaves(site: &Site<'_>, host: &str) -> Result<()> {
     let namespace = format!("--namespace={}", ingress::NAME);
     let pods = ["get", "pods", &namespace, &here, "-o", "name"];
     let have_left = || Ok(site.kubectl(&pods, "")?.trim().is_empty());
-    if !becomes_true(SETTLE_SECONDS, have_left)? {
+    if !poll::until(SETTLE, have_left)? {
         site.say(host, "goes on, although its ingress still answers somebody");
     }
     Ok(())
@@ -386,7 +344,7 @@ fn ingress_serves(site: &Site<'_>, host: &str) -> Result<()> {
     let here = format!("--field-selector=spec.nodeName={host}");
     let pods = ["get", "pods", "--namespace", ingress::NAME, &here, READY];
     let is_ready = || Ok(site.kubectl(&pods, "")?.lines().any(|it| it == "True"));
-    if !becomes_true(START_SECONDS, is_ready)? {
+    if !poll::until(START, is_ready)? {
         site.say(
             host,
             "its ingress pod is not ready; routers skip it until it is",
@@ -404,7 +362,7 @@ fn replicas_return(site: &Site<'_>, host: &str) -> Result<()> {
     ];
     for selector in ours {
         let list = ["get", "deployments", "--all-namespaces", selector, COUNTS];
-        if !becomes_true(START_SECONDS, || Ok(site.kubectl(&list, "")?.is_empty()))? {
+        if !poll::until(START, || Ok(site.kubectl(&list, "")?.is_empty()))? {
             site.say(
                 host,
                 "continues while a replica of DNS or Linkerd is not ready",
@@ -414,15 +372,20 @@ fn replicas_return(site: &Site<'_>, host: &str) -> Result<()> {
     Ok(())
 }
 
-fn take_back(site: &Site<'_>, host: &str) -> Result<()> {
-    site.kubectl(&["uncordon", host], "")?;
+/// Says whether the node takes pods again: somebody else's cordon stays.
+fn take_back(site: &Site<'_>, host: &str) -> Result<bool> {
+    let mark = format!("-o=jsonpath={{.metadata.annotations.{VACATED}}}");
+    let opens = site.kubectl(&["get", "node", host, &mark], "")? != WAS_CORDONED;
+    if opens {
+        site.kubectl(&["uncordon", host], "")?;
+    }
     site.kubectl(&["annotate", "node", host, &format!("{VACATED}-")], "")?;
     site.kubectl(&["label", "node", host, &format!("{WITHOUT_INGRESS}-")], "")?;
     if announces(site) {
         ingress_serves(site, host)?;
         site.start(host, registrar::UNIT)?;
     }
-    Ok(())
+    Ok(opens)
 }
 
 fn announces(site: &Site<'_>) -> bool {

@@ -1,5 +1,5 @@
-//! Masters note which hosts the cluster has and how they are reached, so that a host that is taken out of `cluster.yaml`
-//! can still be drained and reset. It holds no secret, and decides nothing else.
+//! Every host stores the cluster's identity, and masters list its hosts, so that one that is taken out of `cluster.yaml` is
+//! noticed. The list is no reason to connect anywhere: a tenant may be root on a master. See `inventory.rs`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 use super::Phase;
 use crate::component::{Component, Content, File};
 use crate::execute::Site;
-use crate::layout;
 use crate::plan::{Plan, Seen, View};
 use crate::protocol::{NewFile, Source};
 use crate::render::{self, Peer, admin};
+use crate::{identity, layout};
 
 /// Among the fields that are kept: the release that all API servers have reached.
 const VERSION: &str = "version";
@@ -63,6 +63,20 @@ pub struct Changed {
 }
 
 impl Record {
+    /// The hosts of a `cluster.yaml`.
+    #[must_use]
+    pub fn all(spec: &ClusterSpec) -> Vec<Self> {
+        spec.hosts()
+            .map(|(role, host)| Self::of(role, host))
+            .collect()
+    }
+
+    /// Whether both mean the same machine in the same role, however it is reached.
+    #[must_use]
+    pub fn is_same_host(&self, other: &Self) -> bool {
+        (&self.name, self.role, self.address) == (&other.name, other.role, other.address)
+    }
+
     fn of(role: Role, host: &Host) -> Self {
         Self {
             name: host.name.clone(),
@@ -176,13 +190,32 @@ fn unlike(spec: &ClusterSpec, hosts: &[Seen<'_>]) -> impl Iterator<Item = (Strin
     })
 }
 
+/// Whether an earlier `apply` has begun to set up a host of this name.
+#[must_use]
+pub fn is_member(view: &View<'_>, host: &str) -> bool {
+    remembered(&view.hosts).any(|it| it.name == host)
+}
+
+/// A master whose list of hosts cannot be read, and the list's path, unless another master has a good one.
+#[must_use]
+pub fn damaged<'a>(view: &View<'a>) -> Option<(&'a str, String)> {
+    let master = view.masters().find(|it| {
+        it.facts.files.contains_key(&path()) && it.facts.commands.contains_key("hosts")
+    })?;
+    records(&view.hosts)
+        .next()
+        .is_none()
+        .then(|| (master.host.name.as_str(), path()))
+}
+
 /// What masters remember; each host as often as there are masters.
 fn remembered(hosts: &[Seen<'_>]) -> impl Iterator<Item = Record> {
     records(hosts).flat_map(|records| records.hosts)
 }
 
 fn records(hosts: &[Seen<'_>]) -> impl Iterator<Item = Records> {
-    let answers = hosts.iter().filter_map(|seen| seen.facts.answer("hosts"));
+    let masters = hosts.iter().filter(|seen| seen.role.is_master());
+    let answers = masters.filter_map(|seen| seen.facts.answer("hosts"));
     answers.filter_map(|answer| serde_json::from_str(answer).ok())
 }
 
@@ -259,8 +292,21 @@ pub fn changed(view: &View<'_>) -> Vec<Changed> {
 
 /// Everybody who is or was there.
 pub(super) fn plan_arrivals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+    let text = serde_json::to_string(&view.identity).expect("an identity is plain text");
+    let stored = component("cluster identity", identity::path(), &text);
+    for seen in view.masters() {
+        plan.component(phase, view, seen, stored.clone());
+    }
     let besides = [&view.leaving[..], &view.moving].concat();
     note(phase, view, plan, &besides);
+    // After the masters, whose ID a later run adopts.
+    let first = plan.steps.len();
+    for seen in view.hosts.iter().filter(|it| !it.role.is_master()) {
+        plan.component(phase, view, seen, stored.clone());
+    }
+    for step in &mut plan.steps[first..] {
+        step.turn = 1;
+    }
 }
 
 /// Only who stays. `after`: the view once the others have gone.
@@ -271,17 +317,13 @@ pub(super) fn plan_departures(phase: &Phase, after: &View<'_>, plan: &mut Plan) 
 fn note(phase: &Phase, view: &View<'_>, plan: &mut Plan, besides: &[Record]) {
     let text = list(view, besides);
     for seen in view.masters() {
-        plan.component(phase, view, seen, component(&text));
+        plan.component(phase, view, seen, component("list of hosts", path(), &text));
     }
 }
 
 /// What masters note: the hosts of the file and those besides.
 pub(crate) fn list(view: &View<'_>, besides: &[Record]) -> String {
-    let mut hosts: Vec<Record> = view
-        .spec
-        .hosts()
-        .map(|(role, host)| Record::of(role, host))
-        .collect();
+    let mut hosts = Record::all(view.spec);
     hosts.extend(besides.iter().cloned());
     hosts.sort();
     let mut kept = kept(view);
@@ -290,15 +332,15 @@ pub(crate) fn list(view: &View<'_>, besides: &[Record]) -> String {
     serde_json::to_string_pretty(&records).expect("records are plain values")
 }
 
-fn component(text: &str) -> Component {
+fn component(name: &'static str, path: String, text: &str) -> Component {
     Component {
         files: vec![File {
-            path: path(),
+            path,
             mode: 0o644,
             owner: None,
             content: Content::Text(format!("{text}\n")),
             live: true,
         }],
-        ..render::empty("list of hosts")
+        ..render::empty(name)
     }
 }

@@ -1,12 +1,14 @@
 //! The cluster's names are leased to it, with its hosts' addresses, and every host gets a token that is good for its own
 //! announcements alone.
 
+mod tokens;
+
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result};
 use config::net::IpRange;
 use registry_client::Precondition;
-use registry_client::types::{Scope, Token, TokenSpec, Zone, ZoneSpec};
+use registry_client::types::{Instance, Token, Zone, ZoneSpec};
 
 use super::{Phase, nodes};
 use crate::edge::Edge;
@@ -17,11 +19,6 @@ use crate::protocol::{NewFile, Source};
 use crate::render::registrar;
 use crate::sha256;
 
-/// How long a host's token is good for.
-const TOKEN_SECONDS: u32 = 365 * 24 * 3600;
-/// When it is made anew: this long before its end.
-const RENEWAL_SECONDS: u64 = 30 * 24 * 3600;
-
 /// What the registry holds for a cluster. The cluster's name is its tenant.
 #[derive(Clone, Debug, Default)]
 pub struct Held {
@@ -29,6 +26,8 @@ pub struct Held {
     pub zones: Vec<Zone>,
     /// Tokens that are valid.
     pub tokens: Vec<Token>,
+    /// Hosts that announce routes.
+    pub instances: Vec<Instance>,
     /// PEM of the authorities that sign the registries' certificates, if the file names any.
     pub authorities: Option<String>,
 }
@@ -45,6 +44,8 @@ pub enum Change {
     },
     /// The host gets a token.
     Token,
+    /// The host's registrar changes to its new token, and the old one is revoked.
+    SwitchToken,
     /// The host gets the authorities by which it knows the registries.
     Authorities,
     /// Tokens of a host that has gone end.
@@ -61,8 +62,17 @@ impl Held {
             authorities: edge.authorities()?,
             zones: edge.ask(async |client| client.zones(Some(tenant)).await)?,
             tokens: edge.ask(async |client| client.tokens(Some(tenant)).await)?,
+            instances: instances(edge, tenant)?,
         })
     }
+}
+
+/// The hosts of a cluster that announce routes.
+///
+/// # Errors
+/// If the registry cannot be reached or refuses.
+pub fn instances(edge: &Edge, tenant: &str) -> Result<Vec<Instance>> {
+    edge.ask(async |client| client.instances(Some(tenant)).await)
 }
 
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
@@ -71,14 +81,11 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     };
     lease(phase, view, held, plan);
     for seen in &view.hosts {
-        if let Some(reason) = token_due(held, seen, view.known.now) {
-            plan.steps.push(step(
-                phase,
-                &seen.host.name,
-                "make its token for the registry",
-                &reason,
-                Change::Token,
-            ));
+        let due = tokens::due(held, seen, &view.known);
+        if let Some(reason) = due {
+            let what = "make its token for the registry";
+            plan.steps
+                .push(step(phase, &seen.host.name, what, reason, Change::Token));
         }
         if let Some(reason) = authorities_due(held, seen) {
             let what = "hand it the registry's authorities";
@@ -94,6 +101,20 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
                 .push(Step::new(phase.name, &seen.host.name, what, reason, action));
         }
         plan.components(phase, view, seen);
+        // After the registrar's configuration, which must fit the new token's address.
+        if due.is_some() && !is_new {
+            let (what, reason) = (
+                "restart its registrar and revoke the old token",
+                "it reads its token only at startup",
+            );
+            plan.steps.push(step(
+                phase,
+                &seen.host.name,
+                what,
+                reason,
+                Change::SwitchToken,
+            ));
+        }
     }
 }
 
@@ -104,7 +125,7 @@ pub(super) fn plan_departures(phase: &Phase, view: &View<'_>, after: &View<'_>, 
     };
     lease(phase, after, held, plan);
     for record in &view.leaving {
-        if held.tokens.iter().any(|it| it.note == note(&record.name)) {
+        if tokens::of(held, &record.name).next().is_some() {
             let reason = "the host has gone";
             let what = "end its tokens";
             plan.steps
@@ -116,7 +137,7 @@ pub(super) fn plan_departures(phase: &Phase, view: &View<'_>, after: &View<'_>, 
 /// Whoever leaves or moves still announces where it was: that address goes in the end.
 fn lease(phase: &Phase, view: &View<'_>, held: &Held, plan: &mut Plan) {
     let hosts = view.spec.hosts().map(|(role, host)| (role, host.address));
-    let besides = view.leaving.iter().chain(&view.moving);
+    let besides = view.former_hosts();
     let hosts: Vec<_> = hosts
         .chain(besides.map(|it| (it.role, it.address)))
         .collect();
@@ -148,36 +169,6 @@ fn lease(phase: &Phase, view: &View<'_>, held: &Held, plan: &mut Plan) {
         plan.steps
             .push(step(phase, &first.host.name, &what, reason, change));
     }
-}
-
-fn note(host: &str) -> String {
-    format!("registrar of {host}")
-}
-
-/// Why a host needs a token.
-fn token_due(held: &Held, seen: &Seen<'_>, now: i64) -> Option<String> {
-    let there = matches!(
-        seen.facts.files.get(registrar::TOKEN),
-        Some(FileFact::File { .. })
-    );
-    if !there {
-        return Some("it has none".to_owned());
-    }
-    let now = u64::try_from(now).unwrap_or_default();
-    let mut own = held
-        .tokens
-        .iter()
-        .filter(|token| token.note == note(&seen.host.name));
-    let here = IpRange::single(seen.host.address);
-    let valid = own.any(|it| {
-        it.expires.is_none_or(|end| end > now + RENEWAL_SECONDS)
-            && it
-                .scope
-                .as_ref()
-                .is_some_and(|it| it.addresses.contains(&here))
-    });
-    let reason = "the registry knows none that is good for its address and for another month";
-    (!valid).then(|| reason.to_owned())
 }
 
 /// Why a host needs the registry's authorities.
@@ -219,31 +210,8 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             })
             .map(drop)
         }
-        Change::Token => {
-            let own = site.host(host)?.address;
-            let spec = TokenSpec {
-                tenant: tenant.clone(),
-                note: note(host),
-                expires_in: Some(TOKEN_SECONDS),
-                scope: Some(Scope {
-                    instance: Some(host.to_owned()),
-                    patterns: Vec::new(),
-                    addresses: vec![IpRange::single(own)],
-                }),
-            };
-            let old = Held::of(edge, tenant)?.tokens;
-            let made = edge.ask(async |client| client.create_token(&spec).await)?;
-            site.write(
-                host,
-                vec![NewFile {
-                    path: registrar::TOKEN.to_owned(),
-                    mode: 0o600,
-                    owner: None,
-                    source: Source::Text(format!("{}\n", made.token)),
-                }],
-            )?;
-            revoke(edge, &old, host)
-        }
+        Change::Token => tokens::issue(site, edge, host),
+        Change::SwitchToken => tokens::switch(site, edge, host),
         Change::Authorities => {
             let text = edge.authorities()?.unwrap_or_default();
             let path = registrar::REGISTRY_CA.to_owned();
@@ -257,7 +225,7 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
                 }],
             )
         }
-        Change::Forget => revoke(edge, &Held::of(edge, tenant)?.tokens, host),
+        Change::Forget => tokens::revoke(edge, tokens::of(&Held::of(edge, tenant)?, host)),
     }
 }
 
@@ -280,13 +248,9 @@ pub fn forget_everything(edge: &Edge, tenant: &str) -> Result<()> {
     Ok(())
 }
 
-/// Ends what an attempt that was cut off has made, too.
-fn revoke(edge: &Edge, tokens: &[Token], host: &str) -> Result<()> {
-    for token in tokens.iter().filter(|token| token.note == note(host)) {
-        edge.ask(async |client| client.revoke_token(&token.id, false).await)?;
-    }
-    Ok(())
-}
-
 /// Paths that the plan looks at.
-pub const PATHS: [&str; 2] = [registrar::TOKEN, registrar::REGISTRY_CA];
+pub const PATHS: [&str; 3] = [
+    registrar::TOKEN,
+    registrar::TOKEN_IN_USE,
+    registrar::REGISTRY_CA,
+];

@@ -40,11 +40,16 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         let changes = noted && difference::of(&note, seen.facts, &view.known).is_some();
         let is_resized = !view.spec.resize.command.is_empty() || !lacks(seen).is_empty();
         if changes && is_resized {
+            // Its pods need the worker that is left out of this plan.
+            if seen.role.is_worker() && view.workers().count() < view.spec.workers.len() {
+                continue;
+            }
             let (size, reason) = (seen.host.size, "the file gives it another size");
             let vacates = seen.role.is_worker() && others;
             let first = plan.steps.len();
             if vacates {
-                plan.steps.push(nodes::leaving_step(phase, name, reason));
+                plan.steps
+                    .push(nodes::leaving_step(phase, view, name, reason));
             }
             let what = format!("make it {size}");
             plan.steps.push(

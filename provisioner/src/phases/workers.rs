@@ -1,8 +1,17 @@
 //! Container runtime, the way to the masters, kubelet and kube-proxy: on newcomers all at once, where pods run already in turn.
 
+use std::collections::BTreeMap;
+
 use super::Phase;
 use super::nodes::{self, Node};
-use crate::plan::{Action, Plan, Seen, Step, View};
+use crate::plan::{Action, Change, Plan, Seen, Step, View, difference};
+use crate::render::images;
+use crate::stack::Stack;
+
+/// What a worker is asked: which of the bundle's images its runtime has.
+pub fn questions(stack: &Stack) -> BTreeMap<String, Vec<String>> {
+    [("images".to_owned(), images::list(stack))].into()
+}
 
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let nodes = nodes::nodes(view);
@@ -11,13 +20,15 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         node.filter(|it| it.ready || it.vacated)
     };
     for seen in view.workers().filter(|it| node(it).is_none()) {
+        plan_images(phase, view, seen, plan);
         plan.components(phase, view, seen);
     }
     nodes::plan_ready(phase, view, plan);
-    let others = view.workers().filter_map(|it| node(&it)).count() > 1;
+    let takes_pods = |seen: &&Seen<'_>| node(seen).is_some_and(|it| it.vacated || !it.cordoned);
     let mut turns = 0;
     for seen in view.workers() {
         let Some(node) = node(&seen) else { continue };
+        plan_images(phase, view, seen, plan);
         let first = plan.steps.len();
         plan.components(phase, view, seen);
         let restarts = plan.steps[first..].iter().any(restarts_kubelet);
@@ -25,9 +36,13 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             continue;
         }
         let host = &seen.host.name;
+        let others = view
+            .workers()
+            .filter(takes_pods)
+            .any(|it| it.host.name != *host);
         let reason = reason_to_leave(view, seen, node).filter(|_| others && restarts);
         if let Some(reason) = reason.filter(|_| !node.vacated) {
-            let leaves = nodes::leaving_step(phase, host, reason);
+            let leaves = nodes::leaving_step(phase, view, host, reason);
             plan.steps.insert(first, leaves);
         }
         if reason.is_some() || node.vacated {
@@ -43,6 +58,27 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         for step in &mut plan.steps[first..] {
             step.turn = turn;
         }
+    }
+}
+
+/// Imports and pins images that the runtime has lost, and unpins those of earlier bundles. While the images' files change, the
+/// component itself imports them.
+fn plan_images(phase: &Phase, view: &View<'_>, seen: &Seen<'_>, plan: &mut Plan) {
+    let Some(listed) = seen.facts.answer("images") else {
+        return;
+    };
+    let Some((repair, reason)) = images::repair(&view.context(seen), listed) else {
+        return;
+    };
+    if difference::of(&repair, seen.facts, &view.known).is_none() {
+        let action = Action::Component(Box::new(repair), Change::default());
+        plan.steps.push(Step::new(
+            phase.name,
+            &seen.host.name,
+            "repair images",
+            &reason,
+            action,
+        ));
     }
 }
 
@@ -63,6 +99,6 @@ fn reason_to_leave(view: &View<'_>, seen: &Seen<'_>, node: &Node) -> Option<&'st
 
 /// A kubelet that begins takes none of its pods for ready until it has asked them, and Services lead to none of them. Were it
 /// so on all workers, they would lead nowhere.
-fn restarts_kubelet(step: &Step) -> bool {
+pub(super) fn restarts_kubelet(step: &Step) -> bool {
     matches!(&step.action, Action::Component(component, change) if component.name == "kubelet" && change.restart)
 }

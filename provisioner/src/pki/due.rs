@@ -6,9 +6,12 @@ use std::net::IpAddr;
 use crate::component::Certificate;
 use crate::facts::CertificateFact;
 
-const DAY: i64 = 24 * 60 * 60;
-/// How long before its end a certificate is renewed.
-const RENEWED_BEFORE: i64 = 30 * DAY;
+/// In seconds.
+pub const DAY: i64 = 24 * 60 * 60;
+/// How long certificates and the registry's tokens are valid, in seconds.
+pub const LIFETIME: i64 = 365 * DAY;
+/// How long before they expire both are renewed: after two thirds of their lifetime.
+pub const RENEWED_BEFORE: i64 = LIFETIME / 3;
 
 /// Why the certificate on a host is to be made anew; `None`: it is as it should be. `now` in seconds since 1970.
 #[must_use]

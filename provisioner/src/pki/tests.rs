@@ -82,7 +82,7 @@ fn openssl(folder: &tempfile::TempDir, arguments: &[&str]) -> (bool, String) {
 }
 
 #[test]
-fn what_was_issued_is_due_for_nothing_until_thirty_days_before_its_end() {
+fn what_was_issued_is_due_for_nothing_for_two_thirds_of_its_lifetime() {
     let keyring = Keyring::make("acme-7").unwrap();
     let now = OffsetDateTime::now_utc();
     let found = fact_of(&keyring, &keyring.issue_at(&apiserver(), now).unwrap()).unwrap();
@@ -94,8 +94,9 @@ fn what_was_issued_is_due_for_nothing_until_thirty_days_before_its_end() {
         )
     };
     assert_eq!(due_after(0), None);
-    assert_eq!(due_after(334), None);
-    assert_eq!(due_after(336), Some("ends within 30 days".to_owned()));
+    assert_eq!(due_after(243), None);
+    assert_eq!(due_after(244), Some("ends within 122 days".to_owned()));
+    assert_eq!(found.not_after, now.unix_timestamp() + super::LIFETIME);
     assert_eq!(due_after(365), Some("has ended".to_owned()));
 }
 

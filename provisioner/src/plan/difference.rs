@@ -16,8 +16,17 @@ pub struct Known {
     pub shared: BTreeMap<Shared, String>,
     /// Seconds since 1970.
     pub now: i64,
-    /// Whether certificates are made anew that are as they should be.
-    pub renews: bool,
+    /// Certificates and tokens that were issued before this time are renewed, however long they remain valid.
+    pub renew_before: Option<i64>,
+}
+
+impl Known {
+    /// Whether something that expires at this time is renewed early.
+    #[must_use]
+    pub fn renews_early(&self, expires: i64) -> bool {
+        self.renew_before
+            .is_some_and(|it| expires < it + pki::LIFETIME)
+    }
 }
 
 /// What has to be done about one component on one host.
@@ -35,6 +44,8 @@ pub struct Change {
     pub restart: bool,
     /// Whether nothing of it was there before.
     pub installs: bool,
+    /// Whether an earlier change was left unfinished.
+    pub resumes: bool,
     /// Why, a sentence for each.
     pub reasons: Vec<String>,
 }
@@ -70,9 +81,19 @@ pub fn of(component: &Component, facts: &Facts, known: &Known) -> Option<Change>
     }
     for certificate in &component.certificates {
         let fact = facts.certificates.get(&certificate.stem);
-        let due = pki::due(fact, certificate, known.now)
+        let ca_expires = facts
+            .authorities
+            .get(&certificate.authority)
+            .and_then(|it| it.first());
+        // No certificate outlives its CA, so a new one would expire just as soon.
+        let is_capped = fact.is_some_and(|it| Some(&it.not_after) == ca_expires);
+        let due = pki::due(fact, certificate, if is_capped { 0 } else { known.now })
             .or_else(|| replaced(certificate.authority, facts, known))
-            .or_else(|| known.renews.then(|| "is made anew as asked".to_owned()));
+            .or_else(|| {
+                let is_early = fact.is_some_and(|it| known.renews_early(it.not_after));
+                // The component restarts anyway.
+                (is_early || !change.replaced.is_empty()).then(|| "is renewed early".to_owned())
+            });
         if let Some(reason) = due {
             change
                 .reasons
@@ -93,6 +114,7 @@ pub fn of(component: &Component, facts: &Facts, known: &Known) -> Option<Change>
         change
             .reasons
             .push("an earlier change was not finished".to_owned());
+        change.resumes = true;
         change.restart = true;
     }
     if let Some(unit) = component.unit {
@@ -154,7 +176,7 @@ pub fn make(component: &Component, change: &Change, known: &Known, facts: &mut F
             organization: certificate.organization.clone(),
             names: certificate.names.clone(),
             server: certificate.server,
-            not_after: i64::MAX,
+            not_after: known.now + pki::LIFETIME,
         };
         facts.certificates.insert(certificate.stem.clone(), fact);
     }

@@ -1,18 +1,21 @@
 //! From whatever state hosts are in, planning and doing leads to what the file says, and no step on the way does harm.
 
+mod hostile;
+mod renewal;
 mod world;
 
 use proptest::prelude::*;
 use proptest::test_runner::Config;
 
-use self::world::{World, spec};
+use self::world::World;
+pub(crate) use self::world::spec;
 use super::{Action, Plan};
 use crate::component::Authority;
 use crate::phases;
 use crate::stack::TABLE;
 
 /// As often as `apply` looks at hosts.
-const MOST_ROUNDS: usize = 4;
+const MOST_ROUNDS: usize = 6;
 
 /// What may have happened to a host.
 #[derive(Clone, Copy, Debug)]

@@ -4,14 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use config::cluster::{ClusterSpec, Host};
 use config::roles::Role;
+use serde::Deserialize;
+use serde_json::Value;
 
 use super::difference::Known;
 use crate::component::{Component, Content, Shared};
 use crate::facts::{Facts, FileFact, Query};
-use crate::layout;
-use crate::phases::{addons, etcd, ingress, mesh, network, nodes, record, registry, sizes};
+use crate::identity::Identity;
+use crate::phases::{
+    addons, etcd, ingress, mesh, network, nodes, record, registry, sizes, workers,
+};
 use crate::render::{self, CgroupDriver, Context, Peer, Texts, backup, nodeguard, registrar};
 use crate::stack::Stack;
+use crate::{layout, pki};
 
 /// What should be, beside what is.
 #[derive(Clone, Debug)]
@@ -30,6 +35,10 @@ pub struct View<'a> {
     pub leaving: Vec<record::Record>,
     /// Hosts that have got another address, with the old one.
     pub moving: Vec<record::Record>,
+    /// Hosts that the operator's side knows from earlier versions of the file.
+    pub inventory: Vec<record::Record>,
+    /// What hosts store about their cluster.
+    pub identity: Identity,
     /// Names of those among the leaving that are given up: nothing is done on them.
     pub abandoned: BTreeSet<String>,
     /// Whether an ingress controller may take over that answers otherwise.
@@ -80,6 +89,15 @@ impl<'a> View<'a> {
         let moving = record::moving(spec, &hosts);
         let mut peers = render::peers(spec);
         peers.extend(leaving.iter().chain(&moving).map(record::Record::peer));
+        let is_upgrade = hosts.iter().any(|seen| {
+            ["kube-apiserver", "kubelet"].iter().any(|name| {
+                let wanted = items.get(*name).map(|it| FileFact::Link(layout::item(it)));
+                let found = seen.facts.files.get(&layout::program(name));
+                found
+                    .zip(wanted)
+                    .is_some_and(|(found, wanted)| *found != wanted)
+            })
+        });
         Self {
             spec,
             stack,
@@ -88,6 +106,8 @@ impl<'a> View<'a> {
             hosts,
             leaving,
             moving,
+            inventory: Vec::new(),
+            identity: Identity::default(),
             abandoned: BTreeSet::new(),
             accepts_answers: false,
             peers,
@@ -96,7 +116,8 @@ impl<'a> View<'a> {
                 items,
                 shared,
                 now,
-                renews: false,
+                // Not those of the last day: an upgrade that is resumed has just issued them.
+                renew_before: is_upgrade.then_some(now - pki::DAY),
             },
         }
     }
@@ -115,6 +136,51 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn answer(&self, question: &str) -> Option<&str> {
         self.masters().find_map(|seen| seen.facts.answer(question))
+    }
+
+    /// The objects of a Kubernetes list. `None`: no master has given one that can be parsed.
+    #[must_use]
+    pub fn items(&self, question: &str) -> Option<Vec<Value>> {
+        #[derive(Deserialize)]
+        struct List {
+            items: Vec<Value>,
+        }
+        let parse =
+            |seen: &Seen<'_>| serde_json::from_str::<List>(seen.facts.answer(question)?).ok();
+        self.masters().find_map(parse).map(|it| it.items)
+    }
+
+    /// The operator's own record of a host that masters list.
+    #[must_use]
+    pub fn confirmed(&self, listed: &record::Record) -> Option<&record::Record> {
+        self.inventory.iter().find(|it| it.is_same_host(listed))
+    }
+
+    /// The operator's records of hosts that leave, and of the old addresses of those that move.
+    pub fn former_hosts(&self) -> impl Iterator<Item = &record::Record> {
+        let listed = self.leaving.iter().chain(&self.moving);
+        listed.filter_map(|it| self.confirmed(it))
+    }
+
+    /// The leaving hosts to connect to, as the operator's side knows them.
+    #[must_use]
+    pub fn hosts_to_reset(&self) -> Vec<Host> {
+        let leaving = self
+            .leaving
+            .iter()
+            .filter(|it| !self.abandoned.contains(&it.name));
+        leaving
+            .filter_map(|it| Some(self.confirmed(it)?.host()))
+            .collect()
+    }
+
+    /// Whether the cluster has an API server, and its nodes or add-ons could not be read. Nothing that depends on them is
+    /// planned then.
+    #[must_use]
+    pub fn is_api_unknown(&self) -> bool {
+        let unit = format!("{}/kube-apiserver.service", layout::UNITS);
+        self.masters().any(|it| it.facts.files.contains_key(&unit))
+            && !(nodes::are_known(self) && addons::are_known(self))
     }
 
     /// Those that still have their old address beside the new one, from which they go on to speak to the others.
@@ -205,6 +271,9 @@ pub fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> Query {
     files.extend(registry::PATHS.map(str::to_owned));
     files.insert(sizes::path());
     query.commands.extend(network::questions());
+    if context.role.is_worker() {
+        query.commands.extend(workers::questions(context.stack));
+    }
     if context.role.is_master() {
         files.extend(Shared::ALL.iter().map(|it| layout::shared(*it).to_owned()));
         files.extend(etcd::PATHS.map(str::to_owned));

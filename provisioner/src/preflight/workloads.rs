@@ -7,6 +7,15 @@ use crate::plan::{Action, Plan, Step, View};
 /// What may keep a plan's steps from succeeding: pods that leave a node as their disruption budgets allow.
 #[must_use]
 pub fn obstacles(view: &View<'_>, plan: &Plan) -> Vec<Problem> {
+    if view.is_api_unknown() && plan.is_empty() {
+        return vec![Problem {
+            host: "the cluster".to_owned(),
+            what: "no API server reports the nodes and add-ons, so they cannot be checked: see `provisioner status` and the \
+                   journal of kube-apiserver on the masters"
+                .to_owned(),
+            fatal: true,
+        }];
+    }
     let drains = |step: &&Step| {
         matches!(
             step.action,
@@ -43,7 +52,7 @@ pub(super) fn silent_api(view: &View<'_>) -> Option<Problem> {
     (!open.is_empty()).then(|| Problem {
         host: master.host.name.clone(),
         what: format!(
-            "its API server runs, but none tells the cluster's {}: this plan is made as if there were none",
+            "its API server runs, but none tells the cluster's {}: steps that depend on them are planned once it does",
             open.join(", ")
         ),
         fatal: false,

@@ -3,12 +3,14 @@
 use config::cluster::Version;
 
 use super::{client, empty, item, kubeconfig, shared};
-use crate::component::{Authority, Component, Shared, Trace};
+use crate::component::{Authority, Component, Probe, Shared, Trace};
 use crate::layout;
 use crate::stack::numbers;
 
 /// The administrator's kubeconfig.
 pub const KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
+
+const STEM: &str = "/etc/kubernetes/pki/admin";
 
 /// What kubectl remembers of the API, rather than in somebody's home.
 pub const CACHE: &str = "/var/cache/gatehouse";
@@ -35,8 +37,16 @@ pub fn version(answer: &str) -> Option<Version> {
     numbers(answer["gitVersion"].as_str()?)
 }
 
+/// Whether a master's API server is ready, asked with rights that no tenant can take away.
+pub(crate) fn api_answers() -> Probe {
+    Probe::Get {
+        url: format!("{}/readyz", super::api()),
+        ca: Some(super::authority(Authority::Cluster).to_owned()),
+        identity: Some(STEM.to_owned()),
+    }
+}
+
 pub(super) fn component() -> Component {
-    const STEM: &str = "/etc/kubernetes/pki/admin";
     const USER: &str = "kubernetes-admin";
     Component {
         files: vec![

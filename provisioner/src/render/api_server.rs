@@ -15,6 +15,7 @@ use crate::layout;
 pub(super) const USER: &str = "kube-apiserver";
 
 const AUDIT_POLICY: &str = "/etc/kubernetes/audit-policy.yaml";
+const READINESS_POLICY: &str = "/etc/kubernetes/readiness-policy.jsonl";
 
 pub(super) fn component(context: &Context<'_>) -> Component {
     const SERVER: &str = "/etc/kubernetes/pki/apiserver";
@@ -45,7 +46,8 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             layout::shared(Shared::Encryption),
         )
         .flag("client-ca-file", authority(Authority::Cluster))
-        .flag("authorization-mode", "Node,RBAC")
+        .flag("authorization-mode", "Node,RBAC,ABAC")
+        .flag("authorization-policy-file", READINESS_POLICY)
         .flag(
             "enable-admission-plugins",
             "NamespaceLifecycle,NodeRestriction,ServiceAccount",
@@ -120,6 +122,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             shared(Shared::ServiceAccountKey),
             shared(Shared::ServiceAccountPublic),
             shared(Shared::Encryption),
+            text(READINESS_POLICY, readiness_policy()),
             text(AUDIT_POLICY, yaml::document(&audit_policy())),
             unit_file(
                 "kube-apiserver.service",
@@ -143,6 +146,17 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         leaves: vec![Trace::Folder("/var/log/kubernetes".to_owned())],
         ..empty("kube-apiserver")
     }
+}
+
+/// Registrars and the workers' balancers request `/readyz` without a certificate. A tenant can remove any RBAC binding that
+/// allows this, but cannot edit a file on a master.
+fn readiness_policy() -> String {
+    let rule = json!({
+        "apiVersion": "abac.authorization.kubernetes.io/v1beta1",
+        "kind": "Policy",
+        "spec": {"group": "system:unauthenticated", "readonly": true, "nonResourcePath": "/readyz"},
+    });
+    format!("{rule}\n")
 }
 
 /// Who changed what, without what stands in secrets; and who read secrets. Not what the cluster's own parts look at all

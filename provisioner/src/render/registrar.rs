@@ -11,6 +11,9 @@ use crate::layout;
 /// The host's token for the registry. Whoever makes it writes it there, with mode 0600.
 pub const TOKEN: &str = "/etc/gatehouse/registrar.token";
 
+/// The copy that systemd makes when the registrar starts. It never changes while the registrar runs.
+pub const TOKEN_IN_USE: &str = "/run/credentials/gatehouse-registrar.service/token";
+
 /// The authorities of the registries, if `cluster.yaml` names a file of them. Whoever writes the token copies it there.
 pub const REGISTRY_CA: &str = "/etc/gatehouse/registry-ca.pem";
 
@@ -35,6 +38,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         "# The user exists while the service runs, and its token belongs to root.\n\
          [Service]\n\
          DynamicUser=yes\n\
+         OOMScoreAdjust=-999\n\
          LoadCredential=token:{TOKEN}\n"
     );
     Component {
@@ -84,7 +88,7 @@ fn config(context: &Context<'_>) -> String {
         "tenant": spec.name,
         "instance": host.name,
         "registries": spec.registry.iter().flat_map(|registry| &registry.addresses).collect::<Vec<_>>(),
-        "credentials": {"token": format!("/run/credentials/{UNIT}/token")},
+        "credentials": {"token": TOKEN_IN_USE},
         "routes": routes,
     });
     if spec.registry.iter().any(|registry| registry.ca.is_some()) {

@@ -44,7 +44,7 @@ fn workers_come_and_go_as_disruption_budgets_allow() {
     site.write_cluster(&plan(1, "timeout: 5s, blocked: skip"))
         .unwrap();
     let skipped = site.provision(&["apply", "--yes"], 1).unwrap().stderr;
-    assert!(skipped.contains("stays as it was"), "{skipped}");
+    assert!(skipped.contains("is skipped"), "{skipped}");
     let nodes = site.kubectl("m1", &["get", "nodes"]).unwrap();
     assert!(!nodes.contains("SchedulingDisabled"), "{nodes}");
     assert!(nodes.lines().count() < 6, "some could go: {nodes}");

@@ -74,6 +74,7 @@ fn ask(remote: &Remote, request: Request) -> Answer {
 
 fn lock(remote: &Remote, holder: &str) -> Result<Answer, provisioner::remote::Failure> {
     let request = Request::Lock {
+        cluster: provisioner::identity::Identity::default(),
         holder: holder.into(),
         command: "apply".into(),
         force: false,

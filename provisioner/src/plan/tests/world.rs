@@ -10,6 +10,7 @@ use super::Damage;
 use crate::component::{Authority, Content, Shared};
 use crate::facts::{CommandFact, Facts, FileFact};
 use crate::layout;
+use crate::phases::record::Record;
 use crate::phases::{addons, etcd, nodes};
 use crate::plan::difference::{self, unfinished};
 use crate::plan::{self, Action, Known, Plan, Step, View};
@@ -25,6 +26,8 @@ struct Node {
     release: u16,
     vacated: bool,
 }
+
+type Tamper = dyn Fn(&str, &mut Facts);
 
 pub(super) struct World {
     hosts: BTreeMap<String, Facts>,
@@ -45,6 +48,12 @@ pub(super) struct World {
     /// Hosts of the file that was planned for last.
     file: BTreeSet<String>,
     pub(super) abandoned: BTreeSet<String>,
+    /// The clock of the hosts and the operator.
+    pub(super) now: i64,
+    /// Every host of every file that was planned for.
+    pub(super) inventory: Vec<Record>,
+    /// Changes what hosts report.
+    pub(super) tamper: Box<Tamper>,
 }
 
 impl Default for World {
@@ -63,12 +72,15 @@ impl Default for World {
             lost_etcd: false,
             file: BTreeSet::new(),
             abandoned: BTreeSet::new(),
+            now: 1_000_000,
+            inventory: Vec::new(),
+            tamper: Box::new(|_, _| {}),
         }
     }
 }
 
 /// Hosts are called after their addresses.
-pub(super) fn spec(masters: &[u8], workers: &[u8]) -> ClusterSpec {
+pub(crate) fn spec(masters: &[u8], workers: &[u8]) -> ClusterSpec {
     let list = |hosts: &[u8]| {
         let hosts = hosts
             .iter()
@@ -101,13 +113,22 @@ fn ensure(holds: bool, why: &str) -> Result<(), String> {
 
 impl World {
     pub(super) fn plan(&mut self, spec: &ClusterSpec) -> Plan {
+        self.look(spec, |view| plan::of(view))
+    }
+
+    pub(super) fn look<T>(
+        &mut self,
+        spec: &ClusterSpec,
+        judge: impl FnOnce(&mut View<'_>) -> T,
+    ) -> T {
         let mut spec = spec.clone();
         spec.version.minor = self.release;
         let spec = &spec;
         let stack = Stack::choose(spec, &BTreeMap::new()).unwrap();
         let items = stack.items(spec);
         let item = |it: &&str| {
-            let content = format!("{it} {}", self.release);
+            let release = if *it == "flanneld" { 0 } else { self.release };
+            let content = format!("{it} {release}");
             ((*it).to_owned(), sha256::of(content))
         };
         self.items = items.iter().map(item).collect();
@@ -119,15 +140,18 @@ impl World {
             self.hosts.entry(host.name.clone()).or_default();
             let mut own = self.hosts[&host.name].clone();
             own.commands = self.answers(&host.name);
+            (self.tamper)(&host.name, &mut own);
             facts.insert(host.name.clone(), own);
         }
-        let mut view = View::new(spec, &stack, &images, &facts, self.items.clone(), 1_000_000);
+        let mut view = View::new(spec, &stack, &images, &facts, self.items.clone(), self.now);
+        self.inventory.extend(Record::all(spec));
+        view.inventory.clone_from(&self.inventory);
         view.abandoned.clone_from(&self.abandoned);
         let problems = preflight::problems(&view, 0);
         self.lost_etcd = problems
             .iter()
             .any(|it| it.what.contains("no other master has etcd's data"));
-        plan::of(&view)
+        judge(&mut view)
     }
 
     /// The host comes from another cluster: what it has was signed there.
@@ -299,8 +323,8 @@ impl World {
                 let known = Known {
                     items: self.items.clone(),
                     shared,
-                    now: 0,
-                    renews: false,
+                    now: self.now,
+                    renew_before: None,
                 };
                 let facts = self.hosts.get_mut(host).unwrap();
                 difference::make(component, change, &known, facts);
@@ -349,6 +373,7 @@ impl World {
             Action::Ingress(_) => ensure(self.answers_etcd(), "no API server")?,
             Action::Mesh(_) => return Err("nobody asked for a service mesh".to_owned()),
             Action::Stop(unit) => return Err(format!("nobody has switched off {unit}")),
+            Action::Restart("kubelet.service") => {}
             Action::Restart(unit) => return Err(format!("{unit} is up to date")),
             Action::Resize => return Err("no host gets another size".to_owned()),
             Action::Registry(_) => return Err("there is no registry".to_owned()),

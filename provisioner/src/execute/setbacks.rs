@@ -1,0 +1,120 @@
+//! What goes on after a step has failed. A tenant can break its workers and its add-ons, and that must not keep the other hosts
+//! from getting certificates, tokens and repairs. Pure.
+
+use std::collections::BTreeSet;
+
+use crate::phases::{self, nodes};
+use crate::plan::{Action, Plan, Step};
+
+/// The failures of one run that did not stop it.
+#[derive(Debug, Default)]
+pub struct Setbacks {
+    /// Workers that belonged to the cluster before this run. The failure of any other host stops it.
+    workers: BTreeSet<String>,
+    /// A worker failed while it was being changed. The change may be the cause, so other workers do not get it.
+    holds_rollout: bool,
+    /// Workers that did not get it.
+    held: BTreeSet<String>,
+    add_ons_failed: bool,
+    /// A host that was to leave still serves.
+    departure_failed: bool,
+    errors: Vec<String>,
+}
+
+impl Setbacks {
+    /// For a run in which the failure of one of these workers affects only that worker.
+    #[must_use]
+    pub fn new(workers: BTreeSet<String>) -> Self {
+        Self {
+            workers,
+            ..Self::default()
+        }
+    }
+
+    fn tolerates(&self, host: &str) -> bool {
+        self.workers.contains(host)
+    }
+
+    /// Notes a failed step of `plan`, and says what follows from it.
+    pub(crate) fn failed(&mut self, plan: &Plan, step: &Step, error: &str) -> Consequence {
+        if is_add_on(step) {
+            self.add_ons_failed = true;
+            self.errors.push(error.to_owned());
+            return Consequence::Continue;
+        }
+        if !self.tolerates(&step.host) || matches!(step.action, Action::Etcd(_)) {
+            return Consequence::Stop;
+        }
+        let mut own = plan.steps.iter().filter(|it| it.host == step.host);
+        self.holds_rollout |= own.any(|it| is_rollout(it) || is_resumed(it));
+        Consequence::SkipHost
+    }
+
+    /// Notes a step that was not taken because its host is skipped.
+    pub fn skipped(&mut self, step: &Step) {
+        self.departure_failed |= step.phase == "departures";
+    }
+
+    /// Whether a step may still be taken.
+    pub fn allows(&mut self, step: &Step) -> bool {
+        if self.holds_rollout && self.tolerates(&step.host) && is_rollout(step) {
+            self.held.insert(step.host.clone());
+            return false;
+        }
+        let is_troubled = self.holds_rollout || self.add_ons_failed;
+        match step.phase {
+            "sizes" | "departures" => !is_troubled,
+            phases::CLOSING => !is_troubled && !self.departure_failed,
+            _ => !(is_add_on(step) && is_troubled),
+        }
+    }
+
+    /// What is left undone, beside the hosts that were skipped.
+    #[must_use]
+    pub fn report(&self) -> Vec<String> {
+        let mut lines = self.errors.clone();
+        if !self.held.is_empty() {
+            let held = Vec::from_iter(self.held.iter().map(String::as_str)).join(", ");
+            lines.push(format!(
+                "not updated, because another worker failed during the same update: {held}"
+            ));
+        }
+        lines
+    }
+}
+
+/// What follows from a failed step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Consequence {
+    /// The run ends.
+    Stop,
+    /// The host gets no further steps.
+    SkipHost,
+    /// [`Setbacks::allows`] says which steps remain.
+    Continue,
+}
+
+fn is_add_on(step: &Step) -> bool {
+    matches!(
+        step.action,
+        Action::Manifest(_) | Action::Ingress(_) | Action::Mesh(_)
+    )
+}
+
+/// Whether it takes a worker out of service, or restarts something there with another binary or configuration.
+fn is_rollout(step: &Step) -> bool {
+    match &step.action {
+        Action::Component(component, change) => {
+            component.unit.is_some() && !change.installs && change.write.iter().any(|it| !it.live)
+        }
+        action => matches!(action, Action::Resize | Action::Node(nodes::Change::Vacate)),
+    }
+}
+
+/// Whether it finishes what an earlier run began.
+fn is_resumed(step: &Step) -> bool {
+    match &step.action {
+        Action::Component(_, change) => change.resumes,
+        action => matches!(action, Action::Node(nodes::Change::Return)),
+    }
+}

@@ -1,0 +1,113 @@
+//! Which hosts a command may use: those of its own cluster, once it holds their locks.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result, bail};
+use config::cluster::ClusterSpec;
+
+use super::{Site, refuse};
+use crate::bundle::Bundle;
+use crate::identity::Identity;
+use crate::progress::Display;
+use crate::protocol::{Answer, Request};
+use crate::remote::Client;
+
+impl<'a> Site<'a> {
+    /// Connects to all masters and to the workers that can be used. The others are [skipped](Site::skipped).
+    ///
+    /// # Errors
+    /// If a master cannot be used, with the reason for every such host.
+    pub fn connect_skipping_workers(
+        spec: &'a ClusterSpec,
+        bundle: Option<&'a Bundle>,
+        display: &'a Display,
+        client: Client,
+    ) -> Result<Self> {
+        let (site, unreachable) = Self::reach(spec, bundle, display, client)?;
+        if !unreachable.keys().all(|it| site.is_worker(it)) {
+            refuse(&unreachable)?;
+        }
+        for (host, reason) in &unreachable {
+            site.skip(host, reason);
+        }
+        Ok(site)
+    }
+
+    /// Whether `cluster.yaml` lists it under `workers`.
+    pub fn is_worker(&self, host: &str) -> bool {
+        self.spec.workers.iter().any(|it| it.name == host)
+    }
+
+    /// Learns the cluster's identity, and disconnects from the hosts of other clusters. Returns those, with the reasons.
+    pub(super) fn identify(&mut self) -> Result<BTreeMap<String, String>> {
+        let hosts: Vec<String> = self.hosts.keys().cloned().collect();
+        let owners = self.on_all(&hosts, |host| self.owner(host));
+        let (mut masters, mut workers) = (Vec::new(), Vec::new());
+        for (host, owner) in hosts.iter().zip(&owners) {
+            match owner {
+                Ok(Some(owner)) if self.is_worker(host) => workers.push(owner),
+                Ok(Some(owner)) => masters.push((host.as_str(), owner)),
+                _ => {}
+            }
+        }
+        self.identity = self.identity.clone().adopt(&masters, &workers)?;
+        let mut refused = BTreeMap::new();
+        for (host, owner) in hosts.into_iter().zip(owners) {
+            if let Err(error) = owner.and_then(|it| it.map_or(Ok(()), |it| self.identity.owns(&it)))
+            {
+                self.hosts.remove(&host);
+                refused.insert(host, format!("{error:#}"));
+            }
+        }
+        Ok(refused)
+    }
+
+    fn owner(&self, host: &str) -> Result<Option<Identity>> {
+        match self.call(host, Request::Owner)? {
+            Answer::Owner(owner) => Ok(owner),
+            _ => bail!("the host did not report which cluster it belongs to"),
+        }
+    }
+
+    /// Takes the lock of every host that it does not hold yet, masters first, for as long as the connections live.
+    ///
+    /// # Errors
+    /// If somebody holds one, with who that is.
+    pub fn lock(&mut self, command: &str, force: bool) -> Result<()> {
+        self.take_locks(command, force, false)
+    }
+
+    /// The same, but a worker that cannot be locked is [skipped](Site::skipped): its tenant can hold the lock for ever.
+    ///
+    /// # Errors
+    /// If somebody holds that of another host.
+    pub fn lock_skipping_workers(&mut self, command: &str, force: bool) -> Result<()> {
+        self.take_locks(command, force, true)
+    }
+
+    fn take_locks(&mut self, command: &str, force: bool, skips_workers: bool) -> Result<()> {
+        let user = std::env::var("USER").unwrap_or_else(|_| "somebody".to_owned());
+        let machine = nix::unistd::gethostname().unwrap_or_default();
+        let process = std::process::id();
+        let lock = Request::Lock {
+            cluster: self.identity.clone(),
+            holder: format!("{user}@{} (pid {process})", machine.to_string_lossy()),
+            command: command.to_owned(),
+            force,
+        };
+        let mut hosts: Vec<String> = self.hosts.keys().cloned().collect();
+        hosts.retain(|it| !self.locked.contains(it) && !self.is_skipped(it));
+        hosts.sort_by_key(|it| self.is_worker(it));
+        for host in hosts {
+            match self.call(&host, lock.clone()) {
+                Ok(_) => drop(self.locked.insert(host)),
+                Err(error) if skips_workers && self.is_worker(&host) => {
+                    self.skip(&host, &format!("{error:#}"));
+                }
+                Err(error) => return Err(error).context(host),
+            }
+        }
+        self.lock = Some(lock);
+        Ok(())
+    }
+}

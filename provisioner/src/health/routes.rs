@@ -1,0 +1,74 @@
+//! Whether the route registry has the routes that the cluster's hosts should announce.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use config::cluster::{ClusterSpec, Ingress};
+use registry_client::types::Instance;
+
+use crate::edge::Edge;
+use crate::phases::{poll, registry};
+use crate::render::registrar;
+
+/// How long a registrar that has just started may take to check its endpoint and announce it.
+const GRACE: Duration = Duration::from_secs(12);
+
+/// One message for each route that a host does not announce.
+///
+/// # Errors
+/// If the registry does not answer.
+pub fn problems(edge: &Edge, spec: &ClusterSpec) -> Result<Vec<String>> {
+    let mut problems = Vec::new();
+    poll::until(GRACE, || {
+        problems = missing(spec, &registry::instances(edge, &spec.name)?);
+        Ok(problems.is_empty())
+    })?;
+    Ok(problems)
+}
+
+fn missing(spec: &ClusterSpec, instances: &[Instance]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (role, host) in spec.hosts() {
+        let api = role.is_master().then(|| registrar::api_name(spec));
+        let apps = (role.is_worker() && spec.components.ingress != Ingress::Off)
+            .then(|| registrar::apps_pattern(spec));
+        let announced = instances.iter().find(|it| it.instance == host.name);
+        for route in api.into_iter().chain(apps) {
+            if !announced.is_some_and(|it| it.hosts.contains(&route)) {
+                let (name, unit) = (&host.name, registrar::UNIT);
+                problems.push(format!(
+                    "{name} does not announce {route}: run `provisioner apply`, or see `journalctl -u {unit}` there"
+                ));
+            }
+        }
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::tests::spec;
+
+    #[test]
+    fn every_host_must_announce_the_route_of_its_role() {
+        let instance = |name: &str, route: &str| Instance {
+            tenant: "acme".to_owned(),
+            instance: name.to_owned(),
+            ttl: 60,
+            hosts: vec![route.to_owned()],
+            credential: String::new(),
+        };
+        let instances = [
+            instance("h1", "api-acme.k8s.example.org"),
+            instance("h11", "*-apps-acme.k8s.example.org"),
+        ];
+        assert!(missing(&spec(&[1], &[11]), &instances).is_empty());
+        let problems = missing(&spec(&[1], &[11, 12]), &instances[1..]);
+        assert_eq!(problems.len(), 2);
+        assert!(
+            problems[0].starts_with("h1 does not announce api-acme."),
+            "{problems:?}"
+        );
+    }
+}

@@ -1,0 +1,185 @@
+//! Moving a worker's pods elsewhere, and saying what prevents it.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use config::cluster::{Blocked, Eviction};
+use serde_json::Value;
+
+use super::replacements::{self, Workloads};
+use super::{VACATED, WAS_CORDONED, announces, exists, take_back};
+use crate::execute::Site;
+use crate::health::printable;
+use crate::phases::poll;
+use crate::render::admin::kubectl;
+use crate::render::registrar;
+
+/// How long kubectl may take beside the time that pods have.
+const DRAIN_GRACE_SECONDS: u64 = 60;
+
+/// How long another controller manager may take to lead: it gives the one before it 15 s.
+const LEAD: Duration = Duration::from_secs(60);
+
+/// How long a webhook may be unavailable before a drain, as one is whose own pod has just moved.
+const WEBHOOK: Duration = Duration::from_secs(30);
+
+/// Routers stop to lead here first, then its pods go, as their disruption budgets allow, and others replace them. If not, the
+/// node takes pods again. Whether they have gone.
+pub(super) fn vacate(site: &Site<'_>, host: &str) -> Result<bool> {
+    if !exists(site, host)? {
+        return Ok(true);
+    }
+    controllers_lead(site)?;
+    mark(site, host)?;
+    let Err(error) = drain(site, host) else {
+        return Ok(true);
+    };
+    let error = match take_back(site, host) {
+        Ok(_) => error,
+        Err(other) => error.context(format!("{other:#}")),
+    };
+    if site.spec.eviction.blocked == Blocked::Skip {
+        site.skip(host, &format!("{error:#}"));
+        return Ok(false);
+    }
+    Err(error.context(
+        "the drain is stopped and the worker serves on; fix the cause (disruption budget, finalizer, webhook), or set \
+         `eviction: {blocked: force}`",
+    ))
+}
+
+/// A mark that an interrupted run has left knows better whose cordon it is.
+fn mark(site: &Site<'_>, host: &str) -> Result<()> {
+    let node: Value = serde_json::from_str(&site.kubectl(&["get", "node", host, "-o=json"], "")?)?;
+    if node["metadata"]["annotations"][VACATED].is_string() {
+        return Ok(());
+    }
+    let value = if node["spec"]["unschedulable"] == true {
+        WAS_CORDONED
+    } else {
+        "yes"
+    };
+    site.kubectl(
+        &["annotate", "node", host, &format!("{VACATED}={value}")],
+        "",
+    )
+    .map(drop)
+}
+
+fn drain(site: &Site<'_>, host: &str) -> Result<()> {
+    let Eviction {
+        timeout, blocked, ..
+    } = site.spec.eviction;
+    let is_forced = blocked == Blocked::Force;
+    let mut before = workloads(site)?;
+    if !is_forced {
+        resolved(WEBHOOK, "its pods could not be replaced", || {
+            before = workloads(site)?;
+            let mut obstacles = before.cannot_create(host);
+            obstacles.extend(dead_webhooks(site, &before, host)?);
+            Ok(obstacles)
+        })?;
+    }
+    if announces(site) {
+        site.stop(host, registrar::UNIT)?;
+    }
+    let seconds = timeout.as_secs().max(1);
+    let limit = format!("--timeout={seconds}s");
+    let line = [
+        "drain",
+        host,
+        "--ignore-daemonsets",
+        "--force",
+        "--delete-emptydir-data",
+        &limit,
+    ];
+    let mut end = site.kubectl_for(&line, seconds + DRAIN_GRACE_SECONDS);
+    if end.is_err() && is_forced {
+        site.say(host, "ends the pods that have not gone");
+        // They have as long to end as most pods, and not as short as they had to leave.
+        let now = ["--disable-eviction", "--grace-period=30", "--timeout=60s"];
+        end = site.kubectl_for(&[&line[..], &now].concat(), 2 * DRAIN_GRACE_SECONDS);
+    }
+    if let Err(error) = end {
+        let held = workloads(site)
+            .map(|it| it.finalizers(host))
+            .unwrap_or_default();
+        return Err(match held.is_empty() {
+            true => error,
+            false => error.context(printable(&held.join("; "))),
+        });
+    }
+    if is_forced {
+        return Ok(());
+    }
+    // `eviction.timeout` may be short in order to give up early on disruption budgets.
+    resolved(
+        timeout.max(super::START),
+        "its pods were not replaced",
+        || Ok(workloads(site)?.not_replaced(&before, host)),
+    )
+}
+
+/// Waits until there are no problems, and fails with the last ones.
+fn resolved(
+    timeout: Duration,
+    what: &str,
+    mut problems: impl FnMut() -> Result<Vec<String>>,
+) -> Result<()> {
+    let mut last = Vec::new();
+    let is_resolved = poll::until(timeout, || {
+        last = problems()?;
+        Ok(last.is_empty())
+    })?;
+    let last: Vec<String> = last
+        .iter()
+        .take(replacements::MOST_NAMED)
+        .map(|it| printable(it))
+        .collect();
+    is_resolved
+        .then_some(())
+        .ok_or_else(|| anyhow!("{what}: {}", last.join("; ")))
+}
+
+fn workloads(site: &Site<'_>) -> Result<Workloads> {
+    let list = site.kubectl(
+        &["get", replacements::KINDS, "--all-namespaces", "-o=json"],
+        "",
+    )?;
+    serde_json::from_str(&list).context("list the pods and their controllers")
+}
+
+/// Webhooks that reject every new pod because they cannot be called. A dry run shows them before any pod is evicted.
+fn dead_webhooks(site: &Site<'_>, workloads: &Workloads, host: &str) -> Result<Vec<String>> {
+    let Some(samples) = workloads.samples(host) else {
+        return Ok(Vec::new());
+    };
+    let create = kubectl(&["create", "--dry-run=server", "--validate=false", "-f", "-"]);
+    let end = site.try_run(
+        &site.master()?,
+        create,
+        &samples.to_string(),
+        DRAIN_GRACE_SECONDS,
+    )?;
+    let failures = end
+        .stderr
+        .lines()
+        .filter_map(|it| Some(&it[it.find("failed calling webhook")?..]));
+    Ok(failures.take(1).map(str::to_owned).collect())
+}
+
+/// Until a controller manager leads, as none does for a while after a restart: nobody else tells Services that a pod has gone,
+/// and people would still be led to it.
+fn controllers_lead(site: &Site<'_>) -> Result<()> {
+    const RENEWED: &str = "jsonpath={.spec.renewTime}";
+    let namespace = "--namespace=kube-system";
+    let lease = "lease/kube-controller-manager";
+    let renewed = || site.kubectl(&["get", namespace, lease, "-o", RENEWED], "");
+    let first = renewed()?;
+    if !poll::until(LEAD, || Ok(renewed()? != first))? {
+        bail!(
+            "no kube-controller-manager leads, and without one Services go on to lead to pods that have gone: look at its journal on the masters"
+        );
+    }
+    Ok(())
+}

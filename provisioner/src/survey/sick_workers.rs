@@ -1,0 +1,66 @@
+//! A tenant can make its workers fail any check. That keeps those workers out of a plan, and no other host. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::phases::record;
+use crate::plan::{Plan, View};
+use crate::preflight::Problem;
+
+/// A plan, and what is wrong.
+#[derive(Debug)]
+pub struct Assessment {
+    /// It has no step for a worker with a fatal problem.
+    pub plan: Plan,
+    /// All problems, those of such workers too.
+    pub problems: Vec<Problem>,
+    /// Workers whose fatal problems do not stop the others.
+    pub expendable: BTreeSet<String>,
+}
+
+impl Assessment {
+    /// Whether nothing may be changed.
+    #[must_use]
+    pub fn is_blocked(&self) -> bool {
+        let mut problems = self.problems.iter();
+        problems.any(|it| it.fatal && !self.expendable.contains(&it.host))
+    }
+}
+
+pub(crate) fn assess(
+    view: &mut View<'_>,
+    skipped: &BTreeMap<String, String>,
+    plan: impl Fn(&View<'_>) -> (Plan, Vec<Problem>),
+) -> Assessment {
+    let expendable = expendable(view);
+    let (mut steps, mut problems) = plan(view);
+    let of_workers = |it: &&Problem| it.fatal && expendable.contains(&it.host);
+    let sick: Vec<Problem> = problems.iter().filter(of_workers).cloned().collect();
+    if !sick.is_empty() {
+        view.hosts
+            .retain(|seen| sick.iter().all(|it| it.host != seen.host.name));
+        (steps, problems) = plan(view);
+        problems.extend(sick);
+    }
+    problems.extend(skipped.iter().map(|(host, reason)| Problem {
+        host: host.clone(),
+        what: reason.clone(),
+        fatal: true,
+    }));
+    Assessment {
+        plan: steps,
+        problems,
+        expendable,
+    }
+}
+
+/// A problem of a new worker, or one whose entry has changed, is the operator's to fix first. So is any problem before a minor
+/// upgrade, which would leave that worker a release behind.
+fn expendable(view: &View<'_>) -> BTreeSet<String> {
+    let is_upgrade = record::reached(view).is_some_and(|it| it < view.spec.version.minor);
+    let confused = record::confused(view.spec, &view.hosts);
+    let workers = view.spec.workers.iter().map(|it| it.name.clone());
+    workers
+        .filter(|name| !is_upgrade && record::is_member(view, name))
+        .filter(|name| confused.iter().all(|(it, _)| it != name))
+        .collect()
+}
