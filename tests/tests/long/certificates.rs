@@ -10,14 +10,14 @@ use harness::cluster::wait;
 const RAW: &str = "/opt/gatehouse/bin/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/pki/ca.crt \
     --cert=/etc/etcd/pki/root.crt --key=/etc/etcd/pki/root.key get --print-value-only /registry/secrets/default/kept | tr -cd '[:print:]'";
 
-/// Signs every certificate on a host again, so that it ended yesterday. Keys stay, and so does what they are for.
+/// Signs every certificate on a host again, as if it had been issued 400 days ago. Keys stay, and so does what they are for.
 const END: &str = r#"
     for key in $(find /etc/kubernetes /etc/etcd /etc/flannel -name '*.key' ! -name '*ca.key' ! -name 'service-accounts.key'); do
         crt=${key%.key}.crt
         for ca in /var/tmp/authorities/*.crt; do
             openssl verify -CAfile "$ca" "$crt" >/dev/null 2>&1 || continue
             openssl x509 -x509toreq -in "$crt" -signkey "$key" -copy_extensions copyall -out /var/tmp/request
-            openssl x509 -req -in /var/tmp/request -CA "$ca" -CAkey "${ca%.crt}.key" -days -1 -set_serial 7 \
+            openssl x509 -req -in /var/tmp/request -CA "$ca" -CAkey "${ca%.crt}.key" -days -35 -set_serial 7 \
                 -copy_extensions copyall -out /var/tmp/ended.crt
             cat /var/tmp/ended.crt >"$crt"
             break
@@ -47,6 +47,22 @@ fn end_all_certificates(site: &Site) {
     for host in &site.hosts {
         host.succeed(&["sh", "-ec", END]).unwrap();
     }
+}
+
+/// What else 400 days do: the registry's tokens and flannel's leases have expired.
+fn end_tokens_and_leases(site: &Site) {
+    const LEASES: &str = "/opt/gatehouse/bin/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/pki/ca.crt \
+        --cert=/etc/etcd/pki/root.crt --key=/etc/etcd/pki/root.key del --prefix /coreos.com/network/subnets/";
+    let registry = site.fleet.operator(0);
+    let tokens = registry.succeed("GET", "/v1/tokens", None).unwrap();
+    for token in tokens["tokens"].as_array().unwrap() {
+        let path = format!("/v1/tokens/{}?withdraw=true", token["id"].as_str().unwrap());
+        registry.succeed("DELETE", &path, None).unwrap();
+    }
+    for host in &site.hosts {
+        host.succeed(&["systemctl", "stop", "flanneld"]).unwrap();
+    }
+    site.host("m1").succeed(&["sh", "-ec", LEASES]).unwrap();
 }
 
 #[test]
@@ -118,16 +134,12 @@ fn secrets_get_a_new_key_and_ended_certificates_new_ones() {
     let status = ["certs", "status", "--metrics", "acme-7.prom"];
     let well = site.provision(&status, 0).unwrap().stdout;
     assert!(well.contains("/etc/kubernetes/pki/apiserver.crt"), "{well}");
+    end_tokens_and_leases(&site);
     end_all_certificates(&site);
     wait::until_true("the API to be down", || read().is_err()).unwrap();
     let ended = site.provision(&status, 1).unwrap().stdout;
     assert!(ended.contains("has ended"), "{ended}");
-    println!(
-        "{}",
-        site.provision(&["certs", "renew", "--yes"], 0)
-            .unwrap()
-            .stderr
-    );
+    println!("{}", site.apply().unwrap());
     is_read();
     site.provision(&status, 0).unwrap();
     site.provision(&["status"], 0).unwrap();

@@ -17,6 +17,7 @@ mod nft_floods;
 mod official;
 mod packages;
 mod private_site;
+mod repairs;
 mod restored;
 mod schemathesis;
 mod storm;
