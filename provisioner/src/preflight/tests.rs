@@ -131,7 +131,7 @@ fn what_no_api_server_tells_is_not_passed_over_in_silence() {
         .units
         .insert("kube-apiserver.service".to_owned(), runs);
     master.commands.insert("hosts".to_owned(), succeeded(hosts));
-    for question in ["nodes", "budgets", "manifests"] {
+    for question in ["nodes", "budgets", "pods", "manifests", "add-on objects"] {
         master
             .commands
             .insert(question.to_owned(), succeeded(String::new()));
