@@ -90,11 +90,8 @@ fn tokens_are_replaced_without_losing_a_request(site: &Site, person: &Person) {
 fn readiness_needs_no_role_binding(site: &Site) {
     kubectl(site, "delete clusterrolebinding system:public-info-viewer");
     let may = |path| {
-        site.kubectl(
-            "m1",
-            &["auth", "can-i", "get", path, "--as=system:anonymous"],
-        )
-        .is_ok()
+        site.kubectl("m1", &["get", "--raw", path, "--as=system:anonymous"])
+            .is_ok()
     };
     wait::until_true("the binding to be gone", || !may("/version")).unwrap();
     assert!(may("/readyz"));
