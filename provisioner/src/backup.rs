@@ -8,8 +8,11 @@
 //! Nothing of it lies unencrypted on the operator's machine, but for the moments of a [`trial`].
 
 pub mod archive;
+pub mod checks;
 pub mod destination;
+pub mod kept;
 pub mod restore;
+pub mod secrets;
 pub mod take;
 pub mod trial;
 

@@ -5,10 +5,12 @@ mod backup;
 mod bundle;
 mod certs;
 mod credentials;
+mod etcd;
 mod kubeconfig;
 mod lock;
 mod plan;
 mod reset;
+mod restore;
 mod status;
 mod verify;
 
@@ -86,7 +88,7 @@ enum Command {
     /// Steps on different hosts run at the same time where they may. Ctrl-C ends it after the steps that are under way; the
     /// next `apply` goes on from there.
     Apply(apply::ApplyArgs),
-    /// Tell how the cluster is: hosts, components, etcd's quorum, certificates
+    /// Tell how the cluster is: hosts, components, etcd, backups, certificates
     Status(status::StatusArgs),
     /// Prove that the cluster works, with a test application
     ///
@@ -106,9 +108,12 @@ enum Command {
     Backup(backup::BackupArgs),
     /// Bring a cluster back to what a backup holds
     ///
-    /// On the same hosts, or on new ones after an `apply`. Masters stop, get etcd's data and the keys, and start again; what
-    /// they had stays in /var/lib/etcd/data.before-TIME. Can be repeated wherever it was cut off.
-    Restore(backup::RestoreArgs),
+    /// On the same hosts or on new ones. The backup, the bundle and the masters are checked first. Then masters stop, get
+    /// etcd's data and the keys, and start again; what they had stays in /var/lib/etcd/data.before-TIME. Can be repeated
+    /// wherever it was cut off.
+    Restore(restore::RestoreArgs),
+    /// Maintain the cluster's etcd
+    Etcd(etcd::EtcdArgs),
     /// Tell how long certificates last, and replace them, their authorities and the key for secrets
     Certs(certs::CertsArgs),
     /// Write a kubeconfig with which an administrator reaches the cluster through the router
@@ -220,7 +225,8 @@ pub fn main() -> ExitCode {
         Command::Bundle(args) => bundle::run(&args),
         Command::Certs(args) => certs::run(&args),
         Command::Backup(args) => backup::run(&args),
-        Command::Restore(args) => backup::restore(args),
+        Command::Restore(args) => restore::run(&args),
+        Command::Etcd(args) => etcd::run(&args),
         Command::Balance(args) => return crate::balance::main(&args),
         Command::Agent => return crate::agent::main(),
     };

@@ -1,6 +1,8 @@
 //! Cheap, read-only checks of what runs in a cluster, for `status` and `apply`. [`verify`](crate::verify) is the thorough one.
 
 pub mod addons;
+pub mod backups;
+pub mod etcd;
 pub mod ingresses;
 pub mod mesh;
 pub mod network;

@@ -51,14 +51,18 @@ pub struct Manifest {
     pub sha256: String,
 }
 
+/// The key material that masters share.
+pub type Keys = BTreeMap<Shared, Zeroizing<String>>;
+
 /// A backup but for its snapshot.
+#[derive(Clone)]
 pub struct Backup {
     /// What it says of itself.
     pub manifest: Manifest,
     /// `cluster.yaml` as it was.
     pub cluster: String,
     /// The masters' authorities and keys.
-    pub keys: BTreeMap<Shared, Zeroizing<String>>,
+    pub keys: Keys,
 }
 
 /// Never its keys.

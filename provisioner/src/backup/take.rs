@@ -1,6 +1,5 @@
 //! Takes a backup from a master whose etcd answers.
 
-use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read, Write};
 use std::time::SystemTime;
 
@@ -13,18 +12,16 @@ use daemon::timestamp::rfc3339;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
-use super::archive::{self, Backup, Manifest};
+use super::archive::{self, Backup, Keys, Manifest};
 use super::{COUNT, counted, snapshot_tool};
 use crate::component::Shared;
 use crate::execute::Site;
-use crate::layout;
-use crate::protocol::{Answer, NewFile, Request, Source};
+use crate::protocol::{Answer, Request};
 use crate::render::admin;
+use crate::{layout, stack};
 
 /// Where a master puts snapshots until they have been sent. Mode 0600, as etcdctl makes them.
 const FOLDER: &str = layout::STATE;
-/// The one that is kept before changes; beside it lies its description.
-const KEPT: &str = "/var/lib/etcd/before-change.db";
 
 /// What `etcdctl snapshot status` says.
 #[derive(Deserialize)]
@@ -44,60 +41,17 @@ pub fn take(
 ) -> Result<Manifest> {
     // Of its own: a timer may take one at the same moment.
     let snapshot = format!("{FOLDER}/snapshot-{}.db", rfc3339(SystemTime::now()));
-    let (master, manifest) = on_some_master(site, |master| save(site, master, &snapshot))?;
-    let sent = send(
-        site, &master, &snapshot, cluster, manifest, recipients, output,
-    );
-    let removed = site.run(&master, &["rm", "-f", &snapshot], "");
-    let manifest = sent?;
-    removed?;
-    Ok(manifest)
-}
-
-/// As [`take`], of what was kept before the last change. etcd need not answer.
-///
-/// # Errors
-/// As [`take`], or if nothing was kept.
-pub fn take_kept(
-    site: &Site<'_>,
-    cluster: String,
-    recipients: &[Box<dyn Recipient + Send>],
-    output: impl Write,
-) -> Result<Manifest> {
-    let mut kept: Vec<(Manifest, &str)> = Vec::new();
-    for master in site.masters() {
-        if let Ok(text) = site.run(master, &["cat", &described(KEPT)], "") {
-            kept.push((serde_json::from_str(&text).context(KEPT)?, master));
-        }
-    }
-    let newest = kept.into_iter().max_by(|a, b| a.0.taken.cmp(&b.0.taken));
-    let (manifest, master) =
-        newest.context("no master has kept a snapshot: nothing was changed that would need one")?;
-    send(site, master, KEPT, cluster, manifest, recipients, output)
-}
-
-/// Keeps a snapshot on a master's own disk, beside etcd's data, in place of the one before.
-///
-/// # Errors
-/// etcd does not answer there, or the disk is full.
-pub fn keep(site: &Site<'_>, master: &str) -> Result<()> {
-    let new = format!("{KEPT}.new");
-    site.run(master, &["rm", "-f", &new], "")?;
-    let manifest = save(site, master, &new)?;
-    // Without its description the old one is none, and the new one not yet.
-    site.run(master, &["rm", "-f", &described(KEPT)], "")?;
-    site.run(master, &["mv", &new, KEPT], "")?;
-    let description = NewFile {
-        path: described(KEPT),
-        mode: 0o600,
-        owner: None,
-        source: Source::Text(serde_json::to_string(&manifest)?),
+    let (master, (manifest, keys)) = on_some_master(site, |master| save(site, master, &snapshot))?;
+    let backup = Backup {
+        manifest,
+        cluster,
+        keys,
     };
-    site.write(master, vec![description])
-}
-
-fn described(snapshot: &str) -> String {
-    format!("{snapshot}.json")
+    let sent = send(site, &master, &snapshot, &backup, recipients, output);
+    let removed = site.run(&master, &["rm", "-f", &snapshot], "");
+    sent?;
+    removed?;
+    Ok(backup.manifest)
 }
 
 /// What the first master gives that can; which.
@@ -115,8 +69,8 @@ fn on_some_master<T>(site: &Site<'_>, action: impl Fn(&str) -> Result<T>) -> Res
     )
 }
 
-/// Has a master save one, and says what is in it.
-fn save(site: &Site<'_>, master: &str, snapshot: &str) -> Result<Manifest> {
+/// Has a master save one. Returns its manifest and the keys that were in use meanwhile.
+pub(super) fn save(site: &Site<'_>, master: &str, snapshot: &str) -> Result<(Manifest, Keys)> {
     // Of runs that were killed a day ago or earlier.
     let stale = [
         "find",
@@ -129,7 +83,12 @@ fn save(site: &Site<'_>, master: &str, snapshot: &str) -> Result<Manifest> {
     ];
     site.run(master, &stale, "")?;
     let taken = rfc3339(SystemTime::now());
+    let keys = read_keys(site, master)?;
     site.etcdctl(master, &["snapshot", "save", snapshot])?;
+    if read_keys(site, master)? != keys {
+        site.run(master, &["rm", "-f", snapshot], "")?;
+        bail!("the keys on {master} changed during the snapshot: try again after the rotation");
+    }
     let tool = snapshot_tool(site, master)?;
     let status = [&tool, "snapshot", "status", snapshot, "-w", "json"];
     let status = site.run(master, &status, "")?;
@@ -138,7 +97,7 @@ fn save(site: &Site<'_>, master: &str, snapshot: &str) -> Result<Manifest> {
     let count = counted(&site.etcdctl(master, &[&COUNT[..], &[&at]].concat())?)?;
     let sum = site.run(master, &["sha256sum", snapshot], "")?;
     let size = site.run(master, &["stat", "--format=%s", snapshot], "")?;
-    Ok(Manifest {
+    let manifest = Manifest {
         format: archive::FORMAT,
         cluster: site.spec.name.clone(),
         taken,
@@ -147,7 +106,8 @@ fn save(site: &Site<'_>, master: &str, snapshot: &str) -> Result<Manifest> {
         keys: count,
         bytes: size.trim().parse().context("the snapshot's size")?,
         sha256: sum.split(' ').next().unwrap_or_default().to_owned(),
-    })
+    };
+    Ok((manifest, keys))
 }
 
 /// Before an upgrade it is not the file's.
@@ -155,21 +115,17 @@ fn running_version(site: &Site<'_>, master: &str) -> Version {
     let line = admin::kubectl(&admin::VERSION);
     let line: Vec<&str> = line.iter().map(String::as_str).collect();
     let answer = site.run(master, &line, "").ok();
-    answer
-        .and_then(|it| admin::version(&it))
-        .unwrap_or(site.spec.version)
+    let installed = || {
+        let line = [&layout::program("kube-apiserver"), "--version"];
+        let output = site.run(master, &line, "").ok()?;
+        stack::numbers(output.split_whitespace().last()?)
+    };
+    let version = answer.and_then(|it| admin::version(&it));
+    version.or_else(installed).unwrap_or(site.spec.version)
 }
 
-fn send(
-    site: &Site<'_>,
-    master: &str,
-    snapshot: &str,
-    cluster: String,
-    manifest: Manifest,
-    recipients: &[Box<dyn Recipient + Send>],
-    output: impl Write,
-) -> Result<Manifest> {
-    let mut keys = BTreeMap::new();
+pub(super) fn read_keys(site: &Site<'_>, master: &str) -> Result<Keys> {
+    let mut keys = Keys::new();
     for shared in Shared::ALL {
         let path = layout::shared(shared).to_owned();
         let Answer::Text(text) = site.call(master, Request::Read(path))? else {
@@ -177,11 +133,18 @@ fn send(
         };
         keys.insert(shared, Zeroizing::new(text));
     }
-    let backup = Backup {
-        manifest,
-        cluster,
-        keys,
-    };
+    Ok(keys)
+}
+
+/// Writes a backup whose snapshot is a file on a master.
+pub(super) fn send(
+    site: &Site<'_>,
+    master: &str,
+    snapshot: &str,
+    backup: &Backup,
+    recipients: &[Box<dyn Recipient + Send>],
+    output: impl Write,
+) -> Result<()> {
     let pieces = Pieces {
         site,
         master,
@@ -189,8 +152,7 @@ fn send(
         offset: 0,
         piece: Cursor::default(),
     };
-    archive::write(output, recipients, &backup, pieces)?;
-    Ok(backup.manifest)
+    archive::write(output, recipients, backup, pieces)
 }
 
 /// The snapshot, as it comes over the connection.

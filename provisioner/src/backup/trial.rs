@@ -11,8 +11,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
 
 use super::archive::{self, Backup, Manifest};
+use super::secrets::{self, Checker, Tally};
 use super::{COUNT, counted};
 use crate::bundle::Bundle;
 use crate::component::{Authority, Certificate, Shared};
@@ -22,11 +26,11 @@ use crate::stack;
 /// How long the etcd may take until it answers.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Tries it with the programs of a bundle.
+/// Tries it with the programs of a bundle, and decrypts its secrets.
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn verify(file: &Path, identity: &Path, bundle: &Bundle) -> Result<Manifest> {
+pub fn verify(file: &Path, identity: &Path, bundle: &Bundle) -> Result<(Manifest, Tally)> {
     let folder = tempfile::Builder::new()
         .prefix("gatehouse-backup-")
         .tempdir()?;
@@ -47,12 +51,12 @@ pub fn verify(file: &Path, identity: &Path, bundle: &Bundle) -> Result<Manifest>
             let mut file = options.open(folder.path().join(program))?;
             io::copy(&mut bundle.reader(item)?, &mut file)?;
         }
-        read_back(folder.path(), backup, restorer)?;
-        Ok(backup.manifest.clone())
+        let tally = read_back(folder.path(), backup, restorer)?;
+        Ok((backup.manifest.clone(), tally))
     })
 }
 
-fn read_back(folder: &Path, backup: &Backup, restorer: &str) -> Result<()> {
+fn read_back(folder: &Path, backup: &Backup, restorer: &str) -> Result<Tally> {
     let parts = backup.keys.iter();
     let keys = Keyring::read(&parts.map(|(it, text)| (*it, text.to_string())).collect())?;
     let authority = folder.join("ca.crt");
@@ -134,7 +138,53 @@ fn read_back(folder: &Path, backup: &Backup, restorer: &str) -> Result<()> {
     if count != expected {
         bail!("the restored etcd has {count} keys, and not {expected}");
     }
-    Ok(())
+    check_secrets(keys.text(Shared::Encryption), |arguments| {
+        let output = run("etcdctl", &[arguments, &access, &[&endpoint]].concat())?;
+        if !output.status.success() {
+            bail!("cannot read its secrets: {}", last_words(&output.stderr));
+        }
+        Ok(output.stdout)
+    })
+}
+
+/// Reads the secrets a page at a time: each may hold a megabyte.
+fn check_secrets(
+    configuration: &str,
+    etcdctl: impl Fn(&[&str]) -> Result<Vec<u8>>,
+) -> Result<Tally> {
+    #[derive(Deserialize)]
+    struct Page {
+        #[serde(rename = "header")]
+        _header: serde::de::IgnoredAny,
+        #[serde(default)]
+        kvs: Vec<Entry>,
+        #[serde(default)]
+        more: bool,
+    }
+    #[derive(Deserialize)]
+    struct Entry {
+        key: String,
+        #[serde(default)]
+        value: String,
+    }
+    let mut checker = Checker::new(configuration)?;
+    // `0` follows `/`.
+    let end = secrets::PREFIX.trim_end_matches('/').to_owned() + "0";
+    let mut start = secrets::PREFIX.to_owned();
+    loop {
+        let get = ["get", &start, &end, "--limit=200", "-w", "json"];
+        let output = etcdctl(&[&get[..], &["--command-timeout=120s"]].concat())?;
+        let page: Page = serde_json::from_slice(&output).context("cannot parse its secrets")?;
+        for entry in &page.kvs {
+            let key = STANDARD.decode(&entry.key)?;
+            checker.check(&key, &STANDARD.decode(&entry.value)?)?;
+            // The next possible key: an argument cannot hold NUL, and neither can a name.
+            start = String::from_utf8(key)? + "\u{1}";
+        }
+        if !page.more {
+            return Ok(checker.tally);
+        }
+    }
 }
 
 /// Ends with its value.

@@ -1,4 +1,4 @@
-//! `provisioner backup` and `provisioner restore`.
+//! `provisioner backup`.
 
 use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
@@ -10,17 +10,16 @@ use anyhow::{Context as _, Result, bail};
 use clap::{Args, Subcommand};
 use config::cluster::ClusterSpec;
 use daemon::output;
-use daemon::timestamp::rfc3339;
 
-use super::apply::{self, Anew, ApplyArgs, agreed};
-use super::{ClusterArgs, FAILED, OK};
+use super::{ClusterArgs, OK};
 use crate::backup::archive::Manifest;
-use crate::backup::{destination, restore, take, trial};
+use crate::backup::{destination, kept, take, trial};
 use crate::bundle::Bundle;
 use crate::execute::Site;
 use crate::layout;
-use crate::phases::{etcd, record};
+use crate::phases::etcd;
 use crate::progress::Display;
+use crate::render::backup::STAMP;
 use crate::survey::{read_as, read_spec};
 
 const EXAMPLES: &str = "\
@@ -32,7 +31,7 @@ Examples:
   provisioner backup create --recipients backup.pub | restic backup --stdin
       The same to another program.
   provisioner backup verify acme-7.backup --identity backup.key
-      Restores it into an etcd of its own on this machine, and reads that.
+      Restores it into an etcd of its own on this machine, and decrypts its secrets.
   provisioner restore acme-7.backup --identity backup.key
       Puts it on all masters.";
 
@@ -48,7 +47,7 @@ pub(super) struct BackupArgs {
 enum BackupCommand {
     /// Take a backup, encrypted for whoever has a recipient's key
     Create(CreateArgs),
-    /// Restore a backup into an etcd of its own on this machine, and read it
+    /// Restore a backup into an etcd of its own on this machine, and decrypt its secrets
     Verify(BackupFile),
     /// Make a key that reads backups, and print its public half
     Key {
@@ -84,23 +83,14 @@ struct CreateArgs {
 
 /// A backup, how to read it, and the cluster that it is of.
 #[derive(Debug, Args)]
-struct BackupFile {
+pub(super) struct BackupFile {
     /// The backup
-    backup: PathBuf,
+    pub(super) backup: PathBuf,
     /// A file with a key that reads it
     #[arg(long, short, value_name = "FILE")]
-    identity: PathBuf,
+    pub(super) identity: PathBuf,
     #[command(flatten)]
-    cluster: ClusterArgs,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct RestoreArgs {
-    #[command(flatten)]
-    from: BackupFile,
-    /// Do not ask
-    #[arg(long, short)]
-    yes: bool,
+    pub(super) cluster: ClusterArgs,
 }
 
 pub(super) fn run(args: &BackupArgs) -> Result<u8> {
@@ -110,8 +100,16 @@ pub(super) fn run(args: &BackupArgs) -> Result<u8> {
             let spec = read_spec(&args.cluster.spec.file)?;
             let bundle = args.cluster.bundle.clone().or(spec.bundle);
             let bundle = bundle.context("etcd comes from a bundle: name one by --bundle")?;
-            let manifest = trial::verify(&args.backup, &args.identity, &Bundle::open(&bundle)?)?;
-            output::print(&format!("whole: {}\n", told(&manifest)))?;
+            let (manifest, secrets) =
+                trial::verify(&args.backup, &args.identity, &Bundle::open(&bundle)?)?;
+            let (described, count) = (told(&manifest), secrets.readable);
+            output::print(&format!("whole: {described}; {count} secrets decrypt\n"))?;
+            if secrets.unproven > 0 {
+                output::complain(&format!(
+                    "warning: {} secrets use a provider other than secretbox: only the names of their keys were checked\n",
+                    secrets.unproven
+                ));
+            }
             Ok(OK)
         }
         BackupCommand::Key { output } => {
@@ -160,7 +158,7 @@ fn create(args: &CreateArgs) -> Result<u8> {
         }
     };
     let take = |output: &mut dyn Write| match args.kept {
-        true => take::take_kept(&site, text, &recipients, output),
+        true => kept::take(&site, text, &recipients, output),
         false => take::take(&site, text, &recipients, output),
     };
     let manifest = if let Some(file) = &args.output {
@@ -173,6 +171,9 @@ fn create(args: &CreateArgs) -> Result<u8> {
     } else {
         take(&mut io::stdout().lock())?
     };
+    if args.here.is_some() {
+        std::fs::write(STAMP, format!("{}\n", manifest.taken)).context(STAMP)?;
+    }
     output::complain(&format!("{}\n", told(&manifest)));
     Ok(OK)
 }
@@ -199,36 +200,6 @@ fn recipients(file: &Path) -> Result<Vec<Box<dyn Recipient + Send>>> {
         bail!("{name} names nobody who could read the backup");
     }
     Ok(found)
-}
-
-/// Puts a backup on all masters, and then makes everything as the file says.
-pub(super) fn restore(args: RestoreArgs) -> Result<u8> {
-    let BackupFile {
-        backup,
-        identity,
-        cluster,
-    } = args.from;
-    let spec = read_spec(&cluster.spec.file)?;
-    let manifest = restore::check(&backup, &identity, &spec.name)?;
-    let question = format!(
-        "Everything that has changed in {} since {} is lost. Its API does not answer meanwhile.",
-        spec.name, manifest.taken
-    );
-    if !args.yes && !agreed(&question)? {
-        return Ok(FAILED);
-    }
-    let display = Display::new(io::stderr().is_terminal())?;
-    let mut masters = spec.clone();
-    masters.workers.clear();
-    let mut site = Site::connect(&masters, None, &display, cluster.spec.client()?)?;
-    site.lock("restore", false)?;
-    let now = rfc3339(SystemTime::now());
-    restore::restore(&site, &backup, &identity, &now)?;
-    record::go_back(&site, &manifest.kubernetes)?;
-    // With it goes the lock, which the next one takes.
-    drop(site);
-    display.line("The masters have what the backup holds. Now everything is started:");
-    apply::run(&ApplyArgs::agreed(cluster, Anew::Nothing, args.yes))
 }
 
 fn told(manifest: &Manifest) -> String {

@@ -10,8 +10,8 @@ use serde::Serialize;
 
 use super::{ClusterArgs, FAILED, OK};
 use crate::execute::Site;
+use crate::phases;
 use crate::phases::nodes::{self, Node};
-use crate::phases::{self, etcd};
 use crate::plan::{Seen, View};
 use crate::progress::Display;
 use crate::survey::Wanted;
@@ -32,7 +32,9 @@ pub(super) struct StatusArgs {
 #[derive(Debug, Serialize)]
 struct Status {
     well: bool,
-    etcd: Quorum,
+    etcd: health::etcd::Report,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backups: Option<health::backups::Report>,
     hosts: Vec<HostStatus>,
     network: Checked,
     addons: Checked,
@@ -63,16 +65,6 @@ struct Mesh {
     problems: Vec<String>,
     /// Days until the certificate ends that signs those of the proxies.
     issuer_days: Option<i64>,
-}
-
-#[derive(Debug, Default, Serialize)]
-struct Quorum {
-    /// Members with a vote.
-    voters: usize,
-    /// How many of them answer.
-    answering: usize,
-    /// How many more may be lost.
-    tolerates: usize,
 }
 
 #[derive(Debug, Serialize)]
@@ -122,7 +114,8 @@ pub(super) fn run(args: &StatusArgs) -> Result<u8> {
             });
         }
     }
-    let etcd = quorum(&view);
+    let etcd = health::etcd::Report::of(&view);
+    let backups = health::backups::Report::of(&site, &view);
     let network = check(&view, |master| health::network::problems(&site, master));
     let ingress = (!view.stack.ingress.is_empty()).then(|| {
         check(&view, |master| {
@@ -140,13 +133,15 @@ pub(super) fn run(args: &StatusArgs) -> Result<u8> {
     let linkerd = view.spec.components.linkerd.then(|| mesh(&site, &view));
     let status = Status {
         well: hosts.iter().all(|host| host.problems.is_empty())
-            && etcd.answering == etcd.voters
+            && etcd.problems.is_empty()
+            && backups.iter().all(|it| it.problems.is_empty())
             && network.problems.is_empty()
             && addons.problems.is_empty()
             && routes.iter().all(|it| it.problems.is_empty())
             && ingress.iter().all(|it| it.problems.is_empty())
             && linkerd.iter().all(|it| it.problems.is_empty()),
         etcd,
+        backups,
         hosts,
         network,
         addons,
@@ -249,20 +244,6 @@ fn mesh(site: &Site<'_>, view: &View<'_>) -> Mesh {
     }
 }
 
-fn quorum(view: &View<'_>) -> Quorum {
-    let members = etcd::members(view).unwrap_or_default();
-    let voters = members.iter().filter(|it| !it.learner).count();
-    let answering = view
-        .masters()
-        .filter(|seen| etcd::answers(seen.facts))
-        .count();
-    Quorum {
-        voters,
-        answering,
-        tolerates: answering.saturating_sub(voters / 2 + 1),
-    }
-}
-
 fn for_people(status: &Status) -> String {
     let mut text = String::new();
     let gib = |bytes: u64| bytes >> 30;
@@ -286,15 +267,11 @@ fn for_people(status: &Status) -> String {
             let _ = writeln!(text, "{:16}   {problem}", "");
         }
     }
-    let Quorum {
-        voters,
-        answering,
-        tolerates,
-    } = status.etcd;
-    let _ = writeln!(
-        text,
-        "etcd             {answering} of {voters} members answer; {tolerates} more may be lost"
-    );
+    let etcd = &status.etcd;
+    section(&mut text, "etcd", &etcd.summary(), &etcd.details());
+    if let Some(backups) = &status.backups {
+        section(&mut text, "backups", &backups.summary(), &backups.problems);
+    }
     let checks = [
         (
             "pod network",
@@ -318,10 +295,7 @@ fn for_people(status: &Status) -> String {
         } else {
             "unhealthy"
         };
-        let _ = writeln!(text, "{name:16} {summary}");
-        for problem in problems {
-            let _ = writeln!(text, "{:16}   {problem}", "");
-        }
+        section(&mut text, name, summary, problems);
     }
     if let Some(mesh) = &status.linkerd {
         let days = mesh.issuer_days;
@@ -336,4 +310,11 @@ fn for_people(status: &Status) -> String {
         }
     }
     text
+}
+
+fn section(text: &mut String, name: &str, summary: &str, details: &[String]) {
+    let _ = writeln!(text, "{name:16} {summary}");
+    for detail in details {
+        let _ = writeln!(text, "{:16}   {detail}", "");
+    }
 }

@@ -1,35 +1,42 @@
 //! etcd: members join as learners, one at a time, and the accounts of those who use it.
 //!
 //! What is done follows from the member list alone, so that it can be taken up wherever it was left. A new cluster is begun
-//! only where no host of the file has data of one.
+//! only where etcd has never run on any master of the file.
 
+mod answers;
+mod conflicts;
+pub mod data;
+pub mod defragment;
 mod membership;
+mod snapshot;
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use anyhow::Result;
 use config::cluster::Host;
-use serde::Deserialize;
 
+use self::answers::is_unwell;
+use self::data::has_data;
 use super::Phase;
 use super::record::Record;
-use crate::component::Content;
-use crate::execute::Site;
-use crate::facts::{Facts, FileFact};
+use crate::backup::kept;
 use crate::plan::{Action, Plan, Seen, Step, View};
-use crate::render::etcd::{DATA, MEMBER, etcdctl, peer_url};
-use crate::render::flannel;
+use crate::render::etcd::{DATA, MEMBER, UNIT, WAL, peer_url};
 
+pub use answers::{
+    Alarm, Member, Status, alarms, answers, is_joining, is_led_by, leads, members, members_by,
+    questions, quota_bytes, status, value, version,
+};
+pub use conflicts::{Conflict, conflict};
 pub use membership::run;
+pub use snapshot::plan_snapshot;
 
 /// Holds [`ACCOUNTS`] once etcd asks everybody who they are.
 const ACCOUNTS_KEY: &str = "/gatehouse/accounts";
 /// Which accounts: [`access`](crate::render::etcd::access) by number. Other ones get another.
-const ACCOUNTS: &str = "1";
+pub(crate) const ACCOUNTS: &str = "2";
 
 /// Paths that [`plan`] looks at.
-pub const PATHS: [&str; 2] = [DATA, MEMBER];
+pub const PATHS: [&str; 5] = [DATA, WAL, MEMBER, kept::DESCRIPTION, kept::IN_PROGRESS];
 
 /// What happens to the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +60,14 @@ pub enum Change {
     Settle,
     /// What etcd holds is kept on the host's disk.
     Keep,
+    /// The change that the kept snapshot precedes is complete.
+    Complete,
+    /// The member may start only from its own data from now on.
+    Seal,
+    /// These old data directories are deleted.
+    Prune(Vec<String>),
+    /// Alarms of members that no longer exist are cleared.
+    Disarm,
     /// The host's member leaves.
     Leave {
         /// Its number.
@@ -76,158 +91,6 @@ pub enum Change {
     },
 }
 
-/// A line of the member list.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Member {
-    /// Its number.
-    #[serde(rename = "ID")]
-    pub id: u64,
-    /// Empty until it has started for the first time.
-    #[serde(default)]
-    pub name: String,
-    /// Where other members reach it.
-    #[serde(rename = "peerURLs", default)]
-    pub peers: Vec<String>,
-    /// Where clients reach it.
-    #[serde(rename = "clientURLs", default)]
-    pub clients: Vec<String>,
-    /// Whether it has no vote yet.
-    #[serde(rename = "isLearner", default)]
-    pub learner: bool,
-}
-
-#[derive(Deserialize)]
-struct Members {
-    #[serde(default)]
-    members: Vec<Member>,
-}
-
-/// What a member says of itself.
-#[derive(Deserialize)]
-struct Report {
-    #[serde(rename = "Endpoint")]
-    endpoint: String,
-    #[serde(rename = "Status")]
-    status: Status,
-}
-
-#[derive(Deserialize)]
-struct Status {
-    header: Header,
-    version: String,
-    #[serde(default)]
-    leader: u64,
-}
-
-#[derive(Deserialize)]
-struct Header {
-    member_id: u64,
-}
-
-/// What one master says of where clients reach a member.
-#[derive(Deserialize)]
-struct Endpoint {
-    endpoint: String,
-    health: bool,
-}
-
-/// What a master is asked about etcd.
-pub fn questions() -> BTreeMap<String, Vec<String>> {
-    let get = |key: &str| etcdctl(&["get", "--print-value-only", key]);
-    [
-        ("etcd-members", etcdctl(&["member", "list", "-w", "json"])),
-        (
-            "etcd-health",
-            etcdctl(&["endpoint", "health", "--cluster", "-w", "json"]),
-        ),
-        (
-            "etcd-status",
-            etcdctl(&["endpoint", "status", "-w", "json"]),
-        ),
-        ("etcd-accounts", get(ACCOUNTS_KEY)),
-        ("etcd-network", get(flannel::NETWORK_KEY)),
-        (
-            "etcd-subnets",
-            etcdctl(&["get", "--prefix", flannel::SUBNETS]),
-        ),
-    ]
-    .map(|(name, line)| (name.to_owned(), line))
-    .into()
-}
-
-/// What a key holds, by one of [`questions`], on the first master that knows.
-pub(super) fn value<'a>(view: &'a View<'_>, question: &str) -> Option<&'a str> {
-    view.answer(question).map(|it| it.trim_end_matches('\n'))
-}
-
-/// The member list, if etcd answers on this host.
-fn members_by(facts: &Facts) -> Option<Vec<Member>> {
-    let list: Members = serde_json::from_str(facts.answer("etcd-members")?).ok()?;
-    Some(list.members)
-}
-
-/// Whether etcd answers on this host.
-#[must_use]
-pub fn answers(facts: &Facts) -> bool {
-    members_by(facts).is_some()
-}
-
-/// Whether etcd runs on this host and has no vote yet: it then refuses to list its members.
-#[must_use]
-pub fn is_joining(facts: &Facts) -> bool {
-    let answer = facts.commands.get("etcd-members");
-    answer.is_some_and(|it| it.stderr.contains("not supported for learner"))
-}
-
-fn status(facts: &Facts) -> Option<Status> {
-    understand(facts.answer("etcd-status")?)
-}
-
-fn understand(answer: &str) -> Option<Status> {
-    let reports: Vec<Report> = serde_json::from_str(answer).ok()?;
-    reports.into_iter().next().map(|it| it.status)
-}
-
-impl Status {
-    fn leads(&self) -> bool {
-        self.leader == self.header.member_id
-    }
-}
-
-/// Whether the other members follow this host's at the moment.
-///
-/// # Errors
-/// It does not answer.
-pub fn is_led_by(site: &Site<'_>, host: &str) -> Result<bool> {
-    let answer = site.etcdctl(host, &["endpoint", "status", "-w", "json"])?;
-    Ok(understand(&answer).is_some_and(|it| it.leads()))
-}
-
-/// The version of etcd that runs on this host.
-#[must_use]
-pub fn version(facts: &Facts) -> Option<String> {
-    status(facts).map(|it| it.version)
-}
-
-/// Whether the other members follow this host's.
-#[must_use]
-pub fn leads(facts: &Facts) -> bool {
-    status(facts).is_some_and(|it| it.leads())
-}
-
-/// The member list as the first master knows it that answers.
-#[must_use]
-pub fn members(view: &View<'_>) -> Option<Vec<Member>> {
-    view.masters().find_map(|seen| members_by(seen.facts))
-}
-
-fn has_data(facts: &Facts) -> bool {
-    matches!(
-        facts.files.get(DATA),
-        Some(FileFact::Folder { empty: false })
-    )
-}
-
 /// Whether etcd is there and does not answer: its members are stopped, or most of them are lost.
 #[must_use]
 pub fn is_asleep(view: &View<'_>) -> bool {
@@ -240,13 +103,24 @@ pub(super) fn exists(view: &View<'_>) -> bool {
 }
 
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+    // Preflight reports it.
+    if conflict(view).is_some() {
+        return;
+    }
+    if exists(view) {
+        let unsealed = view.masters().filter(|it| data::needs_seal(it.facts));
+        plan.steps.extend(unsealed.map(|seen| seal(phase, seen)));
+    }
     if is_asleep(view) {
         wake(phase, view, plan);
         return;
     }
     let first_step = plan.steps.len();
     match members(view) {
-        Some(members) => change_members(phase, view, plan, &members),
+        Some(members) => {
+            disarm(phase, view, plan, &members);
+            change_members(phase, view, plan, &members);
+        }
         // Whoever leaves may have the only data. Preflight says so.
         None if view.leaving.iter().any(|it| it.role.is_master()) => return,
         None => begin(phase, view, plan),
@@ -254,7 +128,7 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     if let Some(first) = view.masters().next()
         && value(view, "etcd-accounts") != Some(ACCOUNTS)
     {
-        let reason = "it takes everybody with a certificate for its administrator";
+        let reason = "its users and their permissions are missing or out of date";
         let what = "give etcd accounts";
         plan.steps.push(step(
             phase,
@@ -264,8 +138,48 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             Change::Accounts,
         ));
     }
+    prune(phase, view, plan);
     for step in &mut plan.steps[first_step..] {
         step.alone = true;
+    }
+}
+
+fn seal(phase: &Phase, seen: &Seen<'_>) -> Step {
+    let what = "seal its etcd member";
+    let reason = "without its data it must not found or join a cluster by itself";
+    step(phase, &seen.host.name, what, reason, Change::Seal)
+}
+
+/// A snapshot carries its alarms into the restored cluster, where no member would ever clear them.
+fn disarm(phase: &Phase, view: &View<'_>, plan: &mut Plan, members: &[Member]) {
+    let alarms = alarms(view);
+    let is_stale = |alarm: &Alarm| {
+        let is_gone = |id| members.iter().all(|it| it.id != id);
+        alarm.is_no_space() && alarm.member.is_some_and(is_gone)
+    };
+    if let Some(seen) = view.masters().find(|it| answers(it.facts))
+        && !alarms.is_empty()
+        && alarms.iter().all(is_stale)
+    {
+        let what = "clear etcd's NOSPACE alarm";
+        let reason = "the member that raised it no longer exists";
+        plan.steps
+            .push(step(phase, &seen.host.name, what, reason, Change::Disarm));
+    }
+}
+
+/// Only where the member works, so that the old data is not the last copy.
+fn prune(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+    let works = |seen: &&Seen<'_>| answers(seen.facts) && has_data(seen.facts);
+    for seen in view.masters().filter(works) {
+        let paths = data::surplus(seen.facts);
+        if !paths.is_empty() {
+            let what = format!("delete {}", paths.join(", "));
+            let reason = "only the newest two old data directories are kept";
+            let change = Change::Prune(paths);
+            plan.steps
+                .push(step(phase, &seen.host.name, &what, reason, change));
+        }
     }
 }
 
@@ -303,6 +217,7 @@ fn begin(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         plan.steps
             .push(step(phase, &seen.host.name, what, reason, Change::Begin));
         plan.components(phase, view, seen);
+        plan.steps.push(seal(phase, seen));
     }
 }
 
@@ -311,7 +226,7 @@ fn begin(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 fn change_members(phase: &Phase, view: &View<'_>, plan: &mut Plan, members: &[Member]) {
     let (mut stopped, mut learners, mut well, mut newcomers) = (vec![], vec![], vec![], vec![]);
     for seen in view.masters() {
-        let active = seen.facts.is_active("etcd.service");
+        let active = seen.facts.is_active(UNIT);
         match own(members, seen.host) {
             Some(own) if own.name.is_empty() || !has_data(seen.facts) => newcomers.push(seen),
             // etcd before 3.5.31 takes a learner for a voter once its address was changed.
@@ -405,20 +320,6 @@ fn is_lost(view: &View<'_>, record: &Record, member: &Member) -> bool {
         || is_unwell(view, member)
 }
 
-/// Whether a member does not answer that master which reaches most of them.
-fn is_unwell(view: &View<'_>, member: &Member) -> bool {
-    let reports = view.masters().filter_map(|seen| {
-        // etcdctl fails if one of them is not well, and says which all the same.
-        let answer = seen.facts.commands.get("etcd-health")?;
-        serde_json::from_str::<Vec<Endpoint>>(&answer.stdout).ok()
-    });
-    let widest = reports.max_by_key(|them| them.iter().filter(|it| it.health).count());
-    widest.is_some_and(|them| {
-        them.iter()
-            .any(|it| !it.health && member.clients.contains(&it.endpoint))
-    })
-}
-
 /// How a host that leaves is taken out of etcd, if it still takes part.
 pub(super) fn departure(phase: &Phase, view: &View<'_>, record: &Record) -> Option<Step> {
     let members = members(view)?;
@@ -446,6 +347,7 @@ fn join_and_promote(phase: &Phase, view: &View<'_>, plan: &mut Plan, seen: &Seen
         Change::Join,
     ));
     plan.components(phase, view, seen);
+    plan.steps.push(seal(phase, seen));
     plan.steps.push(promotion(phase, seen));
 }
 
@@ -456,30 +358,4 @@ fn promotion(phase: &Phase, seen: &Seen<'_>) -> Step {
 
 pub(super) fn step(phase: &Phase, host: &str, what: &str, reason: &str, change: Change) -> Step {
     Step::new(phase.name, host, what, reason, Action::Etcd(change)).alone()
-}
-
-/// Changes of members and versions can go wrong: before the first one, what etcd holds is kept.
-pub fn plan_snapshot(view: &View<'_>, plan: &mut Plan) {
-    let is_risky = |step: &Step| match &step.action {
-        Action::Etcd(Change::Join | Change::Leave { .. } | Change::Move { .. }) => true,
-        Action::Component(component, change) => {
-            matches!(component.name, "etcd" | "kube-apiserver")
-                && !change.installs
-                && change
-                    .write
-                    .iter()
-                    .any(|it| matches!(it.content, Content::Item(_)))
-        }
-        _ => false,
-    };
-    let first = plan.steps.iter().position(is_risky);
-    let master = view.masters().find(|seen| answers(seen.facts));
-    let Some((first, master)) = first.zip(master) else {
-        return;
-    };
-    let (what, reason) = ("keep a snapshot of etcd", "it is about to change");
-    let phase = plan.steps[first].phase;
-    let change = Action::Etcd(Change::Keep);
-    let step = Step::new(phase, &master.host.name, what, reason, change).alone();
-    plan.steps.insert(first, step);
 }

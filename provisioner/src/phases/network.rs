@@ -66,6 +66,6 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 pub fn old_vxlan_port(view: &View<'_>) -> Option<u16> {
     let network: Value = serde_json::from_str(etcd::value(view, "etcd-network")?).ok()?;
     let port = u16::try_from(network["Backend"]["Port"].as_u64()?).ok()?;
-    // A worker can write this key, and must not make guards close a privileged port.
+    // Workers of an older cluster can write this key, and must not make guards close a privileged port.
     (port >= 1024 && port != view.spec.networks.vxlan_port).then_some(port)
 }

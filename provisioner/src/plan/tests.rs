@@ -1,5 +1,6 @@
 //! From whatever state hosts are in, planning and doing leads to what the file says, and no step on the way does harm.
 
+mod etcd;
 mod hostile;
 mod renewal;
 mod world;

@@ -4,10 +4,38 @@ use super::Problem;
 use crate::component::Shared;
 use crate::facts::FileFact;
 use crate::plan::{Seen, View};
+use crate::render::etcd::DATA;
 use crate::{layout, phases};
 
 pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
-    lost_keys(view).into_iter().chain(lost_etcd(view)).collect()
+    let conflict = phases::etcd::conflict(view).map(|it| Problem {
+        host: it.host,
+        what: it.what,
+        fatal: true,
+    });
+    let problems = [lost_keys(view), lost_etcd(view), conflict];
+    let problems = problems.into_iter().chain([alarm(view), unknown(view)]);
+    problems.flatten().collect()
+}
+
+/// Not fatal: renewing certificates needs no write to etcd.
+fn alarm(view: &View<'_>) -> Option<Problem> {
+    Some(Problem {
+        host: "etcd".to_owned(),
+        what: phases::etcd::alarms(view).first()?.advice(),
+        fatal: false,
+    })
+}
+
+/// Without the leases, a host that changes its address would lose its pods' subnet.
+fn unknown(view: &View<'_>) -> Option<Problem> {
+    let master = view.masters().find(|it| phases::etcd::answers(it.facts))?;
+    view.answer("etcd-subnets").is_none().then(|| Problem {
+        host: master.host.name.clone(),
+        what: "etcd runs but did not list flannel's subnets, so they are unknown: try again"
+            .to_owned(),
+        fatal: !view.moving.is_empty(),
+    })
 }
 
 /// A cluster whose keys are gone is not given new ones: everything that was signed or encrypted with them would be lost.
@@ -16,7 +44,7 @@ fn lost_keys(view: &View<'_>) -> Option<Problem> {
         return None;
     }
     let seen = view.masters().find(|seen| {
-        let data = seen.facts.files.get(phases::etcd::PATHS[0]);
+        let data = seen.facts.files.get(DATA);
         matches!(data, Some(FileFact::Folder { empty: false }))
     })?;
     let missing: Vec<&str> = Shared::ALL
@@ -39,8 +67,7 @@ fn lost_keys(view: &View<'_>) -> Option<Problem> {
 fn lost_etcd(view: &View<'_>) -> Option<Problem> {
     let old = view.leaving.iter().find(|it| it.role.is_master())?;
     let there = |seen: &Seen<'_>| {
-        seen.facts.files.contains_key(phases::etcd::PATHS[0])
-            && !phases::etcd::is_joining(seen.facts)
+        phases::etcd::data::has_data(seen.facts) && !phases::etcd::is_joining(seen.facts)
     };
     (!view.masters().any(there)).then(|| Problem {
         host: old.name.clone(),

@@ -9,7 +9,9 @@ const RECIPIENTS: &str = "/etc/gatehouse/backup.pub";
 /// The unit that starts them.
 pub const TIMER: &str = "gatehouse-backup.timer";
 /// Stays when the cluster goes: it may be all that is left.
-const FOLDER: &str = "/var/backups/gatehouse";
+pub const FOLDER: &str = "/var/backups/gatehouse";
+/// Touched after each scheduled backup that succeeds.
+pub const STAMP: &str = "/var/lib/etcd/last-backup";
 
 pub(super) fn component(context: &Context<'_>) -> Component {
     let backup = context.spec.backup.as_ref();

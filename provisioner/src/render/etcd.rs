@@ -6,23 +6,48 @@ use config::ports::{ETCD_CLIENT, ETCD_PEER};
 
 use super::unit::{self, CommandLine};
 use super::{
-    Context, at, authority, client, empty, etcd_endpoint, item, server, shared, unit_file,
+    Context, at, authority, client, empty, etcd_endpoint, flannel, item, server, shared, unit_file,
 };
 use crate::component::{Authority, Component, Probe, Shared, Trace};
 use crate::layout;
 
-/// What a member must know at its first start, and never again: `ETCD_INITIAL_CLUSTER`, `ETCD_INITIAL_CLUSTER_STATE`,
-/// `ETCD_INITIAL_CLUSTER_TOKEN`. Whoever lets a member join writes it. No member starts without it, or one whose join
-/// was cut short would found a cluster of its own.
+/// Its unit.
+pub const UNIT: &str = "etcd.service";
+
+/// What a member must know at its first start, and never again: `ETCD_INITIAL_CLUSTER`, `ETCD_INITIAL_CLUSTER_STATE`.
+/// Whoever lets a member join writes it, and replaces it by [`SEALED`] afterwards. No member starts without it, or one whose
+/// join was cut short would found a cluster of its own.
 pub const MEMBER: &str = "/etc/etcd/member.env";
 
-/// Where a member keeps its data. To be removed before it joins again.
+/// [`MEMBER`] after the first start. It names no peers, so a member that has lost its data can neither found a cluster nor
+/// return under its old ID with an empty log.
+pub const SEALED: &str = "ETCD_INITIAL_CLUSTER_STATE=existing\n";
+
+/// The directory of the data, old data and the kept snapshot. It may be a symlink or a mount point.
+pub const STATE: &str = "/var/lib/etcd";
+
+/// Where a member keeps its data. It is moved aside before the member joins again.
 pub const DATA: &str = "/var/lib/etcd/data";
+
+/// The write-ahead log.
+pub const WAL: &str = "/var/lib/etcd/data/member/wal";
+
+/// Sets the quota. etcd refuses a setting that is both a flag and a variable, and a drop-in can override a variable.
+pub const QUOTA_VARIABLE: &str = "ETCD_QUOTA_BACKEND_BYTES";
+
+/// Twice etcd's default, and half of the most that it recommends.
+const QUOTA_BYTES: u64 = 4 << 30;
+
+/// Raft entries that stay in memory. etcd before 3.6 defaults to ten times as many.
+const SNAPSHOT_COUNT: u32 = 10_000;
+
+/// The name that a peer's certificate must have. Members' certificates have it; clients' certificates have no names.
+pub(super) const PEER_NAME: &str = "localhost";
 
 /// Stem of the certificate of etcd's administrator.
 pub const ROOT: &str = "/etc/etcd/pki/root";
 
-/// What flannel may read and write, and nothing else.
+/// What flannel may read. It writes its subnets only: the `config` key can make flanneld run commands.
 const FLANNEL_KEYS: &str = "/coreos.com/network/";
 
 /// Where other members reach the one at this address.
@@ -34,9 +59,15 @@ pub fn peer_url(address: IpAddr) -> String {
 /// `etcdctl` as etcd's administrator, on a master.
 #[must_use]
 pub fn etcdctl(arguments: &[&str]) -> Vec<String> {
+    etcdctl_at(&etcd_endpoint(), arguments)
+}
+
+/// The same, for the member at this client URL.
+#[must_use]
+pub fn etcdctl_at(endpoint: &str, arguments: &[&str]) -> Vec<String> {
     let mut line = vec![
         layout::program("etcdctl"),
-        format!("--endpoints={}", etcd_endpoint()),
+        format!("--endpoints={endpoint}"),
         format!("--cacert={}", authority(Authority::Etcd)),
         format!("--cert={ROOT}.crt"),
         format!("--key={ROOT}.key"),
@@ -49,6 +80,7 @@ pub fn etcdctl(arguments: &[&str]) -> Vec<String> {
 /// given again: it then fails because it is done already. The last one puts it in force.
 #[must_use]
 pub fn access() -> Vec<Vec<String>> {
+    let grant = ["role", "grant-permission", "flannel", "--prefix=true"];
     [
         &["user", "add", "root", "--no-password"][..],
         &["role", "add", "root"],
@@ -56,14 +88,9 @@ pub fn access() -> Vec<Vec<String>> {
         &["user", "add", "kube-apiserver", "--no-password"],
         &["user", "grant-role", "kube-apiserver", "root"],
         &["role", "add", "flannel"],
-        &[
-            "role",
-            "grant-permission",
-            "flannel",
-            "--prefix=true",
-            "readwrite",
-            FLANNEL_KEYS,
-        ],
+        &[&grant[..], &["readwrite", flannel::SUBNETS]].concat(),
+        // A grant replaces an earlier one for the same range, so this also revokes write access where flannel has it.
+        &[&grant[..], &["read", FLANNEL_KEYS]].concat(),
         &["user", "add", "flannel", "--no-password"],
         &["user", "grant-role", "flannel", "flannel"],
         &["auth", "enable"],
@@ -97,15 +124,24 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         .flag("peer-cert-file", format!("{PEER}.crt"))
         .flag("peer-key-file", format!("{PEER}.key"))
         .flag("peer-trusted-ca-file", ca)
-        .flag("peer-client-cert-auth", true);
-    let environment = format!("EnvironmentFile={MEMBER}");
+        .flag("peer-client-cert-auth", true)
+        .flag("peer-cert-allowed-hostname", PEER_NAME);
     let own = [
-        environment.as_str(),
-        "StateDirectory=etcd",
-        "StateDirectoryMode=0700",
-        "LimitNOFILE=65536",
-        "OOMScoreAdjust=-900",
+        format!("EnvironmentFile={MEMBER}"),
+        format!("Environment={QUOTA_VARIABLE}={QUOTA_BYTES}"),
+        format!("Environment=ETCD_SNAPSHOT_COUNT={SNAPSHOT_COUNT}"),
+        // StateDirectory= fails on a symlink.
+        format!("ExecStartPre=+/usr/bin/install -d -m 0700 {STATE}/"),
+        format!("ReadWritePaths=-{STATE}"),
+        // etcd would fail too, but only after it has created an empty database.
+        format!(
+            "ExecStartPre=/bin/sh -c '[ -n \"$$ETCD_INITIAL_CLUSTER\" ] || [ -d {WAL} ] || \
+             {{ echo \"{WAL} is missing: run provisioner apply to rejoin\"; exit 1; }}'"
+        ),
+        "LimitNOFILE=65536".to_owned(),
+        "OOMScoreAdjust=-999".to_owned(),
     ];
+    let own = own.each_ref().map(String::as_str);
     // What etcd shows to its clients names the host and no user: it may do nothing there.
     let certificate = |stem| server(client(stem, Authority::Etcd, &host.name, None), host);
     let mut component = Component {
@@ -115,7 +151,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             shared(Shared::AuthorityCertificate(Authority::Etcd)),
             shared(Shared::AuthorityKey(Authority::Etcd)),
             unit_file(
-                "etcd.service",
+                UNIT,
                 unit::service("etcd", "", &command, &[&own, unit::CONFINED]),
             ),
         ],
@@ -124,11 +160,11 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             certificate(PEER),
             client(ROOT, Authority::Etcd, "root", None),
         ],
-        unit: Some("etcd.service"),
+        unit: Some(UNIT),
         // Its health is asked for once it has a vote: a learner tells nobody.
         ready: Some(Probe::Command(etcdctl(&["endpoint", "status"]))),
         interrupts: Some("this member of etcd, and requests to this API server"),
-        leaves: vec![Trace::Folder("/var/lib/etcd".to_owned())],
+        leaves: vec![Trace::Folder(STATE.to_owned())],
         ..empty("etcd")
     };
     if context.stack.needs_etcdutl() {

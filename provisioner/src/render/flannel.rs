@@ -24,6 +24,11 @@ pub const SUBNETS: &str = "/coreos.com/network/subnets/";
 
 /// What flannel tells of this host's subnet.
 pub const SUBNET: &str = "/run/flannel/subnet.env";
+/// Belongs to flanneld's user and exists while the unit runs.
+const RUNTIME: &str = "/run/flanneld";
+/// flanneld's own copy of [`SUBNET`]. Root does not trust it.
+const OWN_SUBNET: &str = "/run/flanneld/subnet.env";
+const LOCK_SCRIPT: &str = "/etc/flannel/share-iptables-lock";
 const TEMPLATE: &str = "/etc/cni/net.d/10-gatehouse.template";
 const CNI: &str = "/etc/cni/net.d/10-gatehouse.conflist";
 const SCRIPT: &str = "/etc/flannel/configure-cni";
@@ -68,31 +73,35 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         // A master's own member, or whichever a worker's balancer finds: no host has to know when masters change.
         .flag("etcd-endpoints", etcd_endpoint())
         .flag("etcd-prefix", NETWORK_KEY.trim_end_matches("/config"))
-        .flag("etcd-cafile", authority(Authority::Etcd))
-        .flag("etcd-certfile", format!("{STEM}.crt"))
-        .flag("etcd-keyfile", format!("{STEM}.key"))
+        .flag("etcd-cafile", format!("/run/credentials/{UNIT}/ca.crt"))
+        .flag("etcd-certfile", format!("/run/credentials/{UNIT}/etcd.crt"))
+        .flag("etcd-keyfile", format!("/run/credentials/{UNIT}/etcd.key"))
         .flag("iface", context.host.address)
         .flag("ip-masq", true)
-        .flag("subnet-file", SUBNET);
-    let prepare = format!("ExecStartPre=-/lib/systemd/systemd-sysctl {SYSCTL}");
-    let configure = format!("ExecStartPost={SCRIPT}");
-    let create = format!("ExecStartPre={DEVICE_SCRIPT}");
+        .flag("subnet-file", OWN_SUBNET);
+    let create = format!("ExecStartPre=+{DEVICE_SCRIPT}");
     let is_vxlan = context.spec.networks.backend == NetworkBackend::Vxlan;
     let device: &[&str] = if is_vxlan { &[&create] } else { &[] };
+    // It parses what workers write to etcd, so it is not root: even without capabilities, root could read a master's keys
+    // and give orders to systemd. Commands with `+` run unconfined.
     let own = [
         "Type=notify",
         // After a compacted watch it ignores SIGTERM for about 100 s. It has nothing to save.
         "TimeoutStopSec=2",
-        "ExecStartPre=-/sbin/modprobe -a br_netfilter vxlan",
-        &prepare,
-        &configure,
-        // It sets up devices, routes and rules of the host itself.
-        "NoNewPrivileges=yes",
-        "ProtectHome=yes",
-        "PrivateTmp=yes",
-        "LockPersonality=yes",
-        "RestrictRealtime=yes",
-        "SystemCallArchitectures=native",
+        "OOMScoreAdjust=-999",
+        "DynamicUser=yes",
+        "CapabilityBoundingSet=CAP_NET_ADMIN CAP_NET_RAW",
+        "AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW",
+        "RuntimeDirectory=flanneld",
+        &format!("LoadCredential=ca.crt:{}", authority(Authority::Etcd)),
+        &format!("LoadCredential=etcd.crt:{STEM}.crt"),
+        &format!("LoadCredential=etcd.key:{STEM}.key"),
+        "ExecStartPre=-+/sbin/modprobe -a br_netfilter vxlan",
+        &format!("ExecStartPre=-+/lib/systemd/systemd-sysctl {SYSCTL}"),
+        &format!("ExecStartPre=+{LOCK_SCRIPT}"),
+        // If its lease is gone, it asks for the subnet in this file again.
+        &format!("ExecStartPre=/bin/sh -c '[ ! -e {SUBNET} ] || cp {SUBNET} {OWN_SUBNET}'"),
+        &format!("ExecStartPost=+{SCRIPT}"),
     ];
     let mut component = Component {
         files: vec![
@@ -104,13 +113,17 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                 mode: 0o755,
                 ..text(SCRIPT, script())
             },
+            File {
+                mode: 0o755,
+                ..text(LOCK_SCRIPT, lock_script())
+            },
             unit_file(
                 UNIT,
                 unit::service(
                     "flannel, the network of pods",
                     "etcd.service gatehouse-masters-etcd.service",
                     &command,
-                    &[&own, device],
+                    &[unit::CONFINED, &own, device],
                 ),
             ),
         ],
@@ -162,6 +175,22 @@ case $(ip -details -o link show dev {DEVICE} 2>/dev/null) in
 esac
 # Setting it flushes the neighbour table, even if it does not change.
 ip -o link show dev {DEVICE} | grep -q {mac} || ip link set {DEVICE} address {mac}
+# flanneld would do this itself, but may not change sysctls. The file is absent without IPv6.
+echo 0 2>/dev/null >/proc/sys/net/ipv6/conf/{DEVICE}/accept_ra || :
+"#
+    )
+}
+
+/// The legacy backend of iptables loads modules and takes a lock that only root can open. The nft backend does neither.
+fn lock_script() -> String {
+    format!(
+        r#"#!/bin/sh
+# Lets flanneld's user take the lock of iptables-legacy. Run by {UNIT}.
+set -eu
+case $(iptables --version) in *nf_tables*) exit 0 ;; esac
+for table in filter nat; do iptables --wait --table $table --list-rules OUTPUT >/dev/null; done
+chgrp --reference={RUNTIME} /run/xtables.lock
+chmod g+r /run/xtables.lock
 "#
     )
 }
@@ -201,6 +230,10 @@ fn script() -> String {
         "#!/bin/sh\n\
          # Tells CNI's plugins which subnet flannel has leased for this host. Run by flanneld.service.\n\
          set -eu\n\
+         # Only plain assignments are taken from the file that flanneld wrote.\n\
+         mkdir -p /run/flannel\n\
+         grep -Ex 'FLANNEL_[A-Z0-9_]+=[0-9a-z./]+' {OWN_SUBNET} >{SUBNET}.new\n\
+         mv {SUBNET}.new {SUBNET}\n\
          . {SUBNET}\n\
          network=${{FLANNEL_SUBNET%.*}}.0/24\n\
          sed -e \"s|@SUBNET@|$network|\" -e \"s|\\\"@MTU@\\\"|$FLANNEL_MTU|\" {TEMPLATE} >{CNI}.new\n\

@@ -250,6 +250,46 @@ fn a_new_master_or_worker_restarts_nothing_elsewhere() {
 }
 
 #[test]
+fn only_masters_have_a_certificate_that_etcds_peer_port_accepts() {
+    for (role, host, components) in Cluster::new(CLUSTERED, 36, None).hosts() {
+        let certificates = components.iter().flat_map(|it| &it.certificates);
+        let accepted: Vec<&str> = certificates
+            .filter(|it| it.authority == Authority::Etcd)
+            .filter(|it| it.names.iter().any(|name| name == etcd::PEER_NAME))
+            .map(|it| it.stem.as_str())
+            .collect();
+        if !role.is_master() {
+            assert_eq!(accepted, [""; 0], "{}", host.name);
+            continue;
+        }
+        assert!(accepted.contains(&"/etc/etcd/pki/peer"), "{accepted:?}");
+        let unit = texts(&components)["/etc/systemd/system/etcd.service"];
+        let flag = format!("--peer-cert-allowed-hostname={}", etcd::PEER_NAME);
+        assert!(unit.contains(&flag), "{unit}");
+    }
+}
+
+#[test]
+fn flannel_writes_its_subnets_only_and_does_not_run_as_root() {
+    let grants = etcd::access().into_iter();
+    let grants = grants.filter(|line| line.iter().any(|it| it == "grant-permission"));
+    let grants: Vec<String> = grants.map(|it| it[it.len() - 2..].join(" ")).collect();
+    let expected = [
+        "readwrite /coreos.com/network/subnets/",
+        "read /coreos.com/network/",
+    ];
+    assert_eq!(grants, expected);
+    for (_, _, components) in Cluster::new(CLUSTERED, 36, None).hosts() {
+        let unit = texts(&components)["/etc/systemd/system/flanneld.service"];
+        assert!(unit.contains("\nDynamicUser=yes\n"), "{unit}");
+        let bounds = unit
+            .lines()
+            .filter_map(|it| it.strip_prefix("CapabilityBoundingSet="));
+        assert!(bounds.eq(["", "CAP_NET_ADMIN CAP_NET_RAW"]), "{unit}");
+    }
+}
+
+#[test]
 fn a_kubeconfig_names_files_and_holds_no_key() {
     for cluster in Cluster::all() {
         for (_, _, components) in cluster.hosts() {
@@ -264,8 +304,9 @@ fn a_kubeconfig_names_files_and_holds_no_key() {
                     "{path}"
                 );
                 // Every key that configuration names is one that is made.
-                for word in text.split(|c: char| " =\n\"".contains(c)) {
+                for word in text.split(|c: char| " =:\n\"".contains(c)) {
                     if let Some(stem) = word.strip_suffix(".key")
+                        && stem.starts_with("/etc/")
                         && !stem.contains("ca")
                         && !stem.ends_with("service-accounts")
                     {

@@ -5,17 +5,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{ACCOUNTS, ACCOUNTS_KEY, Change, Member, Members, Report};
-use crate::backup::take;
+use super::answers::{Report, STATUS, parse_members};
+use super::{ACCOUNTS, ACCOUNTS_KEY, Change, Member, data};
+use crate::backup::kept;
 use crate::execute::Site;
-use crate::protocol::{NewFile, Source};
-use crate::render::etcd::{DATA, MEMBER, access, etcdctl, peer_url};
+use crate::render::etcd::{UNIT, access, etcdctl, etcdctl_at, peer_url};
 use crate::render::flannel;
 
 /// How long a learner may take to catch up.
 const PROMOTION: Duration = Duration::from_secs(120);
 /// How long members may take until they have been connected for long enough.
 const SETTLING: Duration = Duration::from_secs(60);
+/// Succeeds on a member that is part of a quorum. Unlike `endpoint health`, it also does under the NOSPACE alarm.
+const READ: [&str; 2] = ["get", "health"];
 
 /// Does what [`plan`](super::plan) found.
 ///
@@ -26,22 +28,26 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
         Change::Begin => {
             let own = site.host(host)?;
             let initial = format!("{host}={}", peer_url(own.address));
+            data::move_aside(site, host)?;
             write_first_start(site, host, &initial, "new")
         }
         Change::Start => {
             // It is ready when most members are, which others have yet to start.
-            let line = ["systemctl", "start", "--no-block", "etcd.service"];
+            let line = ["systemctl", "start", "--no-block", UNIT];
             site.run(host, &line, "").map(drop)
         }
-        Change::Wake => {
-            let line = etcdctl(&["endpoint", "health"]);
-            site.wait(host, "most members of etcd to answer", line, 60)
-        }
+        Change::Wake => wait_for_member(site, host).context(
+            "etcd has no quorum. If most members have lost their data, restore a backup with `provisioner restore`",
+        ),
         Change::Join => join(site, host),
         Change::Promote => promote(site, host),
         Change::Move { id } => move_member(site, host, *id),
         Change::Settle => wait_for_voters(site, host),
-        Change::Keep => take::keep(site, host),
+        Change::Keep => kept::keep(site, host),
+        Change::Complete => kept::release(site, host),
+        Change::Seal => data::seal(site, host),
+        Change::Prune(paths) => data::prune(site, host, paths),
+        Change::Disarm => site.etcdctl(host, &["alarm", "disarm"]).map(drop),
         Change::Leave { id, lost } => leave(site, host, *id, *lost),
         Change::Accounts => make_accounts(site, host),
         Change::Subnet { old } => move_subnet(site, host, *old),
@@ -51,15 +57,12 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
 
 fn write_first_start(site: &Site<'_>, host: &str, initial: &str, state: &str) -> Result<()> {
     let text = format!("ETCD_INITIAL_CLUSTER={initial}\nETCD_INITIAL_CLUSTER_STATE={state}\n");
-    site.write(
-        host,
-        vec![NewFile {
-            path: MEMBER.to_owned(),
-            mode: 0o644,
-            owner: None,
-            source: Source::Text(text),
-        }],
-    )
+    data::write_member_file(site, host, &text)
+}
+
+/// Waits until a host's member serves reads.
+pub(super) fn wait_for_member(site: &Site<'_>, host: &str) -> Result<()> {
+    site.wait(host, "most members of etcd to answer", etcdctl(&READ), 60)
 }
 
 /// Another master whose etcd answers, and the list it gives.
@@ -82,27 +85,26 @@ fn voter(site: &Site<'_>, but: &str) -> Result<(String, Vec<Member>)> {
 
 fn list(site: &Site<'_>, host: &str) -> Result<Vec<Member>> {
     let answer = site.etcdctl(host, &["member", "list", "-w", "json"])?;
-    let list: Members = serde_json::from_str(&answer).context("etcd's member list is no JSON")?;
-    Ok(list.members)
+    parse_members(&answer).with_context(|| format!("cannot parse etcd's member list on {host}"))
 }
 
-/// Where clients reach those who have a vote, as a flag of etcdctl; its last one counts.
-fn voters(members: &[Member]) -> String {
+/// Where clients reach those who have a vote.
+fn voters(members: &[Member]) -> Vec<&str> {
     let voters = members
         .iter()
         .filter(|it| !it.learner && !it.name.is_empty());
-    let clients = voters.flat_map(|it| &it.clients);
-    let clients: Vec<&str> = clients
-        .map(String::as_str)
-        .filter(|url| !url.contains("127.0.0.1"))
-        .collect();
-    format!("--endpoints={}", clients.join(","))
+    let clients = voters.flat_map(|it| &it.clients).map(String::as_str);
+    clients.filter(|url| !url.contains("127.0.0.1")).collect()
 }
 
 /// A change of the membership is made only while every voter is well: one that is not would be outvoted, or missed.
 fn wait_for_voters(site: &Site<'_>, via: &str) -> Result<()> {
-    let line = etcdctl(&["endpoint", "health", &voters(&list(site, via)?)]);
-    site.wait(via, "every voter of etcd to be well", line, 60)
+    // Its own member may have just restarted.
+    wait_for_member(site, via)?;
+    voters(&list(site, via)?).into_iter().try_for_each(|url| {
+        let what = format!("etcd's voter at {url} to be healthy");
+        site.wait(via, &what, etcdctl_at(url, &READ), 60)
+    })
 }
 
 /// Gives a learner its vote. Only who leads can: others pass this on without saying who asks, which is refused once etcd asks
@@ -113,7 +115,8 @@ fn ask_leader_to_promote(
     members: &[Member],
     learner: u64,
 ) -> Result<()> {
-    let status = ["endpoint", "status", "-w", "json", &voters(members)];
+    let endpoints = format!("--endpoints={}", voters(members).join(","));
+    let status = [&STATUS[..], &[&endpoints]].concat();
     let reports: Vec<Report> = serde_json::from_str(&site.etcdctl(via, &status)?)?;
     let leader = reports.into_iter().find(|it| it.status.leads());
     let leader = leader.context("etcd has no leader at the moment")?.endpoint;
@@ -131,8 +134,8 @@ fn join(site: &Site<'_>, host: &str) -> Result<()> {
     }
     wait_for_voters(site, &via)?;
     // What an earlier membership left would keep it from joining.
-    site.stop(host, "etcd.service")?;
-    site.run(host, &["rm", "-rf", "--one-file-system", DATA], "")?;
+    site.stop(host, UNIT)?;
+    data::move_aside(site, host)?;
     let peers = format!("--peer-urls={own}");
     let added = ask_when_settled(site, &via, &["member", "add", host, "--learner", &peers])?;
     let initial = added
@@ -186,6 +189,10 @@ fn leave(site: &Site<'_>, name: &str, id: u64, lost: bool) -> Result<()> {
             bail!("{name} is etcd's last voter: it cannot leave");
         }
     }
+    // It rejoins next. If the run ended in between, data on a host that is no member would look like a second cluster.
+    if entry.learner && site.masters().any(|it| it == name) {
+        data::move_aside(site, name)?;
+    }
     if !lost {
         wait_for_voters(site, &via)?;
         // A leader that is removed costs an election; one that hands over does not. Fine if it is none.
@@ -207,9 +214,16 @@ fn move_subnet(site: &Site<'_>, host: &str, old: IpAddr) -> Result<()> {
     let new = site.host(host)?.address;
     let via = site.master()?;
     let leases = site.etcdctl(&via, &["get", "--prefix", flannel::SUBNETS])?;
-    let mut lines = leases.lines();
-    while let (Some(key), Some(value)) = (lines.next(), lines.next()) {
-        let mut lease: serde_json::Value = serde_json::from_str(value).context(key.to_owned())?;
+    let lines: Vec<&str> = leases.lines().collect();
+    for pair in lines.windows(2) {
+        // Any worker can write here, so entries may be malformed.
+        let key = pair[0];
+        let (true, Ok(mut lease)) = (
+            key.starts_with(flannel::SUBNETS),
+            serde_json::from_str::<serde_json::Value>(pair[1]),
+        ) else {
+            continue;
+        };
         if lease["PublicIP"] == old.to_string() {
             lease["PublicIP"] = new.to_string().into();
             let lease = lease.to_string();

@@ -7,6 +7,7 @@ use config::cluster::ClusterSpec;
 use serde_json::json;
 
 use super::Damage;
+use crate::backup::kept;
 use crate::component::{Authority, Content, Shared};
 use crate::facts::{CommandFact, Facts, FileFact};
 use crate::layout;
@@ -15,7 +16,7 @@ use crate::phases::{addons, etcd, nodes};
 use crate::plan::difference::{self, unfinished};
 use crate::plan::{self, Action, Known, Plan, Step, View};
 use crate::preflight;
-use crate::render::etcd::{DATA, MEMBER};
+use crate::render::etcd::{DATA, MEMBER, SEALED, WAL};
 use crate::sha256;
 use crate::stack::Stack;
 
@@ -52,6 +53,8 @@ pub(super) struct World {
     pub(super) now: i64,
     /// Every host of every file that was planned for.
     pub(super) inventory: Vec<Record>,
+    /// The release of the oldest API server, and of the newest, when the kept snapshot was taken.
+    pub(super) kept: Option<(u16, u16)>,
     /// Changes what hosts report.
     pub(super) tamper: Box<Tamper>,
 }
@@ -74,6 +77,7 @@ impl Default for World {
             abandoned: BTreeSet::new(),
             now: 1_000_000,
             inventory: Vec::new(),
+            kept: None,
             tamper: Box::new(|_, _| {}),
         }
     }
@@ -99,7 +103,15 @@ fn address(host: &str) -> String {
     format!("10.0.7.{}", host.trim_start_matches('h'))
 }
 
-fn ended(stdout: String) -> CommandFact {
+pub(super) fn file(text: &str) -> FileFact {
+    FileFact::File {
+        sha256: sha256::of(text),
+        mode: 0o644,
+        owner: "root".to_owned(),
+    }
+}
+
+pub(super) fn ended(stdout: String) -> CommandFact {
     CommandFact {
         status: Some(0),
         stdout,
@@ -165,6 +177,16 @@ impl World {
         }
     }
 
+    pub(super) fn files(&mut self, host: &str) -> &mut BTreeMap<String, FileFact> {
+        &mut self.hosts.get_mut(host).unwrap().files
+    }
+
+    /// Stops a host's member of etcd.
+    pub(super) fn stop_member(&mut self, host: &str) {
+        let units = &mut self.hosts.get_mut(host).unwrap().units;
+        "inactive".clone_into(&mut units.get_mut("etcd.service").unwrap().state);
+    }
+
     fn runs(&self, host: &str, unit: &str) -> bool {
         let unit = self.hosts.get(host).and_then(|it| it.units.get(unit));
         unit.is_some_and(|it| it.state == "active")
@@ -173,7 +195,7 @@ impl World {
     fn has_data(&self, host: &str) -> bool {
         self.hosts
             .get(host)
-            .is_some_and(|it| it.files.contains_key(DATA))
+            .is_some_and(|it| it.files.contains_key(WAL))
     }
 
     /// Whether there is none, or one of these masters has a list of the cluster's hosts.
@@ -263,10 +285,15 @@ impl World {
             let version = json!({"gitVersion": format!("v1.{release}.2")});
             answers.insert("version".to_owned(), ended(version.to_string()));
         }
+        let header = json!({"cluster_id": 7, "member_id": member.map(|it| it.id), "revision": 900});
+        let status = json!({"header": header, "version": "3.5.30", "leader": self.members[0].id, "dbSize": 1 << 20});
+        let status = json!([{"Endpoint": "https://127.0.0.1:2379", "Status": status}]);
         let key = |name| self.keys.get(name).cloned().unwrap_or_default() + "\n";
         for (name, text) in [
             ("etcd-members", json!({"members": members}).to_string()),
             ("etcd-health", json!(health).to_string()),
+            ("etcd-status", status.to_string()),
+            ("etcd-environment", "Environment=\n".to_owned()),
             ("etcd-accounts", key("/gatehouse/accounts")),
             ("etcd-network", key(crate::render::flannel::NETWORK_KEY)),
             ("nodes", json!({"items": nodes}).to_string()),
@@ -398,9 +425,14 @@ impl World {
             facts.files.contains_key(MEMBER),
             "etcd does not know whom to join",
         )?;
-        facts
-            .files
-            .insert(DATA.to_owned(), FileFact::Folder { empty: false });
+        ensure(
+            facts.files.contains_key(WAL) || facts.files[MEMBER] != file(SEALED),
+            "it is sealed and has no data",
+        )?;
+        for path in [DATA, WAL] {
+            let folder = FileFact::Folder { empty: false };
+            facts.files.insert(path.to_owned(), folder);
+        }
         let url = url(host);
         let own = self.members.iter_mut().find(|it| it.peers[0] == url);
         host.clone_into(&mut own.ok_or("it is no member")?.name);
@@ -409,7 +441,10 @@ impl World {
 
     fn change_etcd(&mut self, host: &str, change: &etcd::Change) -> Result<(), String> {
         let (voters, well) = self.quorum();
-        if !matches!(change, etcd::Change::Begin | etcd::Change::Start) {
+        if !matches!(
+            change,
+            etcd::Change::Begin | etcd::Change::Start | etcd::Change::Seal
+        ) {
             ensure(self.answers_etcd(), "etcd does not answer")?;
         }
         let index = self.members.iter().position(|it| it.peers[0] == url(host));
@@ -429,7 +464,7 @@ impl World {
                     "too many learners",
                 )?;
                 ensure(voters == well, "a voter is not well")?;
-                self.hosts.get_mut(host).unwrap().files.remove(DATA);
+                self.files(host).retain(|it, _| !it.starts_with(DATA));
                 self.add_member(host, true);
             }
             etcd::Change::Promote => {
@@ -439,14 +474,34 @@ impl World {
             }
             etcd::Change::Leave { id, lost } => {
                 ensure(*lost || voters == well, "a voter is not well")?;
+                let is_learner = self.members.iter().any(|it| it.id == *id && it.learner);
+                if is_learner && self.file.contains(host) {
+                    self.files(host).retain(|it, _| !it.starts_with(DATA));
+                }
                 self.members.retain(|it| it.id != *id);
             }
             etcd::Change::Move { .. } | etcd::Change::Subnet { .. } => {
                 return Err("no host gets another address".to_owned());
             }
             etcd::Change::Settle => ensure(voters == well, "a voter is not well")?,
-            etcd::Change::Keep => {}
-            etcd::Change::Accounts => drop(self.keys.insert("/gatehouse/accounts", "1".to_owned())),
+            etcd::Change::Keep => {
+                let releases = || self.api.values().copied();
+                self.kept = releases().min().zip(releases().max());
+                for path in [kept::DESCRIPTION, kept::IN_PROGRESS] {
+                    self.files(host).insert(path.to_owned(), file(""));
+                }
+            }
+            etcd::Change::Complete => drop(self.files(host).remove(kept::IN_PROGRESS)),
+            etcd::Change::Seal => {
+                self.files(host).insert(MEMBER.to_owned(), file(SEALED));
+                return Ok(());
+            }
+            etcd::Change::Prune(_) => return Err("there is no old data".to_owned()),
+            etcd::Change::Disarm => return Err("there is no alarm".to_owned()),
+            etcd::Change::Accounts => {
+                let version = etcd::ACCOUNTS.to_owned();
+                self.keys.insert("/gatehouse/accounts", version);
+            }
             etcd::Change::Put { key, value } => drop(self.keys.insert(key, value.clone())),
             etcd::Change::Start => {
                 let units = &mut self.hosts.get_mut(host).unwrap().units;
@@ -470,10 +525,8 @@ impl World {
             clients: vec![format!("https://{}:2379", address(host))],
             learner,
         });
-        let facts = self.hosts.get_mut(host).unwrap();
-        facts
-            .files
-            .insert(MEMBER.to_owned(), FileFact::Link(String::new()));
+        let first_start = file("whom to join");
+        self.files(host).insert(MEMBER.to_owned(), first_start);
     }
 
     fn empty(&mut self, host: &str) {
@@ -504,7 +557,8 @@ impl World {
                 files.insert(unfinished("etcd"), FileFact::Link(String::new()));
             }
             Damage::DataLost if survives => {
-                drop(self.hosts.get_mut(&host).unwrap().files.remove(DATA));
+                // A failed start leaves other files in the directory.
+                self.files(&host).remove(WAL);
             }
             Damage::Emptied if survives => self.empty(&host),
             _ => {}

@@ -1,0 +1,48 @@
+//! `provisioner etcd`: maintenance of the cluster's etcd.
+
+use anyhow::Result;
+use clap::{Args, Subcommand};
+
+use super::apply::agreed;
+use super::{ClusterArgs, FAILED, OK};
+use crate::phases::etcd::defragment::Defragmentation;
+use crate::progress::Display;
+use crate::survey::Wanted;
+
+#[derive(Debug, Args)]
+pub(super) struct EtcdArgs {
+    #[command(subcommand)]
+    command: EtcdCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum EtcdCommand {
+    /// Shrink the database of each member in turn, and clear the NOSPACE alarm
+    ///
+    /// If the database is full or nearly full, old revisions are discarded first. Each member pauses while it is
+    /// defragmented, and so does the API server on its host; the leader goes last.
+    Defragment {
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Do not ask
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+pub(super) fn run(args: &EtcdArgs) -> Result<u8> {
+    let EtcdCommand::Defragment { cluster, yes } = &args.command;
+    let wanted = Wanted::read(&cluster.spec.file, cluster.bundle.as_deref())?;
+    let display = Display::new(false)?;
+    let mut masters = wanted.spec.clone();
+    masters.workers.clear();
+    let mut site = cluster.spec.masters(&masters, &display)?;
+    site.lock("etcd defragment", false)?;
+    let found = wanted.look(&site)?;
+    let defragmentation = Defragmentation::plan(&wanted.view(&found))?;
+    if !yes && !agreed("Each member of etcd pauses in turn, with the API server on its host.")? {
+        return Ok(FAILED);
+    }
+    defragmentation.run(&site, |line| display.line(line))?;
+    Ok(OK)
+}

@@ -1,0 +1,131 @@
+//! `provisioner restore`.
+
+use std::io::{self, IsTerminal as _};
+
+use anyhow::{Context as _, Result};
+use clap::Args;
+use config::cluster::ClusterSpec;
+
+use super::apply::{self, Anew, ApplyArgs, agreed};
+use super::backup::BackupFile;
+use super::plan::told;
+use super::{FAILED, OK};
+use crate::backup::archive::Backup;
+use crate::backup::restore::{self, Restore};
+use crate::backup::{checks, trial};
+use crate::execute::Site;
+use crate::facts::Facts;
+use crate::phases::{etcd, record};
+use crate::plan::View;
+use crate::preflight::Problem;
+use crate::progress::Display;
+use crate::survey::{Found, Wanted};
+
+#[derive(Debug, Args)]
+pub(super) struct RestoreArgs {
+    #[command(flatten)]
+    from: BackupFile,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+    /// A host that is no longer in the file and cannot be reached, as for `apply`. May be repeated
+    #[arg(long, value_name = "HOST")]
+    abandon: Vec<String>,
+    /// Do not run `backup verify` on this machine first
+    #[arg(long)]
+    skip_verify: bool,
+}
+
+/// Checks everything, puts a backup on all masters, and then applies the file.
+pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
+    let BackupFile {
+        backup: file,
+        identity,
+        cluster,
+    } = &args.from;
+    let wanted = Wanted::read(&cluster.spec.file, cluster.bundle.as_deref())?;
+    let backup = restore::check(file, identity, &wanted.spec.name)?;
+    let display = Display::new(io::stderr().is_terminal())?;
+    let mut masters = wanted.spec.clone();
+    masters.workers.clear();
+    let client = cluster.spec.client()?;
+    let mut site = Site::connect(&masters, Some(&wanted.bundle), &display, client).context(
+        "a restore needs every master of the file; remove a dead one from it and name it with --abandon",
+    )?;
+    site.lock("restore", false)?;
+    let found = wanted.look(&site)?;
+    let mut view = wanted.view(&found);
+    view.abandoned = args.abandon.iter().cloned().collect();
+    let problems = problems(&wanted, &found, &view, &backup);
+    if !problems.is_empty() {
+        display.line(told(&problems).trim_end());
+        display.line("Nothing was changed.");
+        return Ok(FAILED);
+    }
+    site.add(&view.hosts_to_reset()).context(
+        "a host that is no longer in the file cannot be reached; --abandon HOST goes on without it",
+    )?;
+    if !args.skip_verify {
+        trial::verify(file, identity, &wanted.bundle)
+            .context("the backup fails verification, and nothing was changed")?;
+    }
+    let question = format!(
+        "Everything that has changed in {} since {} is lost. Its API does not answer meanwhile.",
+        wanted.spec.name, backup.manifest.taken
+    );
+    if !args.yes && !agreed(&question)? {
+        return Ok(FAILED);
+    }
+    let restore = Restore {
+        site: &site,
+        file,
+        identity,
+        backup: &backup,
+        tool: match wanted.stack.needs_etcdutl() {
+            true => "etcdutl",
+            false => "etcdctl",
+        },
+    };
+    let revisions = view.masters().filter_map(|it| etcd::status(it.facts));
+    let seen = revisions.map(|it| it.header.revision).max();
+    restore.stage(seen).context("nothing was stopped")?;
+    record::go_back(&site, &backup.manifest.kubernetes)?;
+    restore
+        .switch()
+        .context("the restore is incomplete: run it again")?;
+    // With it goes the lock, which the next one takes.
+    drop(site);
+    display.line("The masters have what the backup holds. Now everything is started:");
+    let apply = ApplyArgs::agreed(cluster.clone(), Anew::Nothing, args.yes);
+    let end = apply::run(&apply.abandoning(&args.abandon));
+    // API servers of a newer release would rewrite the restored data.
+    let rolls_back = record::reached(&view).is_some_and(|it| it > wanted.spec.version.minor);
+    if !matches!(end, Ok(OK)) {
+        if !rolls_back {
+            start(args, &masters, &display);
+        }
+        display.line("The backup is restored. Fix what is reported, then run `provisioner apply`.");
+    }
+    end
+}
+
+/// Everything that would keep the restored cluster from starting.
+fn problems(wanted: &Wanted, found: &Found, view: &View<'_>, backup: &Backup) -> Vec<Problem> {
+    let manifest = &backup.manifest;
+    let foreseen = view
+        .hosts
+        .iter()
+        .map(|it| checks::foresee(it.facts, manifest));
+    let foreseen: Vec<Facts> = foreseen.collect();
+    let after = checks::after(view, &foreseen);
+    let mut problems = checks::mismatches(manifest, &backup.cluster, &wanted.spec);
+    problems.extend(checks::blockers(&after, wanted.plan(&after, found).1));
+    problems
+}
+
+/// `apply` may have failed before it reached the masters. Its error is the one to report.
+fn start(args: &RestoreArgs, masters: &ClusterSpec, display: &Display) {
+    if let Ok(site) = args.from.cluster.spec.masters(masters, display) {
+        restore::start(&site);
+    }
+}

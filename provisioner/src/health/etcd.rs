@@ -1,0 +1,131 @@
+//! etcd's quorum, alarms and database sizes. Pure.
+
+use serde::Serialize;
+
+use super::printable;
+use crate::phases::etcd::defragment::is_nearly_full;
+use crate::phases::etcd::{self, Alarm};
+use crate::plan::{Seen, View};
+
+/// The state of etcd.
+#[derive(Debug, Serialize)]
+pub struct Report {
+    /// Members with a vote; 0 if no master gives the member list.
+    pub voters: usize,
+    /// How many of them answer.
+    pub answering: usize,
+    /// How many more may be lost.
+    pub tolerates: usize,
+    /// The kinds of alarm that are raised; `None`: unknown.
+    pub alarms: Option<Vec<String>>,
+    /// The database of each master that was reached.
+    pub databases: Vec<Database>,
+    /// Empty if it is healthy.
+    pub problems: Vec<String>,
+}
+
+/// A member's database. `None`: unknown.
+#[derive(Debug, Serialize)]
+pub struct Database {
+    /// The master.
+    pub host: String,
+    /// The file's size.
+    pub size_bytes: Option<u64>,
+    /// What defragmentation would leave of it.
+    pub used_bytes: Option<u64>,
+    /// The size at which etcd stops accepting writes.
+    pub quota_bytes: Option<u64>,
+}
+
+impl Database {
+    fn of(seen: &Seen<'_>) -> Self {
+        let status = etcd::status(seen.facts);
+        Self {
+            host: seen.host.name.clone(),
+            size_bytes: status.as_ref().map(|it| it.size_bytes),
+            used_bytes: status.map(|it| it.used_bytes),
+            quota_bytes: etcd::quota_bytes(seen.facts),
+        }
+    }
+
+    fn problem(&self) -> Option<String> {
+        let host = &self.host;
+        match self.size_bytes.zip(self.quota_bytes) {
+            None => Some(format!("the size or quota of the database on {host} is unknown")),
+            Some((size, quota)) => is_nearly_full(size, quota).then(|| {
+                format!("the database on {host} is close to its quota: run `provisioner etcd defragment`")
+            }),
+        }
+    }
+}
+
+impl Report {
+    /// Judges what the masters say.
+    #[must_use]
+    pub fn of(view: &View<'_>) -> Self {
+        // If masters disagree, the longest list is taken, and only those that give it count as answering.
+        let lists = view.masters().filter_map(|it| etcd::members_by(it.facts));
+        let lists: Vec<Vec<u64>> = lists
+            .map(|list| {
+                list.iter()
+                    .filter(|it| !it.learner)
+                    .map(|it| it.id)
+                    .collect()
+            })
+            .map(|mut ids: Vec<u64>| {
+                ids.sort_unstable();
+                ids
+            })
+            .collect();
+        let longest = lists.iter().max_by_key(|it| it.len());
+        let voters = longest.map_or(0, Vec::len);
+        let agreeing = lists.iter().filter(|it| Some(*it) == longest);
+        let answering = agreeing.count().min(voters);
+        let mut alarms = etcd::alarms(view);
+        alarms.dedup_by(|a, b| a.kind == b.kind);
+        let databases: Vec<Database> = view.masters().map(Database::of).collect();
+        let has_status = databases.iter().any(|it| it.size_bytes.is_some());
+
+        let mut problems = Vec::new();
+        problems.extend(etcd::conflict(view).map(|it| format!("{}: {}", it.host, it.what)));
+        if voters == 0 {
+            problems.push("no master gives the member list: run `provisioner apply`".to_owned());
+        } else if answering < voters {
+            problems.push("not every member answers: run `provisioner apply`".to_owned());
+        }
+        problems.extend(alarms.iter().map(Alarm::advice));
+        problems.extend(databases.iter().filter_map(Database::problem));
+        Self {
+            voters,
+            answering,
+            tolerates: answering.saturating_sub(voters / 2 + 1),
+            alarms: has_status.then(|| alarms.iter().map(|it| printable(&it.kind)).collect()),
+            databases,
+            problems,
+        }
+    }
+
+    /// One line about the quorum.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        match (self.answering, self.voters, self.tolerates) {
+            (_, 0, _) => "members unknown".to_owned(),
+            (answering, voters, tolerates) => {
+                format!("{answering} of {voters} members answer; {tolerates} more may be lost")
+            }
+        }
+    }
+
+    /// A line for each database whose size is known, then the problems.
+    #[must_use]
+    pub fn details(&self) -> Vec<String> {
+        let size = |it: &Database| {
+            let [size, used, quota] = [it.size_bytes?, it.used_bytes?, it.quota_bytes?];
+            let [size, used, quota] = [size, used, quota].map(|it| it.div_ceil(1 << 20));
+            let host = &it.host;
+            Some(format!("{host}: {size} of {quota} MiB, {used} MiB in use"))
+        };
+        let sizes = self.databases.iter().filter_map(size);
+        sizes.chain(self.problems.iter().cloned()).collect()
+    }
+}

@@ -1,0 +1,109 @@
+//! States in which it is unclear which master has the cluster's data. Nothing is changed until the operator decides.
+
+use std::collections::BTreeSet;
+
+use super::answers::{Member, members_by, status, value};
+use super::data::{has_data, has_run};
+use super::own;
+use crate::plan::{Seen, View};
+use crate::render::etcd::DATA;
+
+/// Why etcd must not be touched.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Conflict {
+    /// The master on which it shows.
+    pub host: String,
+    /// The condition and what to do.
+    pub what: String,
+}
+
+/// The first conflict between what masters report, if any.
+#[must_use]
+pub fn conflict(view: &View<'_>) -> Option<Conflict> {
+    cluster_ids(view)
+        .or_else(|| member_lists(view))
+        .or_else(|| unlisted_data(view))
+        .or_else(|| lost_data(view))
+}
+
+fn advice() -> String {
+    format!(
+        "On each master whose data is not the cluster's, stop etcd and rename {DATA}, then apply again. \
+         Or restore a backup with `provisioner restore`"
+    )
+}
+
+/// The first master that answers differently from the first one that answers at all.
+fn dissent<T: PartialEq>(
+    view: &View<'_>,
+    subject: &str,
+    answer: impl Fn(&Seen<'_>) -> Option<T>,
+    show: impl Fn(&T) -> String,
+) -> Option<Conflict> {
+    let mut answers = view
+        .masters()
+        .filter_map(|seen| Some((&seen.host.name, answer(seen)?)));
+    let (first, expected) = answers.next()?;
+    let (host, found) = answers.find(|(_, it)| *it != expected)?;
+    let (found, expected, advice) = (show(&found), show(&expected), advice());
+    Some(Conflict {
+        host: host.clone(),
+        what: format!("etcd's {subject} is {found} here and {expected} on {first}. {advice}"),
+    })
+}
+
+fn cluster_ids(view: &View<'_>) -> Option<Conflict> {
+    let id = |seen: &Seen<'_>| Some(status(seen.facts)?.header.cluster_id);
+    dissent(view, "cluster ID", id, |it| format!("{it:x}"))
+}
+
+/// The cluster ID derives from the founder's address, so a second founding on the same host repeats it.
+fn member_lists(view: &View<'_>) -> Option<Conflict> {
+    let ids = |seen: &Seen<'_>| -> Option<BTreeSet<u64>> {
+        Some(members_by(seen.facts)?.iter().map(|it| it.id).collect())
+    };
+    dissent(view, "member list", ids, |ids| {
+        let ids: Vec<String> = ids.iter().map(|it| format!("{it:x}")).collect();
+        format!("[{}]", ids.join(", "))
+    })
+}
+
+/// Masters with data that the running etcd does not list: either they were removed, or they are the real cluster, stopped.
+/// They rejoin only if the running etcd is an established one and has more voters than they are.
+fn unlisted_data(view: &View<'_>) -> Option<Conflict> {
+    let (source, members) = view
+        .masters()
+        .find_map(|seen| Some((&seen.host.name, members_by(seen.facts)?)))?;
+    let unlisted: Vec<&str> = view
+        .masters()
+        .filter(|seen| has_data(seen.facts) && own(&members, seen.host).is_none())
+        .map(|seen| seen.host.name.as_str())
+        .collect();
+    let host = (*unlisted.first()?).to_owned();
+    let is_established = value(view, "etcd-accounts").is_some_and(|it| !it.is_empty());
+    let voters = members.iter().filter(|it: &&Member| !it.learner).count();
+    (!is_established || unlisted.len() >= voters).then(|| Conflict {
+        host,
+        what: format!(
+            "the etcd that runs on {source} does not list {}, where there is etcd data too: it may be a second cluster. {}",
+            unlisted.join(", "),
+            advice()
+        ),
+    })
+}
+
+/// Founding etcd again would give the API servers an empty cluster.
+fn lost_data(view: &View<'_>) -> Option<Conflict> {
+    let master_leaves = view.leaving.iter().any(|it| it.role.is_master());
+    if master_leaves || view.masters().any(|seen| has_data(seen.facts)) {
+        return None;
+    }
+    let seen = view.masters().find(|seen| has_run(seen.facts))?;
+    Some(Conflict {
+        host: seen.host.name.clone(),
+        what: format!(
+            "etcd has run here, but no master has a write-ahead log in {DATA}. Mount or move the data back, restore a backup \
+             with `provisioner restore`, or start over with `provisioner destroy`"
+        ),
+    })
+}

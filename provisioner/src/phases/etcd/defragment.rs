@@ -1,0 +1,141 @@
+//! Shrinks etcd's database files, one member at a time, and clears the NOSPACE alarm.
+
+use anyhow::{Context as _, Result, bail, ensure};
+
+use super::answers::{self, Alarm, Status, ask_status};
+use super::data::free_bytes;
+use super::membership::wait_for_member;
+use crate::execute::Site;
+use crate::plan::View;
+use crate::render::etcd::{STATE, etcdctl};
+
+/// How long one member may take to compact, or to defragment.
+const TIMEOUT_SECONDS: u64 = 900;
+
+/// From this share of the quota on, a database needs attention.
+pub const NEARLY_FULL_PERCENT: u64 = 80;
+
+/// What a defragmentation does.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Defragmentation {
+    /// The masters in order, each with its quota. The leader is last.
+    pub members: Vec<(String, Option<u64>)>,
+    /// The revision up to which history is discarded first. API servers do that themselves, but only while they can write.
+    pub compact: Option<i64>,
+    /// Whether NOSPACE is raised.
+    pub has_alarm: bool,
+}
+
+impl Defragmentation {
+    /// Decides what to do.
+    ///
+    /// # Errors
+    /// etcd is in a state that defragmentation would make worse.
+    pub fn plan(view: &View<'_>) -> Result<Self> {
+        if let Some(conflict) = super::conflict(view) {
+            bail!("{}: {}", conflict.host, conflict.what);
+        }
+        let list = answers::members(view);
+        let list = list.context("etcd does not answer on any master: run `provisioner apply`")?;
+        let alarms = answers::alarms(view);
+        if let Some(alarm) = alarms.iter().find(|it| !it.is_no_space()) {
+            bail!("{}", alarm.advice());
+        }
+        let has_alarm = alarms.iter().any(Alarm::is_no_space);
+        let mut up: Vec<(&str, Status, Option<u64>)> = view
+            .masters()
+            .filter(|seen| answers::answers(seen.facts))
+            .filter_map(|seen| {
+                let quota = answers::quota_bytes(seen.facts);
+                Some((seen.host.name.as_str(), answers::status(seen.facts)?, quota))
+            })
+            .collect();
+        ensure!(!up.is_empty(), "no member of etcd reports its status");
+        // A member serves nothing while it defragments. Under an alarm there is no availability left to protect.
+        let mut voters = list.iter().filter(|it| !it.learner);
+        let missing = voters.find(|it| !up.iter().any(|up| up.1.header.member_id == it.id));
+        if let Some(member) = missing.filter(|_| !has_alarm) {
+            bail!(
+                "etcd's member {} does not answer, and pausing another could cost the quorum: run `provisioner apply` first",
+                member.name
+            );
+        }
+        up.sort_by_key(|(_, status, _)| status.leads());
+        let is_tight = up.iter().any(|(_, status, quota)| {
+            quota.is_some_and(|quota| is_nearly_full(status.used_bytes, quota))
+        });
+        let revision = up.iter().map(|it| it.1.header.revision).min();
+        Ok(Self {
+            members: up.iter().map(|it| (it.0.to_owned(), it.2)).collect(),
+            compact: revision.filter(|_| has_alarm || is_tight),
+            has_alarm,
+        })
+    }
+
+    /// Carries it out. `report` gets a line for each member.
+    ///
+    /// # Errors
+    /// A disk is too full, a member fails, or live data alone fills the quota.
+    pub fn run(&self, site: &Site<'_>, report: impl Fn(&str)) -> Result<()> {
+        let mut full = Vec::new();
+        for (host, quota) in &self.members {
+            let before = ask_status(site, host)?.size_bytes;
+            self.shrink(site, host).with_context(|| host.clone())?;
+            let after = ask_status(site, host)?.size_bytes;
+            let (old, new) = (before >> 20, after >> 20);
+            report(&format!("{host}: {old} MiB -> {new} MiB"));
+            if quota.is_some_and(|it| after >= it) {
+                full.push(host.as_str());
+            }
+        }
+        ensure!(
+            full.is_empty(),
+            "etcd's database on {} still exceeds its quota: delete objects from the cluster or raise the quota, then run \
+             this command again",
+            full.join(", ")
+        );
+        if let Some((host, _)) = self.members.last().filter(|_| self.has_alarm) {
+            site.etcdctl(host, &["alarm", "disarm"])?;
+            report("The NOSPACE alarm is cleared.");
+        }
+        Ok(())
+    }
+
+    fn shrink(&self, site: &Site<'_>, host: &str) -> Result<()> {
+        // Repeated on each member: it returns once that member has finished the compaction.
+        if let Some(revision) = self.compact
+            && let Err(error) = slow(
+                site,
+                host,
+                &["compact", "--physical", &revision.to_string()],
+            )
+            && !format!("{error:#}").contains("has been compacted")
+        {
+            return Err(error);
+        }
+        let needed = ask_status(site, host)?.used_bytes;
+        let free = free_bytes(site, host, STATE)?;
+        ensure!(
+            free > needed,
+            "{STATE} has {} MiB free, and the new database file needs {} MiB: free some space",
+            free >> 20,
+            (needed >> 20) + 1
+        );
+        slow(site, host, &["defrag"])?;
+        wait_for_member(site, host)
+    }
+}
+
+/// Whether so many bytes are close to a quota.
+#[must_use]
+pub fn is_nearly_full(bytes: u64, quota_bytes: u64) -> bool {
+    bytes >= quota_bytes / 100 * NEARLY_FULL_PERCENT
+}
+
+fn slow(site: &Site<'_>, host: &str, arguments: &[&str]) -> Result<()> {
+    let timeout = format!("--command-timeout={TIMEOUT_SECONDS}s");
+    let line = etcdctl(&[arguments, &[&timeout]].concat());
+    let line: Vec<&str> = line.iter().map(String::as_str).collect();
+    site.run_for(host, &line, "", TIMEOUT_SECONDS + 10)
+        .map(drop)
+}

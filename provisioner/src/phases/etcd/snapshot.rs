@@ -1,0 +1,82 @@
+//! When the pre-change snapshot is taken. The first one of a change stays until that change is complete.
+
+use std::collections::BTreeSet;
+
+use super::{Change, answers, is_asleep};
+use crate::backup::kept::{DESCRIPTION, IN_PROGRESS};
+use crate::component::Content;
+use crate::facts::FileFact;
+use crate::plan::{Action, Plan, Step, View};
+use crate::{layout, phases};
+
+/// The components, and binaries, whose versions decide what etcd's data looks like.
+const VERSIONED: [&str; 2] = ["etcd", "kube-apiserver"];
+
+/// Adds a snapshot before the first risky step, or ends the protection of the last one if no such step is left.
+pub fn plan_snapshot(view: &View<'_>, plan: &mut Plan) {
+    if is_asleep(view) {
+        return;
+    }
+    match plan.steps.iter().position(is_risky) {
+        Some(_) if is_resumed(view) => {}
+        Some(first) => keep(view, plan, first),
+        None => complete(view, plan),
+    }
+}
+
+fn is_risky(step: &Step) -> bool {
+    match &step.action {
+        Action::Etcd(Change::Join | Change::Leave { .. } | Change::Move { .. }) => true,
+        Action::Component(component, change) => {
+            let mut written = change.write.iter();
+            VERSIONED.contains(&component.name)
+                && !change.installs
+                && written.any(|it| matches!(it.content, Content::Item(_)))
+        }
+        _ => false,
+    }
+}
+
+/// An upgrade that an older provisioner began left no marker, but its masters run different binaries.
+fn is_resumed(view: &View<'_>) -> bool {
+    let has = |path: &str| view.masters().any(|it| it.facts.files.contains_key(path));
+    let is_mixed = |binary: &str| {
+        let path = layout::program(binary);
+        let links = view
+            .masters()
+            .filter_map(|it| match it.facts.files.get(&path) {
+                Some(FileFact::Link(target)) => Some(target),
+                _ => None,
+            });
+        links.collect::<BTreeSet<_>>().len() > 1
+    };
+    has(IN_PROGRESS) || (has(DESCRIPTION) && VERSIONED.into_iter().any(is_mixed))
+}
+
+fn keep(view: &View<'_>, plan: &mut Plan, first: usize) {
+    let Some(master) = view.masters().find(|seen| answers(seen.facts)) else {
+        return;
+    };
+    let (what, reason) = ("keep a snapshot of etcd", "it is about to change");
+    let (phase, change) = (plan.steps[first].phase, Action::Etcd(Change::Keep));
+    let step = Step::new(phase, &master.host.name, what, reason, change).alone();
+    plan.steps.insert(first, step);
+}
+
+/// Goes right after etcd's own steps, so that a failing worker does not hold it up.
+fn complete(view: &View<'_>, plan: &mut Plan) {
+    const PHASE: &str = "etcd";
+    let rank = |name: &str| phases::ALL.iter().position(|it| it.name == name);
+    let earlier = |step: &&Step| rank(step.phase) <= rank(PHASE);
+    let place = plan.steps.iter().take_while(earlier).count();
+    let marked = view
+        .masters()
+        .filter(|seen| seen.facts.files.contains_key(IN_PROGRESS));
+    let steps = marked.map(|seen| {
+        let what = "mark the change as complete";
+        let reason = "etcd and the API servers are up to date, so the next change may replace the kept snapshot";
+        let action = Action::Etcd(Change::Complete);
+        Step::new(PHASE, &seen.host.name, what, reason, action).alone()
+    });
+    plan.steps.splice(place..place, steps);
+}
