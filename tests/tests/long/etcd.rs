@@ -1,1 +1,93 @@
-//! etcd survives a lost data directory and a full database.
+//! etcd survives a lost data directory and a full database, and trusts workers with flannel's subnets only. Needs root.
+
+use harness::cluster::bundle::Bundle;
+use harness::cluster::provisioned::{ClusterPlan, Site};
+use harness::cluster::wait;
+
+const MASTERS: [&str; 3] = ["m1", "m2", "m3"];
+
+/// Defines `root` and `flannel`: etcdctl with either certificate.
+const CLIENTS: &str = r#"
+    as() { stem=$1; shift; /opt/gatehouse/bin/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/pki/ca.crt \
+        --cert="$stem.crt" --key="$stem.key" "$@"; }
+    root() { as /etc/etcd/pki/root "$@"; }
+    flannel() { as /etc/flannel/etcd "$@"; }
+"#;
+
+fn shell(site: &Site, host: &str, script: &str) -> String {
+    let script = format!("{CLIENTS}{script}");
+    site.host(host).succeed(&["sh", "-ec", &script]).unwrap()
+}
+
+/// Every host's flanneld has the same permissions, so a master's stands for a worker's.
+fn flannel_is_confined(site: &Site) {
+    let write = r#"key=/coreos.com/network/config; value=$(flannel get --print-value-only $key)
+        ! flannel put $key "$value" 2>&1"#;
+    assert!(shell(site, "m1", write).contains("permission denied"));
+
+    let address = site.host("m1").host().v4;
+    let peer_port = |stem: &str| {
+        let curl = "curl --silent --max-time 20 --cacert /etc/etcd/pki/ca.crt";
+        let script = format!(
+            "{curl} --cert {stem}.crt --key {stem}.key https://{address}:2380/version || :"
+        );
+        shell(site, "m1", &script).contains("etcdserver")
+    };
+    assert!(peer_port("/etc/etcd/pki/peer"));
+    assert!(!peer_port("/etc/flannel/etcd"));
+
+    let status = "cat /proc/$(systemctl show --property=MainPID --value flanneld)/status";
+    let status = shell(site, "m1", status);
+    assert!(!status.contains("\nUid:\t0\t"), "{status}");
+    assert!(status.contains("CapBnd:\t0000000000003000"), "{status}");
+}
+
+/// The founder loses its log while all members are stopped, and has old data directories already.
+fn the_founder_rejoins(site: &Site) {
+    for master in MASTERS {
+        shell(site, master, "systemctl stop etcd");
+    }
+    let damage = "cd /var/lib/etcd; rm -r data/member/wal
+        mkdir data.before-2020-01-01T00:00:00.000000Z data.before-2021-01-01T00:00:00.000000Z
+        ! systemctl start etcd";
+    shell(site, "m1", damage);
+    site.provision(&["apply", "--yes"], 0).unwrap();
+    site.kubectl("m1", &["get", "configmap", "kept"]).unwrap();
+    let old = shell(site, "m1", "ls -d /var/lib/etcd/data.before-*");
+    assert!(old.lines().count() == 2 && !old.contains("2020-"), "{old}");
+    shell(site, "m1", "ls /var/lib/etcd/data.before-*/member/snap/db");
+}
+
+fn a_full_database_is_reported_and_recovered(site: &Site) {
+    let shrink = "mkdir /etc/systemd/system/etcd.service.d
+        printf '[Service]\\nEnvironment=ETCD_QUOTA_BACKEND_BYTES=33554432\\n' >/etc/systemd/system/etcd.service.d/quota.conf
+        systemctl daemon-reload; systemctl restart etcd";
+    shell(site, "m2", shrink);
+    // One key, overwritten: only compaction frees the space.
+    let fill = "head -c 900000 /dev/zero | tr '\\0' x | root put /fill >/dev/null || :; root alarm list || :";
+    wait::until_true("the NOSPACE alarm", || {
+        shell(site, "m2", &format!("{fill};").repeat(10)).contains("NOSPACE")
+    })
+    .unwrap();
+    let status = site.provision(&["status"], 1).unwrap().stdout;
+    assert!(status.contains("NOSPACE"), "{status}");
+    site.provision(&["etcd", "defragment", "--yes"], 0).unwrap();
+    wait::until_ok("a write", || {
+        site.kubectl("m2", &["create", "configmap", "after"])
+    })
+    .unwrap();
+    wait::until_ok("a healthy cluster", || site.provision(&["status"], 0)).unwrap();
+}
+
+#[test]
+fn etcd_survives_lost_data_and_a_full_database() {
+    let bundle = Bundle::current().unwrap();
+    let site = Site::start("etcd", &["m1", "m2", "m3", "w1"], bundle.folder()).unwrap();
+    site.write_cluster(&ClusterPlan::new(3, 1)).unwrap();
+    site.provision(&["apply", "--yes"], 0).unwrap();
+    site.kubectl("m1", &["create", "configmap", "kept"])
+        .unwrap();
+    flannel_is_confined(&site);
+    the_founder_rejoins(&site);
+    a_full_database_is_reported_and_recovered(&site);
+}

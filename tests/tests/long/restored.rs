@@ -47,6 +47,14 @@ fn is_as_it_was(site: &Site, person: &Person) {
     site.provision(&["plan"], 0).unwrap();
 }
 
+/// etcd's revision, as clients of the API see it.
+fn revision(site: &Site) -> u64 {
+    let list = site.kubectl("m1", &["get", "--raw", "/api/v1/namespaces"]);
+    let list: serde_json::Value = serde_json::from_str(&list.unwrap()).unwrap();
+    let version = list["metadata"]["resourceVersion"].as_str().unwrap();
+    version.parse().unwrap()
+}
+
 /// It fails if it is given a password that has been changed on the way. The file has its name only when it is complete.
 const COMMAND: &str = r#"backup:
   recipients: backup.pub
@@ -72,6 +80,9 @@ fn a_program_gets_whole_backups_only(site: &Site) {
     let show = ["systemctl", "cat", "gatehouse-backup.service"];
     let unit = site.host("m1").succeed(&show).unwrap();
     assert!(!unit.contains("s3cret"), "everybody may read {unit}");
+
+    let status = site.provisioner(&["status"]).unwrap().run().unwrap().stdout;
+    assert!(status.contains("the last one is"), "{status}");
 
     site.write_cluster(&plan(3)).unwrap();
     site.provision(&["apply", "--yes"], 0).unwrap();
@@ -120,6 +131,8 @@ fn a_backup_brings_a_cluster_back_on_its_hosts_and_on_bare_ones() {
         "the host keeps no snapshot"
     );
 
+    let seen = revision(&site);
+
     // A host that is reset is one that `apply` would set up again.
     site.provision(&["reset", "w1", "--yes"], 0).unwrap();
     let planned = site.provision(&["plan"], 2).unwrap().stdout;
@@ -128,7 +141,7 @@ fn a_backup_brings_a_cluster_back_on_its_hosts_and_on_bare_ones() {
     // Of the whole cluster nothing but the backup is left, and there is one master less to lose.
     site.provision(&["destroy", "--yes"], 0).unwrap();
     site.write_cluster(&plan(1)).unwrap();
-    site.provision(&["apply", "--yes"], 0).unwrap();
     site.provision(&restore, 0).unwrap();
+    assert!(revision(&site) > seen);
     is_as_it_was(&site, &person);
 }
