@@ -23,8 +23,7 @@ pub enum Tone {
 }
 
 /// Text for stdout whose first line says how things are.
-#[must_use]
-pub fn toned(text: &str, tone: Tone) -> String {
+pub(crate) fn toned(text: &str, tone: Tone) -> String {
     if AutoStream::choice(&io::stdout()) == ColorChoice::Never {
         return text.to_owned();
     }

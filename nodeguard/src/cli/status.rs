@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 use clap::Args;
-use daemon::colour::{Tone, toned};
+use daemon::colour::Tone;
 use daemon::output;
 
 use super::{DEGRADED, DaemonArgs, FAILED, OK};
@@ -35,7 +35,7 @@ pub(super) fn status(args: &StatusArgs) -> anyhow::Result<u8> {
             Health::Degraded => Tone::Doubtful,
             Health::Open => Tone::Bad,
         };
-        output::print(&toned(&status.text(), tone))?;
+        output::print_toned(&status.text(), tone)?;
     }
     Ok(match status.health {
         Health::Ok => OK,
