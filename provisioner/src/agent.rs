@@ -13,6 +13,7 @@ mod owner;
 mod ping;
 mod receipt;
 mod reset;
+mod routes;
 mod rules;
 mod run;
 mod store;
@@ -21,6 +22,7 @@ pub(crate) mod tree;
 mod unit;
 mod wait;
 
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -65,6 +67,7 @@ pub fn serve(input: impl Read + Send + 'static, output: impl Write + Send + 'sta
         output: Output::new(output, ended),
         lock: None,
         stale: Stale::default(),
+        received: BTreeSet::new(),
     };
     let served = agent.serve();
     // Given back before anything else: somebody may wait for it.
@@ -80,6 +83,8 @@ struct Agent {
     output: Output,
     lock: Option<Lock>,
     stale: Stale,
+    /// Items that this connection has put into the store. Nothing links to a snapshot that waits to be restored.
+    received: BTreeSet<String>,
 }
 
 impl Agent {
@@ -146,7 +151,15 @@ impl Agent {
                 blake3,
                 bytes,
                 program,
-            } => self.put(&sha256, blake3.as_deref(), bytes, program)?,
+            } => {
+                self.put(&sha256, blake3.as_deref(), bytes, program)?;
+                self.received.insert(sha256);
+            }
+            Request::Prune(mut wanted) => {
+                self.may_change()?;
+                wanted.extend(self.received.iter().cloned());
+                return Ok(Answer::Removed(store::prune(&self.tree, &wanted)?));
+            }
             Request::Write(files) => {
                 self.may_change()?;
                 let written = files::write(&self.tree, &files);

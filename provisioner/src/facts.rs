@@ -1,9 +1,12 @@
 //! What a host says of itself. Plans are made from this and from `cluster.yaml`, and from nothing else.
 
+mod setup;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::setup::{Place, Proxy, Route, Setup, SetupQuery};
 use crate::component::Authority;
 use crate::layout;
 
@@ -25,6 +28,8 @@ pub struct Query {
     pub ports: Vec<u16>,
     /// Read-only commands whose output is wanted, by a name for each. One that is not installed yet has no output.
     pub commands: BTreeMap<String, Vec<String>>,
+    /// What preflight wants to know.
+    pub setup: Option<SetupQuery>,
 }
 
 /// The answer.
@@ -32,6 +37,8 @@ pub struct Query {
 pub struct Facts {
     /// The machine itself.
     pub machine: Machine,
+    /// How it is set up apart from the cluster, if that was asked.
+    pub setup: Setup,
     /// What there is, by path. Absent: nothing is there.
     pub files: BTreeMap<String, FileFact>,
     /// Paths that the provisioner has made on this host.
@@ -71,8 +78,13 @@ impl Facts {
     #[must_use]
     pub fn runs_own(&self, unit: &str) -> bool {
         let is_enabled = self.units.get(unit).is_some_and(|it| it.enabled);
-        (is_enabled || self.is_active(unit))
-            && self.receipt.contains(&format!("{}/{unit}", layout::UNITS))
+        (is_enabled || self.is_active(unit)) && self.has_own(unit)
+    }
+
+    /// Whether the provisioner has installed a unit.
+    #[must_use]
+    pub fn has_own(&self, unit: &str) -> bool {
+        self.receipt.contains(&format!("{}/{unit}", layout::UNITS))
     }
 }
 
@@ -124,7 +136,7 @@ pub enum FileFact {
     Link(String),
     /// A folder, and whether something is in it.
     Folder {
-        /// Nothing is in it.
+        /// Nothing is in it, except perhaps `lost+found`.
         empty: bool,
     },
 }

@@ -30,4 +30,5 @@ pub mod sha256;
 pub mod stack;
 mod state_home;
 pub mod survey;
+pub mod untrusted;
 pub mod verify;

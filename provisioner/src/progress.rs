@@ -12,6 +12,7 @@ use daemon::output;
 
 use self::live::Live;
 use crate::plan::{Plan, Step};
+use crate::untrusted;
 
 /// Shows progress on standard error.
 pub struct Display {
@@ -67,7 +68,7 @@ impl Display {
     /// A line that stays.
     pub fn line(&self, text: &str) {
         match &self.live {
-            Some(live) => live.line(text),
+            Some(live) => live.line(&output::printable(text)),
             None => output::complain(&format!("{text}\n")),
         }
     }
@@ -90,6 +91,7 @@ impl Display {
 
     /// Something about the step that a host is at.
     pub fn says(&self, host: &str, text: &str) {
+        let text = &untrusted::line(text);
         let shown = self.live.as_ref().is_some_and(|it| it.says(host, text));
         if !shown {
             self.line(&format!("  {host:16} {text}"));

@@ -4,8 +4,9 @@
 //! [`Request::Put`] is followed by bytes that are no JSON, as many as it says. An empty line means that somebody is there.
 
 mod heartbeat;
+pub(crate) mod limits;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
@@ -51,6 +52,8 @@ pub enum Request {
         /// Whether it is a program.
         program: bool,
     },
+    /// Remove items from the store, except these, those in use, and the previous version of each.
+    Prune(BTreeSet<String>),
     /// Put files in place, each at once or not at all, and note them in the receipt before. What somebody else has made
     /// is kept beside it as `NAME.before-gatehouse`, and comes back when ours is removed.
     Write(Vec<NewFile>),

@@ -1,24 +1,32 @@
 //! Hosts, reached by the system's own `ssh`: it honours people's configuration, agents, bastions and hardware keys, as no
 //! SSH library does. At the far end runs this very program, as [`agent`](crate::agent).
+//!
+//! A tenant is root on its workers, so the far end is not trusted: whatever it sends is bounded in size and time here.
 
+mod answers;
 mod executable;
+mod lines;
 mod ssh;
+#[cfg(test)]
+mod tests;
 mod trouble;
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufReader, Read, Write};
 use std::path::PathBuf;
-use std::process::{Child, ChildStdin};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::process::{Child, ChildStdin, Command};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use config::cluster::Host;
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
 
 pub use self::executable::Executable;
 pub use self::trouble::Trouble;
 pub use crate::protocol::Failure;
-use crate::protocol::{Answer, HEARTBEAT, Hearing, Peer, Request, Told};
+use crate::protocol::{Answer, HEARTBEAT, Hearing, Peer, Request, Told, limits};
 
 /// How long it may take until the agent runs, without the time to send it. Somebody may have to touch a hardware key.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -26,8 +34,11 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const MOST_SILENCE: Duration = Duration::from_secs(30);
 /// How long ssh may take to end once its input has.
 const FAREWELL: Duration = Duration::from_secs(2);
-/// What is kept of ssh's complaints.
-const MOST_COMPLAINT: usize = 16 << 10;
+/// How long a host may take to read one chunk of an upload.
+const STALL: Duration = Duration::from_secs(60);
+const CHUNK_BYTES: usize = 256 << 10;
+/// Progress that a host reports more often than this is not shown.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How this machine reaches hosts.
 #[derive(Clone, Debug)]
@@ -45,6 +56,8 @@ pub struct Client {
 pub struct Remote {
     name: String,
     ssh: Child,
+    /// Whether `ssh` has been waited for.
+    is_closed: bool,
     /// What ssh has complained of so far.
     complaints: Arc<Mutex<Vec<u8>>>,
     /// Disconnected once it has nothing more to complain of.
@@ -53,6 +66,8 @@ pub struct Remote {
     /// Lines that came back. Whoever holds them is in a conversation; there is one at a time.
     lines: Mutex<Receiver<Vec<u8>>>,
     peer: Arc<Peer>,
+    /// The limit that the host exceeded, for which the connection was ended: `did not answer within 60 s`.
+    violation: Arc<OnceLock<String>>,
     heart: Option<(Sender<()>, JoinHandle<()>)>,
 }
 
@@ -64,48 +79,68 @@ impl Remote {
     pub fn connect(host: &Host, client: &Client) -> Result<Self, Trouble> {
         let route = ssh::Route::new(host, client.ssh_config.as_deref());
         let start = ssh::start_script(&client.executable);
-        let mut command = match client.is_here {
+        let command = match client.is_here {
             true => ssh::here(&start),
             false => route.command(&start),
         };
+        Self::start(&route, command, &client.executable)
+    }
+
+    fn start(
+        route: &ssh::Route,
+        mut command: Command,
+        executable: &Executable,
+    ) -> Result<Self, Trouble> {
         let mut ssh = command.spawn().map_err(Trouble::NoSsh)?;
         let complaints = Arc::new(Mutex::new(Vec::new()));
         let (complains, complained) = channel();
         if let Some(stderr) = ssh.stderr.take() {
             let complaints = Arc::clone(&complaints);
             thread::spawn(move || {
-                listen_to_complaints(stderr, &complaints);
+                lines::keep_tail(stderr, &complaints);
                 drop(complains);
             });
         }
         let peer = Peer::new();
-        let (sender, lines) = channel();
+        let violation = Arc::new(OnceLock::new());
+        // Without a buffer: a host that talks unasked waits, and takes no memory.
+        let (sender, lines) = sync_channel(0);
         if let Some(input) = ssh.stdout.take() {
-            let known = Arc::clone(&peer);
+            let (known, violation) = (Arc::clone(&peer), Arc::clone(&violation));
             thread::spawn(move || {
                 let peer = Arc::clone(&known);
-                read_lines(BufReader::new(Hearing { input, peer }), &sender);
+                if let Err(what) = lines::read(BufReader::new(Hearing { input, peer }), &sender) {
+                    let _ = violation.set(what);
+                }
                 known.leave();
             });
         }
         let mut remote = Self {
-            name: host.name.clone(),
+            name: route.name.clone(),
             input: Arc::new(Mutex::new(ssh.stdin.take())),
             ssh,
+            is_closed: false,
             complaints,
             complained: Mutex::new(complained),
             lines: Mutex::new(lines),
             peer,
+            violation,
             heart: None,
         };
-        match remote.greet(&client.executable) {
+        match remote.greet(executable) {
             Ok(()) => {
                 remote.heart = Some(remote.beat());
                 Ok(remote)
             }
             Err(greeting) => {
                 remote.say_farewell();
-                Err(trouble::understand(&route, greeting, &remote.last_words()))
+                Err(match remote.violation.get() {
+                    Some(what) => Trouble::Misbehaves {
+                        name: route.name.clone(),
+                        what: what.clone(),
+                    },
+                    None => trouble::understand(route, &greeting, &remote.last_words()),
+                })
             }
         }
     }
@@ -119,19 +154,36 @@ impl Remote {
     /// Whether the connection has ended. Nothing can be asked any more, then.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.peer.is_gone() || self.peer.silence() > MOST_SILENCE
+        self.violation.get().is_some() || self.peer.is_gone() || self.peer.silence() > MOST_SILENCE
     }
 
     /// Asks for something and waits for the answer. `told` hears of everything that is said meanwhile.
     ///
     /// # Errors
-    /// What the agent could not do, or that the connection is lost.
+    /// What the agent could not do, or that the connection is lost. It is ended if the host takes too long.
     pub fn call(&self, request: &Request, told: &mut dyn FnMut(&Told)) -> Result<Answer, Failure> {
+        let answer = self.call_within(request.timeout(), request, told)?;
+        if let (Request::Piece { path, offset }, Answer::Text(data)) = (request, &answer)
+            && !data.is_empty()
+            && let Some(reason) = limits::refuses_data_at(*offset)
+        {
+            return Err(anyhow::anyhow!("{path} on {} {reason}", self.name).into());
+        }
+        Ok(answer)
+    }
+
+    fn call_within(
+        &self,
+        timeout: Duration,
+        request: &Request,
+        told: &mut dyn FnMut(&Told),
+    ) -> Result<Answer, Failure> {
         let lines = held(&self.lines);
-        let mut line = serde_json::to_vec(request).map_err(anyhow::Error::from)?;
-        line.push(b'\n');
-        self.send(|input| input.write_all(&line))?;
-        self.answer(&lines, told)
+        let line = encode(request)?;
+        self.within(timeout, || {
+            self.write(&mut held(&self.input), &line)?;
+            self.answer(&lines, told)
+        })
     }
 
     /// Sends an item for the host's store: `size` bytes, as [`Request::Put`] says.
@@ -144,7 +196,7 @@ impl Remote {
         blake3: Option<String>,
         program: bool,
         size: u64,
-        mut content: impl Read,
+        content: impl Read,
     ) -> Result<(), Failure> {
         let lines = held(&self.lines);
         let request = Request::Put {
@@ -153,46 +205,72 @@ impl Remote {
             bytes: size,
             program,
         };
-        let mut line = serde_json::to_vec(&request).map_err(anyhow::Error::from)?;
-        line.push(b'\n');
+        let line = encode(&request)?;
+        self.within(request.timeout(), || {
+            self.upload(&line, sha256, size, content)?;
+            self.answer(&lines, &mut |_| {}).map(drop)
+        })
+    }
+
+    /// Sends `head`, then `size` bytes of `content`.
+    fn upload(
+        &self,
+        head: &[u8],
+        name: &str,
+        size: u64,
+        mut content: impl Read,
+    ) -> Result<(), Failure> {
         // Held until the last byte: a heartbeat among them would be taken for one of them.
         let mut input = held(&self.input);
-        let sent = |input: &mut Option<ChildStdin>, bytes: &[u8]| match input.as_mut() {
-            Some(pipe) => pipe.write_all(bytes).map_err(|_| self.lost()),
-            None => Err(self.lost()),
-        };
-        sent(&mut input, &line)?;
-        let mut chunk = vec![0; 256 << 10];
+        self.within(STALL, || self.write(&mut input, head))?;
+        let mut chunk = vec![0; CHUNK_BYTES];
         let mut left = size;
         while left > 0 {
             let most = usize::try_from(left).map_or(chunk.len(), |it| it.min(chunk.len()));
-            let read = match content.read(&mut chunk[..most]) {
-                Ok(read @ 1..) => read,
-                end => {
-                    // The agent waits for the rest, which nobody has.
-                    input.take();
-                    let why = end
-                        .err()
-                        .map_or_else(|| "it is too short".into(), |it| it.to_string());
-                    return Err(anyhow::anyhow!("read {sha256}: {why}").into());
-                }
-            };
-            sent(&mut input, &chunk[..read])?;
-            left -= read as u64;
+            if let Err(error) = content.read_exact(&mut chunk[..most]) {
+                // The agent waits for the rest, which nobody has.
+                input.take();
+                let why = match error.kind() {
+                    std::io::ErrorKind::UnexpectedEof => "it is too short".to_owned(),
+                    _ => error.to_string(),
+                };
+                return Err(anyhow::anyhow!("read {name}: {why}").into());
+            }
+            self.within(STALL, || self.write(&mut input, &chunk[..most]))?;
+            left -= most as u64;
         }
-        drop(input);
-        self.answer(&lines, &mut |_| {}).map(drop)
+        Ok(())
     }
 
-    fn send(
-        &self,
-        write: impl FnOnce(&mut ChildStdin) -> std::io::Result<()>,
-    ) -> Result<(), Failure> {
-        let mut input = held(&self.input);
-        let sent = input.as_mut().map(|it| write(it).and_then(|()| it.flush()));
-        match sent {
+    fn write(&self, input: &mut Option<ChildStdin>, bytes: &[u8]) -> Result<(), Failure> {
+        match input.as_mut().map(|it| it.write_all(bytes)) {
             Some(Ok(())) => Ok(()),
             _ => Err(self.lost()),
+        }
+    }
+
+    /// Ends the connection if `action` takes longer than `timeout`, which makes its reads and writes fail.
+    fn within<T>(&self, timeout: Duration, action: impl FnOnce() -> T) -> T {
+        thread::scope(|scope| {
+            let (_running, ended) = channel::<()>();
+            scope.spawn(move || {
+                if ended.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
+                    self.abort(format!("did not answer within {} s", timeout.as_secs()));
+                }
+            });
+            action()
+        })
+    }
+
+    fn abort(&self, violation: String) {
+        let _ = self.violation.set(violation);
+        self.kill();
+    }
+
+    /// Kills ssh and its proxy command. The process group is ours for as long as ssh has not been waited for.
+    fn kill(&self) {
+        if !self.is_closed {
+            let _ = killpg(Pid::from_raw(self.ssh.id().cast_signed()), Signal::SIGKILL);
         }
     }
 
@@ -201,16 +279,23 @@ impl Remote {
         lines: &Receiver<Vec<u8>>,
         told: &mut dyn FnMut(&Told),
     ) -> Result<Answer, Failure> {
+        let mut shown: Option<Instant> = None;
         loop {
             let line = match lines.recv_timeout(HEARTBEAT) {
-                Ok(line) if line.is_empty() => continue,
-                Ok(line) => line,
+                Ok(line) if self.violation.get().is_none() => line,
                 Err(RecvTimeoutError::Timeout) if !self.is_lost() => continue,
-                Err(_) => return Err(self.lost()),
+                _ => return Err(self.lost()),
             };
-            let said = serde_json::from_slice(&line);
-            let said = said.map_err(|it| anyhow::anyhow!("{} says no answer: {it}", self.name))?;
-            told(&said);
+            let said = answers::parse(&line).map_err(|why| {
+                // Later lines could not be matched with their requests.
+                self.abort(format!("sent something that is no answer ({why})"));
+                self.lost()
+            })?;
+            let is_progress = matches!(said, Told::Waiting { .. });
+            if !is_progress || shown.is_none_or(|it| it.elapsed() >= PROGRESS_INTERVAL) {
+                shown = Some(Instant::now());
+                told(&said);
+            }
             match said {
                 Told::Waiting { .. } => {}
                 Told::Done(answer) => return Ok(answer),
@@ -220,6 +305,11 @@ impl Remote {
     }
 
     fn lost(&self) -> Failure {
+        if let Some(what) = self.violation.get() {
+            let name = &self.name;
+            return anyhow::anyhow!("{name} {what}, so the connection was closed: check the host")
+                .into();
+        }
         // Of a host that says nothing any more, ssh does not know yet.
         if !self.peer.is_gone() && self.peer.silence() >= MOST_SILENCE {
             let silence = self.peer.silence().as_secs();
@@ -242,15 +332,20 @@ impl Remote {
             let Ok(line) = lines.recv_timeout(left) else {
                 return Err(said);
             };
-            // The first sign of the agent. What a login shell says before is no concern of ours.
-            let is_started = said.last().is_some_and(|it| it == ssh::STARTS);
-            if is_started && line.is_empty() {
+            // The agent's first heartbeat. What a login shell says before is no concern of ours.
+            if line.is_empty() {
                 return Ok(());
             }
             let line = String::from_utf8_lossy(&line).into_owned();
             if line == ssh::LACKS {
-                let sent = self.send(|input| input.write_all(&executable.bytes));
-                if sent.is_err() {
+                if said.contains(&line) {
+                    self.abort("asked for the agent twice".to_owned());
+                    return Err(said);
+                }
+                let size = executable.bytes.len() as u64;
+                let upload = || self.upload(&[], "the agent", size, &executable.bytes[..]);
+                if self.within(limits::upload_timeout(size), upload).is_err() {
+                    said.push(line);
                     return Err(said);
                 }
                 deadline = Instant::now() + PATIENCE;
@@ -283,7 +378,8 @@ impl Remote {
 
     /// Closes the connection. The agent ends with its input, and ssh with the agent.
     fn say_farewell(&mut self) {
-        held(&self.input).take();
+        // A heartbeat that the host does not read holds the input.
+        self.within(FAREWELL, || held(&self.input).take());
         let end = Instant::now() + FAREWELL;
         while Instant::now() < end && matches!(self.ssh.try_wait(), Ok(None)) {
             thread::sleep(Duration::from_millis(5));
@@ -291,6 +387,7 @@ impl Remote {
         // It has ended, or is stuck: there is nothing to be lost.
         let _ = self.ssh.kill();
         let _ = self.ssh.wait();
+        self.is_closed = true;
     }
 }
 
@@ -302,7 +399,7 @@ impl Drop for Remote {
             thread
         });
         if self.is_lost() {
-            let _ = self.ssh.kill();
+            self.kill();
         }
         self.say_farewell();
         if let Some(thread) = heart {
@@ -316,25 +413,8 @@ fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn read_lines(mut input: impl BufRead, sender: &Sender<Vec<u8>>) {
-    loop {
-        let mut line = Vec::new();
-        match input.read_until(b'\n', &mut line) {
-            Ok(1..) if line.last() == Some(&b'\n') => line.pop(),
-            _ => return,
-        };
-        if sender.send(line).is_err() {
-            return;
-        }
-    }
-}
-
-fn listen_to_complaints(mut stderr: impl Read, complaints: &Mutex<Vec<u8>>) {
-    let mut chunk = [0; 4096];
-    while let Ok(read @ 1..) = stderr.read(&mut chunk) {
-        let mut kept = held(complaints);
-        kept.extend_from_slice(&chunk[..read]);
-        let surplus = kept.len().saturating_sub(MOST_COMPLAINT);
-        kept.drain(..surplus);
-    }
+fn encode(request: &Request) -> Result<Vec<u8>, Failure> {
+    let mut line = serde_json::to_vec(request).map_err(anyhow::Error::from)?;
+    line.push(b'\n');
+    Ok(line)
 }

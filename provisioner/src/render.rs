@@ -16,9 +16,10 @@ mod kubeconfig;
 mod kubelet;
 mod manifests;
 mod masters;
-mod name_servers;
+pub(crate) mod name_servers;
 pub mod nodeguard;
 pub mod registrar;
+pub mod reserved;
 mod scheduler;
 mod unit;
 pub mod volumes;
@@ -32,6 +33,7 @@ use std::net::IpAddr;
 
 use config::cluster::{ClusterSpec, Host};
 use config::net::IpRange;
+use config::plans::Size;
 use config::roles::Role;
 
 pub use cgroups::CgroupDriver;
@@ -45,6 +47,9 @@ use crate::stack::Stack;
 
 /// Which address of the Services' network is that of the cluster's DNS.
 const DNS_SERVICE: u32 = 10;
+
+/// When memory runs out, the kernel kills every pod before a unit with this. Guaranteed pods have -997.
+const OUTLIVES_PODS: &str = "OOMScoreAdjust=-999";
 
 /// Files of the operator that hosts have copies of.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,6 +83,8 @@ pub struct Context<'a> {
     pub host: &'a Host,
     /// Who makes the control groups of its pods.
     pub cgroup_driver: CgroupDriver,
+    /// The size whose [reservations](reserved) its kubelet has, if any.
+    pub reserved: Option<Size>,
 }
 
 /// A node that belongs to the cluster, or still does.

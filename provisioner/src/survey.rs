@@ -165,6 +165,7 @@ impl Wanted {
             host,
             // The host is yet to be asked, and neither items nor questions depend on it.
             cgroup_driver: CgroupDriver::default(),
+            reserved: None,
         }
     }
 
@@ -231,6 +232,8 @@ impl Wanted {
         let mut problems = preflight::problems(view, found.now_ms());
         problems.extend(preflight::obstacles(view, &plan));
         problems.extend(preflight::members::problems(view));
+        let bytes = |item: &str| self.bundle.item(item).map_or(0, |it| it.bytes);
+        problems.extend(preflight::host_problems(view, &plan, &bytes));
         problems.extend(self.damages(&plan));
         problems.extend(self.unusable_template(&plan));
         (plan, problems)

@@ -4,6 +4,7 @@ pub(crate) mod certificates;
 mod kernel;
 mod machine;
 mod ports;
+mod setup;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,9 +17,10 @@ use nix::unistd::{Uid, User};
 
 use super::receipt::Receipt;
 use super::tree::Tree;
-use super::{lock, run, store, unit};
+use super::{lock, run, store, traces, unit};
 use crate::facts::{CommandFact, Facts, FileFact, Query, UnitFact};
 use crate::protocol::Command;
+use crate::protocol::limits::MAX_ANSWER_BYTES;
 use crate::sha256;
 
 /// How long a command may take. An etcd without a quorum answers nothing.
@@ -26,10 +28,8 @@ const COMMAND_SECONDS: u64 = 10;
 
 /// Looks around; changes nothing.
 pub(crate) fn gather(tree: &Tree, query: &Query) -> Result<Facts> {
-    let receipt: Vec<String> = {
-        let receipt = Receipt::read(tree)?;
-        receipt.files().map(str::to_owned).collect()
-    };
+    let made = Receipt::read(tree)?;
+    let receipt: Vec<String> = made.files().map(str::to_owned).collect();
     thread::scope(|scope| {
         // First: a clock that is read late, behind all those commands, would seem to be wrong.
         let machine = scope.spawn(|| machine::look(tree));
@@ -40,6 +40,8 @@ pub(crate) fn gather(tree: &Tree, query: &Query) -> Result<Facts> {
             .collect();
         let units = scope.spawn(|| units(&query.units));
         let ports = scope.spawn(|| ports::listeners(&query.ports));
+        let setup = query.setup.as_ref();
+        let setup = setup.map(|it| scope.spawn(|| setup::look(tree, it, &query.units, &made)));
         let mut files = BTreeMap::new();
         for path in query.files.iter().chain(&receipt) {
             if !files.contains_key(path)
@@ -51,6 +53,7 @@ pub(crate) fn gather(tree: &Tree, query: &Query) -> Result<Facts> {
         let certificates = certificates::look(tree, &query.certificates)?;
         Ok(Facts {
             machine: joined(machine),
+            setup: setup.map(joined).transpose()?.unwrap_or_default(),
             files,
             receipt,
             certificates,
@@ -58,13 +61,31 @@ pub(crate) fn gather(tree: &Tree, query: &Query) -> Result<Facts> {
             units: joined(units)?,
             sysctls: sysctls(tree, &query.sysctls),
             ports: joined(ports),
-            commands: commands
-                .into_iter()
-                .map(|(name, fact)| (name, joined(fact)))
-                .collect(),
+            commands: within_budget(commands.into_iter().map(|(name, it)| (name, joined(it)))),
             lock: lock::look(tree)?,
         })
     })
+}
+
+/// A tenant can make the cluster's objects large. The largest outputs then count as failed, so that the rest still arrives.
+fn within_budget(
+    commands: impl Iterator<Item = (String, CommandFact)>,
+) -> BTreeMap<String, CommandFact> {
+    let size = |fact: &CommandFact| serde_json::to_vec(fact).map_or(0, |it| it.len());
+    let mut commands: Vec<_> = commands.map(|it| (size(&it.1), it)).collect();
+    commands.sort_by_key(|(size, _)| *size);
+    let mut total = 0;
+    for (size, (_, fact)) in &mut commands {
+        total += *size;
+        if total > MAX_ANSWER_BYTES / 4 * 3 {
+            *fact = CommandFact {
+                status: None,
+                stdout: String::new(),
+                stderr: "its output is too large".to_owned(),
+            };
+        }
+    }
+    commands.into_iter().map(|(_, it)| it).collect()
 }
 
 fn joined<T>(thread: thread::ScopedJoinHandle<'_, T>) -> T {
@@ -90,7 +111,7 @@ fn file(place: &Path, sum: Option<&str>) -> Option<FileFact> {
         let target = fs::read_link(place).unwrap_or_default();
         FileFact::Link(target.to_string_lossy().into_owned())
     } else if found.is_dir() {
-        let empty = fs::read_dir(place).is_ok_and(|mut it| it.next().is_none());
+        let empty = traces::content(place).is_none();
         FileFact::Folder { empty }
     } else {
         let sha256 = match sum {
@@ -205,5 +226,19 @@ mod tests {
         fs::write(tree.at(&path).unwrap(), "some hundred megabytes").unwrap();
         let fact = file(&tree.at(&path).unwrap(), store::sum(&path));
         assert!(matches!(fact, Some(FileFact::File { sha256, .. }) if sha256 == "0".repeat(64)));
+    }
+
+    #[test]
+    fn huge_outputs_do_not_take_small_ones_with_them() {
+        let commands = [("a", 15 << 20), ("b", 16 << 20), ("c", 10)].map(|(name, bytes)| {
+            let fact = CommandFact {
+                status: Some(0),
+                stdout: "x".repeat(bytes),
+                stderr: String::new(),
+            };
+            (name.to_owned(), fact)
+        });
+        let kept = within_budget(commands.into_iter()).into_values();
+        assert!(kept.map(|it| it.status).eq([Some(0), None, Some(0)]));
     }
 }

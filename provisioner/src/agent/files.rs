@@ -14,6 +14,7 @@ use super::receipt::{Made, Receipt};
 use super::store;
 use super::tree::{self, Nature, Tree};
 use crate::layout;
+use crate::protocol::limits::PIECE_BYTES;
 use crate::protocol::{NewFile, Source};
 
 /// The longest file that is read.
@@ -44,6 +45,9 @@ pub(crate) fn write(tree: &Tree, files: &[NewFile]) -> Result<Vec<String>> {
                 path: file.path.clone(),
                 saved: tree.at(&file.path)?.symlink_metadata().is_ok(),
             });
+        }
+        if let Some(item) = store::linked(tree, &file.path) {
+            receipt.previous.insert(file.path.clone(), item);
         }
         due.push((file, nature));
     }
@@ -125,16 +129,13 @@ pub(crate) fn read(tree: &Tree, path: &str) -> Result<String> {
     Ok(text)
 }
 
-/// Bytes of a file that are read at a time.
-const PIECE: u64 = 1 << 20;
-
 /// A piece of a file, in base64.
 pub(crate) fn piece(tree: &Tree, path: &str, offset: u64) -> Result<String> {
     let mut bytes = Vec::new();
     let mut read = || {
         let mut file = fs::File::open(tree.at(path)?)?;
         file.seek(SeekFrom::Start(offset))?;
-        file.take(PIECE).read_to_end(&mut bytes)?;
+        file.take(PIECE_BYTES).read_to_end(&mut bytes)?;
         anyhow::Ok(())
     };
     read().with_context(|| format!("read {path}"))?;
@@ -258,7 +259,10 @@ mod tests {
             path: "/etc/a".into(),
             saved: true,
         };
-        let receipt = Receipt { made: vec![noted] };
+        let receipt = Receipt {
+            made: vec![noted],
+            ..Receipt::default()
+        };
         receipt.store(&tree).unwrap();
         assert!(!undo(&tree, "/etc/a", true).unwrap());
         assert_eq!(held(&tree, "/etc/a"), "theirs");

@@ -6,6 +6,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
+use crate::protocol::limits::MAX_ANSWER_BYTES;
 use crate::protocol::{HEARTBEAT, Hearing, Peer, Request, Told};
 
 /// The longest line: configuration, manifests and keys of one component.
@@ -90,6 +91,13 @@ impl Output {
 
     pub(crate) fn tell(&self, told: &Told) -> io::Result<()> {
         let mut line = serde_json::to_vec(told)?;
+        if line.len() >= MAX_ANSWER_BYTES {
+            // The other side would end the connection.
+            line = serde_json::to_vec(&Told::Failed {
+                error: format!("the answer is larger than {} MiB", MAX_ANSWER_BYTES >> 20),
+                log: String::new(),
+            })?;
+        }
         line.push(b'\n');
         self.write(&line)
     }

@@ -1,13 +1,16 @@
 //! What the provisioner has made on a host, noted before it is made. A reset undoes it, and nothing else.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use super::tree::{Nature, Tree};
 use crate::component::Trace;
+use crate::facts::Route;
 use crate::layout;
 
 /// One thing that was made, or is just being made.
@@ -29,9 +32,22 @@ pub(crate) enum Made {
         trace: Trace,
         /// The folder itself was there, empty: it stays.
         stays: bool,
+        #[serde(default)]
+        found: Found,
     },
     /// What iptables had before a component could add to it.
     Rules(Before),
+}
+
+/// What was there when a trace was noted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Found {
+    /// The real path of the empty directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) directory: Option<PathBuf>,
+    /// The host's own routes into the network.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) routes: Vec<Route>,
 }
 
 /// What iptables had: a reset keeps that.
@@ -41,12 +57,18 @@ pub(crate) struct Before {
     pub(crate) hooks: Vec<String>,
     /// Rules that name a network of the cluster, by program and table.
     pub(crate) rules: Vec<String>,
+    /// Chains, by program and table. Another runtime's are named like the cluster's.
+    #[serde(default)]
+    pub(crate) chains: Vec<String>,
 }
 
 /// Everything that was made, in its order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Receipt {
     pub(crate) made: Vec<Made>,
+    /// The item that each link into the store led to before its current one.
+    #[serde(default)]
+    pub(crate) previous: BTreeMap<String, String>,
 }
 
 /// Where it lies.
@@ -112,7 +134,7 @@ impl Receipt {
     /// Whether a reset removes this folder with everything in it.
     pub(crate) fn trace(&self, wanted: &Trace) -> Option<bool> {
         self.made.iter().find_map(|it| match it {
-            Made::Trace { trace, stays } if trace == wanted => Some(*stays),
+            Made::Trace { trace, stays, .. } if trace == wanted => Some(*stays),
             _ => None,
         })
     }

@@ -3,6 +3,7 @@
 //! A step that fails does not keep the others from being done. The receipt stays until all of them have succeeded, and
 //! a reset can be asked for again.
 
+mod directories;
 mod mounts;
 mod network;
 mod processes;
@@ -12,7 +13,7 @@ use std::path::Path;
 
 use super::receipt::{self, Before, Made, Receipt};
 use super::tree::{self, Tree};
-use super::{files, rules, run, traces, unit};
+use super::{files, rules, run, unit};
 use crate::component::Trace;
 use crate::layout;
 use crate::protocol::{Command, Failure};
@@ -35,7 +36,11 @@ pub(crate) fn reset(tree: &Tree) -> Result<Vec<String>, Failure> {
     };
     let traces = || {
         receipt.made.iter().rev().filter_map(|it| match it {
-            Made::Trace { trace, stays } => Some((trace, *stays)),
+            Made::Trace {
+                trace,
+                stays,
+                found,
+            } => Some((trace, *stays, found)),
             _ => None,
         })
     };
@@ -56,7 +61,7 @@ pub(crate) fn reset(tree: &Tree) -> Result<Vec<String>, Failure> {
             }));
         }
     }
-    for (trace, _) in traces() {
+    for (trace, ..) in traces() {
         match trace {
             Trace::Undo(line) => note(undo(line)),
             Trace::Processes(prefix) => {
@@ -68,16 +73,25 @@ pub(crate) fn reset(tree: &Tree) -> Result<Vec<String>, Failure> {
         }
     }
     note(remove_rules(&receipt));
-    for (trace, _) in traces() {
-        match trace {
-            Trace::Device(name) => note(network::remove_device(name)),
-            Trace::Routes(into) => note(network::remove_routes(into)),
-            _ => {}
+    // Before the devices, which tell flannel's backend.
+    for (trace, _, found) in traces() {
+        if let Trace::Routes(into) = trace {
+            note(network::remove_routes(into, &found.routes));
         }
     }
-    for (trace, stays) in traces() {
+    for (trace, ..) in traces() {
+        if let Trace::Device(name) = trace {
+            note(network::remove_device(name));
+        }
+    }
+    for (trace, stays, found) in traces() {
         if let Trace::Folder(path) = trace {
-            note(remove_folder(tree, path, stays));
+            note(directories::remove(
+                tree,
+                path,
+                stays,
+                found.directory.as_deref(),
+            ));
         }
     }
     for made in receipt.made.iter().rev() {
@@ -186,29 +200,4 @@ fn remove_rules(receipt: &Receipt) -> anyhow::Result<Vec<String>> {
         Some(before) => rules::remove(&chains, &networks, &before),
         None => Ok(Vec::new()),
     }
-}
-
-/// Removes a folder with everything in it. What is mounted there is somebody's data: it is unmounted, never emptied.
-fn remove_folder(tree: &Tree, path: &str, stays: bool) -> anyhow::Result<Vec<String>> {
-    let mut removed = Vec::new();
-    for place in traces::matching(tree, path)? {
-        mounts::unmount_below(&place, !stays)?;
-        let is_folder = place.symlink_metadata().is_ok_and(|it| it.is_dir());
-        if !is_folder {
-            tree::remove_file(&place)?;
-        } else if stays {
-            for entry in fs::read_dir(&place)? {
-                let entry = entry?;
-                if entry.file_type()?.is_dir() {
-                    fs::remove_dir_all(entry.path())?;
-                } else {
-                    fs::remove_file(entry.path())?;
-                }
-            }
-        } else {
-            fs::remove_dir_all(&place)?;
-        }
-        removed.push(place.display().to_string());
-    }
-    Ok(removed)
 }

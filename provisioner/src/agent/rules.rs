@@ -18,13 +18,15 @@ use crate::protocol::Command;
 pub(crate) fn before(networks: &[String]) -> Before {
     let mut before = Before {
         hooks: hooks::names(),
-        rules: Vec::new(),
+        ..Before::default()
     };
     for program in programs() {
         for table in tables(&program) {
             let name = format!("{program} {}", table.name);
             let named = table.rules.iter().filter(|it| names_one(it, networks));
             before.rules.extend(named.map(|it| format!("{name} {it}")));
+            let chains = table.chains.iter().map(|(it, _)| format!("{name} {it}"));
+            before.chains.extend(chains);
         }
     }
     before
@@ -39,8 +41,10 @@ pub(crate) fn remove(
 ) -> Result<Vec<String>> {
     let mut removed = Vec::new();
     for program in programs() {
-        for table in tables(&program) {
+        for mut table in tables(&program) {
             let name = format!("{program} {}", table.name);
+            let is_new = |chain: &str| !before.chains.contains(&format!("{name} {chain}"));
+            table.chains.retain(|(chain, _)| is_new(chain));
             let own = |rule: &String| {
                 !before.rules.contains(&format!("{name} {rule}")) && names_one(rule, networks)
             };

@@ -21,6 +21,9 @@ const MOST_OUTPUT: usize = 16 << 20;
 /// Bytes of standard error that are kept, from its end.
 const MOST_COMPLAINT: usize = 16 << 10;
 
+/// Where the host's own programs are.
+pub(crate) const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
 /// How often it is looked whether a command may go on.
 const LOOK: Duration = Duration::from_millis(50);
 
@@ -106,10 +109,7 @@ fn start(command: &protocol::Command) -> std::io::Result<Child> {
     let Some((program, arguments)) = command.line.split_first() else {
         return Err(std::io::Error::other("there is no program"));
     };
-    let path = format!(
-        "{}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
-        layout::BIN
-    );
+    let path = format!("{}:{SYSTEM_PATH}", layout::BIN);
     Command::new(program)
         .args(arguments)
         // What sudo or a login left behind has no part in this.

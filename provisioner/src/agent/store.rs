@@ -1,15 +1,17 @@
 //! The host's store: items of bundles by their SHA-256, verified before they are there.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 
 use anyhow::{Context, Result, bail};
 
-use super::receipt::{Made, Receipt};
+use super::receipt::{Found, Made, Receipt};
 use super::tree::{self, Tree};
 use crate::component::Trace;
 use crate::layout;
+use crate::plan::difference::unfinished;
 use crate::sha256::{self, Sum};
 
 /// What the name of an item says of its content. It was held against it when the item came, and a cluster's items are
@@ -83,6 +85,42 @@ pub(crate) fn put(
     taken.with_context(|| format!("item {sha256}"))
 }
 
+/// The item that a link leads to.
+pub(crate) fn linked(tree: &Tree, path: &str) -> Option<String> {
+    let target = fs::read_link(tree.at(path).ok()?).ok()?;
+    sum(target.to_str()?).map(str::to_owned)
+}
+
+/// Removes what is neither `wanted`, nor in use, nor needed to roll back one version. Says what.
+pub(crate) fn prune(tree: &Tree, wanted: &BTreeSet<String>) -> Result<Vec<String>> {
+    let receipt = Receipt::read(tree)?;
+    // After a failed change the last version that worked may be further back.
+    let is_unfinished = receipt.files().any(|it| it.starts_with(&unfinished("")));
+    let mut kept = wanted.clone();
+    for path in receipt.files() {
+        let Some(item) = linked(tree, path) else {
+            continue;
+        };
+        // An item that is not wanted is about to become the previous version itself.
+        if wanted.contains(&item) {
+            kept.extend(receipt.previous.get(path).cloned());
+        }
+        kept.insert(item);
+    }
+    let own = std::env::current_exe().unwrap_or_default();
+    let mut removed = Vec::new();
+    let entries = fs::read_dir(tree.at(layout::STORE)?).into_iter().flatten();
+    for entry in entries.flatten().filter(|_| !is_unfinished) {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_own = own.file_name() == Some(name.as_ref());
+        if layout::is_item(&layout::item(&name)) && !kept.contains(&name) && !is_own {
+            tree::remove_file(&entry.path()).with_context(|| format!("remove item {name}"))?;
+            removed.push(name);
+        }
+    }
+    Ok(removed)
+}
+
 /// The store is removed as a whole, so it needs one note only.
 fn note(tree: &Tree) -> Result<()> {
     let mut receipt = Receipt::read(tree)?;
@@ -92,6 +130,7 @@ fn note(tree: &Tree) -> Result<()> {
         receipt.note(Made::Trace {
             trace,
             stays: false,
+            found: Found::default(),
         });
         receipt.store(tree)?;
     }
@@ -126,5 +165,44 @@ mod tests {
         }
         send(&["ab", "c"]).unwrap();
         assert!(lacks(&tree, vec![sha256]).unwrap().is_empty());
+    }
+
+    #[test]
+    fn the_version_in_use_and_the_previous_one_survive_pruning() {
+        use super::super::files;
+        use crate::protocol::{NewFile, Source};
+
+        let folder = tempfile::tempdir().unwrap();
+        let tree = Tree::new(folder.path());
+        let write = |path: String, source| {
+            let (mode, owner) = (0o644, None);
+            files::write(
+                &tree,
+                &[NewFile {
+                    path,
+                    mode,
+                    owner,
+                    source,
+                }],
+            )
+            .unwrap();
+        };
+        // As `apply` does it, with a bundle of these versions.
+        let apply = |etcd: &str, kubelet: &str| {
+            prune(&tree, &[etcd, kubelet].map(sha256::of).into()).unwrap();
+            for (name, version) in [("etcd", etcd), ("kubelet", kubelet)] {
+                let (item, mut bytes) = (sha256::of(version), Some(version.into()));
+                put(&tree, &item, None, true, || bytes.take()).unwrap();
+                write(layout::program(name), Source::Item(item));
+            }
+            let all = ["e1", "e2", "k1", "k2", "k3", "k4"].into_iter();
+            let kept = all.filter(|it| has(&tree, &sha256::of(it)).unwrap());
+            kept.collect::<Vec<_>>().join(" ")
+        };
+        apply("e1", "k1");
+        assert_eq!(apply("e2", "k2"), "e1 e2 k1 k2");
+        assert_eq!(apply("e2", "k3"), "e1 e2 k2 k3");
+        write(unfinished("kubelet"), Source::Text(String::new()));
+        assert_eq!(apply("e2", "k4"), "e1 e2 k2 k3 k4");
     }
 }

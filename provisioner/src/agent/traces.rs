@@ -4,11 +4,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
+use config::net::IpRange;
 
-use super::receipt::{Made, Receipt};
-use super::rules;
+use super::receipt::{Found, Made, Receipt};
 use super::tree::Tree;
+use super::{routes, rules};
 use crate::component::Trace;
+
+/// A new ext4 file system has it, so a disk that is mounted at a data directory counts as empty.
+pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 
 /// Notes what components are going to leave behind.
 ///
@@ -21,24 +25,34 @@ pub(crate) fn note(tree: &Tree, traces: Vec<Trace>) -> Result<()> {
         if receipt.trace(&trace).is_some() {
             continue;
         }
-        let mut stays = false;
+        let (mut stays, mut found) = (false, Found::default());
         match &trace {
             Trace::Folder(path) => {
-                let found = matching(tree, path)?;
-                if let Some(full) = found.iter().find(|it| !is_empty_folder(it)) {
+                if let Some(full) = foreign(tree, path)? {
                     bail!(
                         "{} is there already, and a reset would remove it: move it away, or let what made it remove it",
                         full.display()
                     );
                 }
-                stays = !found.is_empty();
+                let places = matching(tree, path)?;
+                stays = !places.is_empty();
+                found.directory = places.first().and_then(|it| it.canonicalize().ok());
                 receipt.note_above(tree, path.trim_end_matches('*'))?;
             }
             Trace::Chains(_) => receipt.note_rules(&[]),
             Trace::Rules(network) => receipt.note_rules(std::slice::from_ref(network)),
-            Trace::Device(_) | Trace::Routes(_) | Trace::Processes(_) | Trace::Undo(_) => {}
+            Trace::Routes(into) => {
+                let into = IpRange::parse(into)?;
+                found.routes = routes::list()?;
+                found.routes.retain(|it| it.to.overlaps(&into));
+            }
+            Trace::Device(_) | Trace::Processes(_) | Trace::Undo(_) => {}
         }
-        receipt.note(Made::Trace { trace, stays });
+        receipt.note(Made::Trace {
+            trace,
+            stays,
+            found,
+        });
     }
     if receipt != before {
         receipt.store(tree)?;
@@ -75,8 +89,20 @@ pub(crate) fn matching(tree: &Tree, path: &str) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-fn is_empty_folder(place: &Path) -> bool {
-    fs::read_dir(place).is_ok_and(|mut it| it.next().is_none())
+/// Something at this path other than an empty directory, or a link to one.
+pub(crate) fn foreign(tree: &Tree, path: &str) -> Result<Option<PathBuf>> {
+    Ok(matching(tree, path)?.iter().find_map(|it| content(it)))
+}
+
+/// The first entry of a directory, or the place itself if it is no directory.
+pub(crate) fn content(place: &Path) -> Option<PathBuf> {
+    let Ok(entries) = fs::read_dir(place) else {
+        return Some(place.to_owned());
+    };
+    let found = entries
+        .flatten()
+        .find(|it| it.file_name() != LOST_AND_FOUND);
+    found.map(|it| it.path())
 }
 
 #[cfg(test)]
@@ -102,7 +128,7 @@ mod tests {
         assert!(
             refused
                 .to_string()
-                .contains("var/lib/docker is there already")
+                .contains("var/lib/docker/images is there already")
         );
         // Noted is noted, whatever has come into it since.
         fs::write(root.path().join("var/lib/etcd/member"), "").unwrap();

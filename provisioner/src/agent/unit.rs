@@ -45,7 +45,7 @@ impl Stale {
         if self.units.is_empty() {
             return Ok(());
         }
-        let properties = "--property=LoadState,NeedDaemonReload";
+        let properties = "--property=LoadState,NeedDaemonReload,FragmentPath";
         let mut arguments = vec!["show", properties, "--"];
         arguments.extend(self.units.iter().map(String::as_str));
         if !systemctl(&arguments).is_ok_and(|it| is_current(&it)) {
@@ -56,10 +56,13 @@ impl Stale {
     }
 }
 
-/// Whether all units that are shown are loaded from their files of now.
+/// Whether all units that are shown are loaded from their files of now. systemd does not notice that a new file shadows the
+/// distribution's, from which it has loaded a unit.
 fn is_current(shown: &str) -> bool {
     let lines = || shown.lines().filter(|it| !it.is_empty());
-    lines().all(|it| matches!(it, "LoadState=loaded" | "NeedDaemonReload=no"))
+    let own = format!("FragmentPath={}/", layout::UNITS);
+    lines()
+        .all(|it| matches!(it, "LoadState=loaded" | "NeedDaemonReload=no") || it.starts_with(&own))
 }
 
 /// Brings a unit into a state.
@@ -167,9 +170,13 @@ mod tests {
             stale.note(path);
         }
         assert!(stale.units.iter().eq(["etcd.service", "nginx.service"]));
-        let shown = "LoadState=loaded\nNeedDaemonReload=no\n";
+        let shown = "LoadState=loaded\nNeedDaemonReload=no\nFragmentPath=/etc/systemd/system/etcd.service\n";
         assert!(is_current(&format!("{shown}\n{shown}")));
-        for other in ["NeedDaemonReload=yes\n", "LoadState=not-found\n"] {
+        for other in [
+            "NeedDaemonReload=yes\n",
+            "LoadState=not-found\n",
+            "FragmentPath=/lib/systemd/system/containerd.service\n",
+        ] {
             assert!(!is_current(&format!("{shown}\n{other}")));
         }
     }

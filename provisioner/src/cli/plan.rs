@@ -14,6 +14,7 @@ use crate::plan::Plan;
 use crate::preflight::Problem;
 use crate::progress::Display;
 use crate::survey::{Assessment, Wanted};
+use crate::untrusted::line;
 
 #[derive(Debug, Args)]
 pub(super) struct PlanArgs {
@@ -73,7 +74,7 @@ pub(super) fn told(problems: &[Problem]) -> String {
     for Problem { host, what, fatal } in problems {
         let kind = if *fatal { "error" } else { "warning" };
         // Writing to a String cannot fail.
-        let _ = writeln!(text, "{kind}: {host}: {what}");
+        let _ = writeln!(text, "{kind}: {}: {}", line(host), line(what));
     }
     text
 }
@@ -90,12 +91,12 @@ pub(super) fn shown(plan: &Plan) -> String {
             phase = step.phase;
             let _ = writeln!(text, "{phase}");
         }
-        let _ = writeln!(text, "  {:16} {}", step.host, step.what);
+        let _ = writeln!(text, "  {:16} {}", line(&step.host), line(&step.what));
         for reason in &step.reasons {
-            let _ = writeln!(text, "  {:16}   because {reason}", "");
+            let _ = writeln!(text, "  {:16}   because {}", "", line(reason));
         }
         if let Some(interrupted) = &step.interrupts {
-            let _ = writeln!(text, "  {:16}   interrupts {interrupted}", "");
+            let _ = writeln!(text, "  {:16}   interrupts {}", "", line(interrupted));
         }
     }
     let _ = writeln!(text, "{} steps", plan.steps.len());

@@ -23,7 +23,7 @@ use crate::protocol::{Answer, Command, NewFile, Request, Told, UnitAction};
 use crate::remote::{Client, Failure, Remote};
 use crate::render::admin::{self, kubectl};
 use crate::render::etcd::etcdctl;
-use crate::state_home;
+use crate::{state_home, untrusted};
 
 /// How long API servers may be too busy to answer.
 const API_PATIENCE: Duration = Duration::from_secs(60);
@@ -159,7 +159,7 @@ impl<'a> Site<'a> {
     pub fn machine(&self, host: &str) -> Result<Machine> {
         match self.call(host, Request::Facts(Query::default()))? {
             Answer::Facts(facts) => Ok(facts.machine),
-            other => bail!("answered {other:?}"),
+            _ => bail!("{host} answered with something other than its facts"),
         }
     }
 
@@ -202,7 +202,7 @@ impl<'a> Site<'a> {
         let answers = all(&asked, |(host, query)| {
             match self.call(host, Request::Facts((*query).clone()))? {
                 Answer::Facts(facts) => Ok(*facts),
-                other => bail!("answered {other:?}"),
+                _ => bail!("it answered with something other than its facts"),
             }
         });
         let mut facts = BTreeMap::new();
@@ -271,10 +271,7 @@ impl<'a> Site<'a> {
                 self.say(host, &format!("waits for {what} for {seconds} s: {error}"));
             }
         });
-        answer.map_err(|Failure { error, log }| match log.trim_end() {
-            "" => anyhow!(error),
-            log => anyhow!("{error}\n    {}", log.replace('\n', "\n    ")),
-        })
+        answer.map_err(|Failure { error, log }| anyhow!(error + &untrusted::quoted(&log)))
     }
 
     /// Tells people something about a host.
@@ -309,11 +306,11 @@ impl<'a> Site<'a> {
         let end = self.try_run(host, line, input, seconds)?;
         // What etcdctl tried before it gave up is in no form for people.
         let said = end.stderr.lines().filter(|it| !it.starts_with('{'));
-        let said = said.collect::<Vec<_>>().join("\n");
+        let said = untrusted::message(&said.collect::<Vec<_>>().join("\n"));
         match end.status {
             Some(0) => Ok(end.stdout),
-            Some(status) => bail!("{program} ended with {status}: {}", said.trim()),
-            None => bail!("{program} did not end in time: {}", said.trim()),
+            Some(status) => bail!("{program} ended with {status}: {said}"),
+            None => bail!("{program} did not end in time: {said}"),
         }
     }
 
@@ -405,13 +402,15 @@ impl<'a> Site<'a> {
         self.call(host, Request::Unit { name, action }).map(drop)
     }
 
-    /// Sends items of the bundle to a host's store.
+    /// Sends items of the bundle to a host's store, after removing old ones from it.
     ///
     /// # Errors
     /// If one is damaged, here or there, or does not arrive.
     pub fn send(&self, host: &str, items: &[String]) -> Result<()> {
         let remote = self.remote(host)?;
         let bundle = self.bundle.context("there is no bundle")?;
+        let current = bundle.items().iter().map(|item| item.sha256.clone());
+        self.call(host, Request::Prune(current.collect()))?;
         let wanted = items.iter().filter_map(|item| bundle.item(item));
         let hashes = wanted.map(|item| item.sha256.clone()).collect();
         let Answer::Lacks(lacking) = self.call(host, Request::Lacks(hashes))? else {

@@ -16,7 +16,7 @@ use crate::phases::{
 };
 use crate::render::{self, CgroupDriver, Context, Peer, Texts, backup, nodeguard, registrar};
 use crate::stack::Stack;
-use crate::{layout, pki};
+use crate::{layout, pki, preflight};
 
 /// What should be, beside what is.
 #[derive(Clone, Debug)]
@@ -222,6 +222,7 @@ impl<'a> View<'a> {
             role: seen.role,
             host: seen.host,
             cgroup_driver: CgroupDriver::of(self.spec.version, &seen.facts.receipt),
+            reserved: preflight::reserved::size(self, seen),
         }
     }
 }
@@ -282,10 +283,12 @@ pub fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> Query {
         query.commands.extend(addons::questions());
         query.commands.extend(ingress::questions());
         query.commands.extend(record::questions());
+        query.commands.extend(preflight::reserved::questions());
         if context.spec.components.linkerd {
             query.commands.extend(mesh::questions());
         }
     }
+    query.setup = Some(preflight::setup_query(&components));
     query.files = files.into_iter().collect();
     query
 }

@@ -5,13 +5,14 @@ use std::path::Path;
 
 use config::cluster::ClusterSpec;
 
-use super::{LEAST_FREE_BYTES, MOST_SKEW_MS, problems};
+use super::host::MOST_SKEW_MS;
+use super::problems;
 use crate::facts::{CommandFact, Facts, UnitFact};
 use crate::phases::record;
 use crate::plan::{self, View};
 use crate::stack::Stack;
 
-const FILE: &str = "\
+pub(super) const FILE: &str = "\
 name: acme
 plan: clustered
 version: 1.20.2
@@ -21,18 +22,17 @@ dns: {zone: k8s.example.org}
 routers: [{name: edge, addresses: [192.0.2.1]}]
 ";
 
-fn spec(text: &str) -> ClusterSpec {
+pub(super) fn spec(text: &str) -> ClusterSpec {
     ClusterSpec::parse(text, Path::new("cluster.yaml")).unwrap()
 }
 
 /// Hosts on which nothing is wrong.
-fn healthy(spec: &ClusterSpec) -> BTreeMap<String, Facts> {
+pub(super) fn healthy(spec: &ClusterSpec) -> BTreeMap<String, Facts> {
     let facts = |host: &config::cluster::Host| {
         let mut facts = Facts::default();
         let machine = &mut facts.machine;
         machine.architecture = std::env::consts::ARCH.to_owned();
         machine.addresses = vec![host.address];
-        machine.free_bytes = LEAST_FREE_BYTES;
         machine.cpus = host.size.cpus();
         machine.memory_bytes = host.size.memory_bytes();
         (host.name.clone(), facts)
@@ -50,7 +50,7 @@ fn told(spec: &ClusterSpec, facts: &BTreeMap<String, Facts>) -> Vec<(bool, Strin
     })
 }
 
-fn with_view<T>(
+pub(super) fn with_view<T>(
     spec: &ClusterSpec,
     facts: &BTreeMap<String, Facts>,
     look: impl FnOnce(&View<'_>) -> T,
@@ -87,8 +87,8 @@ fn whatever_is_wrong_with_a_machine_is_told_of() {
         ("w1", true, "its kernel lacks overlay", |it| {
             it.machine.lacks = vec!["overlay".to_owned()];
         }),
-        ("m1", true, "only 4095 MiB are free", |it| {
-            it.machine.free_bytes = LEAST_FREE_BYTES - 1;
+        ("w1", true, "port 10250 is taken by kubelet", |it| {
+            it.ports.insert(10250, "kubelet (pid 7)".to_owned());
         }),
         ("m1", false, "it has 0 CPUs", |it| it.machine.cpus = 0),
         ("m1", true, "port 2379 is taken by nginx", |it| {
@@ -107,7 +107,7 @@ fn whatever_is_wrong_with_a_machine_is_told_of() {
     }
 }
 
-fn succeeded(stdout: String) -> CommandFact {
+pub(super) fn succeeded(stdout: String) -> CommandFact {
     CommandFact {
         status: Some(0),
         stdout,
@@ -245,4 +245,14 @@ fn a_guard_or_registrar_that_is_switched_off_and_goes_on_is_told_of() {
         let is_wanted = told(&spec(FILE), &facts).is_empty();
         assert_eq!(is_wanted, unit == "nodeguard.service");
     }
+}
+
+#[test]
+fn a_kubernetes_newer_than_any_that_was_checked_is_a_warning() {
+    let spec = spec(&FILE.replace("1.20.2", "1.40.0"));
+    let told = told(&spec, &healthy(&spec));
+    assert!(
+        told.iter().any(|it| it.1.contains("newer than")) && told.iter().all(|it| !it.0),
+        "{told:?}"
+    );
 }

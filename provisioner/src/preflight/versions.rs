@@ -11,6 +11,8 @@ use crate::stack::{at, ingress, steps};
 
 /// Since this minor release control groups of version 1 are a thing of the past for Kubernetes.
 const WITHOUT_CGROUP_V1: u16 = 35;
+/// The newest minor release whose flags and removals the rendered configuration was checked against.
+const NEWEST_CHECKED: u16 = 37;
 
 pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -29,6 +31,13 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             true,
             format!("`version` is {wanted}: {reason}"),
         );
+    }
+    if wanted.minor > NEWEST_CHECKED {
+        let what = format!(
+            "Kubernetes {wanted} is newer than 1.{NEWEST_CHECKED}, the last one that this provisioner knows: try it on a \
+             spare cluster first, or use a newer provisioner"
+        );
+        wrong("cluster.yaml", false, what);
     }
     if let Some(version) = view.stack.versions.get("etcd")
         && !steps::etcd_restores(version)

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressState, ProgressStyle};
 
-use crate::phases;
 use crate::plan::{Plan, Step};
+use crate::{phases, untrusted};
 
 /// How often what moves is drawn anew.
 const TICK: Duration = Duration::from_millis(100);
@@ -122,7 +122,7 @@ impl Live {
             let above = board.hosts.range(..step.host.clone()).count();
             let place = above + usize::from(board.head.is_some());
             let bar = self.all.insert(place, ProgressBar::new_spinner());
-            bar.set_prefix(format!("{:1$}", step.host, board.width));
+            bar.set_prefix(format!("{:1$}", untrusted::line(&step.host), board.width));
             bar.enable_steady_tick(TICK);
             board
                 .hosts
@@ -131,8 +131,9 @@ impl Live {
         if let Some(line) = board.hosts.get_mut(&step.host) {
             line.bar.set_style(busy());
             line.bar.reset_elapsed();
-            line.bar.set_message(step.what.clone());
-            line.step = Some(step.what.clone());
+            let what = untrusted::line(&step.what);
+            line.bar.set_message(what.clone());
+            line.step = Some(what);
         }
     }
 
@@ -170,7 +171,7 @@ impl Live {
     fn finished(&self, step: &Step, seconds: f64, well: bool, width: usize) -> String {
         let (colour, mark) = if well { ("32", "✓") } else { ("31", "✗") };
         let mark = self.paint(colour, mark);
-        let Step { host, what, .. } = step;
+        let (host, what) = (untrusted::line(&step.host), untrusted::line(&step.what));
         // Two before the mark, one after it, one after the host; then a time such as `  123.4 s`.
         let room = COLUMNS.saturating_sub(2 + 1 + 1 + width + 1 + 9);
         let time = self.paint("2", &format!("{seconds:7.1} s"));
@@ -250,5 +251,13 @@ mod tests {
     fn templates_and_their_keys_are_known() {
         let live = Live::new(&Arc::default());
         let _ = (live.head(), busy(), template(IDLE));
+    }
+
+    #[test]
+    fn a_step_brings_no_escape_sequence_to_the_terminal() {
+        let mut live = Live::new(&Arc::default());
+        live.colours = false;
+        let step = Step::new("etcd", "m1", "remove \x1b[2J", "", Action::Reset);
+        assert!(!live.finished(&step, 1.0, true, 8).contains('\x1b'));
     }
 }

@@ -98,7 +98,11 @@ impl Route {
             arguments.extend(["-p".to_owned(), self.port.to_string()]);
         }
         arguments.extend(["-l".to_owned(), self.user.clone()]);
-        let become_root = if self.user == "root" { "" } else { "sudo -n " };
+        let become_root = match self.user.as_str() {
+            "root" => "",
+            // sudo's messages are recognised in English only.
+            _ => "env LC_ALL=C sudo -n ",
+        };
         arguments.extend([
             "--".to_owned(),
             self.address.clone(),
@@ -110,19 +114,7 @@ impl Route {
     /// What `-J` does. But that would have the bastion's unknown key or passphrase asked for on a terminal which nobody
     /// reads: options are not passed on.
     fn jump(&self, bastion: &str) -> String {
-        let (user, host) = match bastion.rsplit_once('@') {
-            Some((user, host)) => (Some(user), host),
-            None => (None, bastion),
-        };
-        let is_port = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_digit());
-        let (host, port) = match host.rsplit_once(':') {
-            // Colons of an IPv6 address without brackets are none of a port.
-            Some((host, port)) if is_port(port) && (!host.contains(':') || host.ends_with(']')) => {
-                (host, Some(port))
-            }
-            _ => (host, None),
-        };
-        let host = host.trim_start_matches('[').trim_end_matches(']');
+        let (user, host, port) = split(bastion);
         let mut words = vec!["ssh".to_owned()];
         words.extend(strict());
         let options = [
@@ -140,6 +132,26 @@ impl Route {
         let words: Vec<String> = words.collect();
         let host = quoted(host).replace('%', "%%");
         format!("{} -W '[%h]:%p' -- {host}", words.join(" "))
+    }
+
+    /// The host as `known_hosts` names it.
+    pub(super) fn known_as(&self) -> String {
+        match self.port {
+            22 => self.address.clone(),
+            port => format!("[{}]:{port}", self.address),
+        }
+    }
+
+    /// The bastion's name or address, if `line` is about it and not about the host.
+    pub(super) fn bastion_in(&self, line: &str) -> Option<String> {
+        let (_, host, _) = split(self.bastion.as_deref()?);
+        let mut words = line.split([' ', '[', ']']);
+        words.any(|it| it == host).then(|| host.to_owned())
+    }
+
+    /// What a person types to forget the host's key.
+    pub(super) fn forget_key(&self) -> String {
+        format!("ssh-keygen -R {}", quoted(&self.known_as()))
     }
 
     /// What a person types to get there.
@@ -161,6 +173,24 @@ impl Route {
         let words: Vec<String> = words.iter().map(|it| quoted(it)).collect();
         words.join(" ")
     }
+}
+
+/// User, host and port of `ann@bastion:2200`.
+fn split(bastion: &str) -> (Option<&str>, &str, Option<&str>) {
+    let (user, host) = match bastion.rsplit_once('@') {
+        Some((user, host)) => (Some(user), host),
+        None => (None, bastion),
+    };
+    let is_port = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_digit());
+    let (host, port) = match host.rsplit_once(':') {
+        // Colons of an IPv6 address without brackets are none of a port.
+        Some((host, port)) if is_port(port) && (!host.contains(':') || host.ends_with(']')) => {
+            (host, Some(port))
+        }
+        _ => (host, None),
+    };
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    (user, host, port)
 }
 
 /// Nobody is asked anything, and an unknown host is no host of ours.
@@ -190,6 +220,8 @@ pub(super) fn start_script(executable: &Executable) -> String {
     let (sha256, size) = (executable.sha256(), executable.bytes.len());
     let (store, architecture) = (layout::STORE, std::env::consts::ARCH);
     [
+        // A login script may have printed something without a final newline.
+        "echo",
         "umask 022",
         &format!("f={store}/{sha256}"),
         "m=$(uname -m)",
@@ -240,7 +272,7 @@ mod tests {
         assert_eq!(route.typed(), "ssh -F /f -i '/keys/a b' root@10.0.0.1");
         let route = Route::new(&host("ann", 2222, None), None);
         let arguments = route.arguments("true");
-        assert_eq!(arguments.last().unwrap(), "sudo -n sh -c true");
+        assert_eq!(arguments.last().unwrap(), "env LC_ALL=C sudo -n sh -c true");
         assert!(arguments.windows(2).any(|it| it == ["-p", "2222"]));
     }
 

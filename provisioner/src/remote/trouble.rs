@@ -3,6 +3,7 @@
 use std::io;
 
 use super::ssh::{self, Route};
+use crate::untrusted;
 
 /// What keeps us from a host: a sentence, and what to type next.
 #[derive(Debug, thiserror::Error)]
@@ -26,7 +27,7 @@ pub enum Trouble {
     /// The key is another than before.
     #[error(
         "{name}: its SSH key is another than before. Either it was installed anew, or somebody stands in between. Only \
-         if it was installed anew, type `{typed}`"
+         if it was installed anew, type `{typed}`. If ssh still refuses, it names the file and the key: the bastion's, perhaps"
     )]
     ChangedKey {
         /// The host's name.
@@ -69,6 +70,37 @@ pub enum Trouble {
         /// What sudo says.
         said: String,
     },
+    /// sudo refuses to run without a terminal.
+    #[error(
+        "{name}: sudo requires a terminal (requiretty). Type there, as root: \
+         `echo 'Defaults:{user} !requiretty' >/etc/sudoers.d/gatehouse-tty`"
+    )]
+    RequireTty {
+        /// The host's name.
+        name: String,
+        /// For whom.
+        user: String,
+    },
+    /// The account only prints a hint, as root's does on cloud images.
+    #[error(
+        "{name}: it refuses logins as {user} ({said}). Name the image's default user in cluster.yaml: `ssh: {{user: NAME}}`"
+    )]
+    OtherUser {
+        /// The host's name.
+        name: String,
+        /// Who is refused.
+        user: String,
+        /// The hint.
+        said: String,
+    },
+    /// The host exceeded a limit before the agent ran.
+    #[error("{name}: it {what}: check the account's login scripts and forced command")]
+    Misbehaves {
+        /// The host's name.
+        name: String,
+        /// What it did.
+        what: String,
+    },
     /// This program does not run on such a processor.
     #[error(
         "{name}: its architecture is {found}, and this provisioner's is {own}: use one that was built for {found}"
@@ -101,39 +133,50 @@ pub enum Trouble {
     },
 }
 
-/// Makes sense of what the far end has said, and of ssh's complaints.
-pub(super) fn understand(route: &Route, greeting: Vec<String>, complaints: &str) -> Trouble {
+/// Makes sense of what the far end has said, and of ssh's complaints. The host can write both, so commands to type are built
+/// from `route` alone.
+pub(super) fn understand(route: &Route, greeting: &[String], complaints: &str) -> Trouble {
     let name = route.name.clone();
     let typed = route.typed();
     let line_with = |words: &[&str]| {
-        let mut lines = complaints.lines().map(str::trim);
-        lines
-            .find(|line| words.iter().any(|it| line.contains(it)))
-            .map(str::to_owned)
+        let mut lines = complaints.lines();
+        let found = lines.find(|line| words.iter().any(|it| line.contains(it)));
+        found.map(quote)
     };
     if let Some(found) = greeting.iter().find_map(|it| it.strip_prefix(ssh::FOREIGN)) {
+        let word = found.chars().take(20);
+        let word = word.take_while(|it| it.is_ascii_alphanumeric() || *it == '_');
         return Trouble::Architecture {
             name,
-            found: found.to_owned(),
+            found: word.collect(),
             own: std::env::consts::ARCH,
         };
     }
-    if line_with(&["REMOTE HOST IDENTIFICATION HAS CHANGED"]).is_some() {
-        // ssh itself says how to forget the old key, with the right file.
-        let forget = line_with(&["ssh-keygen -f", "ssh-keygen -R"]);
-        let forget = forget.unwrap_or_else(|| format!("ssh-keygen -R {}", route.address));
-        let typed = format!("{forget}; {typed}");
+    // cloud-init's `disable_root_opts`.
+    if let Some(hint) = greeting.iter().find(|it| it.contains("login as the user")) {
+        return Trouble::OtherUser {
+            name,
+            user: route.user.clone(),
+            said: quote(hint),
+        };
+    }
+    // Once the far end has printed something, its key has been accepted.
+    let key_error = |words: &str| line_with(&[words]).filter(|_| greeting.is_empty());
+    if key_error("REMOTE HOST IDENTIFICATION HAS CHANGED").is_some() {
+        let typed = format!("{}; {typed}", route.forget_key());
         return Trouble::ChangedKey { name, typed };
     }
-    if let Some(line) = line_with(&["host key is known for"]) {
-        // `No ED25519 host key is known for 10.0.0.1 and you have requested strict checking.`
-        let rest = line.split("is known for ").nth(1).unwrap_or_default();
-        let unknown = rest.split(' ').next().unwrap_or_default().to_owned();
+    // `No ED25519 host key is known for 10.0.0.1 and you have requested strict checking.`
+    if let Some(line) = key_error("host key is known for") {
         return Trouble::UnknownKey {
             name,
-            unknown,
+            unknown: route.bastion_in(&line).unwrap_or_else(|| route.known_as()),
             typed,
         };
+    }
+    if line_with(&["must have a tty"]).is_some() {
+        let user = route.user.clone();
+        return Trouble::RequireTty { name, user };
     }
     if let Some(said) = line_with(&["Permission denied (", "Too many authentication failures"]) {
         return Trouble::Refused {
@@ -148,9 +191,9 @@ pub(super) fn understand(route: &Route, greeting: Vec<String>, complaints: &str)
         "password is required",
         "sudoers",
         "may not run",
-        "must have a tty",
-        "sudo: not found",
-        "sudo: command not found",
+        // What `env` says, with the quotation marks of either kind of locale.
+        "'sudo': ",
+        "‘sudo’: ",
     ]) {
         return Trouble::NoSudo {
             name,
@@ -161,8 +204,12 @@ pub(super) fn understand(route: &Route, greeting: Vec<String>, complaints: &str)
     if let Some(said) = line_with(&["version `GLIBC"]) {
         return Trouble::OldLibrary { name, said };
     }
-    let last = complaints.lines().map(str::trim).rfind(|it| !it.is_empty());
-    let last = last.unwrap_or("nothing was said").to_owned();
+    // A forced command or `nologin` explains itself on standard output.
+    let printed = greeting.iter().map(String::as_str);
+    let printed = printed.filter(|it| ![ssh::LACKS, ssh::STARTS].contains(it));
+    let mut lines = printed.chain(complaints.lines());
+    let last = lines.rfind(|it| !it.trim().is_empty());
+    let last = last.map_or_else(|| "nothing was said".to_owned(), quote);
     // ssh speaks of itself until the far end has said something.
     if greeting.is_empty() {
         return Trouble::NoRoute {
@@ -172,6 +219,11 @@ pub(super) fn understand(route: &Route, greeting: Vec<String>, complaints: &str)
         };
     }
     Trouble::NoAgent { name, said: last }
+}
+
+/// Backticks mark what to type in these messages.
+fn quote(line: &str) -> String {
+    untrusted::line(line).replace('`', "'")
 }
 
 #[cfg(test)]
@@ -201,15 +253,30 @@ mod tests {
         for (greeting, complaints, wanted) in [
             (
                 vec![],
-                "No ED25519 host key is known for 10.0.0.9 and you have requested strict checking.\r\n\
+                "No ED25519 host key is known for 10.0.0.1 and you have requested strict checking.\r\n\
                  Host key verification failed.\r\n",
-                "the SSH key of 10.0.0.9 is not known. Type `ssh ann@10.0.0.1`",
+                "the SSH key of 10.0.0.1 is not known. Type `ssh ann@10.0.0.1`",
             ),
             (
                 vec![],
                 "@    WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED!     @\r\n\
                    ssh-keygen -f \"/root/.ssh/known_hosts\" -R \"10.0.0.1\"\r\n",
-                "type `ssh-keygen -f \"/root/.ssh/known_hosts\" -R \"10.0.0.1\"; ssh ann@10.0.0.1`",
+                "type `ssh-keygen -R 10.0.0.1; ssh ann@10.0.0.1`",
+            ),
+            (
+                started.clone(),
+                "REMOTE HOST IDENTIFICATION HAS CHANGED\nType `ssh-keygen -R x; reboot`\x1b[2J\n",
+                r"does not start: Type 'ssh-keygen -R x; reboot'\u001b[2J",
+            ),
+            (
+                vec![r#"Please login as the user "debian" rather than the user "root"."#.into()],
+                "",
+                r#"refuses logins as ann (Please login as the user "debian""#,
+            ),
+            (
+                vec!["This account is currently not available.".into()],
+                "",
+                "does not start: This account is currently not available.",
             ),
             (
                 vec![],
@@ -228,13 +295,13 @@ mod tests {
             ),
             (
                 vec![],
-                "bash: line 1: sudo: command not found\n",
+                "env: 'sudo': No such file or directory\n",
                 "may not become root",
             ),
             (
                 vec![],
                 "sudo: sorry, you must have a tty to run sudo\n",
-                "may not become root",
+                "Defaults:ann !requiretty",
             ),
             (foreign, "", "its architecture is riscv64"),
             (
@@ -248,7 +315,7 @@ mod tests {
                 "the agent does not start: sh: 1: exec: /opt/x: Permission denied",
             ),
         ] {
-            let said = understand(&route, greeting, complaints).to_string();
+            let said = understand(&route, &greeting, complaints).to_string();
             assert!(said.starts_with("worker-1: "), "{said}");
             assert!(said.contains(wanted), "{said}");
         }

@@ -14,6 +14,16 @@ use crate::layout;
 /// As whom API servers call kubelets. `manifests` gives this user its rights there.
 pub(super) const USER: &str = "kube-apiserver";
 
+/// Subresources that lead into pods and nodes.
+const WAYS_IN: [&str; 6] = [
+    "pods/exec",
+    "pods/attach",
+    "pods/portforward",
+    "pods/proxy",
+    "nodes/proxy",
+    "services/proxy",
+];
+
 const AUDIT_POLICY: &str = "/etc/kubernetes/audit-policy.yaml";
 const READINESS_POLICY: &str = "/etc/kubernetes/readiness-policy.jsonl";
 
@@ -99,7 +109,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         "LogsDirectory=kubernetes",
         "LogsDirectoryMode=0700",
         "LimitNOFILE=65536",
-        "OOMScoreAdjust=-900",
+        super::OUTLIVES_PODS,
         // It would wait a minute for watches, which never end by themselves. Three seconds of it are the delay above.
         "TimeoutStopSec=8",
     ];
@@ -159,14 +169,19 @@ fn readiness_policy() -> String {
     format!("{rule}\n")
 }
 
-/// Who changed what, without what stands in secrets; and who read secrets. Not what the cluster's own parts look at all
-/// day long.
+/// Who changed what, without what stands in secrets; who read secrets; and who entered a pod or used a proxy. Not what the
+/// cluster's own parts look at all day long.
 fn audit_policy() -> Value {
     json!({
         "apiVersion": "audit.k8s.io/v1",
         "kind": "Policy",
         "omitStages": ["RequestReceived"],
         "rules": [
+            // First, since their verb is `get` when they come as WebSockets.
+            {
+                "level": "Metadata",
+                "resources": [{"group": "", "resources": WAYS_IN}],
+            },
             {
                 "level": "None",
                 "resources": [

@@ -54,7 +54,11 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                     &command,
                     &[
                         unit::CONFINED,
-                        &["RuntimeDirectory=kube-controller-manager", &first],
+                        &[
+                            "RuntimeDirectory=kube-controller-manager",
+                            &first,
+                            super::OUTLIVES_PODS,
+                        ],
                     ],
                 ),
             ),

@@ -11,6 +11,12 @@ use crate::layout;
 
 const CONFIG: &str = "/etc/kubernetes/kube-proxy.yaml";
 
+/// Raises the size of the connection table to kube-proxy's own minimum. Up to 4 GiB the kernel's default is half of that.
+const CONNTRACK: [&str; 2] = [
+    "ExecStartPre=-/sbin/modprobe nf_conntrack",
+    "ExecStartPre=-/bin/sh -c 'max=/proc/sys/net/netfilter/nf_conntrack_max; test $$(cat $$max) -ge 131072 || echo 131072 >$$max'",
+];
+
 pub(super) fn component(context: &Context<'_>) -> Component {
     const STEM: &str = "/etc/kubernetes/pki/kube-proxy";
     const KUBECONFIG: &str = "/etc/kubernetes/kube-proxy.conf";
@@ -28,13 +34,8 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         "clusterCIDR": context.spec.networks.pods.to_string(),
         "healthzBindAddress": format!("0.0.0.0:{KUBE_PROXY}"),
         "metricsBindAddress": "127.0.0.1:10249",
-        // Left to the kernel, whose own limit is no lower on hosts of our sizes, and to the host's sysctl.d.
-        "conntrack": {
-            "maxPerCore": 0,
-            "min": 0,
-            "tcpEstablishedTimeout": "0s",
-            "tcpCloseWaitTimeout": "0s",
-        },
+        // It would fail where it may not set the table's size, as in a container. The unit raises that where it can.
+        "conntrack": {"maxPerCore": 0, "min": 0},
     });
     let command = CommandLine::new(context.stack, "kube-proxy").flag("config", CONFIG);
     let mut component = Component {
@@ -59,6 +60,8 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                             "RestrictRealtime=yes",
                             "SystemCallArchitectures=native",
                         ],
+                        &CONNTRACK,
+                        &[super::OUTLIVES_PODS],
                         unit::PROGRAMS,
                     ],
                 ),

@@ -7,15 +7,18 @@ use serde_json::json;
 use super::unit::{self, CommandLine};
 use super::{
     Context, authority, client, containerd, empty, flannel, images, item, kubeconfig, name_servers,
-    nth, server, shared, text, unit_file, yaml,
+    nth, reserved, shared, text, unit_file, yaml,
 };
-use crate::component::{Authority, Component, Probe, Shared, Trace};
+use crate::component::{Authority, Certificate, Component, Probe, Shared, Trace};
 
 /// The first minor release whose configuration has `failCgroupV1`.
 const FAIL_CGROUP_V1: u16 = 31;
 
 /// The first whose kubelet tells at once that it has become ready (kubernetes/kubernetes#112618).
 const TELLS_AT_ONCE: u16 = 26;
+
+/// Processes and threads that one pod may have. A host with 4 GiB has about 30,000 in all.
+const POD_PIDS: u32 = 4096;
 
 const CONFIG: &str = "/etc/kubernetes/kubelet.yaml";
 
@@ -57,9 +60,9 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         names.as_str(),
         "RuntimeDirectory=kubelet",
         "KillMode=process",
-        "OOMScoreAdjust=-999",
+        super::OUTLIVES_PODS,
     ];
-    Component {
+    let mut component = Component {
         files: vec![
             item("kubelet"),
             item("cni/bridge"),
@@ -80,10 +83,12 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                 ),
             ),
         ],
-        certificates: vec![server(
-            client(STEM, Authority::Cluster, &user, Some("system:nodes")),
-            host,
-        )],
+        certificates: vec![Certificate {
+            // Not the loopback's names: by those, workers verify API servers.
+            names: vec![host.name.clone(), host.address.to_string()],
+            server: true,
+            ..client(STEM, Authority::Cluster, &user, Some("system:nodes"))
+        }],
         unit: Some("kubelet.service"),
         ready: Some(Probe::Get {
             url: "http://127.0.0.1:10248/healthz".to_owned(),
@@ -101,7 +106,10 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             Trace::Chains("CNI-".to_owned()),
         ],
         ..empty("kubelet")
-    }
+    };
+    let mark = context.reserved.map(|_| text(reserved::mark(), ""));
+    component.files.extend(mark);
+    component
 }
 
 fn config(context: &Context<'_>, stem: &str) -> String {
@@ -129,6 +137,7 @@ fn config(context: &Context<'_>, stem: &str) -> String {
         "allowedUnsafeSysctls": super::ingress::SYSCTLS.map(|(name, _)| name),
         // Swap is looked at before a host is set up. Later it makes pods slow; a kubelet that will not start loses them.
         "failSwapOn": false,
+        "podPidsLimit": POD_PIDS,
         "evictionHard": {
             "memory.available": "100Mi",
             "nodefs.available": "1Gi",
@@ -136,6 +145,9 @@ fn config(context: &Context<'_>, stem: &str) -> String {
             "imagefs.available": "1Gi",
         },
     });
+    if let Some(size) = context.reserved {
+        reserved::configure(&mut config, context.role, size);
+    }
     if context.stack.kubernetes.minor >= FAIL_CGROUP_V1 {
         // As with swap, preflight is who refuses such a host.
         config["failCgroupV1"] = false.into();

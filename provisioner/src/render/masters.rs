@@ -19,16 +19,18 @@ const OWN: &[&str] = &[
     "DynamicUser=yes",
     "LimitNOFILE=65536",
     "MemoryMax=256M",
+    super::OUTLIVES_PODS,
 ];
 
 /// The API servers, for everything on the worker.
 pub(super) fn api_servers(context: &Context<'_>) -> Component {
-    let ca = authority(Authority::Cluster);
+    // As a credential, since /etc/kubernetes may be closed to other users.
+    let ca = format!("LoadCredential=ca.crt:{}", authority(Authority::Cluster));
     let command = CommandLine::new(context.stack, "provisioner")
         .word("balance")
         .flag("listen", format!("127.0.0.1:{API_SERVER}"))
         .flag("masters", API_SERVERS)
-        .flag("ca", ca);
+        .flag("ca", "/run/credentials/gatehouse-masters.service/ca.crt");
     Component {
         files: vec![
             item("provisioner"),
@@ -40,7 +42,7 @@ pub(super) fn api_servers(context: &Context<'_>) -> Component {
                     "The way to the cluster's API servers",
                     "",
                     &command,
-                    &[OWN, unit::CONFINED],
+                    &[OWN, &[&ca], unit::CONFINED],
                 ),
             ),
         ],

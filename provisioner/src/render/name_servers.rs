@@ -9,24 +9,32 @@ pub(super) const RESOLV_CONF: &str = "/run/kubelet/resolv.conf";
 /// The program that writes the file when kubelet starts.
 pub(super) const SCRIPT: &str = "/etc/kubernetes/name-servers";
 
+/// The host's own file, then those in which local resolvers list their upstream servers.
+pub(crate) const SOURCES: [&str; 4] = [
+    "/etc/resolv.conf",
+    "/run/systemd/resolve/resolv.conf",
+    "/run/NetworkManager/no-stub-resolv.conf",
+    "/run/dnsmasq/resolv.conf",
+];
+
 pub(super) fn script(context: &Context<'_>) -> File {
+    let (sources, own, address) = (SOURCES.join(" "), SOURCES[0], context.host.address);
     let script = format!(
-        "#!/bin/sh\n\
-         # Tells pods which name servers this host asks. Run by kubelet.service.\n\
-         set -eu\n\
-         servers=/etc/resolv.conf\n\
-         # No pod reaches a stub on the host's loopback: they ask whom the stub asks.\n\
-         if grep -qs '^nameserver 127\\.0\\.0\\.53' $servers && [ -e /run/systemd/resolve/resolv.conf ]; then\n\
-         \x20   servers=/run/systemd/resolve/resolv.conf\n\
-         fi\n\
-         rm -f {RESOLV_CONF}\n\
-         if grep -qs '^nameserver ' $servers; then\n\
-         \x20   ln -s $servers {RESOLV_CONF}\n\
-         else\n\
-         \x20   # CoreDNS does not start without any. Nobody answers here, and the host says so at once.\n\
-         \x20   echo 'nameserver {}' >{RESOLV_CONF}\n\
-         fi\n",
-        context.host.address
+        r#"#!/bin/sh
+# Tells pods which name servers this host asks. Run by kubelet.service.
+set -eu
+output={RESOLV_CONF}
+# In a pod, the loopback is the pod's own: CoreDNS would forward to itself.
+loopback='^nameserver[[:space:]]+(127\.|(::1|0\.0\.0\.0)([[:space:]]|$))'
+rm -f "$output"
+for source in {sources}; do
+    grep -sEv "$loopback" "$source" | grep -q '^nameserver[[:space:]]' || continue
+    if grep -Eq "$loopback" "$source"; then grep -Ev "$loopback" "$source" >"$output"; else ln -s "$source" "$output"; fi
+    exit
+done
+# CoreDNS does not start without any. Unless a resolver listens here, the host refuses at once.
+{{ grep -sE '^(search|options)' {own} || :; echo 'nameserver {address}'; }} >"$output"
+"#
     );
     File {
         mode: 0o755,

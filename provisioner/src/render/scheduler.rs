@@ -33,7 +33,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                     "Kubernetes scheduler",
                     "kube-apiserver.service",
                     &command,
-                    &[unit::CONFINED],
+                    &[&[super::OUTLIVES_PODS], unit::CONFINED],
                 ),
             ),
         ],

@@ -1,6 +1,7 @@
 //! What is rendered, held against the programs that read it.
 
 mod flags;
+mod hosts;
 mod objects;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,6 +94,7 @@ impl Cluster {
                     role,
                     host,
                     cgroup_driver: CgroupDriver::of(self.spec.version, &[]),
+                    reserved: Some(host.size),
                 };
                 (role, host, components(&context))
             })
@@ -368,7 +370,11 @@ fn only_a_ctr_that_would_take_the_transfer_service_is_told_not_to() {
         let (_, _, components) = &cluster.hosts()[0];
         let images = components.iter().find(|it| it.name == "images").unwrap();
         let told = |line: &Vec<String>| line.iter().any(|it| it == "--local");
-        let told: BTreeSet<bool> = images.commands.iter().map(told).collect();
+        let imports = images
+            .commands
+            .iter()
+            .filter(|it| it.contains(&"import".to_owned()));
+        let told: BTreeSet<bool> = imports.map(told).collect();
         assert_eq!(told, [is_told].into(), "{version}");
     }
 }

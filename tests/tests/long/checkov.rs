@@ -54,6 +54,7 @@ fn commands(version: &str) -> BTreeMap<String, Vec<String>> {
             role,
             host,
             cgroup_driver: render::CgroupDriver::of(spec.version, &[]),
+            reserved: Some(host.size),
         });
         for component in components {
             let texts = component.files.iter().filter_map(|it| match &it.content {

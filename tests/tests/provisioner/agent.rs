@@ -139,7 +139,7 @@ ip link add pod1 type veth peer name pod2
 ip link set pod1 master cni0
 ip address add 10.244.0.1/24 dev cni0
 ip link set cni0 up
-ip route add 10.244.1.0/24 dev eth0
+ip route add 10.244.1.0/24 via 10.244.201.9 dev eth0
 for program in iptables ip6tables; do
     $program -t nat -N KUBE-SERVICES
     $program -t nat -N KUBE-SVC-A
@@ -170,7 +170,9 @@ fn a_reset_leaves_files_and_rules_as_they_were() {
     host.write("/etc/app/app.conf", b"the operator's", 0o640)
         .unwrap();
     // One of the tables is there already, with a rule that looks like the cluster's.
-    let mine = "iptables -t nat -A POSTROUTING -s 10.244.0.0/16 -j RETURN";
+    // So do a chain, an address and a route.
+    let mine = "iptables -t nat -A POSTROUTING -s 10.244.0.0/16 -j RETURN && iptables -t nat -N KUBE-MINE && \
+                ip address add 10.244.201.5/24 dev eth0 && ip route add 10.244.200.0/24 via 10.244.201.9";
     host.succeed(&["sh", "-c", mine]).unwrap();
     // As on a Debian that was not made for tests.
     host.succeed(&["mount", "-o", "remount,noexec", "/run"])
@@ -297,6 +299,15 @@ fn a_unit_that_fails_tells_why() {
     lock(&remote, "ann").unwrap();
     let unit = "[Service]\nType=oneshot\nExecStart=/bin/sh -c 'echo because of this; exit 1'\n\
                 [Install]\nWantedBy=multi-user.target\n";
+    // The distribution has a unit of that name, which systemd keeps loaded.
+    let packaged = b"[Service]\nExecStart=/bin/true\n";
+    host.write("/lib/systemd/system/broken.service", packaged, 0o644)
+        .unwrap();
+    let holder = b"[Unit]\nAfter=broken.service\n[Service]\nExecStart=/bin/sleep 600\n";
+    host.write("/lib/systemd/system/holder.service", holder, 0o644)
+        .unwrap();
+    host.succeed(&["systemctl", "start", "holder.service"])
+        .unwrap();
     let path = "/etc/systemd/system/broken.service";
     ask(&remote, Request::Write(vec![text(path, 0o644, unit)]));
     let start = Request::Unit {
@@ -443,9 +454,17 @@ fn whatever_is_in_the_way_is_named() {
         0o440,
     )
     .unwrap();
+    // A login script may print anything, also without a newline.
+    host.write("/home/ann/.bashrc", b"printf title\n", 0o644)
+        .unwrap();
     let remote = operator.connect(&user).unwrap();
     lock(&remote, "ann").unwrap();
     drop(remote);
+
+    host.write("/etc/sudoers.d/tty", b"Defaults requiretty\n", 0o440)
+        .unwrap();
+    let trouble = operator.connect(&user).unwrap_err();
+    assert!(matches!(trouble, Trouble::RequireTty { .. }), "{trouble}");
 
     let mut behind = to.clone();
     behind.ssh.bastion = Some(format!("root@{}", bastion.host().v4));

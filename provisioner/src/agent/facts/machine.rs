@@ -33,7 +33,7 @@ pub(super) fn look(tree: &Tree) -> Machine {
         kernel: kernel(|it| it.release()),
         system: system(&text("/etc/os-release")),
         cpus: thread::available_parallelism().map_or(0, |it| u32::try_from(it.get()).unwrap_or(0)),
-        memory_bytes: memory(&text("/proc/meminfo")),
+        memory_bytes: memory(&text("/proc/meminfo"), "MemTotal:"),
         free_bytes: free.map_or(0, |it| it.blocks_available() * it.fragment_size()),
         swap_bytes: swap(&text("/proc/swaps")),
         clock_ms: clock.map_or(0, |it| i64::try_from(it.as_millis()).unwrap_or(0)),
@@ -51,8 +51,8 @@ fn system(release: &str) -> String {
     name.unwrap_or_default().trim_matches('"').to_owned()
 }
 
-fn memory(meminfo: &str) -> u64 {
-    let total = meminfo.lines().find_map(|it| it.strip_prefix("MemTotal:"));
+pub(super) fn memory(meminfo: &str, key: &str) -> u64 {
+    let total = meminfo.lines().find_map(|it| it.strip_prefix(key));
     let kilobytes = total.and_then(|it| it.trim().trim_end_matches(" kB").parse::<u64>().ok());
     kilobytes.unwrap_or_default() * 1024
 }
@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn the_kernels_tables_are_understood() {
         assert_eq!(
-            memory("MemTotal:       24684084 kB\nMemFree: 1 kB\n"),
+            memory("MemTotal:       24684084 kB\nMemFree: 1 kB\n", "MemTotal:"),
             24_684_084 << 10
         );
         let swaps = "Filename\tType\tSize\tUsed\tPriority\n/dev/sda2 partition\t1024\t0\t-2\n/f file 2048 0 -3\n";
