@@ -92,7 +92,8 @@ Debian's cargo-web and rustc-web. Downloads are cached in ~/.cache/gatehouse (XD
                   Docker) and CoreDNS from conda-forge, and etcd and the container runtimes from Debian. Commands that need
                   one download it, once. conda-forge's builds are for x86; GATEHOUSE_KUBE_DIR, GATEHOUSE_KUBE_PREVIOUS_DIR and
                   GATEHOUSE_KUBE_DOCKER_DIR name directories with other binaries. GATEHOUSE_TEST_BUNDLE, an absolute path,
-                  runs the cluster tests against a bundle of your own.
+                  runs the cluster tests against a bundle of your own. The scenario takeover builds the first release from
+                  the history, once; GATEHOUSE_FIRST_RELEASE names a directory with its three programs instead.
 
   lint            rustfmt, no module that uses a higher one, shellcheck, cargo-deny (licences, bans, sources), and clippy
                   on every tier and bench with warnings refused. The advisory check is not part of it, because its

@@ -95,6 +95,7 @@ long_tier() {
     for name in $names; do
         case $name in
             changes) all="$all $CLUSTER kubernetes-previous" ;;
+            takeover) all="$all $CLUSTER first-release" ;;
             docker) all="$all edge hosts parts kubernetes-docker" ;;
             private_site) all="$all $CLUSTER docker-registry:docker-registry dnsmasq-base:dnsmasq" ;;
             official) all="$all $CLUSTER docker-registry:docker-registry" ;;
@@ -195,6 +196,7 @@ nextest() {
         GATEHOUSE_ROUTER="$programs/router" GATEHOUSE_NODEGUARD="$programs/nodeguard" \
         GATEHOUSE_PROVISIONER="$programs/provisioner" GATEHOUSE_NODEGUARD_NEXT="$target/other/debug/nodeguard" \
         GATEHOUSE_SCHEMATHESIS="$target/tools/schemathesis/bin/schemathesis" \
+        GATEHOUSE_FIRST_RELEASE="$(first_release)" \
         GATEHOUSE_CHECKOV="$target/tools/checkov/bin/checkov" \
         "$target/tools/bin/cargo-nextest" nextest run --locked ${repeat:+"$repeat"} \
         --config "target.'cfg(all())'.runner = ['$root/tests/host/isolated.sh']" --filterset "$@" || status=$?

@@ -85,6 +85,8 @@ pub struct Site {
     pub home: PathBuf,
     /// What clusters are installed from.
     pub bundle: PathBuf,
+    /// Another provisioner than the one under test, such as an earlier release's.
+    pub program: Option<PathBuf>,
 }
 
 impl Site {
@@ -111,6 +113,7 @@ impl Site {
             root: Root::get()?,
             home,
             bundle: bundle.to_owned(),
+            program: None,
         };
         for name in names {
             site.add_host(name)?;
@@ -292,7 +295,7 @@ impl Site {
     /// # Errors
     /// If it has not been built.
     pub fn provisioner(&self, arguments: &[&str]) -> Result<Tool> {
-        let program = program::binary("provisioner")?;
+        let program = self.binary()?;
         let program = program.to_str().context("a path that is no UTF-8")?;
         let mut tool = Tool::new(program).args(arguments);
         for (name, path) in self.environment() {
@@ -323,8 +326,13 @@ impl Site {
         clock.start("wrong-clock", command, Some(namespace), &self.home)
     }
 
+    fn binary(&self) -> Result<PathBuf> {
+        let other = self.program.clone();
+        other.map_or_else(|| program::binary("provisioner"), Ok)
+    }
+
     fn command(&self, arguments: &[&str]) -> Result<Command> {
-        let mut command = Command::new(program::binary("provisioner")?);
+        let mut command = Command::new(self.binary()?);
         command
             .args(arguments)
             .envs(self.environment())

@@ -21,6 +21,7 @@ mod repairs;
 mod restored;
 mod schemathesis;
 mod storm;
+mod takeover;
 mod verify;
 #[path = "../clusters/walkthrough.rs"]
 mod walkthrough;
