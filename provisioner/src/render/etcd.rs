@@ -135,8 +135,8 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         format!("ReadWritePaths=-{STATE}"),
         // etcd would fail too, but only after it has created an empty database.
         format!(
-            "ExecStartPre=/bin/sh -c '[ -n \"$$ETCD_INITIAL_CLUSTER\" ] || [ -d {WAL} ] || \
-             {{ echo \"{WAL} is missing: run provisioner apply to rejoin\"; exit 1; }}'"
+            "ExecStartPre=/bin/sh -c '[ -n \"$$ETCD_INITIAL_CLUSTER\" ] || ls {WAL}/*.wal >/dev/null || \
+             {{ echo \"the write-ahead log is missing: run provisioner apply to rejoin\"; exit 1; }}'"
         ),
         "LimitNOFILE=65536".to_owned(),
         "OOMScoreAdjust=-999".to_owned(),

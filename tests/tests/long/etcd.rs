@@ -47,7 +47,7 @@ fn the_founder_rejoins(site: &Site) {
     for master in MASTERS {
         shell(site, master, "systemctl stop etcd");
     }
-    let damage = "cd /var/lib/etcd; rm -r data/member/wal
+    let damage = "cd /var/lib/etcd; rm data/member/wal/*.wal; touch data/member/wal/0.tmp
         mkdir data.before-2020-01-01T00:00:00.000000Z data.before-2021-01-01T00:00:00.000000Z
         ! systemctl start etcd";
     shell(site, "m1", damage);

@@ -165,10 +165,11 @@ pub fn questions() -> BTreeMap<String, Vec<String>> {
             etcdctl(&["get", "--prefix", flannel::SUBNETS]),
         ),
         ("etcd-environment", environment.map(str::to_owned).into()),
-        (data::QUESTION, data::question()),
     ]
     .map(|(name, line)| (name.to_owned(), line))
-    .into()
+    .into_iter()
+    .chain(data::questions())
+    .collect()
 }
 
 /// What a key holds, by one of [`questions`], on the first master that knows.

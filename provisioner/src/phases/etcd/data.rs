@@ -11,16 +11,23 @@ use crate::protocol::{NewFile, Source};
 use crate::render::etcd::{DATA, MEMBER, SEALED, STATE, UNIT, WAL};
 use crate::sha256;
 
-pub(super) const QUESTION: &str = "etcd-old-data";
+const OLD_DATA: &str = "etcd-old-data";
+const LOG_FILE: &str = "etcd-log-file";
 
 /// How many old data directories stay on a master.
 const RETAINED: usize = 2;
 
-/// Lists the directories that were moved aside.
-pub(super) fn question() -> Vec<String> {
-    let line = ["find", "-H", STATE, "-maxdepth", "1", "-path"];
-    let line = line.into_iter().map(str::to_owned);
-    line.chain([aside("*")]).collect()
+/// Asks for the directories that were moved aside, and for one file of the write-ahead log.
+pub(super) fn questions() -> [(String, Vec<String>); 2] {
+    let find = |directory: &str, test: &[&str]| {
+        let line = [&["find", "-H", directory, "-maxdepth", "1"], test].concat();
+        line.into_iter().map(str::to_owned).collect()
+    };
+    [
+        (OLD_DATA, find(STATE, &["-path", &aside("*")])),
+        (LOG_FILE, find(WAL, &["-name", "*.wal", "-print", "-quit"])),
+    ]
+    .map(|(name, line)| (name.to_owned(), line))
 }
 
 fn aside(time: &str) -> String {
@@ -30,10 +37,12 @@ fn aside(time: &str) -> String {
 /// Whether a member can restart from this host's data. etcd decides by the write-ahead log; a failed start leaves other files.
 #[must_use]
 pub fn has_data(facts: &Facts) -> bool {
-    matches!(
+    let is_there = matches!(
         facts.files.get(WAL),
         Some(FileFact::Folder { empty: false } | FileFact::Link(_))
-    )
+    );
+    // The directory may hold only a preallocated file. Without an answer, it counts as data.
+    is_there && facts.answer(LOG_FILE) != Some("")
 }
 
 fn is_sealed(facts: &Facts) -> bool {
@@ -59,7 +68,7 @@ pub(super) fn has_run(facts: &Facts) -> bool {
 pub(super) fn surplus(facts: &Facts) -> Vec<String> {
     let form = |text: &str| text.replace(|it: char| it.is_ascii_digit(), "0");
     let ours = form(&aside(&rfc3339(UNIX_EPOCH)));
-    let listed = facts.answer(QUESTION).unwrap_or_default().lines();
+    let listed = facts.answer(OLD_DATA).unwrap_or_default().lines();
     let mut paths: Vec<&str> = listed.filter(|it| form(it) == ours).collect();
     paths.sort_unstable();
     paths.dedup();

@@ -136,6 +136,16 @@ fn a_member_without_a_write_ahead_log_rejoins() {
 }
 
 #[test]
+fn a_log_directory_without_log_files_is_no_data() {
+    let mut world = cluster();
+    world.tamper = Box::new(|host, facts| {
+        let found = if host == "h2" { "" } else { "0-0.wal\n" };
+        answer(facts, "etcd-log-file", found);
+    });
+    assert!(changes(&mut world).contains(&("h2".to_owned(), Change::Join)));
+}
+
+#[test]
 fn a_cluster_that_has_lost_all_data_is_not_founded_again_but_can_be_restored() {
     let mut world = cluster();
     for host in ["h1", "h2", "h3"] {
