@@ -15,7 +15,7 @@ use crate::phases::nodes::{self, Node};
 use crate::plan::{Seen, View};
 use crate::progress::Display;
 use crate::survey::Wanted;
-use crate::{health, render};
+use crate::{health, render, untrusted};
 
 /// A certificate that ends sooner is told of.
 const SOON_DAYS: i64 = 30;
@@ -263,9 +263,7 @@ fn for_people(status: &Status) -> String {
             host.certificate_days
                 .map_or("-".to_owned(), |days| days.to_string()),
         );
-        for problem in &host.problems {
-            let _ = writeln!(text, "{:16}   {problem}", "");
-        }
+        indented(&mut text, &host.problems);
     }
     let etcd = &status.etcd;
     section(&mut text, "etcd", &etcd.summary(), &etcd.details());
@@ -305,16 +303,18 @@ fn for_people(status: &Status) -> String {
             "linkerd          {}  certificates {days} days",
             mesh.version
         );
-        for problem in &mesh.problems {
-            let _ = writeln!(text, "{:16}   {problem}", "");
-        }
+        indented(&mut text, &mesh.problems);
     }
     text
 }
 
 fn section(text: &mut String, name: &str, summary: &str, details: &[String]) {
     let _ = writeln!(text, "{name:16} {summary}");
-    for detail in details {
-        let _ = writeln!(text, "{:16}   {detail}", "");
+    indented(text, details);
+}
+
+fn indented(text: &mut String, lines: &[String]) {
+    for line in lines {
+        let _ = writeln!(text, "{:16}   {}", "", untrusted::line(line));
     }
 }
