@@ -165,7 +165,7 @@ impl Wanted {
             host,
             // The host is yet to be asked, and neither items nor questions depend on it.
             cgroup_driver: CgroupDriver::default(),
-            reserved: None,
+            reserved: Some(host.size),
         }
     }
 
