@@ -45,6 +45,8 @@ pub enum Change {
     Begin,
     /// The member of a host that leaves is started: the others cannot do without its vote yet.
     Start,
+    /// The shared keys are read from the masters, for the steps that follow.
+    ReadKeys,
     /// Members that are there are waited for.
     Wake,
     /// The host is added as a learner.
@@ -194,8 +196,19 @@ fn wake(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         }
     }
     let there: Vec<&Seen<'_>> = view.masters().filter(|it| has_data(it.facts)).collect();
+    let start = plan.steps.len();
     for seen in &there {
         plan.components(phase, view, seen);
+    }
+    // A master answers one request at a time. While it waits for a quorum, it cannot hand the keys to the member that it waits for.
+    let needs_keys = |step: &&Step| matches!(&step.action, Action::Component(_, it) if !it.issue.is_empty() || !it.write.is_empty());
+    if let Some(needy) = plan.steps[start..].iter().find(needs_keys) {
+        let (what, reason) = (
+            "read the cluster's keys",
+            "its member may need them to start",
+        );
+        let read = step(phase, &needy.host, what, reason, Change::ReadKeys);
+        plan.steps.insert(start, read);
     }
     if let Some(first) = there.first() {
         let reason = "its members do not answer; what else has to be done shows when they do";

@@ -36,6 +36,7 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             let line = ["systemctl", "start", "--no-block", UNIT];
             site.run(host, &line, "").map(drop)
         }
+        Change::ReadKeys => site.keyring().map(drop),
         Change::Wake => wait_for_member(site, host).context(
             "etcd has no quorum. If most members have lost their data, restore a backup with `provisioner restore`",
         ),

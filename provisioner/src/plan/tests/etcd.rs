@@ -136,6 +136,18 @@ fn a_member_without_a_write_ahead_log_rejoins() {
 }
 
 #[test]
+fn keys_are_read_before_any_master_waits_for_a_quorum() {
+    let mut world = cluster();
+    for host in ["h1", "h2", "h3"] {
+        world.stop_member(host);
+    }
+    world.tamper = Box::new(|host, facts| facts.certificates.retain(|_, _| host != "h2"));
+    let steps = world.plan(&spec(&MASTERS, &[11])).steps;
+    let is_read = matches!(steps[0].action, Action::Etcd(Change::ReadKeys));
+    assert!(is_read && steps[0].alone, "{steps:?}");
+}
+
+#[test]
 fn a_log_directory_without_log_files_is_no_data() {
     let mut world = cluster();
     world.tamper = Box::new(|host, facts| {

@@ -443,7 +443,7 @@ impl World {
         let (voters, well) = self.quorum();
         if !matches!(
             change,
-            etcd::Change::Begin | etcd::Change::Start | etcd::Change::Seal
+            etcd::Change::Begin | etcd::Change::Start | etcd::Change::Seal | etcd::Change::ReadKeys
         ) {
             ensure(self.answers_etcd(), "etcd does not answer")?;
         }
@@ -496,6 +496,7 @@ impl World {
                 self.files(host).insert(MEMBER.to_owned(), file(SEALED));
                 return Ok(());
             }
+            etcd::Change::ReadKeys => return Ok(()),
             etcd::Change::Prune(_) => return Err("there is no old data".to_owned()),
             etcd::Change::Disarm => return Err("there is no alarm".to_owned()),
             etcd::Change::Accounts => {
