@@ -104,7 +104,7 @@ impl Step {
                     | Action::Node(
                         nodes::Change::Vacate | nodes::Change::Drain | nodes::Change::Delete
                     )
-                    | Action::Etcd(etcd::Change::Leave { .. })
+                    | Action::Etcd(etcd::Change::Leave { .. } | etcd::Change::Prune(_))
                     | Action::Ingress(ingress::Change::Remove(_))
                     | Action::Mesh(mesh::Change::Remove)
             ),

@@ -134,7 +134,10 @@ pub(super) fn run(args: &CertsArgs) -> Result<u8> {
             let question = "Pods that began before the new authorities were trusted will not reach the API any more.";
             let end = change.steps(question, &steps)?;
             if end == OK {
-                change.on_masters(|site, view| mesh::rotate(site, view, Step::Use))?;
+                change.on_masters(|site, view| {
+                    authorities::forget_published(site)?;
+                    mesh::rotate(site, view, Step::Use)
+                })?;
             }
             Ok(end)
         }

@@ -57,6 +57,23 @@ pub fn encrypt_anew(site: &Site<'_>) -> Result<()> {
     }
 }
 
+/// Makes extension API servers distrust replaced CAs. API servers add CAs to this ConfigMap and remove only expired ones; they
+/// create it again at once.
+///
+/// # Errors
+/// If no API server answers.
+pub fn forget_published(site: &Site<'_>) -> Result<()> {
+    let published = "configmap/extension-apiserver-authentication";
+    let delete = [
+        "delete",
+        published,
+        "--namespace=kube-system",
+        "--ignore-not-found",
+        "--wait=false",
+    ];
+    site.kubectl(&delete, "").map(drop)
+}
+
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in view.masters() {
         plan.component(phase, view, seen, component());

@@ -129,6 +129,12 @@ fn secrets_get_a_new_key_and_ended_certificates_new_ones() {
     site.provision(&["certs", "rotate-ca", "--finish", "--yes"], 0)
         .unwrap();
     assert!(!authority().contains(&old), "the old one is forgotten");
+    let published = "get -n kube-system configmap extension-apiserver-authentication -o=jsonpath={.data.client-ca-file}";
+    let published: Vec<&str> = published.split(' ').collect();
+    let published = wait::until_ok("the CAs to be published again", || {
+        site.kubectl("m1", &published)
+    });
+    assert_eq!(published.unwrap().trim(), authority().trim());
     is_read();
 
     let status = ["certs", "status", "--metrics", "acme-7.prom"];
