@@ -5,14 +5,17 @@ plan: clustered           # 1 to 3 masters (two only in passing), 1 to 5 workers
 version: "1.34.3"
 allow_cgroup_v1: false    # from 1.35 on, workers need control groups of version 2 unless this is true
 
+# For all hosts. What is absent comes from your SSH configuration.
+ssh:
+  user: provisioner       # default: root
+  key: keys/provisioner
+
 masters:
   - name: master-1
     address: 10.0.7.11
     size: medium          # small (default), medium, large
-    ssh:
-      user: provisioner   # default: root
+    ssh:                  # overrides the settings above
       port: 22
-      key: keys/provisioner
       bastion: jump@bastion.example.org:2222
   - name: master-2
     address: 10.0.7.12

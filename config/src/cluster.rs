@@ -3,6 +3,7 @@
 mod fields;
 mod image_pulls;
 mod ingress_config;
+mod ssh;
 mod version;
 
 use std::net::{IpAddr, SocketAddr};
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 pub use image_pulls::ImagePulls;
 pub use ingress_config::IngressConfig;
+pub use ssh::Ssh;
 pub use version::Version;
 
 use crate::error::ConfigErrors;
@@ -148,21 +150,6 @@ pub struct Host {
     pub size: Size,
     /// How it is reached.
     pub ssh: Ssh,
-}
-
-/// How a host is reached by SSH.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ssh {
-    /// Name or address; the host's `address` when absent.
-    pub address: Option<String>,
-    /// Port. 22.
-    pub port: u16,
-    /// User; becomes root by sudo where it is not. `root`.
-    pub user: String,
-    /// Private key; the SSH agent's or the user's own when absent.
-    pub key: Option<PathBuf>,
-    /// `[user@]host[:port]` of a host to jump over (`ssh -J`).
-    pub bastion: Option<String>,
 }
 
 /// The cluster's own networks. None overlaps another, a host or a router.

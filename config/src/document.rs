@@ -1,11 +1,12 @@
 //! YAML as a tree in which every key and value knows where it stands.
 //!
-//! A strict subset of YAML 1.2: one document, no anchors, aliases or tags, no key twice, at most
-//! [`MAX_DEPTH`] deep and [`MAX_BYTES`] long. What is left has one meaning for every reader, and
-//! its cost is bounded by its length.
+//! A strict subset of YAML 1.2: one document, no tags, no key twice, at most [`MAX_DEPTH`] deep and
+//! [`MAX_BYTES`] long. Anchors, aliases and merge keys (`<<`) work, and may copy as much again, so the
+//! cost stays bounded.
 
 pub(crate) use build::join;
 
+mod anchors;
 mod build;
 pub(crate) mod characters;
 mod scalar;

@@ -95,7 +95,6 @@ fn cluster_refusals() {
         ("\"1.20.2\"", "1.20"),
         "version: expected a version, found the number `1.20`",
     );
-    cluster(("\"1.20.2\"", "v1.20.2"), "without a `v`");
     cluster(("\"1.20.2\"", "1.08.0"), "is not a version");
     cluster(
         ("name: w1", "name: m1"),
@@ -529,4 +528,45 @@ fn an_error_does_not_repeat_a_proxys_password() {
         let shown = format!("{errors}{}{}", errors.report(), errors.to_json());
         assert!(!shown.contains("hunter2"), "{shown}");
     }
+}
+
+#[test]
+fn hosts_share_ssh_settings_field_by_field() {
+    let text = format!("{CLUSTER}ssh: {{user: all, port: 2222}}\n");
+    let spec = ClusterSpec::parse(&text, Path::new("f.yaml")).unwrap();
+    let logins: Vec<_> = spec
+        .hosts()
+        .map(|(_, it)| (it.ssh.user.as_deref(), it.ssh.port))
+        .collect();
+    assert_eq!(
+        logins,
+        [(Some("all"), Some(2222)), (Some("op"), Some(2222))]
+    );
+}
+
+#[test]
+fn a_user_or_port_in_the_ssh_address_is_refused_with_its_field() {
+    cluster(("user: op", "address: op@box"), "belongs in `user`");
+    cluster(("user: op", "address: \"box:2222\""), "belongs in `port`");
+    let ipv6 = CLUSTER.replace("user: op", "address: \"fe80::1%eth0\"");
+    ClusterSpec::parse(&ipv6, Path::new("f.yaml")).unwrap();
+}
+
+#[test]
+fn versions_and_sizes_may_be_written_as_kubernetes_does() {
+    let parse = |version: &str, size: &str| {
+        let text =
+            CLUSTER.replace("1.20.2", version) + &format!("volumes: {{count: 1, size: {size}}}\n");
+        ClusterSpec::parse(&text, Path::new("f.yaml"))
+    };
+    assert_eq!(
+        parse("v1.20.2", "1Ti").unwrap(),
+        parse("1.20.2", "1024GiB").unwrap()
+    );
+    assert!(
+        parse("1.20.2", "20G")
+            .unwrap_err()
+            .report()
+            .contains("`20GiB`")
+    );
 }

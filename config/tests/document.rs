@@ -77,18 +77,26 @@ fn a_key_twice() {
 }
 
 #[test]
-fn anchors_aliases_and_tags() {
-    refused("a: &x 1\n", 1, 7, "anchors");
-    assert!(
-        faults("a: &x [1]\nb: *x\n")
-            .iter()
-            .any(|fault| fault.3.contains("aliases"))
-    );
+fn aliases_and_merge_keys_are_expanded() {
+    let text = "a: &x {p: 1, q: 1}\nb: &y {q: 2, r: &z two}\nc: {<<: [*x, *y], p: 3}\nd: [*z, *x]\ne: {<<: *y}\n";
+    let document = parse(text);
+    assert_eq!(document.faults, []);
+    let json = document.root.unwrap().to_json();
+    assert_eq!(json["c"], serde_json::json!({"p": 3, "q": 1, "r": "two"}));
+    assert_eq!(json["d"], serde_json::json!(["two", {"p": 1, "q": 1}]));
+    assert_eq!(json["e"], json["b"]);
+    refused("a: {<<: 1}\n", 1, 9, "merges mappings");
+    refused("a: &x [*x]\n", 1, 8, "inside the value");
+    let deep = format!("{}{}", "[".repeat(MAX_DEPTH - 1), "]".repeat(MAX_DEPTH - 1));
+    refused(&format!("a: &x {deep}\nb: [*x]\n"), 2, 5, "nested deeper");
+}
+
+#[test]
+fn tags_are_refused() {
     refused("a: !!str 1\n", 1, 4, "tags");
     refused("a: !local {b: 1}\n", 1, 4, "tags");
 }
 
-/// The laugh of a billion costs nothing, since no alias is followed.
 #[test]
 fn an_alias_bomb_is_refused_in_no_time() {
     let mut text = "a0: &a0 [x,x,x,x,x,x,x,x,x]\n".to_owned();
@@ -99,7 +107,11 @@ fn an_alias_bomb_is_refused_in_no_time() {
             vec![format!("*a{below}"); 9].join(",")
         );
     }
-    assert_eq!(faults(&text).len(), 30 + 29 * 9);
+    let found = faults(&text);
+    assert!(
+        matches!(&found[..], [(6, _, _, it)] if it.contains("more than 1 MiB")),
+        "{found:?}"
+    );
 }
 
 #[test]
@@ -207,7 +219,7 @@ fn a_star_without_quotes() {
             "a: [*-apps-7.k8s.example.org, b]\nb: [1\n",
             "\"*-apps-7.k8s.example.org\"",
         ),
-        ("- host: *.x.org # all\n  b: &c 1\n", "\"*.x.org\""),
+        ("- host: *.x.org # all\n  b: !c 1\n", "\"*.x.org\""),
     ] {
         let faults = parse(text).faults;
         assert_eq!(faults.len(), 2, "{faults:?}");

@@ -11,8 +11,11 @@ const INTRODUCTION: &str = "\
 # Configuration
 
 Every field of every file, made from the declarations that the programs read them by. `[]` stands for each item of a list. Relative paths start
-at the folder of the file that names them; `~` is the home directory. Commented examples are in [config/examples](../config/examples), JSON Schemas for editors in
+at the directory of the file that names them; `~` is the home directory. Commented examples are in [config/examples](../config/examples), JSON Schemas for editors in
 [config/schemas](../config/schemas).
+
+A file is one YAML document of at most 1 MiB and 64 levels, without tags or duplicate keys. Anchors, aliases and merge keys may copy at most
+1 MiB. Sizes have binary units: `20GiB` or `20Gi`.
 ";
 
 /// Where files of a kind usually stand.
@@ -51,6 +54,13 @@ fn list(schema: &Value, above: &str, page: &mut String) {
     }
     if schema["items"].is_object() {
         return list(&schema["items"], &format!("{above}[]"), page);
+    }
+    if schema["additionalProperties"].is_object() {
+        return list(
+            &schema["additionalProperties"],
+            &format!("{above}.NAME"),
+            page,
+        );
     }
     let none = Map::new();
     let required = schema["required"].as_array();

@@ -462,7 +462,7 @@ fn a_file_that_is_no_mapping() {
 #[test]
 fn faults_of_yaml_and_of_meaning_together() {
     let errors =
-        with("access_log: &x true\naccess_log: false\nworkers: !!int 2\nadmn: 1").unwrap_err();
+        with("access_log: !x true\naccess_log: false\nworkers: !!int 2\nadmn: 1").unwrap_err();
     let fields: Vec<_> = errors
         .errors()
         .iter()

@@ -6,6 +6,7 @@ mod bundle;
 mod certs;
 mod credentials;
 mod etcd;
+mod init;
 mod kubeconfig;
 mod lock;
 mod plan;
@@ -81,6 +82,10 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Write a commented cluster.yaml
+    Init(init::InitArgs),
+    /// Validate cluster.yaml, without hosts or a bundle
+    Check(init::CheckArgs),
     /// Tell what has to be done so that the hosts are as the file says
     Plan(plan::PlanArgs),
     /// Do it, after showing it
@@ -211,6 +216,8 @@ struct ClusterArgs {
 #[must_use]
 pub fn main() -> ExitCode {
     let end = match Cli::parse().command {
+        Command::Init(args) => init::init(&args),
+        Command::Check(args) => init::check(&args),
         Command::Plan(args) => plan::run(&args),
         Command::Apply(args) => apply::run(&args),
         Command::Status(args) => status::run(&args),

@@ -115,9 +115,9 @@ fn advise(site: &Site<'_>, step: &Step, error: anyhow::Error) -> anyhow::Error {
     };
     let address = host.ssh.address.clone();
     let address = address.unwrap_or_else(|| host.address.to_string());
+    let user = host.ssh.user.as_deref().unwrap_or("root");
     let mut advice = format!(
-        "  more of it: ssh {}@{address} journalctl --unit {unit}\n  then go on: provisioner apply",
-        host.ssh.user
+        "  more of it: ssh {user}@{address} journalctl --unit {unit}\n  then go on: provisioner apply"
     );
     if !change.replaced.is_empty() {
         let links = change.replaced.iter();

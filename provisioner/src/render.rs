@@ -23,7 +23,7 @@ pub mod reserved;
 mod scheduler;
 mod unit;
 pub mod volumes;
-mod yaml;
+pub(crate) mod yaml;
 
 #[cfg(test)]
 mod tests;

@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
 
 use serde_json::json;
 
+use super::ssh::SshDefaults;
 use super::{
     Backup, Blocked, ClusterSpec, Components, Dns, Eviction, Host, ImagePulls, Ingress,
     IngressConfig, IngressController, NetworkBackend, Networks, ProxyMode, Registry, Resize,
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::error::{InvalidValue, quoted};
 use crate::guard::{ReadRouter, Router};
-use crate::net::kinds::{duration, host_name, ip_address, ip_range, label, port, size};
+use crate::net::kinds::{duration, host_name, ip_address, ip_range, label, size};
 use crate::net::url::https_url;
 use crate::net::{HostName, IpRange};
 use crate::plans::{Plan, Size};
@@ -45,7 +45,7 @@ impl Mapping for ClusterSpec {
             "The Kubernetes version, all three numbers.",
             text(
                 "a version",
-                Some("^[0-9]+\\.[0-9]+\\.[0-9]+$"),
+                Some("^v?[0-9]+\\.[0-9]+\\.[0-9]+$"),
                 Version::parse,
             ),
         );
@@ -60,6 +60,12 @@ impl Mapping for ClusterSpec {
             "Workers, 1 to 5; none with the single plan.",
             list(mapping::<ReadHost>()),
             json!([]),
+        );
+        let ssh = f.defaulted(
+            "ssh",
+            "SSH settings for all hosts. A host's own `ssh` overrides them field by field.",
+            mapping::<SshDefaults>(),
+            json!({}),
         );
         let networks = f.defaulted(
             "networks",
@@ -180,12 +186,14 @@ impl Mapping for ClusterSpec {
             refuse_long_names(f, name, dns);
         }
 
+        let ssh = ssh?;
+        let host = |read: ReadHost| read.with(&ssh);
         Some(Self {
             name: name?.value,
             plan: plan?,
             version: version?,
-            masters: masters?.into_iter().map(Host::from).collect(),
-            workers: workers?.into_iter().map(Host::from).collect(),
+            masters: masters?.into_iter().map(host).collect(),
+            workers: workers?.into_iter().map(host).collect(),
             networks: networks?.into(),
             dns: dns?,
             routers: routers?.into_iter().map(Router::from).collect(),
@@ -283,48 +291,14 @@ impl Mapping for ReadHost {
     }
 }
 
-impl From<ReadHost> for Host {
-    fn from(read: ReadHost) -> Self {
-        Self {
-            name: read.name.value,
-            address: read.address.value,
-            size: read.size,
-            ssh: read.ssh,
+impl ReadHost {
+    fn with(self, defaults: &SshDefaults) -> Host {
+        Host {
+            name: self.name.value,
+            address: self.address.value,
+            size: self.size,
+            ssh: defaults.complete(self.ssh),
         }
-    }
-}
-
-impl Mapping for Ssh {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let address = f.optional(
-            "address",
-            "Name or address for SSH; the host's address when absent.",
-            ssh_word("a name or address"),
-        );
-        let port = f.defaulted("port", "Port.", port(), json!(22));
-        let user = f.defaulted(
-            "user",
-            "User; becomes root by sudo where it is not.",
-            ssh_word("a user"),
-            json!("root"),
-        );
-        let key: Option<Option<PathBuf>> = f.optional(
-            "key",
-            "Private key; the SSH agent's or the user's own when absent.",
-            FilePath,
-        );
-        let bastion = f.optional(
-            "bastion",
-            "[user@]host[:port] of a host to jump over, as for ssh -J.",
-            ssh_word("a host to jump over"),
-        );
-        Some(Self {
-            address: address?,
-            port: u16::try_from(port?).ok()?,
-            user: user?,
-            key: key?,
-            bastion: bastion?,
-        })
     }
 }
 
@@ -682,18 +656,4 @@ fn refuse_long_names(f: &mut Fields<'_>, name: &Placed<String>, dns: &Dns) {
         );
         f.refuse_item(name, InvalidValue::new(message));
     }
-}
-
-/// A word for ssh's command line: never empty, without blanks, and never an option.
-fn ssh_word(expected: &'static str) -> Text<String> {
-    text(expected, Some("^[^-\\s]\\S*$"), |value| {
-        let graphic = value.bytes().all(|byte| byte.is_ascii_graphic());
-        if value.is_empty() || value.starts_with('-') || !graphic {
-            return Err(InvalidValue::new(format!(
-                "{} is empty, holds a blank or begins with `-`",
-                quoted(value)
-            )));
-        }
-        Ok(value.to_owned())
-    })
 }

@@ -16,16 +16,17 @@ pub struct Version {
 }
 
 impl Version {
-    /// Reads `1.20.2`.
+    /// Reads `1.34.3` or `v1.34.3`.
     ///
     /// # Errors
     /// If the text is not three numbers.
     pub fn parse(text: &str) -> Result<Self, InvalidValue> {
         let wrong = || {
             InvalidValue::new(format!("{} is not a version", quoted(text)))
-                .help("write all three numbers without a `v`: `1.20.2`")
+                .help("write all three numbers: `1.34.3`")
         };
-        let numbers: Option<Vec<u16>> = text.split('.').take(4).map(number).collect();
+        let numbers = text.strip_prefix('v').unwrap_or(text);
+        let numbers: Option<Vec<u16>> = numbers.split('.').take(4).map(number).collect();
         match numbers.as_deref() {
             Some(&[major, minor, patch]) => Ok(Self {
                 major,

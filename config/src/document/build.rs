@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use granit_parser::{ErrorKind, Event, Marker, Parser, ScalarStyle, ScanError, options};
 
+use super::anchors::{self, Anchors};
 use super::{Entry, MAX_BYTES, MAX_DEPTH, Node, Position, Value};
 use super::{characters, scalar};
 use crate::error::{Fault, InvalidValue, quoted, source_lines};
@@ -23,6 +24,8 @@ pub struct Document {
 pub fn parse(text: &str) -> Document {
     let mut builder = Builder {
         stack: Vec::new(),
+        open_anchors: Vec::new(),
+        anchors: Anchors::default(),
         root: None,
         faults: Vec::new(),
     };
@@ -35,6 +38,9 @@ pub fn parse(text: &str) -> Document {
 
 struct Builder {
     stack: Vec<Frame>,
+    /// The anchor of each open collection; 0 if it has none.
+    open_anchors: Vec<usize>,
+    anchors: Anchors,
     root: Option<Node>,
     faults: Vec<Fault>,
 }
@@ -101,10 +107,16 @@ impl Builder {
                         return;
                     }
                 }
-                Event::Alias { .. } => {
-                    let reason = InvalidValue::new("aliases (`*name`) are refused");
-                    self.refused(position, reason.help("write the value out"));
-                }
+                Event::Alias { anchor_id, .. } => match self
+                    .anchors
+                    .resolve(anchor_id, self.stack.len())
+                {
+                    Ok(node) if matches!(node.value, Value::Sequence(_) | Value::Mapping(_)) => {
+                        self.add(Node { position, ..node })
+                    }
+                    Ok(node) => self.add_scalar(Node { position, ..node }),
+                    Err(reason) => return self.give_up(position, reason),
+                },
                 Event::UnresolvedAlias { name, .. } => {
                     let reason = InvalidValue::new("a star begins an alias in YAML");
                     let name = quoted(&name);
@@ -121,7 +133,7 @@ impl Builder {
                     tag,
                     ..
                 } => {
-                    let refused = self.refuse_properties(position, anchor_id, tag.is_some());
+                    let refused = self.refuse_tag(position, tag.is_some());
                     let (value, written) = if refused {
                         (Value::Refused, None)
                     } else if matches!(style, ScalarStyle::Plain { .. }) {
@@ -132,14 +144,19 @@ impl Builder {
                     } else {
                         (Value::Text(value.into_owned()), None)
                     };
-                    self.add_scalar(Node {
+                    let node = Node {
                         position,
                         value,
                         written,
-                    });
+                    };
+                    if !self.define(anchor_id, &node) {
+                        return;
+                    }
+                    self.add_scalar(node);
                 }
                 Event::SequenceStart { anchor_id, tag, .. } => {
-                    self.refuse_properties(position, anchor_id, tag.is_some());
+                    self.refuse_tag(position, tag.is_some());
+                    self.open_anchors.push(anchor_id);
                     if !self.open(Frame::Sequence {
                         position,
                         items: Vec::new(),
@@ -148,7 +165,8 @@ impl Builder {
                     }
                 }
                 Event::MappingStart { anchor_id, tag, .. } => {
-                    self.refuse_properties(position, anchor_id, tag.is_some());
+                    self.refuse_tag(position, tag.is_some());
+                    self.open_anchors.push(anchor_id);
                     let frame = Frame::Mapping {
                         position,
                         entries: Vec::new(),
@@ -159,7 +177,14 @@ impl Builder {
                         return;
                     }
                 }
-                Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.close(),
+                Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
+                    let Some(node) = self.close() else { continue };
+                    let anchor = self.open_anchors.pop().unwrap_or_default();
+                    if !self.define(anchor, &node) {
+                        return;
+                    }
+                    self.add(node);
+                }
                 // Beginnings and ends of the stream, which say nothing.
                 _ => {}
             }
@@ -174,19 +199,43 @@ impl Builder {
         }
     }
 
-    fn close(&mut self) {
-        let (position, value) = match self.stack.pop() {
-            Some(Frame::Sequence { position, items }) => (position, Value::Sequence(items)),
-            Some(Frame::Mapping {
-                position, entries, ..
-            }) => (position, Value::Mapping(entries)),
-            None => return,
+    fn close(&mut self) -> Option<Node> {
+        let (position, value) = match self.stack.pop()? {
+            Frame::Sequence { position, items } => (position, Value::Sequence(items)),
+            Frame::Mapping {
+                position,
+                mut entries,
+                ..
+            } => {
+                for other in anchors::merge(&mut entries) {
+                    let message = format!("`<<` merges mappings, found {}", other.describe());
+                    self.fault(other.position, InvalidValue::new(message));
+                }
+                (position, Value::Mapping(entries))
+            }
         };
-        self.add(Node {
+        Some(Node {
             position,
             value,
             written: None,
-        });
+        })
+    }
+
+    /// Keeps a value if it has an anchor. Says whether to go on.
+    fn define(&mut self, anchor: usize, node: &Node) -> bool {
+        if anchor != 0
+            && let Err(reason) = self.anchors.define(anchor, node)
+        {
+            self.give_up(node.position, reason);
+            return false;
+        }
+        true
+    }
+
+    /// A fault after which the rest is not read.
+    fn give_up(&mut self, position: Position, reason: InvalidValue) {
+        self.root = None;
+        self.fault(position, reason);
     }
 
     /// A value that cannot be had, with the reason.
@@ -213,14 +262,8 @@ impl Builder {
         }
     }
 
-    /// Anchors and tags give a value a second meaning or a second place; neither is needed here.
-    fn refuse_properties(&mut self, position: Position, anchor: usize, tagged: bool) -> bool {
-        if anchor != 0 {
-            self.fault(
-                position,
-                InvalidValue::new("anchors (`&name`) are refused").help("remove the anchor"),
-            );
-        }
+    /// A tag gives a value a second meaning.
+    fn refuse_tag(&mut self, position: Position, tagged: bool) -> bool {
         if tagged {
             self.fault(
                 position,

@@ -47,27 +47,28 @@ pub fn parse_duration(text: &str) -> Result<Duration, InvalidValue> {
     Ok(Duration::from_millis(millis))
 }
 
-/// A size in bytes such as `512B`, `32KiB`, `1MiB`, `2GiB`.
+/// A size in bytes such as `512B`, `32KiB`, `1MiB`, `2GiB`, `1TiB`, or as Kubernetes writes it: `20Gi`.
 ///
 /// # Errors
 /// If the number or unit is missing or unknown, or the product overflows.
 pub fn parse_size(text: &str) -> Result<u64, InvalidValue> {
-    const UNITS: [(&str, u64); 4] = [
-        ("B", 1),
-        ("KiB", 1 << 10),
-        ("MiB", 1 << 20),
-        ("GiB", 1 << 30),
-    ];
-    let wrong = || {
-        InvalidValue::new(format!("{} is not a size", quoted(text)))
-            .help("write for example `512B`, `32KiB` or `1MiB`")
-    };
-    let (number, unit) = split_number(text).ok_or_else(wrong)?;
-    let factor = UNITS
+    const PREFIXES: [&str; 4] = ["K", "M", "G", "T"];
+    let wrong =
+        |help: String| InvalidValue::new(format!("{} is not a size", quoted(text))).help(help);
+    let examples = || wrong("write for example `512B`, `32KiB` or `1MiB`".to_owned());
+    let (number, unit) = split_number(text).ok_or_else(examples)?;
+    let prefix = unit.strip_suffix('B').unwrap_or(unit);
+    let binary = PREFIXES
         .iter()
-        .find(|(name, _)| *name == unit)
-        .ok_or_else(wrong)?
-        .1;
+        .position(|it| prefix.strip_suffix('i') == Some(it));
+    let decimal = PREFIXES.iter().find(|it| it.eq_ignore_ascii_case(prefix));
+    let factor: u64 = match (binary, decimal) {
+        _ if unit == "B" => 1,
+        (Some(index), _) => 1024 << (10 * index),
+        // It means powers of 1000 to Kubernetes, and of 1024 to NGINX.
+        (_, Some(prefix)) => return Err(wrong(format!("use a binary unit: `{number}{prefix}iB`"))),
+        _ => return Err(examples()),
+    };
     number
         .checked_mul(factor)
         .ok_or_else(|| InvalidValue::new(format!("{} is too large", quoted(text))))

@@ -244,7 +244,7 @@ impl Kind for SizeKind {
     }
 
     fn schema(&self) -> Json {
-        json!({ "type": "string", "pattern": "^[0-9]+(B|KiB|MiB|GiB)$" })
+        json!({ "type": "string", "pattern": "^[0-9]+(B|[KMGT]iB?)$" })
     }
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use daemon::files::Replacement;
 
+use super::layers;
 use super::manifest::{self, Item, MANIFEST};
 use super::releases::{Found, LeftOut, Source};
 use crate::sha256::Sum;
@@ -50,6 +51,7 @@ pub fn create(folder: &Path, output: &Path) -> Result<Created, CreateError> {
         .sort_by(|one, other| one.item.name.cmp(&other.item.name));
     let items: Vec<Item> = found.sources.iter().map(|it| it.item.clone()).collect();
     found.faults.extend(manifest::faults(&items));
+    found.faults.extend(foreign_images(&found.sources));
     if items.is_empty() && found.faults.is_empty() {
         found.faults.push(format!(
             "{} holds no programs and no images below COMPONENT/VERSION",
@@ -69,6 +71,26 @@ pub fn create(folder: &Path, output: &Path) -> Result<Created, CreateError> {
         items,
         left_out: found.left_out,
     })
+}
+
+/// Images that the hosts of these binaries cannot run, such as those that `docker save` writes on an Arm laptop.
+fn foreign_images(sources: &[Source]) -> Vec<String> {
+    let Some(wanted) = sources.iter().find_map(|it| it.item.architecture.as_ref()) else {
+        return Vec::new();
+    };
+    let foreign = |image: &Source| {
+        let found =
+            layers::architecture(File::open(&image.path).ok()?).filter(|it| it != wanted)?;
+        Some(format!(
+            "{} is an image for the architecture {found}, and the binaries are for {wanted}: pull it with `--platform` and save it again",
+            image.item.name
+        ))
+    };
+    sources
+        .iter()
+        .filter(|it| !it.item.is_program())
+        .filter_map(foreign)
+        .collect()
 }
 
 /// A bundle among the releases would be packed into the next one.

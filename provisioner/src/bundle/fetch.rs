@@ -49,13 +49,13 @@ pub fn fetch(order: &Order, downloads: &Downloads, output: &Path) -> Result<Crea
         .map_err(anyhow::Error::msg)?;
     releases.retain(|it| it.component != LINKERD || order.versions.contains_key(LINKERD));
     let folder = downloads.room()?;
+    own_programs(folder.path())?;
     runtime.block_on(
         stream::iter(&releases)
             .map(|release| bring(downloads, release, folder.path()))
             .buffer_unordered(AT_ONCE)
             .try_collect::<()>(),
     )?;
-    own_programs(folder.path())?;
     Ok(create(folder.path(), output)?)
 }
 
@@ -66,7 +66,7 @@ async fn patch(downloads: &Downloads, kubernetes: Kubernetes) -> Result<Version>
         Kubernetes::Minor(minor) => official::newest(minor),
     };
     let text = downloads.text(&address).await?;
-    let newest = text.trim().trim_start_matches('v');
+    let newest = text.trim();
     Version::parse(newest).map_err(|_| anyhow!("{address}: says {newest:?}, which is no version"))
 }
 

@@ -21,7 +21,7 @@ pub(super) fn extract(
     output: &mut impl Write,
 ) -> Result<bool> {
     let place = Place::of_tar(image).map_err(anyhow::Error::msg)?;
-    for layer in layers(&place)?.iter().rev() {
+    for layer in parts(&place)?.layers.iter().rev() {
         let mut start = Vec::new();
         place.reader(layer)?.take(8).read_to_end(&mut start)?;
         let bytes = io::BufReader::new(place.reader(layer)?);
@@ -46,16 +46,38 @@ pub(super) fn extract(
     Ok(false)
 }
 
-/// The layers' names in the archive, lowest first: from Docker's `manifest.json`, or else from an OCI layout.
-fn layers(place: &Place) -> Result<Vec<String>> {
+/// The architecture of an image as `uname -m` prints it; `None` if the image does not say.
+pub(super) fn architecture(image: File) -> Option<String> {
+    let place = Place::of_tar(image).ok()?;
+    let config = place.read_small(&parts(&place).ok()?.config?).ok()?;
+    let config: Value = serde_json::from_slice(&config).ok()?;
+    let name = match config["architecture"].as_str()? {
+        "amd64" => "x86_64",
+        "arm64" => "aarch64",
+        other => other,
+    };
+    Some(name.to_owned())
+}
+
+/// Names in an image's archive.
+struct Parts {
+    config: Option<String>,
+    /// Lowest first.
+    layers: Vec<String>,
+}
+
+/// From Docker's `manifest.json`, or else from an OCI layout.
+fn parts(place: &Place) -> Result<Parts> {
     let json = |name: &str| -> Result<Value> {
         let bytes = place.read_small(name).map_err(anyhow::Error::msg)?;
         serde_json::from_slice(&bytes).with_context(|| name.to_owned())
     };
     if place.held("manifest.json").is_some() {
-        return Ok(serde_json::from_value(
-            json("manifest.json")?[0]["Layers"].take(),
-        )?);
+        let manifest = json("manifest.json")?;
+        return Ok(Parts {
+            config: manifest[0]["Config"].as_str().map(str::to_owned),
+            layers: serde_json::from_value(manifest[0]["Layers"].clone())?,
+        });
     }
     let blob = |it: &Value| {
         Some(format!(
@@ -73,7 +95,10 @@ fn layers(place: &Place) -> Result<Vec<String>> {
         let saved = names.find(|it| place.held(it).is_some());
         document = json(&saved.context("its index lists no saved image")?)?;
         if let Some(layers) = document["layers"].as_array() {
-            return Ok(layers.iter().filter_map(blob).collect());
+            return Ok(Parts {
+                config: blob(&document["config"]),
+                layers: layers.iter().filter_map(blob).collect(),
+            });
         }
     }
     Err(anyhow!("its indexes nest more than {DEEPEST_INDEX} deep"))

@@ -436,3 +436,29 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn an_image_of_another_architecture_than_the_binaries_is_refused() {
+    let folder = Folder::with_releases();
+    let save = |architecture: &str| {
+        let manifest = r#"[{"Config":"c","RepoTags":["pause:3.2"],"Layers":[]}]"#;
+        let config = format!(r#"{{"architecture":"{architecture}"}}"#);
+        let mut tar = tar::Builder::new(Vec::new());
+        for (name, text) in [("manifest.json", manifest), ("c", &config)] {
+            tar.append_data(&mut header(0o644, text.len() as u64), name, text.as_bytes())
+                .unwrap();
+        }
+        folder.write(
+            "releases/pause/3.2/images/pause.tar",
+            tar.into_inner().unwrap(),
+        );
+    };
+    save("arm64");
+    assert!(
+        folder
+            .refused()
+            .contains("images/pause.tar is an image for the architecture aarch64")
+    );
+    save("amd64");
+    create(&folder.at("releases"), &folder.at("bundle.tar")).unwrap();
+}

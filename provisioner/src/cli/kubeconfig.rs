@@ -1,5 +1,7 @@
 //! `provisioner kubeconfig`: the way to a cluster's API through the router, as kubectl reads it.
 
+mod merge;
+
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -38,6 +40,9 @@ pub(super) struct FileArgs {
     /// Replace the file if it is there already
     #[arg(long, requires = "output")]
     force: bool,
+    /// Add it to your kubeconfig (--output, $KUBECONFIG or ~/.kube/config) and make it the current context
+    #[arg(long, conflicts_with = "force")]
+    merge: bool,
     /// PEM file of the authorities that sign the router's certificate; the system's when absent
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
@@ -48,6 +53,8 @@ pub(super) struct FileArgs {
 pub(super) struct Kubeconfig {
     ca: Option<String>,
     file: Option<Replacement>,
+    /// The kubeconfig that it is merged into.
+    existing: Option<serde_json::Value>,
 }
 
 /// Runs it; gives the exit status.
@@ -69,6 +76,11 @@ impl FileArgs {
     /// Everything that can go wrong without a credential, so that none is made in vain.
     pub(super) fn prepare(&self) -> anyhow::Result<Kubeconfig> {
         let ca = self.ca.as_deref().map(authorities).transpose()?;
+        if self.merge {
+            let (file, existing) = merge::open(self.output.clone())?;
+            let (file, existing) = (Some(file), Some(existing));
+            return Ok(Kubeconfig { ca, file, existing });
+        }
         let begin = |place: &PathBuf| {
             if !self.force && place.symlink_metadata().is_ok() {
                 bail!("{} is there already: --force replaces it", place.display());
@@ -76,7 +88,11 @@ impl FileArgs {
             Replacement::begin(place, 0o600).with_context(|| place.display().to_string())
         };
         let file = self.output.as_ref().map(begin).transpose()?;
-        Ok(Kubeconfig { ca, file })
+        Ok(Kubeconfig {
+            ca,
+            file,
+            existing: None,
+        })
     }
 }
 
@@ -88,7 +104,10 @@ impl Kubeconfig {
         access: &Access,
         token: &str,
     ) -> anyhow::Result<()> {
-        let text = text(cluster, self.ca.as_deref(), access, token);
+        let mut text = text(cluster, self.ca.as_deref(), access, token);
+        if let Some(existing) = self.existing {
+            text = merge::into(existing, &text);
+        }
         let Some(mut file) = self.file else {
             return Ok(output::print(&text)?);
         };

@@ -39,33 +39,47 @@ pub(super) struct DepartureArgs {
 }
 
 pub(super) fn run(args: &PlanArgs) -> Result<u8> {
-    let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
-    let wanted = wanted.after(args.departures.previous.as_deref())?;
-    let display = Display::new(false)?;
-    let site = Site::connect_skipping_workers(
-        &wanted.spec,
-        Some(&wanted.bundle),
-        &display,
-        args.cluster.spec.client()?,
-    )?;
-    let found = wanted.look(&site)?;
-    let mut view = wanted.view(&found);
-    view.abandoned = args.departures.abandon.iter().cloned().collect();
-    let Assessment { plan, problems, .. } = wanted.assess(&mut view, &found, &site.skipped());
+    let (plan, problems) = match assess(args) {
+        Ok(Assessment { plan, problems, .. }) => (plan, problems),
+        Err(error) if args.json => {
+            let problem = Problem {
+                host: args.cluster.spec.file.display().to_string(),
+                what: format!("{error:#}"),
+                fatal: true,
+            };
+            output::fail("provisioner", &problem.what);
+            (Plan::default(), vec![problem])
+        }
+        Err(error) => return Err(error),
+    };
+    let is_fatal = problems.iter().any(|it| it.fatal);
     if args.json {
         let text = json!({"problems": problems, "steps": plan.steps});
         output::print(&format!("{text:#}\n"))?;
     } else {
         output::complain(&told(&problems));
-        if !plan.is_empty() || !problems.iter().any(|it| it.fatal) {
+        if !plan.is_empty() || !is_fatal {
             output::print(&shown(&plan))?;
         }
     }
     Ok(match () {
-        () if problems.iter().any(|it| it.fatal) => FAILED,
+        () if is_fatal => FAILED,
         () if plan.is_empty() => OK,
         () => CHANGES,
     })
+}
+
+fn assess(args: &PlanArgs) -> Result<Assessment> {
+    let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
+    let wanted = wanted.after(args.departures.previous.as_deref())?;
+    let display = Display::new(false)?;
+    let client = args.cluster.spec.client()?;
+    let site =
+        Site::connect_skipping_workers(&wanted.spec, Some(&wanted.bundle), &display, client)?;
+    let found = wanted.look(&site)?;
+    let mut view = wanted.view(&found);
+    view.abandoned = args.departures.abandon.iter().cloned().collect();
+    Ok(wanted.assess(&mut view, &found, &site.skipped()))
 }
 
 /// Problems for people.

@@ -130,7 +130,14 @@ impl<'a> Site<'a> {
                     };
                     self.hosts.insert(host.name.clone(), connected);
                 }
-                Err(error) => drop(unreachable.insert(host.name.clone(), error.to_string())),
+                Err(error) => {
+                    let reason = error.to_string();
+                    // Callers put the name in front.
+                    let reason = reason
+                        .strip_prefix(&format!("{}: ", host.name))
+                        .unwrap_or(&reason);
+                    unreachable.insert(host.name.clone(), reason.to_owned());
+                }
             }
         }
         unreachable

@@ -34,9 +34,9 @@ pub struct Record {
     /// Name or address for SSH, if it is another.
     pub ssh_address: Option<String>,
     /// Port for SSH.
-    pub ssh_port: u16,
+    pub ssh_port: Option<u16>,
     /// User for SSH.
-    pub ssh_user: String,
+    pub ssh_user: Option<String>,
     /// The key's path on the operator's machine.
     pub ssh_key: Option<PathBuf>,
     /// Host to jump over.

@@ -1,10 +1,13 @@
 //! The command lines: of `ssh` here, and of the shell at the far end that starts the agent.
 
+use std::fs;
+use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use config::cluster::Host;
+use tempfile::NamedTempFile;
 
 use super::Executable;
 use crate::layout;
@@ -22,7 +25,9 @@ pub(super) struct Route {
     pub(super) name: String,
     pub(super) address: String,
     pub(super) user: String,
-    port: u16,
+    /// False if the SSH configuration could not be read. ssh then reports that.
+    is_user_known: bool,
+    port: Option<u16>,
     key: Option<String>,
     bastion: Option<String>,
     config: Option<String>,
@@ -49,10 +54,17 @@ impl Route {
     pub(super) fn new(host: &Host, config: Option<&Path>) -> Self {
         let text = |it: &Path| it.to_string_lossy().into_owned();
         let address = host.ssh.address.clone();
+        let address = address.unwrap_or_else(|| host.address.to_string());
+        let user = host
+            .ssh
+            .user
+            .clone()
+            .or_else(|| configured_user(&address, config));
         Self {
             name: host.name.clone(),
-            address: address.unwrap_or_else(|| host.address.to_string()),
-            user: host.ssh.user.clone(),
+            address,
+            is_user_known: user.is_some(),
+            user: user.unwrap_or_else(|| "root".to_owned()),
             port: host.ssh.port,
             key: host.ssh.key.as_deref().map(text),
             bastion: host.ssh.bastion.clone(),
@@ -93,11 +105,12 @@ impl Route {
         if let Some(bastion) = &self.bastion {
             arguments.push(format!("-oProxyCommand={}", self.jump(bastion)));
         }
-        // 22 is what a user's configuration may know better.
-        if self.port != 22 {
-            arguments.extend(["-p".to_owned(), self.port.to_string()]);
+        if let Some(port) = self.port {
+            arguments.extend(["-p".to_owned(), port.to_string()]);
         }
-        arguments.extend(["-l".to_owned(), self.user.clone()]);
+        if self.is_user_known {
+            arguments.extend(["-l".to_owned(), self.user.clone()]);
+        }
         let become_root = match self.user.as_str() {
             "root" => "",
             // sudo's messages are recognised in English only.
@@ -113,10 +126,14 @@ impl Route {
 
     /// What `-J` does. But that would have the bastion's unknown key or passphrase asked for on a terminal which nobody
     /// reads: options are not passed on.
-    fn jump(&self, bastion: &str) -> String {
-        let (user, host, port) = split(bastion);
+    fn jump(&self, bastions: &str) -> String {
+        let (earlier, last) = bastions
+            .rsplit_once(',')
+            .map_or((None, bastions), |(earlier, last)| (Some(earlier), last));
+        let (user, host, port) = split(last);
         let mut words = vec!["ssh".to_owned()];
         words.extend(strict());
+        words.extend(earlier.map(|it| format!("-oProxyCommand={}", self.jump(it))));
         let options = [
             ("-F", self.config.as_deref()),
             ("-i", self.key.as_deref()),
@@ -137,16 +154,16 @@ impl Route {
     /// The host as `known_hosts` names it.
     pub(super) fn known_as(&self) -> String {
         match self.port {
-            22 => self.address.clone(),
-            port => format!("[{}]:{port}", self.address),
+            None | Some(22) => self.address.clone(),
+            Some(port) => format!("[{}]:{port}", self.address),
         }
     }
 
     /// The bastion's name or address, if `line` is about it and not about the host.
     pub(super) fn bastion_in(&self, line: &str) -> Option<String> {
-        let (_, host, _) = split(self.bastion.as_deref()?);
-        let mut words = line.split([' ', '[', ']']);
-        words.any(|it| it == host).then(|| host.to_owned())
+        let mut hosts = self.bastion.as_deref()?.split(',').map(|it| split(it).1);
+        let is_named = |host: &&str| line.split([' ', '[', ']']).any(|it| it == *host);
+        hosts.find(is_named).map(str::to_owned)
     }
 
     /// What a person types to forget the host's key.
@@ -157,7 +174,7 @@ impl Route {
     /// What a person types to get there.
     pub(super) fn typed(&self) -> String {
         let mut words = vec!["ssh".to_owned()];
-        let port = (self.port != 22).then(|| self.port.to_string());
+        let port = self.port.map(|it| it.to_string());
         let options = [
             ("-F", self.config.as_ref()),
             ("-i", self.key.as_ref()),
@@ -173,6 +190,37 @@ impl Route {
         let words: Vec<String> = words.iter().map(|it| quoted(it)).collect();
         words.join(" ")
     }
+}
+
+/// The `User` that the SSH configuration has for a host, or root. By itself, ssh would fall back to the local user's name.
+fn configured_user(address: &str, config: Option<&Path>) -> Option<String> {
+    let wrap = || -> io::Result<NamedTempFile> {
+        let mut wrapper = NamedTempFile::new()?;
+        match config {
+            // `Include` would insist on stricter permissions than `-F` does.
+            Some(file) => wrapper.write_all(&fs::read(file)?)?,
+            None => write!(wrapper, "Include ~/.ssh/config /etc/ssh/ssh_config")?,
+        }
+        // The first value that ssh finds counts.
+        write!(wrapper, "\nHost *\nUser root\n")?;
+        Ok(wrapper)
+    };
+    let Ok(wrapper) = wrap() else {
+        return Some("root".to_owned());
+    };
+    let mut ssh = Command::new("ssh");
+    let output = ssh
+        .arg("-G")
+        .arg("-F")
+        .arg(wrapper.path())
+        .args(["--", address])
+        .output()
+        .ok()?;
+    let settings = String::from_utf8(output.stdout).ok()?;
+    settings
+        .lines()
+        .find_map(|it| it.strip_prefix("user "))
+        .map(str::to_owned)
 }
 
 /// User, host and port of `ann@bastion:2200`.
@@ -250,8 +298,8 @@ mod tests {
             size: Size::Small,
             ssh: Ssh {
                 address: None,
-                port,
-                user: user.into(),
+                port: (port != 22).then_some(port),
+                user: Some(user.into()),
                 key: Some("/keys/a b".into()),
                 bastion: bastion.map(str::to_owned),
             },
@@ -274,6 +322,22 @@ mod tests {
         let arguments = route.arguments("true");
         assert_eq!(arguments.last().unwrap(), "env LC_ALL=C sudo -n sh -c true");
         assert!(arguments.windows(2).any(|it| it == ["-p", "2222"]));
+    }
+
+    #[test]
+    fn each_bastion_of_a_chain_is_reached_through_the_one_before() {
+        let chain = "outer:2200,ann@inner";
+        let route = Route::new(&host("root", 22, Some(chain)), None);
+        let jump = route.jump(chain);
+        assert!(jump.ends_with("-l ann -W '[%h]:%p' -- inner"), "{jump}");
+        assert!(
+            jump.contains(r"-p 2200 -W '\''[%%h]:%%p'\'' -- outer'"),
+            "{jump}"
+        );
+        assert_eq!(
+            route.bastion_in("No host key for [outer]:2200").unwrap(),
+            "outer"
+        );
     }
 
     #[test]

@@ -21,8 +21,8 @@ fn login(script: &str) -> Result<Remote, Trouble> {
         size: Size::Small,
         ssh: Ssh {
             address: None,
-            port: 22,
-            user: "root".into(),
+            port: None,
+            user: Some("root".into()),
             key: None,
             bastion: None,
         },

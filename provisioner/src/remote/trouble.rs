@@ -241,8 +241,8 @@ mod tests {
             size: Size::Small,
             ssh: Ssh {
                 address: None,
-                port: 22,
-                user: "ann".into(),
+                port: None,
+                user: Some("ann".into()),
                 key: None,
                 bastion: None,
             },

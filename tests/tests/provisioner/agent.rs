@@ -60,8 +60,8 @@ fn spec(host: &RealHost) -> Spec {
         size: Size::Small,
         ssh: Ssh {
             address: None,
-            port: 22,
-            user: "root".into(),
+            port: None,
+            user: None,
             key: None,
             bastion: None,
         },
@@ -445,7 +445,7 @@ fn whatever_is_in_the_way_is_named() {
     let ann = "useradd --create-home --shell /bin/bash ann && cp -r /root/.ssh /home/ann/ && chown -R ann: /home/ann";
     host.succeed(&["sh", "-c", ann]).unwrap();
     let mut user = to.clone();
-    user.ssh.user = "ann".into();
+    user.ssh.user = Some("ann".into());
     let trouble = operator.trouble(&user, &good);
     assert!(matches!(trouble, Trouble::NoSudo { .. }), "{trouble}");
     host.write(

@@ -33,7 +33,11 @@ fn with_forged_list(liar: &'static str) -> World {
     let mut world = cluster();
     world.tamper = Box::new(move |host, facts| {
         if host == liar {
-            answer(facts, "hosts", &list.replace("\"root\"", "\"forged\""));
+            answer(
+                facts,
+                "hosts",
+                &list.replace("\"ssh_user\": null", "\"ssh_user\": \"forged\""),
+            );
         }
     });
     world
@@ -54,7 +58,7 @@ fn a_master_chooses_neither_whom_to_connect_to_nor_how() {
             .into_iter()
             .map(|it| (it.name, it.ssh.user))
             .collect();
-        assert_eq!(reset, [("h12".to_owned(), "root".to_owned())]);
+        assert_eq!(reset, [("h12".to_owned(), None)]);
         assert!(view.former_hosts().all(|it| it.name != "h99"));
         let problems = preflight::members::problems(view);
         assert!(

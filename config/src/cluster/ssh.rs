@@ -1,0 +1,123 @@
+//! `ssh:` in `cluster.yaml`, for one host and for all of them.
+
+use std::net::Ipv6Addr;
+use std::path::PathBuf;
+
+use crate::error::{InvalidValue, quoted};
+use crate::net::kinds::port;
+use crate::reader::kinds::{FilePath, Text, text};
+use crate::reader::{Fields, Mapping};
+
+/// How a host is reached by SSH. What is absent is left to the user's SSH configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Ssh {
+    /// Name or address; the host's `address` when absent.
+    pub address: Option<String>,
+    /// Port.
+    pub port: Option<u16>,
+    /// User; becomes root by sudo where it is not. `root` unless the SSH configuration names one.
+    pub user: Option<String>,
+    /// Private key.
+    pub key: Option<PathBuf>,
+    /// `[user@]host[:port]` of a jump host, or several with commas between them (`ssh -J`).
+    pub bastion: Option<String>,
+}
+
+/// The settings that hosts share: all but the address.
+pub(super) struct SshDefaults(Ssh);
+
+impl SshDefaults {
+    pub(super) fn complete(&self, own: Ssh) -> Ssh {
+        let shared = self.0.clone();
+        Ssh {
+            address: own.address,
+            port: own.port.or(shared.port),
+            user: own.user.or(shared.user),
+            key: own.key.or(shared.key),
+            bastion: own.bastion.or(shared.bastion),
+        }
+    }
+}
+
+impl Mapping for Ssh {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let address = f.optional(
+            "address",
+            "Name or address to connect to, without user or port. Default: the host's `address`.",
+            text("a name or address", Some(WORD), host),
+        );
+        let SshDefaults(rest) = SshDefaults::fields(f)?;
+        Some(Self {
+            address: address?,
+            ..rest
+        })
+    }
+}
+
+impl Mapping for SshDefaults {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let port = f.optional(
+            "port",
+            "Default: `Port` in your SSH configuration, or 22.",
+            port(),
+        );
+        let user = f.optional(
+            "user",
+            "Any user but root needs sudo without a password. Default: `User` in your SSH configuration, or root.",
+            ssh_word("a user"),
+        );
+        let key = f.optional(
+            "key",
+            "Private key file. Default: your SSH agent and your own keys.",
+            FilePath,
+        );
+        let bastion = f.optional(
+            "bastion",
+            "Jump host as [user@]host[:port], or a chain of them separated by commas, as for ssh -J.",
+            ssh_word("a jump host"),
+        );
+        Some(Self(Ssh {
+            address: None,
+            port: port?.and_then(|it| u16::try_from(it).ok()),
+            user: user?,
+            key: key?,
+            bastion: bastion?,
+        }))
+    }
+}
+
+/// The pattern of [`word`].
+const WORD: &str = "^[^-\\s]\\S*$";
+
+fn ssh_word(expected: &'static str) -> Text<String> {
+    text(expected, Some(WORD), word)
+}
+
+/// A word for ssh's command line: never empty, without blanks, and never an option.
+fn word(value: &str) -> Result<String, InvalidValue> {
+    let graphic = value.bytes().all(|byte| byte.is_ascii_graphic());
+    if value.is_empty() || value.starts_with('-') || !graphic {
+        return Err(InvalidValue::new(format!(
+            "{} is empty, holds a blank or begins with `-`",
+            quoted(value)
+        )));
+    }
+    Ok(value.to_owned())
+}
+
+/// ssh would ignore a user in it, and take a port for a part of the name.
+fn host(value: &str) -> Result<String, InvalidValue> {
+    let without_zone = value.split('%').next().unwrap_or_default();
+    let (part, field) = if value.contains('@') {
+        ("a user", "user")
+    } else if value.contains(':') && without_zone.parse::<Ipv6Addr>().is_err() {
+        ("a port", "port")
+    } else {
+        return word(value);
+    };
+    let reason = InvalidValue::new(format!(
+        "{} includes {part}, which belongs in `{field}`",
+        quoted(value)
+    ));
+    Err(reason.help("write the name or address alone"))
+}
