@@ -513,10 +513,7 @@ fn refuse(unreachable: &BTreeMap<String, String>) -> Result<()> {
     }
     let lines: Vec<String> = unreachable
         .iter()
-        .map(|(host, reason)| {
-            let name = format!("{host}: ");
-            format!("{name}{}", reason.strip_prefix(&name).unwrap_or(reason))
-        })
+        .map(|(host, reason)| format!("{host}: {reason}"))
         .collect();
     bail!("{}", lines.join("\n"))
 }
