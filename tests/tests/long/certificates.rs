@@ -12,17 +12,23 @@ const RAW: &str = "/opt/gatehouse/bin/etcdctl --endpoints=https://127.0.0.1:2379
 
 /// Signs every certificate on a host again, as if it had been issued 400 days ago. Keys stay, and so does what they are for.
 const END: &str = r#"
+    cd /var/tmp/authorities
+    printf '%s\n' '[ca]' database=index new_certs_dir=. rand_serial=yes unique_subject=no copy_extensions=copyall default_md=sha256 \
+        policy=names '[names]' organizationName=optional commonName=supplied >config
+    : >index
+    ago() { date --utc --date="$1 days ago" +%y%m%d%H%M%SZ; }
     for key in $(find /etc/kubernetes /etc/etcd /etc/flannel -name '*.key' ! -name '*ca.key' ! -name 'service-accounts.key'); do
         crt=${key%.key}.crt
         for ca in /var/tmp/authorities/*.crt; do
             openssl verify -CAfile "$ca" "$crt" >/dev/null 2>&1 || continue
             openssl x509 -x509toreq -in "$crt" -signkey "$key" -copy_extensions copyall -out /var/tmp/request
-            openssl x509 -req -in /var/tmp/request -CA "$ca" -CAkey "${ca%.crt}.key" -days -35 -set_serial 7 \
-                -copy_extensions copyall -out /var/tmp/ended.crt
+            openssl ca -batch -notext -config config -name ca -cert "$ca" -keyfile "${ca%.crt}.key" -in /var/tmp/request \
+                -startdate "$(ago 400)" -enddate "$(ago 35)" -out /var/tmp/ended.crt
             cat /var/tmp/ended.crt >"$crt"
             break
         done
     done
+    cd /
     rm -r /var/tmp/authorities /var/tmp/request /var/tmp/ended.crt
     systemctl restart --no-block $(systemctl list-units --plain --no-legend 'kube*' 'etcd*' 'flanneld*' 'gatehouse-masters*' | cut -d ' ' -f 1)
 "#;

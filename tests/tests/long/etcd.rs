@@ -27,9 +27,9 @@ fn flannel_is_confined(site: &Site) {
 
     let address = site.host("m1").host().v4;
     let peer_port = |stem: &str| {
-        let curl = "curl --silent --max-time 20 --cacert /etc/etcd/pki/ca.crt";
         let script = format!(
-            "{curl} --cert {stem}.crt --key {stem}.key https://{address}:2380/version || :"
+            "printf 'GET /version HTTP/1.0\\r\\n\\r\\n' | \
+             timeout 20 openssl s_client -quiet -connect {address}:2380 -cert {stem}.crt -key {stem}.key || :"
         );
         shell(site, "m1", &script).contains("etcdserver")
     };
