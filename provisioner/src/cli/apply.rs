@@ -74,10 +74,9 @@ impl ApplyArgs {
         }
     }
 
-    /// The same, without these hosts that have left the file.
-    pub(super) fn abandoning(mut self, hosts: &[String]) -> Self {
-        self.departures.abandon = hosts.to_vec();
-        self
+    /// The same, for hosts that have left the file.
+    pub(super) fn with(self, departures: DepartureArgs) -> Self {
+        Self { departures, ..self }
     }
 
     fn approval(&self) -> Approval {

@@ -28,7 +28,7 @@ pub(super) struct PlanArgs {
 }
 
 /// What happens to hosts that were taken out of the file.
-#[derive(Debug, Default, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub(super) struct DepartureArgs {
     /// A host that was taken out of the file and is unreachable: forget it without resetting it. May be repeated
     #[arg(long, value_name = "HOST")]

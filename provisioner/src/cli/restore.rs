@@ -8,7 +8,7 @@ use config::cluster::ClusterSpec;
 
 use super::apply::{self, Anew, ApplyArgs, agreed};
 use super::backup::BackupFile;
-use super::plan::told;
+use super::plan::{DepartureArgs, told};
 use super::{FAILED, OK};
 use crate::backup::archive::Backup;
 use crate::backup::restore::{self, Restore};
@@ -28,9 +28,8 @@ pub(super) struct RestoreArgs {
     /// Do not ask
     #[arg(long, short)]
     yes: bool,
-    /// A host that is no longer in the file and cannot be reached, as for `apply`. May be repeated
-    #[arg(long, value_name = "HOST")]
-    abandon: Vec<String>,
+    #[command(flatten)]
+    departures: DepartureArgs,
     /// Do not run `backup verify` on this machine first
     #[arg(long)]
     skip_verify: bool,
@@ -44,6 +43,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
         cluster,
     } = &args.from;
     let wanted = Wanted::read(&cluster.spec.file, cluster.bundle.as_deref())?;
+    let wanted = wanted.after(args.departures.previous.as_deref())?;
     let backup = restore::check(file, identity, &wanted.spec.name)?;
     let display = Display::new(io::stderr().is_terminal())?;
     let mut masters = wanted.spec.clone();
@@ -55,7 +55,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
     site.lock("restore", false)?;
     let found = wanted.look(&site)?;
     let mut view = wanted.view(&found);
-    view.abandoned = args.abandon.iter().cloned().collect();
+    view.abandoned = args.departures.abandon.iter().cloned().collect();
     let problems = problems(&wanted, &found, &view, &backup);
     if !problems.is_empty() {
         display.line(told(&problems).trim_end());
@@ -97,7 +97,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
     drop(site);
     display.line("The masters have what the backup holds. Now everything is started:");
     let apply = ApplyArgs::agreed(cluster.clone(), Anew::Nothing, args.yes);
-    let end = apply::run(&apply.abandoning(&args.abandon));
+    let end = apply::run(&apply.with(args.departures.clone()));
     // API servers of a newer release would rewrite the restored data.
     let rolls_back = record::reached(&view).is_some_and(|it| it > wanted.spec.version.minor);
     if !matches!(end, Ok(OK)) {

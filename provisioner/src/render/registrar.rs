@@ -56,10 +56,19 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                 dropin,
             ),
         ],
+        commands: vec![kill()],
         unit: Some(UNIT),
         ready: Some(unit::active(UNIT)),
         ..empty("registrar")
     }
+}
+
+/// Ends the registrar, if it runs, before a restart. After SIGTERM it would withdraw its routes; now they stay until the next
+/// one announces them.
+#[must_use]
+pub fn kill() -> Vec<String> {
+    let script = format!("systemctl kill --signal=KILL {UNIT} || :");
+    vec!["sh".to_owned(), "-c".to_owned(), script]
 }
 
 fn config(context: &Context<'_>) -> String {

@@ -85,6 +85,18 @@ fn tokens_are_replaced_without_losing_a_request(site: &Site, person: &Person) {
     // As an earlier release left a registrar: with a token that is no longer the one on disk.
     sh(site, "w1", "echo >>/etc/gatehouse/registrar.token");
     says(site, "plan", 2, &["its registrar runs with another token"]);
+    // An update restarts every registrar, and none of them may withdraw its routes.
+    for host in ["m1", "w1", "w2"] {
+        sh(
+            site,
+            host,
+            "echo >>/etc/systemd/system/gatehouse-registrar.service.d/provisioner.conf",
+        );
+    }
+    site.apply().unwrap();
+    let audit = site.fleet.routers[0].audit().unwrap();
+    let has = |action: &str| audit.iter().any(|it| it["action"] == action);
+    assert!(has("announce") && !has("withdraw"), "{audit:?}");
 }
 
 fn readiness_needs_no_role_binding(site: &Site) {

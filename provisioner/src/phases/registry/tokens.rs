@@ -96,12 +96,7 @@ pub(super) fn issue(site: &Site<'_>, edge: &Edge, host: &str) -> Result<()> {
 /// Restarts the registrar, and revokes the old token once nothing is announced with it.
 pub(super) fn switch(site: &Site<'_>, edge: &Edge, host: &str) -> Result<()> {
     let tenant = &site.spec.name;
-    // After SIGTERM it would withdraw its routes. This fails if it does not run.
-    let _ = site.run(
-        host,
-        &["systemctl", "kill", "--signal=KILL", registrar::UNIT],
-        "",
-    );
+    site.try_run(host, registrar::kill(), "", ANNOUNCEMENT.as_secs())?;
     let (name, action) = (registrar::UNIT.to_owned(), UnitAction::Restart);
     site.call(host, Request::Unit { name, action })?;
     let held = Held::of(edge, tenant)?;
