@@ -27,6 +27,9 @@ pub struct Plan {
     /// Whether it leaves out what cannot be known until etcd or an API server runs again.
     #[serde(skip)]
     pub is_partial: bool,
+    /// Steps that may follow once something that is down runs again. They are shown, and never executed.
+    #[serde(skip)]
+    pub deferred: Vec<Step>,
 }
 
 /// One step. It can be repeated, whether it was done before, half done or not at all.
@@ -213,6 +216,30 @@ impl Plan {
         facts
     }
 
+    /// Adds steps as [deferred](Plan::deferred). Their reasons come from the hosts only if they change a component; any other
+    /// would take the unknown for missing.
+    pub fn defer(&mut self, until: &str, add: impl FnOnce(&mut Self)) {
+        let first = self.steps.len();
+        add(self);
+        for mut step in self.steps.drain(first..) {
+            if !matches!(step.action, Action::Component(..)) {
+                step.reasons.clear();
+            }
+            step.reasons
+                .push(format!("it may be needed, which is decided once {until}"));
+            self.deferred.push(step);
+        }
+    }
+
+    /// The same with its deferred steps in their phases, for display.
+    #[must_use]
+    pub fn with_deferred(mut self) -> Self {
+        self.steps.append(&mut self.deferred);
+        self.steps
+            .sort_by_key(|step| phases::ALL.iter().position(|it| it.name == step.phase));
+        self
+    }
+
     /// Whether nothing has to be done.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -230,6 +257,12 @@ pub fn of(view: &View<'_>) -> Plan {
     };
     for phase in phases::ALL {
         if is_api_unknown && phases::NEED_THE_API.contains(&phase.name) {
+            if !view
+                .masters()
+                .any(|it| it.facts.is_active("kube-apiserver.service"))
+            {
+                plan.defer("an API server runs", |plan| (phase.plan)(phase, view, plan));
+            }
             continue;
         }
         (phase.plan)(phase, view, &mut plan);

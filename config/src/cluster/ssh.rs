@@ -3,6 +3,8 @@
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
+use serde_json::json;
+
 use crate::error::{InvalidValue, quoted};
 use crate::net::kinds::port;
 use crate::reader::kinds::{FilePath, Text, text};
@@ -56,15 +58,17 @@ impl Mapping for Ssh {
 
 impl Mapping for SshDefaults {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let port = f.optional(
+        let port = f.inherited(
             "port",
-            "Default: `Port` in your SSH configuration, or 22.",
+            "If absent, `Port` in your SSH configuration comes before the default.",
             port(),
+            &json!(22),
         );
-        let user = f.optional(
+        let user = f.inherited(
             "user",
-            "Any user but root needs sudo without a password. Default: `User` in your SSH configuration, or root.",
+            "Any user but root needs sudo without a password. If absent, `User` in your SSH configuration comes before the default.",
             ssh_word("a user"),
+            &json!("root"),
         );
         let key = f.optional(
             "key",

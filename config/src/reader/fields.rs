@@ -77,6 +77,20 @@ impl<'a> Fields<'a> {
         }
     }
 
+    /// An optional field whose value may come from elsewhere. The schema names `default`, which applies if it does not.
+    pub fn inherited<K: Kind>(
+        &mut self,
+        name: &'static str,
+        about: &'static str,
+        kind: K,
+        default: &serde_json::Value,
+    ) -> Option<Option<K::Value>> {
+        match self.declare(name, about, &kind, Some(default), false) {
+            Some(value) => value.map(Some),
+            None => self.reading().then_some(None),
+        }
+    }
+
     /// A field with a default, given as it would be written in the file and read the same way.
     pub fn defaulted<K: Kind>(
         &mut self,

@@ -39,22 +39,27 @@ pub(super) struct DepartureArgs {
 }
 
 pub(super) fn run(args: &PlanArgs) -> Result<u8> {
-    let (plan, problems) = match assess(args) {
-        Ok(Assessment { plan, problems, .. }) => (plan, problems),
+    let (Assessment { plan, problems, .. }, is_complete) = match assess(args) {
         Err(error) if args.json => {
             let problem = Problem {
                 host: args.cluster.spec.file.display().to_string(),
                 what: format!("{error:#}"),
                 fatal: true,
             };
-            output::fail("provisioner", &problem.what);
-            (Plan::default(), vec![problem])
+            output::print(&format!("{:#}\n", json!({"problems": [problem]})))?;
+            return Err(error);
         }
-        Err(error) => return Err(error),
+        assessed => assessed?,
     };
+    let plan = plan.with_deferred();
     let is_fatal = problems.iter().any(|it| it.fatal);
     if args.json {
-        let text = json!({"problems": problems, "steps": plan.steps});
+        let key = if is_complete {
+            "steps"
+        } else {
+            "partial_steps"
+        };
+        let text = json!({"problems": problems, key: plan.steps});
         output::print(&format!("{text:#}\n"))?;
     } else {
         output::complain(&told(&problems));
@@ -69,7 +74,8 @@ pub(super) fn run(args: &PlanArgs) -> Result<u8> {
     })
 }
 
-fn assess(args: &PlanArgs) -> Result<Assessment> {
+/// Also says whether every host could be asked.
+fn assess(args: &PlanArgs) -> Result<(Assessment, bool)> {
     let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
     let wanted = wanted.after(args.departures.previous.as_deref())?;
     let display = Display::new(false)?;
@@ -79,7 +85,11 @@ fn assess(args: &PlanArgs) -> Result<Assessment> {
     let found = wanted.look(&site)?;
     let mut view = wanted.view(&found);
     view.abandoned = args.departures.abandon.iter().cloned().collect();
-    Ok(wanted.assess(&mut view, &found, &site.skipped()))
+    let skipped = site.skipped();
+    Ok((
+        wanted.assess(&mut view, &found, &skipped),
+        skipped.is_empty(),
+    ))
 }
 
 /// Problems for people.

@@ -107,6 +107,10 @@ pub(super) fn exists(view: &View<'_>) -> bool {
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     // Preflight reports it.
     if conflict(view).is_some() {
+        plan.defer("it is clear which master has etcd's data", |plan| {
+            view.masters()
+                .for_each(|seen| plan.components(phase, view, seen));
+        });
         return;
     }
     if exists(view) {

@@ -92,6 +92,27 @@ fn an_answer_that_is_missing_or_unparsable_is_not_taken_for_empty() {
 }
 
 #[test]
+fn what_depends_on_a_stopped_api_server_is_shown_and_not_executed() {
+    let mut world = cluster();
+    world.suffer(0, super::Damage::Stopped);
+    world.tamper = Box::new(|_, facts| {
+        facts.commands.retain(|name, _| name == "hosts");
+        facts
+            .files
+            .retain(|path, _| !path.starts_with(crate::render::etcd::DATA));
+    });
+    let plan = world.plan(&spec(&[1], &[11, 12]));
+    let has_add_ons = |plan: &Plan| plan.steps.iter().any(|it| it.phase == "add-ons");
+    assert!(!has_add_ons(&plan), "{}", told(&plan));
+    let shown = plan.with_deferred();
+    assert!(
+        has_add_ons(&shown) && !told(&shown).contains("does not have it"),
+        "{}",
+        told(&shown)
+    );
+}
+
+#[test]
 fn a_deleted_node_and_deleted_images_come_back() {
     let mut world = cluster();
     world.tamper = Box::new(|host, facts| match host {
