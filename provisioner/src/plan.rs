@@ -257,12 +257,9 @@ pub fn of(view: &View<'_>) -> Plan {
     };
     for phase in phases::ALL {
         if is_api_unknown && phases::NEED_THE_API.contains(&phase.name) {
-            if !view
-                .masters()
-                .any(|it| it.facts.is_active("kube-apiserver.service"))
-            {
-                plan.defer("an API server runs", |plan| (phase.plan)(phase, view, plan));
-            }
+            plan.defer("an API server answers", |plan| {
+                (phase.plan)(phase, view, plan)
+            });
             continue;
         }
         (phase.plan)(phase, view, &mut plan);

@@ -72,6 +72,8 @@ fn another_clusters_file_changes_nothing(site: &Site) {
 
 fn tokens_are_replaced_without_losing_a_request(site: &Site, person: &Person) {
     let old = registered(site, "tokens", "id");
+    let audit = || site.fleet.routers[0].audit().unwrap();
+    let earlier = audit().len();
     for host in ["m1", "w1", "w2"] {
         sh(site, host, "rm /etc/gatehouse/registrar.token");
     }
@@ -94,7 +96,7 @@ fn tokens_are_replaced_without_losing_a_request(site: &Site, person: &Person) {
         );
     }
     site.apply().unwrap();
-    let audit = site.fleet.routers[0].audit().unwrap();
+    let audit = audit().split_off(earlier);
     let has = |action: &str| audit.iter().any(|it| it["action"] == action);
     assert!(has("announce") && !has("withdraw"), "{audit:?}");
 }

@@ -92,7 +92,7 @@ fn an_answer_that_is_missing_or_unparsable_is_not_taken_for_empty() {
 }
 
 #[test]
-fn what_depends_on_a_stopped_api_server_is_shown_and_not_executed() {
+fn what_depends_on_a_silent_api_server_is_shown_and_not_executed() {
     let mut world = cluster();
     world.suffer(0, super::Damage::Stopped);
     world.tamper = Box::new(|_, facts| {
