@@ -38,7 +38,12 @@ pub(crate) fn assess(
     if !sick.is_empty() {
         view.hosts
             .retain(|seen| sick.iter().all(|it| it.host != seen.host.name));
+        let mut own = steps.with_deferred().steps;
+        own.retain(|step| sick.iter().any(|it| it.host == step.host));
         (steps, problems) = plan(view);
+        steps.defer("the worker's problems are fixed", |plan| {
+            plan.steps.extend(own)
+        });
         problems.extend(sick);
     }
     problems.extend(skipped.iter().map(|(host, reason)| Problem {

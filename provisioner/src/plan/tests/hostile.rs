@@ -166,6 +166,7 @@ fn a_sick_worker_blocks_only_itself_unless_it_is_new_or_an_upgrade_begins() {
     assert!(!renewal.is_blocked() && renewal.problems.len() == 1);
     let has_steps = |host| renewal.plan.steps.iter().any(|it| it.host == host);
     assert_eq!(["h1", "h11", "h12"].map(has_steps), [true, false, true]);
+    assert!(renewal.plan.deferred.iter().any(|it| it.host == "h11"));
 
     assert!(assessed(&mut world, &[11, 12], "h1").is_blocked());
     assert!(assessed(&mut world, &[11, 12, 13], "h13").is_blocked());
