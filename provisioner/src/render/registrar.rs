@@ -17,6 +17,10 @@ pub const TOKEN_IN_USE: &str = "/run/credentials/gatehouse-registrar.service/tok
 /// The authorities of the registries, if `cluster.yaml` names a file of them. Whoever writes the token copies it there.
 pub const REGISTRY_CA: &str = "/etc/gatehouse/registry-ca.pem";
 
+/// kube-proxy sends a host's own requests to any worker's ingress, a dead one's included, until Kubernetes gives that node up after
+/// about 50 s. A healthy worker's checks may all fail for that long, and it must not withdraw its route then.
+const INGRESS_FAILURES: u32 = 14;
+
 const CONFIG: &str = "/etc/gatehouse/registrar.yaml";
 /// The unit that announces a host.
 pub const UNIT: &str = "gatehouse-registrar.service";
@@ -78,7 +82,7 @@ fn config(context: &Context<'_>) -> String {
         routes.push(json!({
             "host": apps_pattern(spec),
             "endpoint": at(host.address, INGRESS_HTTP),
-            "check": check(&format!("http://{}/healthz", at(host.address, INGRESS_HTTP))),
+            "check": check(&format!("http://{}/healthz", at(host.address, INGRESS_HTTP)), INGRESS_FAILURES),
         }));
     }
     if context.role.is_master() {
@@ -90,7 +94,7 @@ fn config(context: &Context<'_>) -> String {
                 "server_name": "kubernetes.default.svc",
                 "ca": authority(Authority::Cluster),
             },
-            "check": check(&format!("{}/readyz", super::api())),
+            "check": check(&format!("{}/readyz", super::api()), 3),
         }));
     }
     let mut config = json!({
@@ -108,6 +112,6 @@ fn config(context: &Context<'_>) -> String {
 
 /// Routers go past an endpoint that is gone by themselves. What a check is for is one that is up and does not work, and a busy
 /// host is neither.
-fn check(url: &str) -> Value {
-    json!({"kind": "http", "url": url, "interval": "5s", "timeout": "5s", "failures": 3})
+fn check(url: &str, failures: u32) -> Value {
+    json!({"kind": "http", "url": url, "interval": "5s", "timeout": "5s", "failures": failures})
 }
