@@ -11,5 +11,5 @@ mod refused_names;
 pub(crate) use https::serve as serve_https;
 pub(crate) use ipv6::fit_to_host;
 pub use listener::Neighbours;
-pub(crate) use listener::{bind, keep_queues_short, probe_clients, serve};
+pub(crate) use listener::{bind, probe_clients, serve};
 pub(crate) use redirect::serve as serve_redirect;

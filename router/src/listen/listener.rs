@@ -15,8 +15,6 @@ use crate::worker::Worker;
 
 /// Connections that the kernel keeps for us while we are busy. Its own limit (somaxconn) caps it.
 const BACKLOG: i32 = 4096;
-/// Bytes that wait for a client beyond those in flight. A response of 64 KiB still fits in one write.
-const MOST_UNSENT: u32 = 128 * 1024;
 /// How long accepting pauses when the process is out of descriptors.
 const PAUSE: Duration = Duration::from_millis(50);
 /// How often an address is tried again that somebody else seems to claim at the same moment.
@@ -112,12 +110,6 @@ pub(crate) fn probe_clients(listener: &StdListener, after: Duration) -> io::Resu
     SockRef::from(listener).set_tcp_keepalive(&keepalive.with_retries(3))
 }
 
-/// Limits what the kernel queues unsent for each connection that `listener` accepts. Otherwise a client that reads
-/// slowly has megabytes fetched and encrypted for it at once, while other tenants' requests wait.
-pub(crate) fn keep_queues_short(listener: &StdListener) -> io::Result<()> {
-    SockRef::from(listener).set_tcp_notsent_lowat(MOST_UNSENT)
-}
-
 /// Accepts until the future is dropped, and hands every connection to `handle`.
 pub(crate) async fn serve<F>(
     listener: TcpListener,
@@ -176,19 +168,6 @@ mod tests {
     fn free(host: &str) -> SocketAddr {
         let listener = StdListener::bind((host, 0)).unwrap();
         listener.local_addr().unwrap()
-    }
-
-    #[test]
-    fn little_is_queued_for_a_client_that_does_not_read() {
-        use std::io::Write as _;
-        let listener = StdListener::bind("127.0.0.1:0").unwrap();
-        keep_queues_short(&listener).unwrap();
-        let client = StdStream::connect(listener.local_addr().unwrap()).unwrap();
-        let (mut accepted, _) = listener.accept().unwrap();
-        accepted.set_nonblocking(true).unwrap();
-        let queued: usize = std::iter::from_fn(|| accepted.write(&[0; 4096]).ok()).sum();
-        let received = SockRef::from(&client).recv_buffer_size().unwrap();
-        assert!(queued <= received + 2 * MOST_UNSENT as usize, "{queued}");
     }
 
     #[test]

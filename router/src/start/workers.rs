@@ -77,7 +77,6 @@ pub(super) fn start(
                 .and_then(|sockets| {
                     for socket in &sockets {
                         listen::probe_clients(socket, config.timeouts.client_keepalive)?;
-                        listen::keep_queues_short(socket)?;
                     }
                     Ok(sockets)
                 })
