@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=../schemas/cluster.json
-# A single plan: one host that is master and worker.
+# The single plan: one host is both master and worker.
 name: trial
 plan: single
 version: "1.34.3"

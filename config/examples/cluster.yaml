@@ -1,11 +1,11 @@
 # yaml-language-server: $schema=../schemas/cluster.json
-# A clustered plan: three masters, two workers.
+# The clustered plan, with three masters and two workers.
 name: acme-7
-plan: clustered           # 1 to 3 masters (two only in passing), 1 to 5 workers
+plan: clustered           # 1 to 3 masters (two only while scaling), 1 to 5 workers
 version: "1.34.3"
-allow_cgroup_v1: false    # from 1.35 on, workers need control groups of version 2 unless this is true
+allow_cgroup_v1: false    # from 1.35 on, workers need cgroup v2 unless this is true
 
-# For all hosts. What is absent comes from your SSH configuration.
+# Defaults for all hosts. Unset fields come from your SSH configuration.
 ssh:
   user: provisioner       # default: root
   key: keys/provisioner
@@ -42,7 +42,7 @@ networks:
 dns:
   zone: k8s.example.org   # gives api-acme-7.k8s.example.org and *-apps-acme-7.k8s.example.org
   cluster_domain: cluster.local
-  name_servers: [10.0.0.53]   # for names outside the cluster; default: the workers' own
+  name_servers: [10.0.0.53]   # for names outside the cluster; default: the workers' name servers
 
 routers:
   - name: edge-1
@@ -53,7 +53,7 @@ routers:
     addresses: [10.0.0.13]
 
 components:
-  ingress: true           # or f5, ingress-nginx; f5-first, ingress-nginx-first: both
+  ingress: true           # or f5, ingress-nginx; f5-first and ingress-nginx-first run both
   linkerd: false          # a service mesh
   nodeguard: true
   registrar: true
@@ -70,32 +70,32 @@ image_pulls:
   proxy: http://proxy.example.org:3128
   no_proxy: [.example.org]
 
-# How pods leave a worker that is taken out of this file, upgraded or resized.
+# How a worker is drained before it is removed, upgraded or resized.
 eviction:
   timeout: 2m
-  blocked: stop           # or skip: the other hosts first; or force: pods end in spite of their disruption budgets
-  max_unavailable: 1      # workers without pods at the same time, during an upgrade
+  blocked: stop           # or skip: process the other hosts first; or force: ignore PodDisruptionBudgets
+  max_unavailable: 1      # workers drained at the same time during an upgrade
 
-# How a host gets another size. Without a command, `apply` waits until somebody has done it.
+# How a host is resized. Without a command, `apply` waits for you to resize it.
 resize:
   command: [./resize-vm.sh]
   timeout: 30m
 
-# Backups by the masters themselves. Default: none.
+# Scheduled backups, run by the masters. Default: none.
 backup:
-  recipients: backup.pub  # `provisioner backup key`
+  recipients: backup.pub  # public keys from `provisioner backup key`
   every: 24h
-  command: [restic, backup, --stdin]   # default: the last seven stay on the master
+  command: [restic, backup, --stdin]   # default: keep the last seven on the master
 
-# Persistent volumes on the workers' own disks, of the storage class `local`. Default: none.
+# PersistentVolumes on the workers' local disks, in the storage class `local`. Default: none.
 volumes:
   count: 4                # on each worker
-  size: 20GiB             # what each is taken for
+  size: 20GiB             # declared capacity of each; not enforced
 
 runtime: containerd       # or docker; default: docker before Kubernetes 1.24, then containerd
-bundle: bundle.tar        # or a folder; `provisioner bundle --help`
+bundle: bundle.tar        # or a directory; see `provisioner bundle --help`
 
-# Where the cluster's names are leased and announced. Default: nowhere.
+# The route registry in which the cluster's host names are leased and announced. Default: none.
 registry:
   addresses: ["https://edge-1.example.org:8444", "https://edge-2.example.org:8444"]
   ca: ca/registry.pem

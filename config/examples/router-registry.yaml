@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=../schemas/router.json
 # One of several routers that share a registry in etcd. All have the same `store`; each has its own
-# `state`. Routes may still come from files as well; here, none do.
+# `state`. Route files can be used as well; this example has none.
 certificates:
   directory: certs
 routes: []
@@ -10,8 +10,8 @@ registry:
     addresses: ["10.0.0.11:8444", "[fd00::11]:8444"]
     certificate: certs/registry.crt
     key: certs/registry.key
-    client_ca: ca/tenants.pem             # certificates
-    operators: operators.tokens           # and tokens; the same file on each router
+    client_ca: ca/tenants.pem             # authenticates client certificates
+    operators: operators.tokens           # operator tokens; use the same file on each router
   store:
     etcd:
       endpoints:
@@ -22,4 +22,4 @@ registry:
       certificate: certs/etcd-client.crt
       key: certs/etcd-client.key
       prefix: /gatehouse/   # the default
-      compaction: 10m       # the default; 0 if somebody else compacts etcd
+      compaction: 10m       # the default; 0 if something else compacts etcd

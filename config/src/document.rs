@@ -97,10 +97,10 @@ impl Node {
             Value::Bool(value) => format!("the boolean {}", written(value)),
             Value::Integer(value) => format!("the number {}", written(value)),
             Value::Float(value) => format!("the number {}", crate::error::quoted(value)),
-            Value::Text(value) => format!("the text {}", crate::error::quoted(value)),
+            Value::Text(value) => format!("the string {}", crate::error::quoted(value)),
             Value::Sequence(_) => "a list".to_owned(),
             Value::Mapping(_) => "a mapping".to_owned(),
-            Value::Refused => "a refused value".to_owned(),
+            Value::Refused => "an invalid value".to_owned(),
         }
     }
 
@@ -185,7 +185,7 @@ pub fn text_of<'a>(bytes: &'a [u8], file: &Path) -> Result<Cow<'a, str>, ConfigE
             Ok(text) if rest.is_empty() => Ok(Cow::Owned(text)),
             _ => Err(ConfigErrors::whole_file(
                 file,
-                InvalidValue::new("begins as UTF-16 and is not valid as such")
+                InvalidValue::new("has a UTF-16 byte order mark but is not valid UTF-16")
                     .help("save the file with UTF-8 encoding"),
             )),
         };
@@ -206,6 +206,6 @@ pub fn text_of<'a>(bytes: &'a [u8], file: &Path) -> Result<Cow<'a, str>, ConfigE
 
 fn too_long(bytes: usize) -> InvalidValue {
     InvalidValue::new(format!(
-        "is {bytes} bytes long; at most {MAX_BYTES} (1 MiB) are read"
+        "is {bytes} bytes long; the limit is {MAX_BYTES} (1 MiB)"
     ))
 }

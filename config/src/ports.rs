@@ -38,7 +38,7 @@ pub const FLANNEL_VXLAN: u16 = 8472;
 /// Ports of a master.
 pub const MASTER: [IsolatedPort; 7] = [
     entry(ETCD_CLIENT, "etcd-client", "etcd, clients"),
-    entry(ETCD_PEER, "etcd-peer", "etcd, other members"),
+    entry(ETCD_PEER, "etcd-peer", "etcd, peers"),
     entry(API_SERVER, "apiserver", "kube-apiserver"),
     // Gone since Kubernetes 1.23, and still shut: nothing else may take their place.
     entry(

@@ -136,7 +136,7 @@ pub fn read<T: Mapping>(text: &str, file: &Path) -> Result<T, ConfigErrors> {
         // A reader that gives up without a reason has a defect; the file is still not accepted.
         (None, None) => Err(ConfigErrors::whole_file(
             file,
-            InvalidValue::new("was refused without a reason; this is a defect of Gatehouse"),
+            InvalidValue::new("was rejected without a reason; this is a bug in Gatehouse"),
         )),
     }
 }

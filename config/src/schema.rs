@@ -22,33 +22,33 @@ pub fn all() -> Vec<(&'static str, Value)> {
             "routes",
             schema::<RouteFile>(
                 "routes.d/*.yaml",
-                "The host names that a tenant owns, and where their requests go.",
+                "A tenant's host names and the upstreams that they route to.",
             ),
         ),
         (
             "nodeguard",
             schema::<GuardConfig>(
                 "nodeguard.yaml",
-                "What the node guard of one node enforces.",
+                "The settings of the node guard on one node.",
             ),
         ),
         (
             "peers",
             schema::<PeerFile>(
                 "peers.d/*.yaml",
-                "Who else may reach a cluster's isolated ports.",
+                "The nodes and routers that may reach a cluster's isolated ports.",
             ),
         ),
         (
             "registrar",
             schema::<RegistrarConfig>(
                 "registrar.yaml",
-                "What an instance announces to the route registries.",
+                "The routes that an instance announces to the route registries.",
             ),
         ),
         (
             "cluster",
-            schema::<ClusterSpec>("cluster.yaml", "What a cluster should be."),
+            schema::<ClusterSpec>("cluster.yaml", "The desired state of a cluster."),
         ),
     ]
 }

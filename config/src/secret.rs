@@ -37,9 +37,9 @@ pub fn check_path(text: &str) -> Result<(), InvalidValue> {
     if !is_secret(text) {
         return Ok(());
     }
-    let message = "a file's path belongs here, and this looks like the secret itself";
+    let message = "expected a file path, but this looks like the secret itself";
     Err(InvalidValue::new(message)
-        .help("write it into a file that only its owner can read, and name that file"))
+        .help("put the secret in a file that only its owner can read, and give that file's path"))
 }
 
 /// Whether a text is a secret, and surely no path.
@@ -203,7 +203,7 @@ mod tests {
     fn a_secret_is_told_from_a_path_and_never_repeated() {
         for secret in SECRETS {
             let reason = check_path(secret).unwrap_err().to_string();
-            assert!(reason.contains("path belongs here"), "{reason}");
+            assert!(reason.contains("expected a file path"), "{reason}");
             let longest = secret
                 .split_whitespace()
                 .max_by_key(|word| word.len())

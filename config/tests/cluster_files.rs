@@ -84,7 +84,7 @@ fn plans_say_how_many_hosts_there_are() {
     }
     let error = file("clustered", 4, 1).unwrap_err().to_string();
     assert!(
-        error.contains("masters: the clustered plan has 1 to 3, found 4"),
+        error.contains("masters: the clustered plan requires 1 to 3, found 4"),
         "{error}"
     );
 }
@@ -98,15 +98,15 @@ fn cluster_refusals() {
     cluster(("\"1.20.2\"", "1.08.0"), "is not a version");
     cluster(
         ("name: w1", "name: m1"),
-        "7:12: workers[0].name: this name stands twice; first in line 5",
+        "7:12: workers[0].name: this name is listed twice; first in line 5",
     );
     cluster(
         ("name: edge", "name: m1"),
-        "routers[0].name: this name stands twice",
+        "routers[0].name: this name is listed twice",
     );
     cluster(
         ("10.0.0.11", "10.0.0.1"),
-        "workers[0].address: this address stands twice",
+        "workers[0].address: this address is listed twice",
     );
     cluster(
         ("10.0.0.11", "10.244.3.4"),
@@ -116,18 +116,15 @@ fn cluster_refusals() {
         ("192.0.2.1", "10.96.0.0/12"),
         "overlaps the service network",
     );
-    cluster(
-        ("10.0.0.11", "127.0.0.1"),
-        "no address that other nodes could reach",
-    );
+    cluster(("10.0.0.11", "127.0.0.1"), "other nodes cannot reach");
     cluster(
         ("10.96.0.0/16", "10.244.128.0/17"),
-        "overlaps the pods' 10.244.0.0/16",
+        "overlaps the pod network 10.244.0.0/16",
     );
     cluster(("10.244.0.0/16", "10.244.0.0/24"), "too narrow");
     cluster(("10.96.0.0/16", "10.96.0.0/28"), "too narrow for services");
-    cluster(("user: op", "user: -oProxyCommand=x"), "begins with `-`");
-    cluster(("user: op", "user: 'a b'"), "holds a blank");
+    cluster(("user: op", "user: -oProxyCommand=x"), "starts with `-`");
+    cluster(("user: op", "user: 'a b'"), "contains a space");
     cluster(
         ("user: op", "usr: op"),
         "unknown field `usr`; did you mean `user`?",
@@ -195,7 +192,7 @@ fn guard_refusals() {
     );
     guard(
         ("10.0.0.12", "10.0.0.11"),
-        "addresses[1]: this address stands twice",
+        "addresses[1]: this address is listed twice",
     );
     guard(("10.0.0.12", "127.0.0.1"), "is a loopback address");
     guard(
@@ -203,7 +200,7 @@ fn guard_refusals() {
         "a single address is expected here, not a range",
     );
     guard(("[10.0.0.11, 10.0.0.12]", "[]"), "needs 1 to 64 items");
-    guard(("name: eth1", "name: eth0"), "this device stands twice");
+    guard(("name: eth1", "name: eth0"), "this device is listed twice");
     guard(("name: eth1", "name: a/b"), "is not a device name");
     guard(
         ("name: eth1", "name: sixteen-letters-"),
@@ -211,11 +208,11 @@ fn guard_refusals() {
     );
     guard(
         ("port: 9100", "port: 22"),
-        "SSH is not the guard's business",
+        "the SSH port cannot be isolated",
     );
-    guard(("10.244.0.0/16", "0.0.0.0/0"), "guards nothing");
+    guard(("10.244.0.0/16", "0.0.0.0/0"), "would trust every source");
     guard(("127.0.0.1:9190", "0.0.0.0:9190"), "not a loopback address");
-    guard(("192.0.2.1", "\"::/0\""), "guards nothing");
+    guard(("192.0.2.1", "\"::/0\""), "would trust every source");
 }
 
 const PEERS: &str = "\
@@ -232,21 +229,24 @@ fn peer_refusals() {
     let peers = |change, says| refused(PeerFile::parse, PEERS, change, says);
     peers(
         ("name: w1", "name: m1"),
-        "4:12: nodes[1].name: this name stands twice; first in line 3",
+        "4:12: nodes[1].name: this name is listed twice; first in line 3",
     );
     peers(
         ("name: edge", "name: w1"),
-        "routers[0].name: this name stands twice",
+        "routers[0].name: this name is listed twice",
     );
     peers(
         ("10.0.0.11", "\"::ffff:10.0.0.1\""),
-        "nodes[1].addresses[0]: this address stands twice",
+        "nodes[1].addresses[0]: this address is listed twice",
     );
     peers(("[10.0.0.11]", "[10.0.0.0/24]"), "not a range");
-    peers(("[10.0.0.11]", "[127.0.0.1]"), "no address that a node");
+    peers(
+        ("[10.0.0.11]", "[127.0.0.1]"),
+        "not a valid source address for a node",
+    );
     peers(("[10.0.0.11]", "[]"), "needs 1 to 64 items");
     let empty = PeerFile::parse("cluster: acme\n", Path::new("f.yaml")).unwrap_err();
-    assert!(empty.to_string().contains("names no peer"), "{empty}");
+    assert!(empty.to_string().contains("lists no peers"), "{empty}");
 }
 
 #[test]
@@ -265,11 +265,11 @@ fn files_of_one_guard_must_agree() {
     config::guard::agree(own, &config, [(peers, &file)]).unwrap();
     says(
         PEERS,
-        "peers.d/a.yaml:6:12: routers: `edge` stands in nodeguard.yaml:6 already",
+        "peers.d/a.yaml:6:12: routers: `edge` is already defined in nodeguard.yaml:6",
     );
     says(
         &good.replace("cluster: acme", "cluster: b"),
-        "1:10: cluster: these are peers of `b`",
+        "1:10: cluster: this peer file is for cluster `b`",
     );
     says(
         &good.replace("name: w1, role: worker", "name: w1, role: master"),
@@ -277,11 +277,11 @@ fn files_of_one_guard_must_agree() {
     );
     says(
         &good.replace("10.0.0.1]", "10.244.3.4]"),
-        "overlaps the pods' 10.244.0.0/16",
+        "overlaps the pod network 10.244.0.0/16",
     );
     says(
         &good.replace("192.0.2.0/28", "10.0.0.0/8"),
-        "overlaps the pods'",
+        "overlaps the pod network",
     );
     let second = PeerFile::parse(
         "cluster: acme\nnodes: [{name: m9, role: master, addresses: [10.0.0.1]}]\n",
@@ -354,7 +354,7 @@ fn registrar_refusals() {
             "https://edge-2.example.org",
             "https://edge-1.example.org:8444/",
         ),
-        "this registry stands twice",
+        "this registry is listed twice",
     );
     registrar(
         (
@@ -369,7 +369,7 @@ fn registrar_refusals() {
     );
     registrar(
         ("key: a.key", "token: t"),
-        "credentials.token: stands beside a certificate",
+        "credentials.token: cannot be combined with a certificate",
     );
     registrar((", key: a.key", ""), "credentials: is incomplete");
     registrar(
@@ -382,7 +382,7 @@ fn registrar_refusals() {
     );
     registrar(
         ("kind: http", "kind: tcp"),
-        "check.url: does not belong to this kind",
+        "check.url: does not apply to this kind",
     );
     registrar(
         (", url: \"http://127.0.0.1:31380/healthz\"", ""),
@@ -404,7 +404,7 @@ fn registrar_refusals() {
     );
     registrar(
         ("10.0.0.11:31380", "0.0.0.0:31380"),
-        "no address that a router could reach",
+        "not an address that routers can reach",
     );
     registrar(
         ("tenant: acme", "tenant: acme\ninstance: W1.example.org"),

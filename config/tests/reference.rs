@@ -10,12 +10,12 @@ use serde_json::{Map, Value};
 const INTRODUCTION: &str = "\
 # Configuration
 
-Every field of every file, made from the declarations that the programs read them by. `[]` stands for each item of a list. Relative paths start
-at the directory of the file that names them; `~` is the home directory. Commented examples are in [config/examples](../config/examples), JSON Schemas for editors in
-[config/schemas](../config/schemas).
+This reference lists every field of every configuration file. It is generated from the parsers. In a field's path, `[]` means each item of a list
+and `NAME` a key that you choose. Relative paths are resolved against the directory of the file that contains them; `~` is the home directory.
+Commented examples are in [config/examples](../config/examples), and JSON Schemas for editors in [config/schemas](../config/schemas).
 
-A file is one YAML document of at most 1 MiB and 64 levels, without tags or duplicate keys. Anchors, aliases and merge keys may copy at most
-1 MiB. Sizes have binary units: `20GiB` or `20Gi`.
+A file is one YAML document of at most 1 MiB and 64 nesting levels, without tags or duplicate keys. Anchors, aliases and merge keys may copy at most
+1 MiB. Sizes use binary units: `20GiB` or `20Gi`.
 ";
 
 /// Where files of a kind usually stand.

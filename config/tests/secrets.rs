@@ -64,10 +64,7 @@ fn a_secret_where_its_path_belongs_is_refused_and_not_repeated() {
                     .collect();
                 let errors = errors_of(name, &changed.join("\n")).expect("a refusal");
                 let told = told(&errors);
-                assert!(
-                    told.contains("a file's path belongs here"),
-                    "{line}: {told}"
-                );
+                assert!(told.contains("expected a file path"), "{line}: {told}");
                 assert!(!told.contains(&secret[30..60]), "{line}: {told}");
                 tried += 1;
             }

@@ -10,14 +10,14 @@ use crate::output;
 /// `completions`.
 #[derive(Debug, Args)]
 pub struct CompletionsArgs {
-    /// The shell
+    /// Shell to generate completions for
     shell: clap_complete::Shell,
 }
 
 /// `man-pages`.
 #[derive(Debug, Args)]
 pub struct ManPagesArgs {
-    /// The folder
+    /// Directory to write the man pages to
     folder: PathBuf,
 }
 

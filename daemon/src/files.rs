@@ -26,10 +26,10 @@ pub enum ReadProblem {
     #[error("is not a regular file")]
     NotAFile,
     /// It has more bytes than it may.
-    #[error("is longer than {} bytes", .0)]
+    #[error("is larger than {} bytes", .0)]
     TooLong(u64),
     /// It is for its owner alone, and others have rights to it.
-    #[error("can be used by others than its owner (mode {mode:04o}): chmod go= it")]
+    #[error("is accessible to group or others (mode {mode:04o}): run chmod go= on it")]
     OpenToOthers {
         /// The permission bits.
         mode: u32,

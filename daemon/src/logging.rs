@@ -22,12 +22,12 @@ const LINES: usize = 1024;
 /// How log lines are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum LogFormat {
-    /// Text on a terminal, JSON elsewhere.
+    /// Text on a terminal, JSON otherwise.
     #[default]
     Auto,
     /// One JSON object per line.
     Json,
-    /// For people.
+    /// Human-readable text.
     Text,
 }
 
@@ -213,7 +213,7 @@ impl Drop for LineWriter<'_> {
         let mut text = std::mem::take(&mut self.text);
         let dropped = self.queue.dropped.swap(0, Relaxed);
         if dropped != 0 {
-            text.extend_from_slice(format!("({dropped} lines were dropped before)\n").as_bytes());
+            text.extend_from_slice(format!("({dropped} earlier lines were dropped)\n").as_bytes());
         }
         if self.queue.lines.try_send(Line::Text(text)).is_err() {
             self.queue.dropped.fetch_add(dropped + 1, Relaxed);

@@ -91,7 +91,7 @@ where
             Ok((tcp, _)) => tcp,
             Err(error) => {
                 // Out of descriptors, most likely: trying again at once would spin.
-                tracing::warn!(%error, "page: cannot accept");
+                tracing::warn!(%error, "admin page: cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(200)).await;
                 continue;
             }
@@ -132,7 +132,7 @@ pub fn json(value: &serde_json::Value) -> Response {
 /// What is answered without asking the program.
 fn refusal(request: &Request) -> Option<Response> {
     if !is_local(request.headers()) {
-        let why = "the Host of a request to this page is an address or localhost\n";
+        let why = "the Host header must be an IP address or localhost\n";
         return Some(answer(StatusCode::FORBIDDEN, TEXT, why));
     }
     if request.method() != Method::GET && request.method() != Method::HEAD {

@@ -157,7 +157,7 @@ impl Watcher {
                 }
                 Err(error) => {
                     self.rest();
-                    tracing::error!(%error, "files cannot be looked at");
+                    tracing::error!(%error, "cannot check files for changes");
                 }
             }
         }
@@ -186,7 +186,9 @@ impl Watcher {
             let reload = Arc::clone(&reload);
             match spawn_blocking(move || reload()).await {
                 Ok(sources) => self.loaded(sources),
-                Err(error) => tracing::error!(%error, "a reload panicked: what was in force stays"),
+                Err(error) => {
+                    tracing::error!(%error, "reload panicked: keeping the active configuration")
+                }
             }
         }
     }

@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=../../schemas/peers.json
-# Written by the provisioner; people put theirs into files beside it.
+# Written by the provisioner. Put your own peers in another file in this directory.
 cluster: acme-7
 nodes:
   - name: master-1

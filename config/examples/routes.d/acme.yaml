@@ -1,9 +1,9 @@
 # yaml-language-server: $schema=../../schemas/routes.json
-# What tenant acme announces: the applications of its cluster 7 and that cluster's API.
+# Routes of tenant acme: the applications of its cluster 7 and that cluster's API.
 tenant: acme
 
 upstreams:
-  # The ingress on every worker, by TLS on its NodePort.
+  # The ingress controller on every worker, over TLS on its NodePort.
   workers:
     endpoints: ["10.0.7.21:31390", "10.0.7.22:31390"]
     tls:
@@ -17,7 +17,7 @@ upstreams:
       ca: ../ca/acme-7.pem
 
 routes:
-  # The star stands for one character or more, never for a dot.
+  # The wildcard matches one or more characters, but never a dot.
   - host: "*-apps-7.k8s.example.org"
     upstream: workers
   - host: api-7.k8s.example.org

@@ -1,16 +1,16 @@
 # yaml-language-server: $schema=../../schemas/routes.json
-# What tenant globex announces: a whole zone, and a test machine whose certificate nobody signed.
+# Routes of tenant globex: a whole zone, and a test machine with a self-signed certificate.
 tenant: globex
 
 upstreams:
   workers:
     protocol: http2       # the default is http1
     endpoints: ["10.0.8.21:31380", "[fd00:8::22]:31380"]
-    check:                # by the routers; default: none, and whoever cannot be connected to is passed over
-      path: /healthz      # default: a connection is enough
+    check:                # active health check; default: none, and unreachable endpoints are skipped
+      path: /healthz      # default: only check that a connection succeeds
       interval: 5s
       timeout: 2s
-      failures: 2         # in a row, until an endpoint is passed over
+      failures: 2         # consecutive failures before an endpoint is marked unhealthy
   staging:
     endpoints: ["10.0.8.40:8443"]
     tls:
@@ -20,6 +20,6 @@ upstreams:
 routes:
   - host: "*.globex.example.org"
     upstream: workers
-    shared: true          # other tenants may own names beneath it
+    shared: true          # other tenants may own names under this wildcard
   - host: staging.globex.example.org
     upstream: staging

@@ -37,12 +37,13 @@ impl Mapping for ClusterSpec {
         let name = f.required("name", "The cluster's name.", placed(label()));
         let plan = f.required(
             "plan",
-            "`single`: one host with both roles. `clustered`: 1 to 3 masters, 1 to 5 workers.",
+            "Topology. `single`: one host with both roles. `clustered`: 1 to 3 masters and 1 to \
+             5 workers.",
             choice(&[("single", Plan::Single), ("clustered", Plan::Clustered)]),
         );
         let version = f.required(
             "version",
-            "The Kubernetes version, all three numbers.",
+            "The Kubernetes version, including the patch number.",
             text(
                 "a version",
                 Some("^v?[0-9]+\\.[0-9]+\\.[0-9]+$"),
@@ -51,13 +52,13 @@ impl Mapping for ClusterSpec {
         );
         let masters = f.required(
             "masters",
-            "Masters, 1 to 3; two only on the way between one and three. With the single plan, \
-             the one host.",
+            "The masters, 1 to 3. Use two only while scaling between one and three. With the \
+             single plan, the only host.",
             list(mapping::<ReadHost>()),
         );
         let workers = f.defaulted(
             "workers",
-            "Workers, 1 to 5; none with the single plan.",
+            "The workers, 1 to 5. Must be empty with the single plan.",
             list(mapping::<ReadHost>()),
             json!([]),
         );
@@ -69,23 +70,20 @@ impl Mapping for ClusterSpec {
         );
         let networks = f.defaulted(
             "networks",
-            "The cluster's own networks.",
+            "Pod and Service networking.",
             mapping::<ReadNetworks>(),
             json!({}),
         );
-        let dns = f.required(
-            "dns",
-            "Names inside and outside of the cluster.",
-            mapping::<Dns>(),
-        );
+        let dns = f.required("dns", "Public DNS zone and cluster DNS.", mapping::<Dns>());
         let routers = f.required(
             "routers",
-            "Edge routers, which are let in beside the cluster's nodes; at least one.",
+            "The edge routers, at least one. Like the cluster's nodes, they may reach isolated \
+             ports.",
             list(mapping::<ReadRouter>()).of_length(1..=64),
         );
         let components = f.defaulted(
             "components",
-            "What is installed besides Kubernetes itself.",
+            "Components to install in addition to Kubernetes.",
             mapping::<Components>(),
             json!({}),
         );
@@ -103,30 +101,31 @@ impl Mapping for ClusterSpec {
         );
         let eviction = f.defaulted(
             "eviction",
-            "How pods leave a worker that is taken out, upgraded or resized.",
+            "How a worker is drained before it is removed, upgraded or resized.",
             mapping::<Eviction>(),
             json!({}),
         );
         let resize = f.defaulted(
             "resize",
-            "How a host gets another `size`.",
+            "How a host is resized when its `size` changes.",
             mapping::<Resize>(),
             json!({}),
         );
         let backup = f.optional(
             "backup",
-            "How the masters back up what they have. They do not when this is absent.",
+            "Scheduled backups, run by the masters. Default: none.",
             mapping::<Backup>(),
         );
         let volumes = f.optional(
             "volumes",
-            "Persistent volumes on the workers' own disks, of the storage class `local`. There are none when this is absent.",
+            "PersistentVolumes on the workers' local disks, in the storage class `local`. \
+             Default: none.",
             mapping::<Volumes>(),
         );
         let runtime = f.optional(
             "runtime",
-            "What runs containers. `docker` needs Kubernetes before 1.24, and is what such versions \
-             get when this is absent; newer ones get `containerd`.",
+            "The container runtime. `docker` requires Kubernetes older than 1.24 and is the \
+             default there; newer versions default to `containerd`.",
             choice(&[
                 ("containerd", Runtime::Containerd),
                 ("docker", Runtime::Docker),
@@ -134,18 +133,20 @@ impl Mapping for ClusterSpec {
         );
         let allow_cgroup_v1 = f.defaulted(
             "allow_cgroup_v1",
-            "Accept workers with control groups of version 1, which Kubernetes 1.35 and newer is no longer made for.",
+            "Accept workers that use cgroup v1, which Kubernetes 1.35 and newer no longer \
+             supports by default.",
             Boolean,
             json!(false),
         );
         let bundle = f.optional(
             "bundle",
-            "Folder or tar with everything that is installed: `provisioner bundle --help`.",
+            "The bundle, a directory or tar archive with everything to install. See `provisioner \
+             bundle --help`.",
             FilePath,
         );
         let registry = f.optional(
             "registry",
-            "The route registry of the edge, where the cluster's names are leased and announced.",
+            "The route registry in which the cluster's host names are leased and announced.",
             mapping::<Registry>(),
         );
 
@@ -216,18 +217,18 @@ impl Mapping for Registry {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let addresses = f.required(
             "addresses",
-            "https:// addresses of every registry; all are tried.",
+            "The https:// URLs of all registries. Each is tried.",
             list(placed(https_url())).of_length(1..=16),
         );
         let ca = f.optional(
             "ca",
-            "PEM file of the authorities that sign the registries' certificates. The system's \
-             when absent.",
+            "CA bundle (PEM) for verifying the registries' certificates. Default: the system's \
+             CAs.",
             FilePath,
         );
         let credentials = f.required(
             "credentials",
-            "What proves an operator of the registry: `certificate` and `key`, or `token`.",
+            "Operator credentials for the registry: `certificate` and `key`, or `token`.",
             mapping::<Credentials>(),
         );
         if let Some(addresses) = &addresses {
@@ -254,17 +255,18 @@ impl Mapping for ReadHost {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let name = f.required(
             "name",
-            "The node's name; its host name too.",
+            "The node name, also used as its host name.",
             placed(label()),
         );
         let address = f.required(
             "address",
-            "The address that the cluster's nodes and the routers use.",
+            "The IP address at which other nodes and the routers reach this host.",
             placed(ip_address()),
         );
         let size = f.defaulted(
             "size",
-            "What it must have at least: small 2 CPUs and 4 GiB, medium 4 and 8, large 8 and 16.",
+            "Minimum resources: `small` is 2 CPUs and 4 GiB, `medium` 4 CPUs and 8 GiB, `large` \
+             8 CPUs and 16 GiB.",
             choice(&[
                 ("small", Size::Small),
                 ("medium", Size::Medium),
@@ -272,14 +274,16 @@ impl Mapping for ReadHost {
             ]),
             json!("small"),
         );
-        let ssh = f.defaulted("ssh", "How it is reached.", mapping::<Ssh>(), json!({}));
+        let ssh = f.defaulted(
+            "ssh",
+            "SSH settings for this host.",
+            mapping::<Ssh>(),
+            json!({}),
+        );
         if let Some(address) = &address
             && (address.value.is_loopback() || address.value.is_unspecified())
         {
-            let message = format!(
-                "{} is no address that other nodes could reach",
-                address.value
-            );
+            let message = format!("other nodes cannot reach a host at {}", address.value);
             f.refuse_item(address, InvalidValue::new(message));
         }
         Some(Self {
@@ -315,7 +319,7 @@ impl Mapping for ReadNetworks {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let pods = f.defaulted(
             "pods",
-            "Pods; /20 or wider for IPv4, since every node gets a /24 of it.",
+            "The pod CIDR. For IPv4 it must be /20 or wider, because every node gets a /24 of it.",
             placed(ip_range()),
             json!("10.244.0.0/16"),
         );
@@ -327,8 +331,8 @@ impl Mapping for ReadNetworks {
         );
         let backend = f.defaulted(
             "backend",
-            "How packets between pods travel: flannel's VXLAN, or routes between hosts of one \
-             segment.",
+            "The flannel backend for pod traffic: VXLAN, or direct routes between hosts on one \
+             network segment.",
             choice(&[
                 ("vxlan", NetworkBackend::Vxlan),
                 ("host-gw", NetworkBackend::HostGw),
@@ -351,8 +355,8 @@ impl Mapping for ReadNetworks {
         }
         let proxy = f.defaulted(
             "proxy",
-            "What kube-proxy makes Services and NodePorts of. With `nftables`, for Kubernetes 1.31 and newer, NodePorts answer at \
-             a node's own address alone.",
+            "The kube-proxy mode for Services and NodePorts. `nftables` requires Kubernetes 1.31 \
+             or newer and serves NodePorts only on a node's own address.",
             choice(&[
                 ("iptables", ProxyMode::Iptables),
                 ("nftables", ProxyMode::Nftables),
@@ -362,7 +366,7 @@ impl Mapping for ReadNetworks {
         if let (Some(pods), Some(services)) = (&pods, &services)
             && pods.value.overlaps(&services.value)
         {
-            let message = format!("{} overlaps the pods' {}", services.value, pods.value);
+            let message = format!("{} overlaps the pod network {}", services.value, pods.value);
             f.refuse_item(services, InvalidValue::new(message));
         }
         if let Some(pods) = &pods
@@ -408,18 +412,20 @@ impl Mapping for Dns {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let zone = f.required(
             "zone",
-            "The zone of the names that routers serve: api-NAME.ZONE, APP-apps-NAME.ZONE.",
+            "The DNS zone of the host names that routers serve: api-NAME.ZONE and \
+             APP-apps-NAME.ZONE.",
             host_name(),
         );
         let cluster_domain = f.defaulted(
             "cluster_domain",
-            "The domain inside the cluster.",
+            "The cluster's internal DNS domain.",
             host_name(),
             json!("cluster.local"),
         );
         let name_servers = f.defaulted(
             "name_servers",
-            "Upstream name servers of cluster DNS: IPv4 addresses, with a port unless it is 53. The workers' own when empty.",
+            "Upstream name servers for cluster DNS: IPv4 addresses, with a port if it is not 53. \
+             Default: the workers' name servers.",
             // CoreDNS's `forward` takes at most 15.
             list(text("a name server", Some("^[0-9.:]+$"), name_server)).of_length(0..=15),
             json!([]),
@@ -452,14 +458,15 @@ impl Mapping for Eviction {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let timeout = f.defaulted(
             "timeout",
-            "For how long they are asked to leave, as their disruption budgets allow.",
+            "How long to keep trying to evict pods. Eviction respects PodDisruptionBudgets.",
             duration(),
             json!("2m"),
         );
         let blocked = f.defaulted(
             "blocked",
-            "What happens to those that are still there then: `stop` leaves them and their node as they were, and `apply` \
-             ends with their names; `skip` does so once the other hosts have had their turn; `force` ends them.",
+            "What to do if pods remain after the timeout. `stop` leaves them and their node \
+             unchanged, and `apply` fails and lists them. `skip` does the same, but processes \
+             the other hosts first. `force` deletes the pods.",
             choice(&[
                 ("stop", Blocked::Stop),
                 ("skip", Blocked::Skip),
@@ -469,7 +476,7 @@ impl Mapping for Eviction {
         );
         let max_unavailable = f.defaulted(
             "max_unavailable",
-            "How many workers may be without pods at the same time during an upgrade.",
+            "How many workers may be drained at the same time during an upgrade.",
             integer(1..=5),
             json!(1),
         );
@@ -483,21 +490,28 @@ impl Mapping for Eviction {
 
 /// A program and its arguments.
 fn command() -> List<Text<String>> {
-    list(text("a word", None, |it| Ok(it.to_owned())))
+    list(text("an argument", None, |it| Ok(it.to_owned())))
 }
 
 impl Mapping for Backup {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let recipients = f.required(
             "recipients",
-            "File that names who may read backups: what `provisioner backup key` prints, a line for each.",
+            "File of public keys that backups are encrypted to, one per line, as printed by \
+             `provisioner backup key`.",
             FilePath,
         );
-        let every = f.defaulted("every", "How often.", duration(), json!("24h"));
+        let every = f.defaulted(
+            "every",
+            "Interval between backups.",
+            duration(),
+            json!("24h"),
+        );
         let command = f.defaulted(
             "command",
-            "A program on the masters and its arguments, which reads each backup from its standard input. Without it the \
-             last seven are kept in /var/backups/gatehouse of the master that leads etcd.",
+            "Command and arguments to run on the masters. It receives each backup on standard \
+             input. Default: keep the last seven backups in /var/backups/gatehouse on the etcd \
+             leader.",
             command(),
             json!([]),
         );
@@ -511,10 +525,14 @@ impl Mapping for Backup {
 
 impl Mapping for Volumes {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let count = f.required("count", "How many each worker has.", integer(1..=100));
+        let count = f.required(
+            "count",
+            "Number of volumes on each worker.",
+            integer(1..=100),
+        );
         let size = f.required(
             "size",
-            "What each is taken for. Nobody keeps a pod from writing more.",
+            "Capacity declared for each PersistentVolume. It is not enforced.",
             size(1 << 20, 1 << 50),
         );
         Some(Self {
@@ -528,15 +546,16 @@ impl Mapping for Resize {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let command = f.defaulted(
             "command",
-            "A program and its arguments, run beside the provisioner. It gives the host GATEHOUSE_HOST, at GATEHOUSE_ADDRESS, \
-             GATEHOUSE_CPUS processors and GATEHOUSE_MEMORY_MIB of memory (GATEHOUSE_SIZE), and ends when the host is on \
-             again. Without it, `apply` waits until somebody has done so.",
+            "Command and arguments to run on the provisioner's machine. It must resize the host \
+             GATEHOUSE_HOST at GATEHOUSE_ADDRESS to GATEHOUSE_CPUS CPUs and GATEHOUSE_MEMORY_MIB \
+             of memory (the size GATEHOUSE_SIZE), and exit once the host is powered on again. \
+             Default: `apply` waits for you to resize the host.",
             command(),
             json!([]),
         );
         let timeout = f.defaulted(
             "timeout",
-            "How long it may take until the host is back with that size.",
+            "How long to wait for the host to come back with the new size.",
             duration(),
             json!("30m"),
         );
@@ -551,9 +570,10 @@ impl Mapping for Components {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let ingress = f.defaulted(
             "ingress",
-            "The ingress controller on 31380 and 31390. `f5`: F5's NGINX Ingress Controller; `ingress-nginx`: the one of the \
-             Kubernetes project. `f5-first`, `ingress-nginx-first`: both run, and the first one gets the requests. `true`: \
-             what the cluster has, and F5's for a new one.",
+            "The ingress controller on ports 31380 and 31390. `f5`: F5's NGINX Ingress \
+             Controller. `ingress-nginx`: the Kubernetes project's controller. `f5-first`, \
+             `ingress-nginx-first`: both run, and the named one receives the requests. `true`: \
+             keep the cluster's current controller; a new cluster gets F5's.",
             Switch {
                 off: Ingress::Off,
                 on: Ingress::On,
@@ -580,13 +600,13 @@ impl Mapping for Components {
         );
         let nodeguard = f.defaulted(
             "nodeguard",
-            "The node guard on every host.",
+            "Run the node guard on every host.",
             Boolean,
             json!(true),
         );
         let registrar = f.defaulted(
             "registrar",
-            "A registrar on every host.",
+            "Run a registrar on every host.",
             Boolean,
             json!(true),
         );
@@ -621,7 +641,7 @@ fn refuse_counts(
             (low, high) if low == high => format!("exactly {low}"),
             (low, high) => format!("{low} to {high}"),
         };
-        let message = format!("the {plan} plan has {count}, found {found}");
+        let message = format!("the {plan} plan requires {count}, found {found}");
         f.refuse(name, InvalidValue::new(message));
     }
 }
@@ -650,7 +670,7 @@ fn refuse_long_names(f: &mut Fields<'_>, name: &Placed<String>, dns: &Dns) {
     let shortest = format!("x-apps-{}.{}", name.value, dns.zone);
     if HostName::parse(&shortest).is_err() {
         let message = format!(
-            "{} is too long: no name like {} fits",
+            "{} is too long: {} would exceed the length limit for host names",
             name.value,
             quoted(&shortest)
         );

@@ -60,13 +60,14 @@ impl Mapping for SshDefaults {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let port = f.inherited(
             "port",
-            "If absent, `Port` in your SSH configuration comes before the default.",
+            "The SSH port. If unset, `Port` in your SSH configuration overrides the default.",
             port(),
             &json!(22),
         );
         let user = f.inherited(
             "user",
-            "Any user but root needs sudo without a password. If absent, `User` in your SSH configuration comes before the default.",
+            "The SSH user. Any user other than root needs passwordless sudo. If unset, `User` in \
+             your SSH configuration overrides the default.",
             ssh_word("a user"),
             &json!("root"),
         );
@@ -102,7 +103,7 @@ fn word(value: &str) -> Result<String, InvalidValue> {
     let graphic = value.bytes().all(|byte| byte.is_ascii_graphic());
     if value.is_empty() || value.starts_with('-') || !graphic {
         return Err(InvalidValue::new(format!(
-            "{} is empty, holds a blank or begins with `-`",
+            "{} is empty, contains a space or starts with `-`",
             quoted(value)
         )));
     }

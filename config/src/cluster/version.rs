@@ -23,7 +23,7 @@ impl Version {
     pub fn parse(text: &str) -> Result<Self, InvalidValue> {
         let wrong = || {
             InvalidValue::new(format!("{} is not a version", quoted(text)))
-                .help("write all three numbers: `1.34.3`")
+                .help("include the patch number: `1.34.3`")
         };
         let numbers = text.strip_prefix('v').unwrap_or(text);
         let numbers: Option<Vec<u16>> = numbers.split('.').take(4).map(number).collect();

@@ -101,7 +101,7 @@ impl Builder {
                     if documents > 1 {
                         self.fault(
                             position,
-                            InvalidValue::new("holds more than one document")
+                            InvalidValue::new("contains more than one YAML document")
                                 .help("keep one and delete the `---` line"),
                         );
                         return;
@@ -118,7 +118,7 @@ impl Builder {
                     Err(reason) => return self.give_up(position, reason),
                 },
                 Event::UnresolvedAlias { name, .. } => {
-                    let reason = InvalidValue::new("a star begins an alias in YAML");
+                    let reason = InvalidValue::new("an unquoted `*` starts an alias in YAML");
                     let name = quoted(&name);
                     let name = &name[1..name.len() - 1];
                     self.refused(
@@ -195,7 +195,7 @@ impl Builder {
             .is_none_or(|root| root.value == Value::Null);
         if empty && self.faults.is_empty() {
             self.root = None;
-            self.fault(Position::START, InvalidValue::new("holds no settings"));
+            self.fault(Position::START, InvalidValue::new("contains no settings"));
         }
     }
 
@@ -267,8 +267,8 @@ impl Builder {
         if tagged {
             self.fault(
                 position,
-                InvalidValue::new("tags (`!name`) are refused")
-                    .help("remove the tag; quote what is meant as text"),
+                InvalidValue::new("tags (`!name`) are not supported")
+                    .help("remove the tag, or quote the value if it is a string"),
             );
         }
         tagged
@@ -467,7 +467,7 @@ fn syntax(error: &ScanError, text: &str, position: Position) -> InvalidValue {
                 character.escape_default()
             )),
             ErrorKind::MappingValueNotAllowed => {
-                reason.help("put quotes around a value that holds a colon and a space")
+                reason.help("put quotes around a value that contains a colon and a space")
             }
             _ => reason,
         }

@@ -20,8 +20,8 @@ pub(crate) fn look_alike(c: char) -> Option<(&'static str, &'static str)> {
             ("a typographic quotation mark", "type '")
         }
         '\u{2010}'..='\u{2015}' | '\u{2212}' => ("a typographic dash", "type -"),
-        '\u{FF1A}' => ("a wide colon", "type :"),
-        '\u{FF0C}' => ("a wide comma", "type ,"),
+        '\u{FF1A}' => ("a full-width colon", "type :"),
+        '\u{FF0C}' => ("a full-width comma", "type ,"),
         _ => return None,
     })
 }
@@ -43,7 +43,7 @@ pub(crate) fn advice(line: &str) -> Option<String> {
         if let Some((name, instead)) = look_alike(c) {
             let (code, column) = (u32::from(c), column + 1);
             return Some(format!(
-                "{name} (U+{code:04X}) stands in column {column}: {instead}"
+                "column {column} contains {name} (U+{code:04X}): {instead}"
             ));
         }
         before = c;

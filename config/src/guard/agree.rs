@@ -32,7 +32,7 @@ pub fn agree<'a>(
     for (file, peers) in peers {
         if peers.cluster != config.cluster {
             let message = format!(
-                "these are peers of {}, this node belongs to {}",
+                "this peer file is for cluster {}, but this node belongs to {}",
                 quoted(&peers.cluster),
                 quoted(&config.cluster)
             );
@@ -72,7 +72,7 @@ impl<'a> Check<'a> {
         }
         if node.name == self.config.node && node.role != self.config.role {
             let message = format!(
-                "this node is a {} here and a {} in its own file",
+                "this node is a {} here but a {} in its own configuration",
                 node.role, self.config.role
             );
             self.refuse(file, node.position, "nodes", message);
@@ -91,7 +91,7 @@ impl<'a> Check<'a> {
         match self.names.get(name) {
             Some((other, first)) if *other != file => {
                 let place = format!("{}:{}", other.display(), first.line);
-                let message = format!("{} stands in {place} already", quoted(name));
+                let message = format!("{} is already defined in {place}", quoted(name));
                 self.refuse(file, position, field, message);
             }
             Some(_) => {}
@@ -102,7 +102,7 @@ impl<'a> Check<'a> {
     fn apart_from_pods(&mut self, file: &Path, position: Position, field: &str, range: IpRange) {
         let pods = &self.config.pods.ranges;
         if let Some(pods) = pods.iter().find(|pods| pods.overlaps(&range)) {
-            let message = format!("{range} overlaps the pods' {pods}: pods would be let in");
+            let message = format!("{range} overlaps the pod network {pods}: pods would be trusted");
             self.refuse(file, position, field, message);
         }
     }

@@ -17,8 +17,16 @@ use crate::roles::role;
 impl Mapping for GuardConfig {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let cluster = f.required("cluster", "The cluster this node belongs to.", label());
-        let node = f.required("node", "This node's name, as peers know it.", label());
-        let role = f.required("role", "Which ports are isolated here.", role());
+        let node = f.required(
+            "node",
+            "This node's name, as listed in the peer files.",
+            label(),
+        );
+        let role = f.required(
+            "role",
+            "This node's role, which determines its isolated ports.",
+            role(),
+        );
         let addresses = f.required(
             "addresses",
             "This node's own addresses; at least one.",
@@ -26,12 +34,17 @@ impl Mapping for GuardConfig {
         );
         let interfaces = f.defaulted(
             "interfaces",
-            "Devices that the BPF plane is attached to; all when empty. nftables covers every \
-             device either way.",
+            "Devices to attach the BPF plane to. Default: all. nftables always covers every \
+             device.",
             list(mapping::<ReadInterface>()).of_length(0..=256),
             json!([]),
         );
-        let peers = f.defaulted("peers", "Folder of peer files.", FilePath, json!("peers.d"));
+        let peers = f.defaulted(
+            "peers",
+            "Directory of peer files.",
+            FilePath,
+            json!("peers.d"),
+        );
         let routers = f.defaulted(
             "routers",
             "Routers that are not in a peer file.",
@@ -40,7 +53,7 @@ impl Mapping for GuardConfig {
         );
         let network = f.defaulted(
             "network",
-            "What carries packets between pods. With flannel, UDP 8472 is isolated too.",
+            "The pod network plugin. With `flannel`, UDP 8472 is also isolated.",
             choice(&[
                 ("flannel", PodNetwork::Flannel),
                 ("other", PodNetwork::Other),
@@ -49,13 +62,14 @@ impl Mapping for GuardConfig {
         );
         let extra_ports = f.defaulted(
             "extra_ports",
-            "Ports isolated besides the role's. Never SSH: a guard must not lock its keeper out.",
+            "Ports to isolate in addition to those of the role. SSH is not allowed, to prevent a \
+             lockout.",
             list(placed(mapping::<ExtraPort>())),
             json!([]),
         );
         let pods = f.required(
             "pods",
-            "The cluster's pods and what they may reach.",
+            "The cluster's pod networks and the isolated ports that pods may reach.",
             mapping(),
         );
         let bpf = f.defaulted(
@@ -66,36 +80,35 @@ impl Mapping for GuardConfig {
         );
         let reverse_path = f.defaulted(
             "reverse_path",
-            "Whether a peer's packet must come by a device that an answer could leave by; the only \
-             thing that tells a pod that borrows a node's address. Off only where routes are \
-             asymmetric.",
+            "Reverse path filtering: accept a peer's packet only on a device that has a route \
+             back to its source. This is the only check that detects a pod spoofing a node's \
+             address. Disable it only if routing is asymmetric.",
             Boolean,
             json!(true),
         );
         let gateway_for = f.defaulted(
             "gateway_for",
-            "Peers that others reach through this node, or that reach others through it: behind a \
-             VPN that ends here, say. What it routes from or to them passes, so that whoever can \
-             send with the address of one of them, or of any other peer by way of this node, is \
-             taken for it. What a Service has redirected is stopped all the same.",
+            "Peers for which this node is a gateway, for example behind a VPN that terminates \
+             here. Packets routed from or to them are accepted, so anyone who can spoof one of \
+             their addresses, or any other peer's address through this node, is trusted as that \
+             peer. Packets redirected by a Service are still dropped.",
             list(placed(ip_range())).of_length(0..=64),
             json!([]),
         );
         let metrics = f.optional(
             "metrics",
-            "Address of the Prometheus page; loopback only. None when absent.",
+            "Listen address for Prometheus metrics; loopback only. Default: disabled.",
             placed(socket_address()),
         );
         let state = f.defaulted(
             "state",
-            "Folder of the last good ruleset, which the boot unit loads.",
+            "Directory for the last good policy, which the boot unit loads.",
             FilePath,
             json!("/var/lib/nodeguard"),
         );
         let runtime = f.defaulted(
             "runtime",
-            "Folder of the control socket and of what keeps the BPF plane in place; gone after a \
-             reboot.",
+            "Directory for the control socket and the BPF pins. It does not survive a reboot.",
             FilePath,
             json!("/run/nodeguard"),
         );
@@ -105,8 +118,10 @@ impl Mapping for GuardConfig {
             for item in addresses.iter().filter(|item| item.value.is_loopback()) {
                 f.refuse_item(
                     item,
-                    InvalidValue::new("is a loopback address")
-                        .help("loopback is always let in; name what other nodes reach this one by"),
+                    InvalidValue::new("is a loopback address").help(
+                        "loopback is always allowed; list the addresses at which other nodes \
+                             reach this node",
+                    ),
                 );
             }
         }
@@ -122,7 +137,7 @@ impl Mapping for GuardConfig {
             for item in behind.iter().filter(|item| item.value.prefix() == 0) {
                 f.refuse_item(
                     item,
-                    InvalidValue::new("a range of all addresses guards nothing"),
+                    InvalidValue::new("a /0 range would trust every source"),
                 );
             }
         }
@@ -192,7 +207,7 @@ impl Mapping for ReadInterface {
         );
         let bpf = f.optional(
             "bpf",
-            "How BPF is attached to it; the file's `bpf` when absent.",
+            "BPF attach mode for this device. Default: the top-level `bpf`.",
             bpf_mode(),
         );
         Some(Self {
@@ -216,7 +231,7 @@ impl Mapping for ExtraPort {
         let port = f.required("port", "The port.", port());
         let protocol = f.optional(
             "protocol",
-            "The protocol; all three when absent.",
+            "The protocol. Default: TCP, UDP and SCTP.",
             choice(&[
                 ("tcp", Protocol::Tcp),
                 ("udp", Protocol::Udp),
@@ -229,10 +244,10 @@ impl Mapping for ExtraPort {
             label(),
         );
         if port == Some(22) && !matches!(protocol, Some(Some(Protocol::Udp | Protocol::Sctp))) {
-            let reason = InvalidValue::new("SSH is not the guard's business");
+            let reason = InvalidValue::new("the SSH port cannot be isolated");
             f.refuse(
                 "port",
-                reason.help("shutting it would lock the operator out"),
+                reason.help("blocking it would lock the operator out"),
             );
         }
         Some(Self {
@@ -247,7 +262,7 @@ impl Mapping for Pods {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let ranges = f.required(
             "ranges",
-            "The cluster's pod networks; pods of nobody else are let in.",
+            "The cluster's pod CIDRs. Pods in other networks are untrusted.",
             list(placed(ip_range())).of_length(1..=16),
         );
         let ports = f.defaulted(
@@ -262,7 +277,7 @@ impl Mapping for Pods {
             for item in ranges.iter().filter(|item| item.value.prefix() == 0) {
                 f.refuse_item(
                     item,
-                    InvalidValue::new("a range of all addresses guards nothing"),
+                    InvalidValue::new("a /0 range would trust every source"),
                 );
             }
         }

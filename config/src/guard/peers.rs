@@ -78,8 +78,8 @@ impl Mapping for PeerFile {
         );
         let virtual_addresses = f.defaulted(
             "virtual_addresses",
-            "Addresses that move between nodes, such as keepalived's or kube-vip's, each with the \
-             role of the nodes that may hold it.",
+            "Virtual IP addresses, such as those of keepalived or kube-vip, each with the role \
+             of the nodes that may hold it.",
             list(mapping::<ReadNode>()),
             json!([]),
         );
@@ -92,7 +92,7 @@ impl Mapping for PeerFile {
         if let (Some(nodes), Some(floating), Some(routers)) = (&nodes, &virtual_addresses, &routers)
         {
             if nodes.is_empty() && floating.is_empty() && routers.is_empty() {
-                let reason = InvalidValue::new("names no peer")
+                let reason = InvalidValue::new("lists no peers")
                     .help("list at least one node or router, or delete the file");
                 f.refuse("nodes", reason);
             }
@@ -139,17 +139,17 @@ impl From<ReadNode> for Node {
 
 impl Mapping for ReadNode {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let name = f.required("name", "Its name.", placed(label()));
-        let role = f.required("role", "What it is for.", role());
+        let name = f.required("name", "The peer's name.", placed(label()));
+        let role = f.required("role", "The node's role.", role());
         let addresses = f.required(
             "addresses",
-            "Its addresses, at least one; no ranges.",
+            "The node's IP addresses, at least one. Ranges are not allowed.",
             list(placed(ip_address())).of_length(1..=64),
         );
         for item in addresses.iter().flatten() {
             if item.value.is_loopback() || item.value.is_unspecified() || item.value.is_multicast()
             {
-                let message = format!("{} is no address that a node could send from", item.value);
+                let message = format!("{} is not a valid source address for a node", item.value);
                 f.refuse_item(item, InvalidValue::new(message));
             }
         }
@@ -169,17 +169,17 @@ pub(crate) struct ReadRouter {
 
 impl Mapping for ReadRouter {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let name = f.required("name", "Its name.", placed(label()));
+        let name = f.required("name", "The peer's name.", placed(label()));
         let addresses = f.required(
             "addresses",
-            "Its addresses or ranges, at least one.",
+            "The router's IP addresses or CIDR ranges, at least one.",
             list(placed(ip_range())).of_length(1..=64),
         );
         if let Some(addresses) = &addresses {
             refuse_twice(f, addresses, "this range", |range| *range);
             for item in addresses.iter().filter(|item| item.value.prefix() == 0) {
-                let reason = InvalidValue::new("a range of all addresses guards nothing");
-                f.refuse_item(item, reason.help("name the routers' own addresses"));
+                let reason = InvalidValue::new("a /0 range would trust every source");
+                f.refuse_item(item, reason.help("list the routers' own addresses"));
             }
         }
         Some(Self {

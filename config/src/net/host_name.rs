@@ -52,7 +52,7 @@ impl HostName {
         }
         for label in name.split('.') {
             if label.is_empty() {
-                return Err(refuse("it holds an empty label"));
+                return Err(refuse("it contains an empty label"));
             }
             if label.len() > Self::MAX_LABEL {
                 return Err(refuse("a label is longer than 63 characters"));
@@ -63,7 +63,7 @@ impl HostName {
         }
         let last = name.rsplit('.').next().unwrap_or(name);
         if last.bytes().all(|byte| byte.is_ascii_digit()) {
-            return Err(refuse("its last label is a number, as in an address"));
+            return Err(refuse("its last label is numeric, as in an IP address"));
         }
         Ok(Self(name.to_ascii_lowercase().into()))
     }

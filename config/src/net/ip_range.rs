@@ -78,7 +78,7 @@ impl IpRange {
                 quoted(text)
             ))
             .help(format!(
-                "write `{network}/{length}`, or `{written}` for the one address"
+                "write `{network}/{length}`, or `{written}` for a single address"
             )));
         }
         // A range of mapped addresses is a range of IPv4 ones; a wider one is not.

@@ -33,7 +33,7 @@ pub fn socket_address() -> Text<SocketAddr> {
             }
         })?;
         if address.port() == 0 {
-            return Err(wrong().help("port 0 names no port"));
+            return Err(wrong().help("port 0 is not allowed"));
         }
         Ok(match address.ip().to_canonical() {
             // Keeps the scope of a link-local IPv6 address.
@@ -101,8 +101,10 @@ pub fn check_label(value: &str) -> Result<(), InvalidValue> {
         return Ok(());
     }
     Err(
-        InvalidValue::new(format!("{} is not a name", quoted(value)))
-            .help("use up to 63 lower-case letters, digits and hyphens, no hyphen at either end"),
+        InvalidValue::new(format!("{} is not a name", quoted(value))).help(
+            "use up to 63 lower-case letters, digits and hyphens; do not start or end with a \
+                 hyphen",
+        ),
     )
 }
 

@@ -56,7 +56,7 @@ pub fn url() -> Text<String> {
 /// The URL of an HTTP proxy, with optional credentials. Errors do not repeat it.
 #[must_use]
 pub fn proxy_url() -> Text<String> {
-    text("a proxy's URL", Some("^https?://[^/\\s]+/?$"), |value| {
+    text("a proxy URL", Some("^https?://[^/\\s]+/?$"), |value| {
         let is_valid = value.split_once("://").is_some_and(|(scheme, rest)| {
             let rest = rest.strip_suffix('/').unwrap_or(rest);
             let (credentials, authority) = rest.rsplit_once('@').unwrap_or(("", rest));
@@ -69,7 +69,7 @@ pub fn proxy_url() -> Text<String> {
         if is_valid {
             return Ok(value.to_owned());
         }
-        Err(InvalidValue::new("this is not a proxy's URL").help(
+        Err(InvalidValue::new("this is not a valid proxy URL").help(
             "write `http://proxy.example.org:3128`; percent-encode special characters in a user name or password",
         ))
     })
@@ -98,7 +98,7 @@ fn parse_url<'a>(value: &'a str, schemes: &[&str]) -> Result<(&'a str, &'a str),
         .ok_or_else(|| wrong(&format!("does not begin with {}", schemes.join(" or "))))?;
     if !value.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(wrong(
-            "holds a blank, a control character or a letter beyond ASCII",
+            "contains a space, a control character or a non-ASCII character",
         ));
     }
     let end = rest.find('/').unwrap_or(rest.len());

@@ -299,7 +299,7 @@ pub(crate) fn with_nearest(message: String, found: &str, known: &[&str]) -> Inva
             let shown = known.iter().take(SHOWN);
             let names: Vec<String> = shown.map(|name| format!("`{name}`")).collect();
             let more = if known.len() > SHOWN { ", …" } else { "" };
-            reason.help(format!("known here: {}{more}", names.join(", ")))
+            reason.help(format!("expected one of: {}{more}", names.join(", ")))
         }
     }
 }

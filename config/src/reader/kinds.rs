@@ -36,7 +36,7 @@ impl Kind for Boolean {
             Value::Bool(value) => Some(*value),
             Value::Text(text) => {
                 let expected = format!(
-                    "expected `true` or `false`, found the text {}",
+                    "expected `true` or `false`, found the string {}",
                     quoted(text)
                 );
                 let reason = InvalidValue::new(expected);
@@ -76,7 +76,7 @@ impl Kind for Integer {
     fn read(&self, node: &Node, reader: &mut Reader) -> Option<u64> {
         let (low, high) = (self.0.start(), self.0.end());
         let Value::Integer(value) = node.value else {
-            let expected = format!("a whole number from {low} to {high}");
+            let expected = format!("an integer from {low} to {high}");
             match &node.value {
                 Value::Text(text) if text.parse().is_ok_and(|it| self.0.contains(&it)) => {
                     let message = format!("expected {expected}, found {}", node.describe());
@@ -121,9 +121,9 @@ impl<T: Clone> Kind for Choice<T> {
         if let Value::Bool(meant) = node.value
             && let Some(word) = word_for(meant, &words)
         {
-            let message = format!("expected `{word}` as a text, found {}", node.describe());
+            let message = format!("expected the string `{word}`, found {}", node.describe());
             let help =
-                format!("write \"{word}\" with the quotes: some tools take it for a boolean");
+                format!("write \"{word}\" with the quotes: some tools parse it as a boolean");
             reader.refuse(node.position, InvalidValue::new(message).help(help));
             return None;
         }
@@ -312,7 +312,7 @@ impl Kind for Scalar {
         match (&node.value, &node.written) {
             (Value::Text(text), _) | (_, Some(text)) => Some(text.clone()),
             _ => {
-                reader.refuse_type(node, "text, a number or a boolean");
+                reader.refuse_type(node, "a string, a number or a boolean");
                 None
             }
         }
@@ -335,7 +335,7 @@ impl Kind for FilePath {
         if text.is_empty() {
             reader.refuse(
                 node.position,
-                InvalidValue::new("expected a path, found nothing"),
+                InvalidValue::new("expected a path, found an empty string"),
             );
             return None;
         }
@@ -490,7 +490,7 @@ impl<K: Kind> Kind for Named<K> {
 
     fn read(&self, node: &Node, reader: &mut Reader) -> Option<Self::Value> {
         let Value::Mapping(entries) = &node.value else {
-            reader.refuse_type(node, "a mapping from names");
+            reader.refuse_type(node, "a mapping keyed by name");
             return None;
         };
         let read: Vec<Option<(String, K::Value)>> = entries
@@ -555,7 +555,7 @@ pub fn refuse_twice<T, Q: Ord>(
     let mut seen: BTreeMap<Q, Position> = BTreeMap::new();
     for item in items {
         if let Some(first) = seen.get(&key(&item.value)) {
-            let message = format!("{what} stands twice; first in line {}", first.line);
+            let message = format!("{what} is listed twice; first in line {}", first.line);
             fields.refuse_item(item, InvalidValue::new(message));
         } else {
             seen.insert(key(&item.value), item.position);

@@ -17,57 +17,61 @@ use crate::route::{HostMatch, UpstreamProtocol};
 
 impl Mapping for RegistrarConfig {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let tenant = f.required("tenant", "The tenant whose names are announced.", label());
+        let tenant = f.required(
+            "tenant",
+            "The tenant that owns the announced routes.",
+            label(),
+        );
         let instance = f.optional(
             "instance",
-            "This instance's name among the tenant's. The host's name when absent.",
+            "This instance's name, unique within the tenant. Default: the host name.",
             label(),
         );
         let registries = f.required(
             "registries",
-            "https:// addresses of every registry; all are tried.",
+            "The https:// URLs of all registries. Each is tried.",
             list(placed(https_url())).of_length(1..=16),
         );
         let ca = f.optional(
             "ca",
-            "PEM file of the authorities that sign the registries' certificates. The system's \
-             when absent.",
+            "CA bundle (PEM) for verifying the registries' certificates. Default: the system's \
+             CAs.",
             FilePath,
         );
         let credentials = f.required(
             "credentials",
-            "What proves the tenant: `certificate` and `key`, or `token`.",
+            "The tenant's credentials: `certificate` and `key`, or `token`.",
             mapping::<Credentials>(),
         );
         let [shortest, longest] = [TTL_SECONDS.start(), TTL_SECONDS.end()]
             .map(|&seconds| Duration::from_secs(seconds.into()));
         let ttl = f.defaulted(
             "ttl",
-            "How long an announcement holds without renewal, 5s to 1h.",
+            "How long after its last renewal an announcement expires, 5s to 1h.",
             duration().within(shortest, longest),
             json!("60s"),
         );
         let renew = f.defaulted(
             "renew",
-            "How often it is renewed; at most half of `ttl`.",
+            "Interval between renewals; at most half of `ttl`.",
             duration().within(Duration::from_secs(1), longest),
             json!("20s"),
         );
         let admin = f.optional(
             "admin",
-            "Address of the page with metrics and health; loopback only. None when absent.",
+            "Listen address for metrics and health checks; loopback only. Default: disabled.",
             placed(socket_address()),
         );
         let routes = f.required(
             "routes",
-            "What is announced; 1 to 32.",
+            "The routes to announce, 1 to 32.",
             list(placed(mapping::<Announcement>())).of_length(1..=MOST_ROUTES),
         );
         if let Some(Some(admin)) = &admin
             && !admin.value.ip().is_loopback()
         {
             let message = format!("{} is not a loopback address", admin.value.ip());
-            let help = "the page has no access control: use 127.0.0.1 or [::1]";
+            let help = "the admin page has no access control: use 127.0.0.1 or [::1]";
             f.refuse_item(admin, InvalidValue::new(message).help(help));
         }
         if let Some(registries) = &registries {
@@ -114,11 +118,11 @@ fn refuse_discord(f: &mut Fields<'_>, routes: &[Placed<Announcement>]) {
         });
         if let Some(earlier) = discord {
             let reason = InvalidValue::new(format!(
-                "{} is announced otherwise in line {}",
+                "{} is announced with different settings in line {}",
                 quoted(&later.value.host.to_string()),
                 earlier.position.line
             ));
-            let help = "endpoints of one name must agree on `protocol`, `tls` and `shared`";
+            let help = "endpoints of the same host must agree on `protocol`, `tls` and `shared`";
             f.refuse_item(later, reason.help(help));
         }
     }
@@ -126,24 +130,28 @@ fn refuse_discord(f: &mut Fields<'_>, routes: &[Placed<Announcement>]) {
 
 impl Mapping for Credentials {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let certificate = f.optional("certificate", "PEM file of the client's chain.", FilePath);
+        let certificate = f.optional(
+            "certificate",
+            "PEM file of the client certificate chain.",
+            FilePath,
+        );
         let key = f.optional("key", "PEM file of the client's private key.", FilePath);
-        let token = f.optional("token", "File that holds a bearer token.", FilePath);
+        let token = f.optional("token", "File that contains a bearer token.", FilePath);
         match (certificate?, key?, token?) {
             (Some(certificate), Some(key), None) => Some(Self::Certificate { certificate, key }),
             (None, None, Some(token)) => Some(Self::Token(token)),
             (_, _, Some(_)) => {
                 f.refuse(
                     "token",
-                    InvalidValue::new("stands beside a certificate or key")
-                        .help("give either `certificate` and `key`, or `token`"),
+                    InvalidValue::new("cannot be combined with a certificate or key")
+                        .help("set either `certificate` and `key`, or `token`"),
                 );
                 None
             }
             _ => {
                 f.refuse_all(
                     InvalidValue::new("is incomplete")
-                        .help("give either `certificate` and `key`, or `token`"),
+                        .help("set either `certificate` and `key`, or `token`"),
                 );
                 None
             }
@@ -155,40 +163,36 @@ impl Mapping for Announcement {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let host = f.required(
             "host",
-            "Which hosts the route takes: a name, or a star with a suffix.",
+            "The host rule: an exact host name, or a wildcard followed by a suffix.",
             HostMatch::kind(),
         );
         let endpoint = f.required(
             "endpoint",
-            "This instance's endpoint, as routers reach it.",
+            "The address and port at which routers reach this instance.",
             placed(socket_address()),
         );
         let protocol = f.defaulted(
             "protocol",
-            "The HTTP version spoken towards the endpoint.",
+            "The HTTP version for requests to the endpoint.",
             UpstreamProtocol::kind(),
             json!("http1"),
         );
         let tls = f.optional(
             "tls",
-            "TLS towards the endpoint; plain text when absent.",
+            "TLS settings for connections to the endpoint. Default: plain HTTP.",
             mapping(),
         );
         let shared = f.defaulted(
             "shared",
-            "Whether other tenants may hold narrower names beneath this suffix.",
+            "Whether other tenants may own more specific names under this wildcard.",
             Boolean,
             json!(false),
         );
-        let check = f.required(
-            "check",
-            "When the endpoint counts as healthy.",
-            mapping::<Check>(),
-        );
+        let check = f.required("check", "The endpoint's health check.", mapping::<Check>());
         if let Some(endpoint) = &endpoint
             && endpoint.value.ip().is_unspecified()
         {
-            let reason = InvalidValue::new("is no address that a router could reach");
+            let reason = InvalidValue::new("is not an address that routers can reach");
             f.refuse_item(endpoint, reason.help("write this instance's own address"));
         }
         Some(Self {
@@ -214,7 +218,7 @@ impl Mapping for Check {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let word = f.required(
             "kind",
-            "What is tried: a connection, a GET, or a program.",
+            "The type of check: a TCP connection, an HTTP GET or a command.",
             choice(&[
                 ("tcp", ProbeWord::Tcp),
                 ("http", ProbeWord::Http),
@@ -223,41 +227,38 @@ impl Mapping for Check {
         );
         let address = f.optional(
             "address",
-            "With `tcp`: where to. The endpoint when absent.",
+            "For `tcp`: the address to connect to. Default: the endpoint.",
             socket_address(),
         );
         let url = f.optional(
             "url",
-            "With `http`: what to GET; 200 to 399 is healthy.",
+            "For `http`: the URL to GET. Status 200 to 399 is healthy.",
             url(),
         );
         let command = f.optional(
             "command",
-            "With `script`: an absolute path and arguments; status 0 is healthy. No shell.",
+            "For `script`: an absolute path and arguments, run without a shell. Exit code 0 is \
+             healthy.",
             list(text("an argument", None, argument)).of_length(1..=64),
         );
         let interval = f.defaulted(
             "interval",
-            "From the start of one check to the start of the next.",
+            "Time from the start of one check to the start of the next.",
             duration(),
             json!("5s"),
         );
-        let timeout = f.defaulted(
-            "timeout",
-            "How long one check may take.",
-            duration(),
-            json!("2s"),
-        );
+        let timeout = f.defaulted("timeout", "Timeout for one check.", duration(), json!("2s"));
         let failures = f.defaulted(
             "failures",
-            "Failures in a row until the route is withdrawn: with the defaults, after 5 to 10 s.",
+            "Consecutive failures before the route is withdrawn. With the defaults this takes 5 \
+             to 10 s.",
             integer(1..=100),
             json!(2),
         );
         let successes = f.defaulted(
             "successes",
-            "Successes in a row until a route that was not healthy is announced again. After a start \
-             the first result counts.",
+            "Consecutive successes before an unhealthy route is announced again. At startup, the \
+             first result decides.",
             integer(1..=100),
             json!(1),
         );
@@ -282,7 +283,7 @@ impl Mapping for Check {
             if given && word != its {
                 f.refuse(
                     name,
-                    InvalidValue::new("does not belong to this kind of check"),
+                    InvalidValue::new("does not apply to this kind of check"),
                 );
             }
         }

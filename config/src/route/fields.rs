@@ -28,17 +28,18 @@ impl Mapping for RouteFile {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let tenant = f.required(
             "tenant",
-            "Who owns the names in this file. Lower-case letters, digits and hyphens.",
+            "The tenant that owns the host names in this file. Lower-case letters, digits and \
+             hyphens.",
             label(),
         );
         let upstreams = f.required(
             "upstreams",
-            "Groups of interchangeable endpoints, by a name that routes refer to.",
+            "Named groups of interchangeable endpoints. Routes refer to them by name.",
             named(LABEL_PATTERN, check_label, mapping::<ReadUpstream>()),
         );
         let routes = f.required(
             "routes",
-            "Host rules, and the upstream that each leads to.",
+            "Host rules and the upstream that each routes to.",
             list(mapping::<ReadRoute>()),
         );
         let limits = f.optional(
@@ -104,23 +105,24 @@ impl Mapping for ReadUpstream {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let protocol = f.defaulted(
             "protocol",
-            "The HTTP version spoken towards the endpoints. Upgrades always use http1.",
+            "The HTTP version for requests to the endpoints. Upgrade requests always use http1.",
             UpstreamProtocol::kind(),
             json!("http1"),
         );
         let endpoints = f.required(
             "endpoints",
-            "Addresses with ports that requests go to; at least one.",
+            "The addresses and ports that receive requests; at least one.",
             list(placed(socket_address())).of_length(1..=usize::MAX),
         );
         let tls = f.optional(
             "tls",
-            "TLS towards the endpoints; plain text when absent.",
+            "TLS settings for connections to the endpoints. Default: plain HTTP.",
             mapping::<UpstreamTls>(),
         );
         let check = f.optional(
             "check",
-            "How routers check the endpoints themselves. One that fails is passed over while there are others.",
+            "Active health check, run by the routers. An unhealthy endpoint is skipped as long \
+             as others are available.",
             mapping::<EndpointCheck>(),
         );
         let limits = f.optional(
@@ -145,25 +147,26 @@ impl Mapping for EndpointCheck {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let path = f.optional(
             "path",
-            "What to GET; 200 to 399 is healthy. A connection is enough when absent.",
+            "The path to GET. Status 200 to 399 is healthy. Default: only check that a \
+             connection succeeds.",
             text("a path", Some("^/[!-~]{0,1023}$"), check_path),
         );
         let seconds = |most| duration().within(SECOND, SECOND * most);
         let interval = f.defaulted(
             "interval",
-            "From the start of one check to the start of the next, in whole seconds.",
+            "Time from the start of one check to the start of the next, in whole seconds.",
             seconds(3600),
             json!("5s"),
         );
         let timeout = f.defaulted(
             "timeout",
-            "How long one check may take, in whole seconds.",
+            "Timeout for one check, in whole seconds.",
             seconds(10),
             json!("2s"),
         );
         let failures = f.defaulted(
             "failures",
-            "Failures in a row until an endpoint is passed over.",
+            "Consecutive failures before an endpoint is marked unhealthy.",
             integer(1..=100),
             json!(2),
         );
@@ -202,22 +205,23 @@ impl Mapping for UpstreamTls {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let server_name = f.required(
             "server_name",
-            "Name sent as SNI and checked against the certificate.",
+            "The name to send as SNI and to verify the certificate against.",
             host_name(),
         );
         let ca: Option<Option<PathBuf>> = f.optional(
             "ca",
-            "PEM file of the authorities that may sign for this upstream, or of its own certificate. \
-             The system's when absent.",
+            "CA bundle (PEM) for verifying this upstream, or the upstream's own certificate. \
+             Default: the system's CAs.",
             FilePath,
         );
         let verify = f.optional(
             "verify",
-            "Turns the check of the certificate off. The value says what that means.",
+            "Disables certificate verification, which is insecure.",
             choice(&[("insecure-accept-any-certificate", ())]),
         );
         if let (Some(Some(_)), Some(Some(()))) = (&ca, &verify) {
-            let reason = InvalidValue::new("contradicts `ca`: either it is checked or it is not");
+            let reason =
+                InvalidValue::new("conflicts with `ca`: verification cannot be both on and off");
             f.refuse("verify", reason.help("remove one of the two"));
         }
         let trust = match (ca?, verify?) {
@@ -244,8 +248,8 @@ impl Mapping for ReadRoute {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let host = f.required(
             "host",
-            "A host name, or a star followed by `-` or `.` and at least two labels. The star \
-             stands for at least one character and never for a dot.",
+            "A host name, or a wildcard: `*` followed by `-` or `.` and at least two labels. The \
+             `*` matches one or more characters, but never a dot.",
             placed(HostMatch::kind()),
         );
         let upstream = f.required(
@@ -255,18 +259,15 @@ impl Mapping for ReadRoute {
         );
         let shared = f.defaulted(
             "shared",
-            "Whether other tenants may own narrower names beneath this suffix.",
+            "Whether other tenants may own more specific names under this wildcard.",
             Boolean,
             json!(false),
         );
         if let (Some(host), Some(true)) = (&host, shared)
             && matches!(host.value, HostMatch::Exact(_))
         {
-            let reason = InvalidValue::new("an exact name has nothing beneath it to share");
-            f.refuse(
-                "shared",
-                reason.help("remove the field, or write a suffix rule"),
-            );
+            let reason = InvalidValue::new("only a wildcard can be shared, not an exact name");
+            f.refuse("shared", reason.help("remove the field, or use a wildcard"));
         }
         Some(Self {
             host: host?,
@@ -300,7 +301,7 @@ fn refuse_repeated_hosts(f: &mut Fields<'_>, routes: &[ReadRoute]) {
         let first = *seen.entry(&route.host.value).or_insert(position);
         if first != position {
             let line = first.line;
-            let message = format!("{} stands twice; first in line {line}", route.host.value);
+            let message = format!("{} is listed twice; first in line {line}", route.host.value);
             f.refuse_item(&route.host, InvalidValue::new(message));
         }
     }

@@ -20,15 +20,15 @@ impl HostMatch {
     pub fn parse(text: &str) -> Result<Self, InvalidValue> {
         let Some(suffix) = text.strip_prefix('*') else {
             if text.contains('*') {
-                return Err(refuse(text, "a star stands only at the very beginning"));
+                return Err(refuse(text, "a wildcard is only allowed at the start"));
             }
             return HostName::parse(text).map(Self::Exact);
         };
         if suffix.contains('*') {
-            return Err(refuse(text, "only one star is allowed"));
+            return Err(refuse(text, "only one wildcard is allowed"));
         }
         if !suffix.starts_with(['-', '.']) {
-            return Err(refuse(text, "after the star must stand `-` or `.`")
+            return Err(refuse(text, "the wildcard must be followed by `-` or `.`")
                 .help("write for example `*.example.org` or `*-apps-7.example.org`"));
         }
         // The star stands for one character or more: with one, the rule must be a name.
@@ -42,7 +42,7 @@ impl HostMatch {
         })?;
         let suffix = &shortest.as_str()[1..];
         if suffix.split('.').filter(|label| !label.is_empty()).count() < 2 {
-            return Err(refuse(text, "at least two labels must follow the star"));
+            return Err(refuse(text, "at least two labels must follow the wildcard"));
         }
         Ok(Self::Suffix(suffix.to_owned()))
     }

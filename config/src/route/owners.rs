@@ -125,14 +125,14 @@ impl Conflict {
         let (narrow, wide) = (&claims[self.second], &claims[self.first]);
         let message = if refused == self.second {
             format!(
-                "{} lies within {}, owned by {}",
+                "{} is covered by {}, owned by {}",
                 narrow.host,
                 wide.host,
                 wide.place()
             )
         } else {
             format!(
-                "{} takes {}, owned by {}",
+                "{} covers {}, owned by {}",
                 wide.host,
                 narrow.host,
                 narrow.place()
@@ -161,7 +161,7 @@ impl Claim<'_> {
             file: self.file.to_owned(),
             position: self.position,
             field: format!("routes[{}].host", self.index),
-            message: format!("{message}; this is tenant {}", self.tenant),
+            message: format!("{message}; this file belongs to tenant {}", self.tenant),
             help,
             source_line: None,
         }

@@ -33,7 +33,7 @@ impl Mapping for RouterConfig {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let http = f.defaulted(
             "http",
-            "The plain-HTTP listener: it redirects to https and never forwards.",
+            "The plain HTTP listener. It redirects to HTTPS and never forwards requests.",
             mapping::<ReadHttp>(),
             json!({}),
         );
@@ -45,80 +45,82 @@ impl Mapping for RouterConfig {
         );
         let certificates = f.required(
             "certificates",
-            "Where certificates come from.",
+            "The TLS certificates to serve.",
             mapping::<Certificates>(),
         );
         let routes = f.required(
             "routes",
-            "Route files: paths, or folders whose *.yaml and *.yml are all read. May be empty beside \
-             a `registry`.",
+            "Route files, or directories from which every *.yaml and *.yml file is read. May be \
+             empty if `registry` is set.",
             list(placed(FilePath)),
         );
         let trusted_proxies = f.defaulted(
             "trusted_proxies",
-            "Peers (addresses or ranges) whose X-Forwarded-* and Forwarded fields are kept and \
-             appended to.",
+            "Proxies (addresses or ranges) whose X-Forwarded-* and Forwarded headers are kept \
+             and appended to.",
             list(placed(ip_range())),
             json!([]),
         );
         let proxy_protocol = f.defaulted(
             "proxy_protocol",
-            "Load balancers (addresses or ranges) that name the client with the PROXY protocol, version 1 \
-             or 2. They must send the header on every connection; no other peer may.",
+            "Load balancers (addresses or ranges) that pass the client address with the PROXY \
+             protocol, version 1 or 2. They must send the header on every connection; no other \
+             peer may send it.",
             list(placed(ip_range())),
             json!([]),
         );
         let workers = f.optional(
             "workers",
-            "Data-plane threads. One per available core when absent.",
+            "Number of data plane threads. Default: one per available core.",
             integer(1..=1024),
         );
         let admin = f.optional(
             "admin",
-            "Address of the admin page (metrics, health, routes); loopback only. None when absent.",
+            "Listen address for the admin page (metrics, health, routes); loopback only. \
+             Default: disabled.",
             placed(socket_address()),
         );
         let readiness = f.optional(
             "readiness",
-            "Address that serves only /readyz and /healthz, in plain HTTP, for health checks from other \
-             hosts. None when absent.",
+            "Listen address for health checks from other hosts. It serves only /readyz and \
+             /healthz, over plain HTTP. Default: disabled.",
             placed(socket_address()),
         );
         let timeouts = f.defaulted(
             "timeouts",
-            "How long things may take.",
+            "Timeouts for clients, upstreams and shutdown.",
             mapping::<Timeouts>(),
             json!({}),
         );
         let limits = f.defaulted(
             "limits",
-            "How large things may be.",
+            "Limits on sizes, connections and requests.",
             mapping::<Limits>(),
             json!({}),
         );
         let upgrades = f.defaulted(
             "upgrades",
-            "Protocols besides HTTP that a request may switch to.",
+            "Protocols that a request may upgrade to.",
             list(placed(upgrade())),
             json!(["websocket", "SPDY/3.1"]),
         );
         let access_log = f.defaulted(
             "access_log",
-            "Whether each request is logged.",
+            "Whether to log every request.",
             Boolean,
             json!(true),
         );
         let registry = f.optional(
             "registry",
-            "The route registry that this router follows, and serves if it has an `api`. Routes \
-             come from files alone when absent.",
+            "The route registry that this router watches, and also serves if `api` is set. \
+             Default: routes come only from files.",
             mapping::<ReadRegistry>(),
         );
         let state = f.optional(
             "state",
-            "Folder for what was last good of each certificate and route file, private keys among it: \
-             it serves after a restart in place of a file that is broken then. `registry.state` when \
-             absent, or /var/lib/gatehouse/router.",
+            "Directory for the last good copy of each certificate and route file, including \
+             private keys. After a restart, the copy replaces a file that is invalid. Default: \
+             `registry.state`, or /var/lib/gatehouse/router.",
             FilePath,
         );
 
@@ -126,7 +128,10 @@ impl Mapping for RouterConfig {
             && routes.is_empty()
         {
             let reason = InvalidValue::new("needs at least 1 item, found 0");
-            f.refuse("routes", reason.help("only a `registry` has other routes"));
+            f.refuse(
+                "routes",
+                reason.help("`routes` may be empty only if `registry` is set"),
+            );
         }
         if let Some(routes) = &routes {
             refuse_twice(f, routes, "this path", Clone::clone);
@@ -186,15 +191,15 @@ impl Mapping for ReadHttp {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let addresses = f.defaulted(
             "addresses",
-            "Addresses to listen on; may be empty. IPv4 and IPv6 are listened on apart: [::] \
-             takes no IPv4.",
+            "Addresses to listen on; may be empty. List IPv4 and IPv6 separately: [::] does not \
+             accept IPv4.",
             addresses(0),
             json!(["0.0.0.0:80", "[::]:80"]),
         );
         let redirect = f.defaulted(
             "redirect",
-            "Status of the redirect. 308 keeps the method, 301 lets clients turn a POST into a \
-             GET.",
+            "Status code of the redirect. 308 preserves the method; 301 lets clients turn a POST \
+             into a GET.",
             number_choice(&[
                 (301, RedirectStatus::MovedPermanently),
                 (308, RedirectStatus::PermanentRedirect),
@@ -203,7 +208,7 @@ impl Mapping for ReadHttp {
         );
         let https_port = f.defaulted(
             "https_port",
-            "Port written into the redirect's target; 443 is left out of it.",
+            "Port in the redirect's target URL. 443 is omitted from the URL.",
             port(),
             json!(443),
         );
@@ -236,14 +241,14 @@ impl Mapping for ReadHttps {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let addresses = f.defaulted(
             "addresses",
-            "Addresses to listen on; at least one. IPv4 and IPv6 are listened on apart: [::] \
-             takes no IPv4.",
+            "Addresses to listen on; at least one. List IPv4 and IPv6 separately: [::] does not \
+             accept IPv4.",
             addresses(1),
             json!(["0.0.0.0:443", "[::]:443"]),
         );
         let minimum_tls = f.defaulted(
             "minimum_tls",
-            "Oldest TLS version accepted.",
+            "Minimum TLS version.",
             choice(&[("1.2", TlsVersion::V1_2), ("1.3", TlsVersion::V1_3)]),
             json!("1.2"),
         );
@@ -275,15 +280,16 @@ impl Mapping for Certificates {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let directory = f.required(
             "directory",
-            "Folder that holds NAME.crt (chain) and NAME.key (private key) pairs, or a folder for each \
-             as certbot, acme.sh and Kubernetes write them.",
+            "Directory of NAME.crt (chain) and NAME.key (private key) pairs, or with one \
+             subdirectory per certificate as written by certbot, acme.sh and Kubernetes.",
             FilePath,
         );
         let default = f.optional(
             "default",
-            "Pair (NAME, without ending; of a pair in a folder of its own, the folder's name) that is \
-             served for an unknown or absent server name. Such handshakes are refused when absent.",
-            text("the name of a pair", Some("^[^/]+$"), pair_name),
+            "The certificate to serve when the server name (SNI) is unknown or missing: NAME \
+             without an extension, or the name of its subdirectory. Default: reject such \
+             handshakes.",
+            text("a certificate name", Some("^[^/]+$"), pair_name),
         );
         Some(Self {
             directory: directory?,
@@ -294,83 +300,97 @@ impl Mapping for Certificates {
 
 impl Mapping for Timeouts {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let handshake = f.defaulted("handshake", "A TLS handshake.", duration(), json!("10s"));
+        let handshake = f.defaulted(
+            "handshake",
+            "Timeout for a TLS handshake.",
+            duration(),
+            json!("10s"),
+        );
         let request_head = f.defaulted(
             "request_head",
-            "From the first byte of a request head to its last.",
+            "Timeout for reading the request line and headers, from their first byte.",
             duration(),
             json!("10s"),
         );
         let client_idle = f.defaulted(
             "client_idle",
-            "A client connection without a request.",
+            "How long a client connection may stay idle between requests.",
             duration(),
             json!("60s"),
         );
         let client_keepalive = f.defaulted(
             "client_keepalive",
-            "Silence on a client connection before TCP keepalive probes it. A client that has vanished is \
-             disconnected after about twice this time. 1s to 2h.",
+            "Idle time on a client connection before TCP keepalive probes start, 1s to 2h. A \
+             dead client is disconnected after about twice this time.",
             duration().within(Duration::from_secs(1), Duration::from_secs(2 * 3600)),
             json!("30s"),
         );
         let body_idle = f.defaulted(
             "body_idle",
-            "A body, in either direction, without progress.",
+            "How long a body transfer, in either direction, may make no progress.",
             duration(),
             json!("60s"),
         );
         let response_head = f.defaulted(
             "response_head",
-            "From the request's end to the answer's head. 0 is none; long polls need that.",
+            "Timeout from the end of the request to the response headers. 0 disables it, which \
+             long polling requires.",
             duration().or_zero(),
             json!(0),
         );
         let connect = f.defaulted(
             "connect",
-            "A connection attempt to an endpoint, TLS included. Also how long its host may leave a \
-             request unacknowledged (1 s at least) before it is given up and, where that is safe, \
-             sent to another endpoint.",
+            "Timeout for connecting to an endpoint, including TLS. It also limits how long the \
+             endpoint's host may leave a request unacknowledged (at least 1 s) before the \
+             attempt fails and, where safe, is retried on another endpoint.",
             duration(),
             json!("3s"),
         );
         let upstream_idle = f.defaulted(
             "upstream_idle",
-            "An unused upstream connection. Must stay below the ingress' own limit (75 s).",
+            "How long an idle upstream connection is kept. Must be below the ingress \
+             controller's own timeout (75 s).",
             duration(),
             json!("55s"),
         );
         let response_idle = f.defaulted(
             "response_idle",
-            "An answer's body without a byte from the upstream. Long, since a watch may be silent.",
+            "How long the upstream may send nothing in a response body. The default is long \
+             because watches can be silent.",
             duration(),
             json!("1h"),
         );
         let upgraded_idle = f.defaulted(
             "upgraded_idle",
-            "An upgraded connection without a byte.",
+            "How long an upgraded connection may stay idle.",
             duration(),
             json!("1h"),
         );
+        let ejection = f.inherited(
+            "ejection",
+            "How long a failed endpoint is ejected. Each further failure doubles the time, up to a \
+             minute.",
+            duration(),
+            &json!("5s"),
+        );
         let endpoint_rest = f.defaulted(
             "endpoint_rest",
-            "How long an endpoint that failed is ejected. Each further failure doubles the time, up to \
-             a minute.",
+            "Older name of `ejection`. Ignored if `ejection` is set.",
             duration(),
             json!("5s"),
         );
         let slow_start = f.defaulted(
             "slow_start",
-            "How long an endpoint takes to get its full share of requests after an ejection. 0 is at \
-             once.",
+            "How long an endpoint takes to ramp up to its full share of requests after an \
+             ejection. 0 disables slow start.",
             duration().or_zero(),
             json!("10s"),
         );
         let drain_delay = f.defaulted(
             "drain_delay",
-            "How long the router goes on as before when it is told to end, and says that it is not \
-             ready, before the drain begins: as long as health checks take to send clients \
-             elsewhere. At most 5m.",
+            "How long the router keeps serving after a shutdown signal, while reporting not \
+             ready, before it starts to drain. Set it to the time that health checks need to \
+             move clients elsewhere. At most 5m.",
             duration()
                 .within(Duration::from_millis(1), LONGEST_DRAIN_DELAY)
                 .or_zero(),
@@ -378,15 +398,15 @@ impl Mapping for Timeouts {
         );
         let drain = f.defaulted(
             "drain",
-            "How long a drain may take.",
+            "Timeout for draining connections during a graceful shutdown.",
             duration(),
             json!("30s"),
         );
 
         if upstream_idle.is_some_and(|idle| idle >= INGRESS_CLOSES_AFTER) {
             let reason = InvalidValue::new("must be below 75s").help(
-                "the ingress closes an unused connection after 75s, and a request sent into a \
-                 closing connection is lost",
+                "the ingress controller closes idle connections after 75s, and a request sent on \
+                 a closing connection is lost",
             );
             f.refuse("upstream_idle", reason);
         }
@@ -401,7 +421,7 @@ impl Mapping for Timeouts {
             upstream_idle: upstream_idle?,
             response_idle: response_idle?,
             upgraded_idle: upgraded_idle?,
-            endpoint_rest: endpoint_rest?,
+            endpoint_rest: ejection?.unwrap_or(endpoint_rest?),
             slow_start: slow_start?,
             drain_delay: drain_delay?,
             drain: drain?,
@@ -413,35 +433,41 @@ impl Mapping for Limits {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let head_bytes = f.defaulted(
             "head_bytes",
-            "Bytes of a request or response head, 4KiB to 1MiB.",
+            "Maximum size of the headers of a request or response, including the first line; \
+             4KiB to 1MiB.",
             size(4 << 10, 1 << 20),
             json!("32KiB"),
         );
-        let head_fields = f.defaulted("head_fields", "Fields in a head.", count(256), json!(100));
+        let head_fields = f.defaulted(
+            "head_fields",
+            "Maximum number of header fields in a request or response.",
+            count(256),
+            json!(100),
+        );
         let connections = f.defaulted(
             "connections",
-            "Client connections per worker. At the limit the longest idle one is closed; if none is idle, \
-             the new one is.",
+            "Client connections per worker thread. At the limit, the longest idle connection is \
+             closed; if none is idle, the new one is.",
             count(1_000_000),
             json!(20_000),
         );
         let idle_per_endpoint = f.defaulted(
             "idle_per_endpoint",
-            "Unused upstream connections kept per worker and endpoint; 0 keeps none.",
+            "Idle upstream connections to keep per worker thread and endpoint. 0 keeps none.",
             integer(0..=10_000),
             json!(256),
         );
         let h2_streams = f.defaulted(
             "h2_streams",
-            "Streams a client may have open on one HTTP/2 connection.",
+            "Concurrent streams that a client may open on one HTTP/2 connection.",
             count(10_000),
             json!(128),
         );
         let default_tenant = TenantLimits::fields(f);
         let tenants = f.optional(
             "tenants",
-            "`per_tenant` and `per_upstream` for single tenants, by name. They override the limits \
-             above and those in the registry.",
+            "`per_tenant` and `per_upstream` for individual tenants, by name. They override the \
+             general limits and those in the registry.",
             named(LABEL_PATTERN, check_label, mapping::<TenantLimits>()),
         );
         Some(Self {
@@ -494,16 +520,18 @@ fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
 fn pair_name(name: &str) -> Result<String, InvalidValue> {
     if name.is_empty() || name.contains('/') {
         return Err(
-            InvalidValue::new(format!("{} is not the name of a pair", quoted(name)))
-                .help("write the file's name without folder and ending"),
+            InvalidValue::new(format!("{} is not a certificate name", quoted(name)))
+                .help("write the file name without its directory and extension"),
         );
     }
     if let Some(stem) = name
         .strip_suffix(".crt")
         .or_else(|| name.strip_suffix(".key"))
     {
-        return Err(InvalidValue::new(format!("{} has an ending", quoted(name)))
-            .help(format!("write {}", quoted(stem))));
+        return Err(
+            InvalidValue::new(format!("{} includes a file extension", quoted(name)))
+                .help(format!("write {}", quoted(stem))),
+        );
     }
     Ok(name.to_owned())
 }
@@ -530,12 +558,14 @@ fn upgrade() -> Text<String> {
             .iter()
             .any(|refused| name.eq_ignore_ascii_case(refused))
         {
-            return Err(
-                InvalidValue::new(format!("an upgrade to {} is refused", quoted(value))).help(
-                    "requests inside such a connection would reach the upstream unchecked; for \
+            return Err(InvalidValue::new(format!(
+                "upgrading to {} is not allowed",
+                quoted(value)
+            ))
+            .help(
+                "requests inside such a connection would reach the upstream unchecked; for \
                      HTTP/2 to an upstream set `protocol: http2` in its route file",
-                ),
-            );
+            ));
         }
         Ok(value.to_owned())
     })

@@ -26,7 +26,7 @@ pub struct Ignored {
 
 impl fmt::Display for Ignored {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: is not read: {}", self.path.display(), self.why)
+        write!(f, "{}: ignored: {}", self.path.display(), self.why)
     }
 }
 
@@ -48,7 +48,7 @@ pub fn yaml_files(folder: &Path) -> io::Result<YamlFiles> {
             files.push((rank, path));
         } else {
             let why = if path.is_dir() {
-                "folders in this folder are not looked into"
+                "subdirectories are not read"
             } else {
                 "its name does not end with .yaml"
             };
@@ -65,7 +65,7 @@ pub fn yaml_files(folder: &Path) -> io::Result<YamlFiles> {
             continue;
         };
         found.ignored.extend(files.map(|path| {
-            let why = format!("{} is read in its place", first.display());
+            let why = format!("{} is read instead", first.display());
             Ignored { path, why }
         }));
         found.files.push(first);

@@ -32,7 +32,7 @@ impl Replacement {
     pub fn begin(place: &Path, mode: u32) -> io::Result<Self> {
         let mut name = place
             .file_name()
-            .ok_or_else(|| io::Error::other("it is no name of a file"))?
+            .ok_or_else(|| io::Error::other("the path has no file name"))?
             .to_owned();
         name.push(".new");
         let beside = place.with_file_name(name);

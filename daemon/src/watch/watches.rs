@@ -78,7 +78,7 @@ impl Watches {
                     // Said once.
                     self.refused = true;
                     let folder = folder.display();
-                    tracing::warn!(%folder, error = cause(error), "cannot be watched: polling only");
+                    tracing::warn!(%folder, error = cause(error), "cannot watch the directory: falling back to polling");
                 }
                 Err(_) => {}
             }
@@ -160,7 +160,7 @@ fn hand_on(inotify: &Inotify) {
             Ok(events) => events,
             Err(Errno::EINTR) => continue,
             Err(error) => {
-                tracing::error!(%error, "no more notifications of file changes: polling only");
+                tracing::error!(%error, "file change notifications failed: falling back to polling");
                 return;
             }
         };
@@ -189,8 +189,8 @@ fn folder(source: &Path) -> &Path {
 /// What the kernel means here; its usual words are about open files and full disks.
 fn cause(error: Errno) -> &'static str {
     match error {
-        Errno::EMFILE => "no inotify instance is left: see fs.inotify.max_user_instances",
-        Errno::ENOSPC => "no inotify watch is left: see fs.inotify.max_user_watches",
+        Errno::EMFILE => "inotify instance limit reached: see fs.inotify.max_user_instances",
+        Errno::ENOSPC => "inotify watch limit reached: see fs.inotify.max_user_watches",
         error => error.desc(),
     }
 }

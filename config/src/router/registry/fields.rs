@@ -34,26 +34,26 @@ impl Mapping for ReadRegistry {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let api = f.optional(
             "api",
-            "The registry's API. This router only follows the registry when absent.",
+            "The registry API. If unset, this router only watches the registry.",
             mapping::<ReadApi>(),
         );
         let store = f.defaulted(
             "store",
-            "Where routes, zones and tokens are kept: `embedded` (a file in `state`, for a single \
-             router) or `etcd`.",
+            "Where routes, zones and tokens are stored: `embedded` (a file in `state`, for a \
+             single router) or `etcd`.",
             StoreKind::default(),
             json!("embedded"),
         );
         let state = f.defaulted(
             "state",
-            "Folder for what outlives a restart: the embedded store, or the last known routes.",
+            "Directory for persistent state: the embedded store, or the last known routes.",
             FilePath,
             json!("/var/lib/gatehouse/router"),
         );
         let batch = f.defaulted(
             "batch",
-            "How long changes are gathered after one was published; the first is published at \
-             once. At most 5s; 0 gathers nothing.",
+            "How long to batch further changes after publishing one. The first change is \
+             published immediately. At most 5s; 0 disables batching.",
             duration()
                 .within(Duration::from_millis(1), LONGEST_BATCH)
                 .or_zero(),
@@ -61,8 +61,8 @@ impl Mapping for ReadRegistry {
         );
         let ticket_rotation = f.defaulted(
             "ticket_rotation",
-            "How long a key for session tickets is used, 1m to 24h; sessions are resumed for at \
-             least as long.",
+            "Rotation interval for TLS session ticket keys, 1m to 24h. Sessions can be resumed \
+             for at least this long.",
             duration().within(SHORTEST_ROTATION, MAX_DURATION),
             json!("6h"),
         );
@@ -70,8 +70,8 @@ impl Mapping for ReadRegistry {
             && api.config.client_ca.is_none()
             && api.config.operators.is_none()
         {
-            let reason = InvalidValue::new("lets no operator in").help(
-                "give `client_ca`, `operators` or both: nobody else could issue the first token",
+            let reason = InvalidValue::new("has no way to authenticate an operator").help(
+                "set `client_ca`, `operators` or both: only an operator can issue the first token",
             );
             f.refuse("api", reason);
         }
@@ -107,61 +107,66 @@ impl Mapping for ReadApi {
         );
         let certificate = f.required(
             "certificate",
-            "PEM file of the API's own certificate chain.",
+            "PEM file of the API's certificate chain.",
             FilePath,
         );
-        let key = f.required("key", "PEM file of its private key.", FilePath);
+        let key = f.required(
+            "key",
+            "PEM file of the certificate's private key.",
+            FilePath,
+        );
         let client_ca = f.optional(
             "client_ca",
-            "PEM file of the authorities that sign client certificates. Only tokens count when \
-             absent.",
+            "CA bundle (PEM) for verifying client certificates. If unset, only tokens are \
+             accepted.",
             FilePath,
         );
         let client_crl = f.optional(
             "client_crl",
-            "PEM file of revocation lists that these authorities signed: client certificates in one \
-             are refused.",
+            "PEM file of certificate revocation lists (CRLs) signed by the CAs in `client_ca`. \
+             Listed client certificates are rejected.",
             FilePath,
         );
         if let (Some(None), Some(Some(_))) = (&client_ca, &client_crl) {
-            let reason = InvalidValue::new("revokes nothing without `client_ca`");
+            let reason = InvalidValue::new("has no effect without `client_ca`");
             f.refuse(
                 "client_crl",
-                reason.help("name the authorities that signed it, or leave it out"),
+                reason
+                    .help("set `client_ca` to the CAs that signed the list, or remove this field"),
             );
         }
         let operators = f.optional(
             "operators",
-            "File of the operators' hashed tokens, readable by the router's user alone.",
+            "File of hashed operator tokens. Only the router's user may be able to read it.",
             FilePath,
         );
         let audit_log = f.optional(
             "audit_log",
-            "File that gets the audit log, one JSON object per line, besides the process's log.",
+            "File for the audit log, one JSON object per line. Entries also go to the process \
+             log.",
             FilePath,
         );
         let requests_per_second = f.defaulted(
             "requests_per_second",
-            "Requests per second that one credential may make, on average.",
+            "Average request rate allowed per credential, per second.",
             integer(1..=100_000),
             json!(50),
         );
         let routes_per_tenant = f.defaulted(
             "routes_per_tenant",
-            "Routes that one tenant may hold.",
+            "Maximum number of routes per tenant.",
             integer(1..=1_000_000),
             json!(1_000),
         );
         let instances_per_tenant = f.defaulted(
             "instances_per_tenant",
-            "Instances of one tenant that may announce.",
+            "Maximum number of announcing instances per tenant.",
             integer(1..=1_000_000),
             json!(1_000),
         );
         let bytes_per_tenant = f.defaulted(
             "bytes_per_tenant",
-            "Size of all that the registry keeps of one tenant's routes and instances, 1MiB to \
-             1GiB.",
+            "Maximum stored size of one tenant's routes and instances, 1MiB to 1GiB.",
             size(1 << 20, 1 << 30),
             json!("64MiB"),
         );
@@ -232,7 +237,7 @@ impl Mapping for ReadStore {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let etcd = f.required(
             "etcd",
-            "An etcd cluster, over mutual TLS or on this very host.",
+            "An etcd cluster, reached over mutual TLS or on loopback.",
             mapping::<EtcdStore>(),
         );
         Some(Self(RegistryStore::Etcd(etcd?)))
@@ -243,8 +248,8 @@ impl Mapping for EtcdStore {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let endpoints = f.required(
             "endpoints",
-            "https:// addresses of the cluster's members. http:// ones only on loopback, where every \
-             user of the host could then change every route: to try it out.",
+            "The https:// URLs of the etcd members. http:// is allowed only on loopback and is \
+             meant for testing: every local user could then change any route.",
             list(placed(https_or_loopback_url())).of_length(1..=16),
         );
         let is_plain = |it: &Vec<Placed<String>>| it.iter().all(|it| it.value.starts_with("http:"));
@@ -252,7 +257,7 @@ impl Mapping for EtcdStore {
         let ca = f.required_if(
             !is_plain,
             "ca",
-            "PEM file of the authorities that sign the members' certificates.",
+            "CA bundle (PEM) for verifying the members' certificates.",
             FilePath,
         );
         let certificate = f.required_if(
@@ -261,17 +266,22 @@ impl Mapping for EtcdStore {
             "PEM file of this router's client certificate.",
             FilePath,
         );
-        let key = f.required_if(!is_plain, "key", "PEM file of its private key.", FilePath);
+        let key = f.required_if(
+            !is_plain,
+            "key",
+            "PEM file of the certificate's private key.",
+            FilePath,
+        );
         let prefix = f.defaulted(
             "prefix",
-            "What all keys begin with.",
+            "Prefix for all etcd keys.",
             key_prefix(),
             json!("/gatehouse/"),
         );
         let compaction = f.defaulted(
             "compaction",
-            "How often one of the routers compacts the cluster, up to where it was the time \
-             before; 1m to 24h. 0 if others do.",
+            "Interval at which one of the routers compacts etcd, up to the revision seen one \
+             interval earlier; 1m to 24h. Use 0 if something else compacts etcd.",
             duration()
                 .within(SHORTEST_COMPACTION, MAX_DURATION)
                 .or_zero(),
@@ -282,28 +292,31 @@ impl Mapping for EtcdStore {
             for endpoint in without_tls.filter(|_| !is_plain) {
                 let url = quoted(&endpoint.value);
                 let reason = InvalidValue::new(format!("{url} does not begin with https://"));
-                f.refuse_item(endpoint, reason.help("the others do"));
+                f.refuse_item(
+                    endpoint,
+                    reason.help("the other endpoints use https://; do not mix schemes"),
+                );
             }
             refuse_twice(f, endpoints, "this endpoint", |url| {
                 url.to_ascii_lowercase()
             });
         }
-        let tls =
-            match (ca?, certificate?, key?) {
-                (Some(ca), Some(certificate), Some(key)) if !is_plain => Some(EtcdTls {
-                    ca,
-                    certificate,
-                    key,
-                }),
-                (None, None, None) => None,
-                _ => {
-                    let reason = InvalidValue::new("has certificates, and endpoints without TLS");
-                    f.refuse_all(reason.help(
-                        "write https:// addresses, or leave out `ca`, `certificate` and `key`",
-                    ));
-                    return None;
-                }
-            };
+        let tls = match (ca?, certificate?, key?) {
+            (Some(ca), Some(certificate), Some(key)) if !is_plain => Some(EtcdTls {
+                ca,
+                certificate,
+                key,
+            }),
+            (None, None, None) => None,
+            _ => {
+                let reason =
+                    InvalidValue::new("sets certificates, but its endpoints do not use TLS");
+                f.refuse_all(
+                    reason.help("use https:// URLs, or remove `ca`, `certificate` and `key`"),
+                );
+                return None;
+            }
+        };
         Some(Self {
             endpoints: values(endpoints?),
             tls,
@@ -314,26 +327,22 @@ impl Mapping for EtcdStore {
 }
 
 fn key_prefix() -> Text<String> {
-    text(
-        "a prefix of keys",
-        Some("^/([A-Za-z0-9._-]+/)+$"),
-        |value| {
-            let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-            let inner = value
-                .strip_prefix('/')
-                .and_then(|rest| rest.strip_suffix('/'));
-            let right = inner.is_some_and(|inner| {
-                inner
-                    .split('/')
-                    .all(|part| !part.is_empty() && part.bytes().all(allowed))
-            });
-            if !right || value.len() > MAX_PREFIX {
-                let help = "write for example `/gatehouse/`: letters, digits, `.`, `_` and `-` \
+    text("a key prefix", Some("^/([A-Za-z0-9._-]+/)+$"), |value| {
+        let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        let inner = value
+            .strip_prefix('/')
+            .and_then(|rest| rest.strip_suffix('/'));
+        let right = inner.is_some_and(|inner| {
+            inner
+                .split('/')
+                .all(|part| !part.is_empty() && part.bytes().all(allowed))
+        });
+        if !right || value.len() > MAX_PREFIX {
+            let help = "write for example `/gatehouse/`: letters, digits, `.`, `_` and `-` \
                             between slashes, a slash at both ends, at most 128 characters";
-                let message = format!("{} is not a prefix of keys", quoted(value));
-                return Err(InvalidValue::new(message).help(help));
-            }
-            Ok(value.to_owned())
-        },
-    )
+            let message = format!("{} is not a valid key prefix", quoted(value));
+            return Err(InvalidValue::new(message).help(help));
+        }
+        Ok(value.to_owned())
+    })
 }
