@@ -23,14 +23,14 @@ const INDEX: &str = "<!doctype html>
 <html lang=\"en\"><meta charset=\"utf-8\"><title>Gatehouse router</title>
 <h1>Gatehouse router</h1>
 <ul>
-<li><a href=\"/metrics\">/metrics</a>: numbers, in the Prometheus text format
-<li><a href=\"/healthz\">/healthz</a>: 200 while it serves, 503 while it drains
-<li><a href=\"/readyz?verbose\">/readyz</a>: 200 while it takes new connections and knows routes; with ?verbose also announced
-routes without a certificate
-<li><a href=\"/routes\">/routes</a>: the rules in force, in the order of matching, the first 10,000
-<li><a href=\"/explain?url=https://www.example.org/\">/explain?url=URL</a>: what happens to a URL here and now, and why
-<li><a href=\"/config\">/config</a>: generation, the last reload, what needs a restart, what of the registry is not
-in force
+<li><a href=\"/metrics\">/metrics</a>: metrics in the Prometheus text format
+<li><a href=\"/healthz\">/healthz</a>: 200 while serving, 503 while draining
+<li><a href=\"/readyz?verbose\">/readyz</a>: 200 if the router accepts new connections and has loaded its routes; ?verbose also lists
+announced routes without a certificate
+<li><a href=\"/routes\">/routes</a>: the first 10,000 active rules, in match order
+<li><a href=\"/explain?url=https://www.example.org/\">/explain?url=URL</a>: how this router currently routes a URL, and why
+<li><a href=\"/config\">/config</a>: configuration generation, last reload, settings that need a restart, and skipped
+registry routes
 </ul>
 ";
 
@@ -101,17 +101,22 @@ impl Admin {
         let mut text = "ok\n".to_owned();
         if let Some(routes) = &self.routes {
             if !routes.knows_routes() {
-                let text = "the route registry has not been reached yet, and no routes are known from before\n";
+                let text = "the route registry has not been reached yet, and there are no cached \
+                     routes\n";
                 return answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, text);
             }
             match self.metrics.registry.follow.stale_for(SystemTime::now()) {
                 None => {}
-                Some(seconds) if self.metrics.registry.follow.is_foreign() => text.push_str(&format!(
-                    "another store answers than the routes in force came from: it has not been followed for \
-                     {seconds} s, and the routes known last stay (the log says what to do)\n"
-                )),
+                Some(seconds) if self.metrics.registry.follow.is_foreign() => {
+                    text.push_str(&format!(
+                        "the registry store is not the one that the active routes came from: \
+                     ignoring it for {seconds} s so far and serving the last known routes (see \
+                     the log for how to recover)\n"
+                    ))
+                }
                 Some(seconds) => text.push_str(&format!(
-                    "the route registry has been out of reach for {seconds} s: the routes known last are in force\n"
+                    "the route registry has been unreachable for {seconds} s: serving the last \
+                     known routes\n"
                 )),
             }
         }
@@ -132,20 +137,18 @@ impl Admin {
             Outcome::Refused(errors) => {
                 let first = &errors.errors()[0];
                 text.push_str(&format!(
-                    "the files are refused, and what was in force stays: {first}\n"
+                    "configuration rejected, the last good configuration stays active: {first}\n"
                 ));
                 &[]
             }
         };
         for it in refused.iter().take(MAX_TOLD) {
             let (file, first, served) = (it.file.display(), &it.errors.errors()[0], it.served());
-            text.push_str(&format!(
-                "left out: {file}: {served} is in force: {first}\n"
-            ));
+            text.push_str(&format!("skipped: {file}: serving {served}: {first}\n"));
         }
         let more = refused.len().saturating_sub(MAX_TOLD);
         if more > 0 {
-            text.push_str(&format!("left out: {more} more (see /config)\n"));
+            text.push_str(&format!("skipped: {more} more (see /config)\n"));
         }
     }
 
@@ -157,7 +160,7 @@ impl Admin {
         }
         let asked = Query::<Asked>::try_from_uri(request.uri());
         let Ok(Query(Asked { url })) = asked else {
-            let text = "ask for /explain?url=https://www.example.org/\n";
+            let text = "missing url parameter: use /explain?url=https://www.example.org/\n";
             return answer(StatusCode::BAD_REQUEST, TEXT, text);
         };
         match Question::new(&url) {
@@ -193,7 +196,7 @@ fn tell_uncovered(uncovered: &Names, text: &mut String) {
         more => format!(" and {more} more"),
     };
     text.push_str(&format!(
-        "no certificate covers {}{more}: visitors of these get an error\n",
+        "no certificate covers {}{more}: clients get a TLS error\n",
         names.join(", ")
     ));
 }
@@ -217,8 +220,11 @@ fn describe(status: &Status, registry: &RegistryStatus) -> Value {
     };
     let left_out_files = refused.iter().map(|it| {
         let file = it.file.display().to_string();
-        json!({ "file": file, "last_good_in_force": it.stays })
+        json!({ "file": file, "last_good_active": it.stays, "last_good_in_force": it.stays })
     });
+    let skipped_files: Vec<_> = left_out_files.collect();
+    let skipped_routes: Vec<_> = registry.shown.iter().map(left_out).collect();
+    // `left_out`, `not_in_force` and `last_good_in_force` are the keys of earlier releases.
     json!({
         "version": env!("CARGO_PKG_VERSION"),
         "generation": status.generation,
@@ -229,12 +235,15 @@ fn describe(status: &Status, registry: &RegistryStatus) -> Value {
             "errors": errors,
             "needs_restart": needs_restart,
             "warnings": warnings,
-            "left_out": left_out_files.collect::<Vec<_>>(),
+            "skipped": skipped_files,
+            "left_out": skipped_files,
         },
         "registry": {
             "routes": registry.routes,
+            "skipped": registry.left_out,
+            "skipped_routes": skipped_routes,
             "left_out": registry.left_out,
-            "not_in_force": registry.shown.iter().map(left_out).collect::<Vec<_>>(),
+            "not_in_force": skipped_routes,
         },
     })
 }

@@ -30,11 +30,11 @@ const USAGE: u8 = 2;
 const REFUSED: u8 = 3;
 
 const ABOUT: &str = "\
-The HTTPS edge of many tenant clusters: terminates TLS, finds the owner of each request's host, forwards \
-it to one of the owner's endpoints.
+HTTPS reverse proxy for multiple tenant clusters. Terminates TLS, finds the tenant that owns each \
+request's host, and forwards the request to one of that tenant's endpoints.
 
-A configuration is one file, router.yaml. It names a folder of certificates (NAME.crt, NAME.key) \
-and the route files, one per tenant:
+The configuration file, router.yaml, refers to a directory of certificates (NAME.crt, NAME.key) \
+and to the route files, one per tenant:
 
     certificates:
       directory: certs
@@ -53,26 +53,26 @@ and the route files, one per tenant:
 const EXAMPLES: &str = "\
 Examples:
   router init shop.localhost 127.0.0.1:8000
-      For a first try: a configuration and its certificates, in this folder.
+      Create a starter configuration and certificates in the current directory.
   router check --config router.yaml
-      Everything that is wrong with any file, at once.
+      Report all errors in all configuration files.
   router run --config router.yaml
-      Serve. SIGHUP or a changed file reloads, SIGTERM drains.
+      Run the router. It reloads on SIGHUP or a file change, and drains on SIGTERM.
   router explain https://shop.acme.example.org/cart --config router.yaml
-      Which certificate, which rule, which endpoints, which fields, and why.
+      Show the certificate, rule, endpoints and header changes for a URL.
   router announce --config registrar.yaml
-      On an instance: announce its routes to the route registry while they are healthy.
+      Announce this instance's healthy routes to the route registry.
   router registry route list
-      Ask the route registry; `router registry --help` teaches how.
+      Query the route registry; see `router registry --help`.
 
-Exit codes: 0 well, 1 refused or failed, 2 wrong usage, 3 no endpoint gets the request (explain --exit-code).";
+Exit codes: 0 success, 1 rejected or failed, 2 usage error, 3 request rejected (explain --exit-code).";
 
 /// The command line.
 #[derive(Debug, Parser)]
 #[command(
     name = "router",
     version,
-    about = "The HTTPS edge of many tenant clusters"
+    about = "HTTPS reverse proxy for multiple tenant clusters"
 )]
 #[command(long_about = ABOUT, after_help = EXAMPLES, max_term_width = 100)]
 struct Cli {
@@ -82,46 +82,52 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Serve until told to stop
+    /// Run the router
     ///
-    /// Reloads on SIGHUP and when a file changes, without cutting a connection. Of a pair of certificates
-    /// or a route file that is refused, what was last good stays in force, after a restart too, and the
-    /// log says why; everything else takes effect. SIGTERM and SIGINT drain: no new
-    /// connections, each old one ends with the request it is in, at the latest after
-    /// timeouts.drain. Before that the router serves for timeouts.drain_delay and says that it is
-    /// not ready. A second signal ends at once. The log goes to stderr, the access log to
-    /// stdout.
+    /// Reloads on SIGHUP and when a file changes, without dropping connections. If a certificate
+    /// pair or route file is rejected, its last good version stays active, also across restarts,
+    /// and the reason is logged; all other changes take effect.
+    ///
+    /// On SIGTERM or SIGINT the router reports not ready and keeps serving for
+    /// timeouts.drain_delay. It then drains: it accepts no new connections and closes each open one
+    /// after its current request, at the latest after timeouts.drain. A second signal exits
+    /// immediately.
+    ///
+    /// The log goes to stderr, the access log to stdout.
     Run(run::RunArgs),
-    /// Make what a first try needs: settings, an authority, certificates, an operator's token
+    /// Create a starter configuration, a local CA, certificates and an operator token
     ///
-    /// Without a configuration it writes one for HOST and ENDPOINT. Then, or with the configuration that is
-    /// there, it makes whatever that names and what is missing: a certificate for HOST and for each route without
-    /// one, that of the registry's API, and an operator's token. They are signed by an authority of their own, which nobody
-    /// trusts who was not told to. Nothing is replaced but what it made itself and what ends within 30 days.
+    /// If there is no configuration, writes one that routes HOST to ENDPOINT. Then creates what the
+    /// new or existing configuration lacks: a certificate for HOST and for each route without one,
+    /// the registry API's certificate, and an operator token. The certificates are signed by a
+    /// local CA (authority.crt), which clients must be configured to trust. Existing files are
+    /// kept, except certificates from this command that expire within 30 days.
     Init(init::InitArgs),
-    /// Tell everything that is wrong with a configuration
+    /// Validate a configuration and report all errors
     ///
-    /// Reads what `run` would read, certificates included, and asks whether it may write where `run`
-    /// would write; serves and changes nothing. Ends with 1 if `run` would refuse it, or leave out a pair
-    /// of certificates or a route file: ask as the user that the router runs as.
+    /// Reads every file that `run` reads, including certificates, and checks write access to the
+    /// paths that `run` writes. Serves nothing and changes nothing. Exits with 1 if `run` would
+    /// reject the configuration or skip a certificate pair or route file. Run it as the router's
+    /// user.
     Check(check::CheckArgs),
-    /// List the rules in the order of matching
+    /// List host rules in match order
     Routes(routes::RoutesArgs),
-    /// Tell what happens to a URL, and why
+    /// Show how a URL is routed, and why
     ///
-    /// Calls the same functions as the running router. Without a scheme the URL is https.
+    /// Uses the same routing code as the running router. The default scheme is https.
     Explain(explain::ExplainArgs),
-    /// Announce an instance's routes to the route registry while they are healthy: the registrar
+    /// Run the registrar, which announces an instance's healthy routes to the route registry
     ///
-    /// Checks each route, announces what is healthy, renews it, and withdraws what has failed its check `failures` times in a row.
-    /// Tries every registry. Reloads on SIGHUP and when a file changes; a file that is refused changes
-    /// nothing and is logged with the reason. SIGTERM and SIGINT withdraw everything.
+    /// Checks each route, announces and renews the healthy ones, and withdraws a route after
+    /// `failures` consecutive failed checks. Fails over between the configured registries. Reloads
+    /// on SIGHUP and when a file changes; an invalid file is logged with the reason and changes
+    /// nothing. SIGTERM and SIGINT withdraw all routes.
     Announce(announce::AnnounceArgs),
-    /// Ask the route registry: routes, instances, tokens, zones
+    /// Manage the route registry: routes, instances, tokens, zones and limits
     Registry(Box<registry::RegistryArgs>),
-    /// Write a script that completes commands and options in a shell
+    /// Print a shell completion script
     Completions(CompletionsArgs),
-    /// Write man pages into a folder
+    /// Write man pages to a directory
     #[command(hide = true)]
     ManPages(ManPagesArgs),
 }
@@ -129,7 +135,7 @@ enum Command {
 /// Which configuration.
 #[derive(Debug, Args)]
 struct ConfigArgs {
-    /// The configuration; relative paths in it start at its folder
+    /// Configuration file; relative paths in it are resolved against its directory
     #[arg(long, short, value_name = "FILE", default_value = "router.yaml")]
     config: PathBuf,
 }
@@ -149,20 +155,18 @@ fn mention_registry(built: &Built) {
     };
     let ask = match built.router.admin {
         Some(admin) => {
-            format!("a running router tells of them at http://{admin}/routes and /explain?url=URL")
+            format!("a running router shows them at http://{admin}/routes and /explain?url=URL")
         }
-        None => "`router registry route list` tells of them".to_owned(),
+        None => "list them with `router registry route list`".to_owned(),
     };
-    output::complain(&format!(
-        "note: routes of the registry are not among these; {ask}\n"
-    ));
+    output::complain(&format!("note: registry routes are not included; {ask}\n"));
 }
 
 /// A route without a certificate: no request of its visitors ever comes.
 fn without_certificate(host: &str) -> String {
     format!(
-        "no certificate of the routers covers {host}: its visitors get an error; `router init '{host}'` \
-         there makes one to try with\n"
+        "no router certificate covers {host}: clients get a TLS error; run `router init \
+         '{host}'` on the router to create a test certificate\n"
     )
 }
 

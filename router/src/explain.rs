@@ -190,11 +190,11 @@ impl Explanation {
         let request = match parsed {
             Ok(Some(request)) => request,
             Ok(None) => {
-                let why = "the request's head is not complete".to_owned();
+                let why = "the request header section is incomplete".to_owned();
                 return refused(400, "incomplete-head", why);
             }
             Err(refusal) => {
-                let why = format!("HTTP/1.1 refuses it: {refusal}");
+                let why = format!("invalid HTTP/1.1 request: {refusal}");
                 return refused(refusal.status(), refusal.reason(), why);
             }
         };
@@ -240,11 +240,11 @@ fn refused(status: u16, reason: &str, why: String) -> Outcome {
 fn why_refused(status: u16, host: &str) -> String {
     match status {
         421 => format!(
-            "the certificate that was shown does not hold {host}: the client is to open another \
-             connection, with that name as SNI"
+            "the certificate presented does not cover {host}: the client must open a new \
+             connection with that name as SNI"
         ),
-        404 => format!("no rule takes {host}"),
-        _ => format!("{host} is not a host name"),
+        404 => format!("no rule matches {host}"),
+        _ => format!("{host} is not a valid host name"),
     }
 }
 
@@ -271,11 +271,14 @@ fn redirected(snapshot: &Snapshot, request: &RequestHead<'_, '_>) -> Outcome {
 fn no_certificate(sni: Option<&str>) -> String {
     match sni {
         Some(sni) => format!(
-            "no certificate holds {sni}, and `certificates.default` names none for unknown names"
+            "no certificate covers {sni}, and `certificates.default` sets no default for unknown \
+             names"
         ),
-        None => "the client names no server (SNI), and `certificates.default` names no \
-                 certificate for that"
-            .to_owned(),
+        None => {
+            "the client sends no server name (SNI), and `certificates.default` sets no default \
+             for that case"
+                .to_owned()
+        }
     }
 }
 
@@ -285,13 +288,13 @@ fn certificate(entry: &CertEntry, sni: Option<&str>, now: SystemTime) -> Certifi
         (Some(sni), Some(host)) if entry.covers(&host) => {
             let exact = |name: String| name == host.as_str();
             if entry.certificates().iter().any(|it| it.names().any(exact)) {
-                format!("holds the name {sni}")
+                format!("exact match for {sni}")
             } else {
-                format!("holds a wildcard for {sni}")
+                format!("wildcard match for {sni}")
             }
         }
-        (Some(sni), _) => format!("the default: no certificate holds {sni}"),
-        (None, _) => "the default: the client names no server (SNI)".to_owned(),
+        (Some(sni), _) => format!("the default, because no certificate covers {sni}"),
+        (None, _) => "the default, because the client sends no server name (SNI)".to_owned(),
     };
     let shown = entry
         .certificates()

@@ -28,13 +28,13 @@ pub enum InvalidHost {
     #[error("the host is empty")]
     Empty,
     /// More than 253 bytes, or a label of more than 63.
-    #[error("the host is longer than a DNS name can be")]
+    #[error("the host exceeds the maximum length of a DNS name")]
     TooLong,
     /// Two dots in a row, or a leading one.
     #[error("the host has an empty label")]
     EmptyLabel,
     /// A byte other than a letter, a digit, `-`, `_` or `.`.
-    #[error("the host holds a byte that no DNS name has")]
+    #[error("the host contains a byte that is invalid in a DNS name")]
     ForbiddenByte,
     /// Brackets that do not hold an IPv6 address (RFC 3986, section 3.2.2).
     #[error("the host is not a valid IPv6 literal")]

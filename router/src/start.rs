@@ -92,7 +92,7 @@ pub fn run(configuration: &Path, neighbours: Neighbours, log: &LogSender) -> any
         metrics,
         routes,
     };
-    let checked = vital.part("the checks of endpoints");
+    let checked = vital.part("endpoint health checks");
     let checking = async move {
         let _checked = checked;
         checking.await;
@@ -124,8 +124,8 @@ fn raise_descriptor_limit() -> usize {
         Ok((soft, hard))
     });
     match raised {
-        Ok((soft, hard)) => tracing::debug!(soft, hard, "limit of open files raised"),
-        Err(error) => tracing::warn!(%error, "the limit of open files stays as it was"),
+        Ok((soft, hard)) => tracing::debug!(soft, hard, "raised the open file limit"),
+        Err(error) => tracing::warn!(%error, "cannot raise the open file limit"),
     }
     let soft = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft);
     usize::try_from(soft).unwrap_or(usize::MAX)
@@ -145,7 +145,7 @@ fn control_thread(
     let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => {
-            tracing::error!(%error, "no control runtime: the router stops");
+            tracing::error!(%error, "cannot start the control runtime: exiting");
             return ending.drain.begin(Duration::ZERO);
         }
     };
@@ -156,7 +156,7 @@ fn control_thread(
                 let watching = watch(Arc::clone(&control), hangup, WatchOptions::default());
                 drop(tokio::spawn(watching));
             }
-            Err(error) => tracing::error!(%error, "reloading does not work"),
+            Err(error) => tracing::error!(%error, "configuration reloading is unavailable"),
         }
         drop(tokio::spawn(drop_superseded(Arc::clone(&control))));
         drop(tokio::spawn(look_for_uncovered(Arc::clone(&control))));
@@ -181,12 +181,12 @@ fn control_thread(
                     page::serve(listener, move |request| admin.respond(request)).await
                 };
                 if let Err(error) = served.await {
-                    tracing::error!(%error, "the admin page does not work");
+                    tracing::error!(%error, "cannot serve the admin page");
                 }
             });
         }
         if let Err(error) = stop_on_signal(&control, &mut ending).await {
-            tracing::error!(%error, "signals cannot be listened for: the router stops");
+            tracing::error!(%error, "cannot install signal handlers: exiting");
             ending.drain.begin(Duration::ZERO);
         }
         // The admin page tells of the drain until the process ends.

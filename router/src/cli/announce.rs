@@ -18,7 +18,7 @@ use crate::registrar::trial::{Trial, TriedRoute, try_out};
 
 #[derive(Debug, Args)]
 pub(super) struct AnnounceArgs {
-    /// What is announced, and to whom; relative paths in it start at its folder
+    /// Registrar configuration file; relative paths in it are resolved against its directory
     #[arg(
         long,
         short,
@@ -26,22 +26,22 @@ pub(super) struct AnnounceArgs {
         default_value = "/etc/gatehouse/registrar.yaml"
     )]
     config: PathBuf,
-    /// Announce nothing: make every check once, ask every registry for its health and whether it
-    /// would accept the credential and the routes, print what was found, and end; with 1 unless all is well
+    /// Dry run: run each health check once, check that each registry is healthy and would accept
+    /// the credential and routes, print the results and exit. Exits with 1 if any check fails
     #[arg(long, group = "single")]
     check: bool,
-    /// Check and announce a single time, print what happened, and end; with 1 unless every route is
-    /// announced. It takes the place of what a registrar that runs in the same name has announced:
-    /// what is not healthy now is withdrawn. Nobody renews it: it goes after its time to live
+    /// Check and announce once, print the result and exit. Exits with 1 unless every route is
+    /// announced. Replaces the announcement of a running registrar with the same instance name, so
+    /// unhealthy routes are withdrawn. The announcement is not renewed and expires after its TTL
     #[arg(long, group = "single")]
     once: bool,
-    /// With --check or --once: write JSON
+    /// Print JSON (with --check or --once)
     #[arg(long, requires = "single")]
     json: bool,
-    /// How log lines are written; auto is text on a terminal and JSON elsewhere
+    /// Log format; auto is text on a terminal and JSON otherwise
     #[arg(long, value_enum, default_value_t)]
     log_format: LogFormat,
-    /// What is logged, as in RUST_LOG, for example info,router::announce=debug
+    /// Log filter in RUST_LOG syntax, for example info,router::announce=debug
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
 }
@@ -67,7 +67,7 @@ fn run(args: &AnnounceArgs) -> anyhow::Result<u8> {
     if !args.once && !args.check {
         return serve(&args.config, loaded).map(|()| OK);
     }
-    let runtime = ClientRuntime::new().context("no runtime")?;
+    let runtime = ClientRuntime::new().context("cannot start the async runtime")?;
     let (ok, text) = if args.check {
         let trial = runtime.block_on(try_out(&loaded));
         (trial.ok, written(args, &trial, found)?)
@@ -111,9 +111,9 @@ fn found(trial: &Trial) -> String {
             registry.reason.clone().unwrap_or_default(),
         ]
     });
-    let mut text = table(["HOST", "ENDPOINT", "HEALTHY", "WHY NOT"], routes);
+    let mut text = table(["HOST", "ENDPOINT", "HEALTHY", "REASON"], routes);
     text.push('\n');
-    text += &table(["REGISTRY", "READY", "WHY NOT"], registries);
+    text += &table(["REGISTRY", "READY", "REASON"], registries);
     let bare = trial
         .routes
         .iter()
@@ -125,7 +125,8 @@ fn found(trial: &Trial) -> String {
         text += &warnings;
     }
     let (tenant, instance) = (&trial.tenant, &trial.instance);
-    text += &format!("\nnothing was announced; it would be as {instance} of {tenant}\n");
+    text +=
+        &format!("\ndry run: nothing was announced for instance {instance} of tenant {tenant}\n");
     text
 }
 
@@ -139,7 +140,7 @@ fn told(report: &Report) -> String {
             route.reason.clone().unwrap_or_default(),
         ]
     });
-    let head = ["HOST", "ENDPOINT", "HEALTHY", "ANNOUNCED", "WHY NOT"];
+    let head = ["HOST", "ENDPOINT", "HEALTHY", "ANNOUNCED", "REASON"];
     let mut text = table(head, rows);
     let (tenant, instance) = (&report.tenant, &report.instance);
     for error in &report.errors {
@@ -149,10 +150,12 @@ fn told(report: &Report) -> String {
     text.push_str(&match &report.registry {
         Some(registry) if announced => {
             let ttl = report.ttl;
-            format!("announced as {instance} of {tenant} by {registry}, for {ttl} s\n")
+            format!("announced instance {instance} of tenant {tenant} to {registry}, TTL {ttl} s\n")
         }
-        Some(registry) => format!("nothing is announced as {instance} of {tenant}: {registry}\n"),
-        None => format!("nothing was announced as {instance} of {tenant}\n"),
+        Some(registry) => format!(
+            "no routes are announced for instance {instance} of tenant {tenant} at {registry}\n"
+        ),
+        None => format!("nothing was announced for instance {instance} of tenant {tenant}\n"),
     });
     text
 }
@@ -186,7 +189,7 @@ mod tests {
             ],
         };
         let expected = "\
-HOST           ENDPOINT       HEALTHY  ANNOUNCED  WHY NOT
+HOST           ENDPOINT       HEALTHY  ANNOUNCED  REASON
 a.example.org  10.0.7.21:443  yes      yes
 b.example.org  10.0.7.21:443  no       no         closed
 c.example.org  10.0.7.21:443  yes      no         not yours (outside-zones)
@@ -216,10 +219,10 @@ announced as w1 of acme by https://edge-2:443, for 60 s
             }],
         };
         let expected = "\
-HOST           ENDPOINT       HEALTHY  WHY NOT
+HOST           ENDPOINT       HEALTHY  REASON
 a.example.org  10.0.7.21:443  yes
 
-REGISTRY             READY  WHY NOT
+REGISTRY             READY  REASON
 https://edge-1:8444  no     closed
 
 warning: no certificate of the routers covers a.example.org: its visitors get an error; `router init 'a.example.org'` there makes one to try with

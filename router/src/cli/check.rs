@@ -19,7 +19,7 @@ use crate::tls::help_for;
 pub(super) struct CheckArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Write JSON: ok, errors with file, line, column, field, message and help, warnings, counts
+    /// Print JSON: ok, errors (file, line, column, field, message, help), skipped, warnings, counts
     #[arg(long)]
     json: bool,
 }
@@ -70,7 +70,7 @@ pub(super) fn left_out(refused: &[Refused]) -> String {
     let line = |it: &Refused| {
         let instead = it.served();
         format!(
-            "left out: {}: `run` serves {instead}, and the other files as they are\n",
+            "skipped: {}: `run` serves {instead}; other files are not affected\n",
             it.file.display()
         )
     };
@@ -84,7 +84,7 @@ fn summary(built: &Built) -> String {
         count => format!("{count} {one}s"),
     };
     let expiry = match size.soonest_expiry {
-        Some(end) => format!(" (the first expires on {})", date(end)),
+        Some(end) => format!(" (earliest expiry: {})", date(end)),
         None => String::new(),
     };
     format!(
@@ -98,11 +98,17 @@ fn summary(built: &Built) -> String {
 }
 
 fn as_json(result: &Result<Built, ConfigErrors>) -> serde_json::Value {
+    let skipped = |built: &Built| -> Vec<_> {
+        let files = built.refused.iter();
+        files.map(|it| it.file.display().to_string()).collect()
+    };
     match result {
         Ok(built) => json!({
             "ok": built.refused.is_empty(),
             "errors": Refused::all_errors(&built.refused).map_or_else(|| json!([]), |it| it.to_json()),
-            "left_out": built.refused.iter().map(|it| it.file.display().to_string()).collect::<Vec<_>>(),
+            "skipped": skipped(built),
+            // The key of earlier releases.
+            "left_out": skipped(built),
             "warnings": built.warnings,
             "counts": {
                 "route_files": built.route_files(),
@@ -125,7 +131,7 @@ mod tests {
     fn a_summary_counts() {
         let built = build_once(&Files::new().config(), SystemTime::now()).unwrap();
         let text = summary(&built);
-        let expected = "ok: 1 route of 1 tenant in 1 file, 1 upstream, 1 certificate (the first";
+        let expected = "ok: 1 route of 1 tenant in 1 file, 1 upstream, 1 certificate (earliest";
         assert!(text.starts_with(expected), "{text}");
         assert_eq!(as_json(&Ok(built))["counts"]["routes"], 1);
     }

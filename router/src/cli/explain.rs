@@ -17,23 +17,23 @@ pub(super) struct ExplainArgs {
     url: String,
     #[command(flatten)]
     config: ConfigArgs,
-    /// Server name of the handshake, if it is not the URL's host: a browser may use a connection
-    /// that it opened for another name
+    /// TLS server name (SNI), if it differs from the URL's host, as when a browser reuses a
+    /// connection that it opened for another name
     #[arg(long, value_name = "NAME")]
     sni: Option<String>,
-    /// Address of the peer, which decides whether its forwarding fields are believed
+    /// Client address; determines whether the request's forwarding headers are trusted
     #[arg(long, value_name = "ADDRESS")]
     client: Option<IpAddr>,
-    /// Method of the request
+    /// Request method
     #[arg(long, value_name = "METHOD", default_value = "GET")]
     method: String,
-    /// A field of the request; may be repeated
+    /// Request header; may be repeated
     #[arg(long = "header", short = 'H', value_name = "NAME: VALUE")]
     headers: Vec<String>,
-    /// Write JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
-    /// End with 3 if the request is neither forwarded nor redirected
+    /// Exit with 3 if the request is neither forwarded nor redirected
     #[arg(long)]
     exit_code: bool,
 }

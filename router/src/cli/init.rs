@@ -30,14 +30,15 @@ const OPERATOR: &str = "me";
 
 #[derive(Debug, Args)]
 pub(super) struct InitArgs {
-    /// A name that is to have a certificate, such as shop.localhost; those of route files have one anyway
+    /// Host to create a certificate for, such as shop.localhost; hosts in route files always get
+    /// one
     #[arg(value_parser = host)]
     host: Option<HostMatch>,
-    /// The address and port that serve it, such as 127.0.0.1:8000; where there is no configuration yet
+    /// Address and port that serve HOST, such as 127.0.0.1:8000; only for a new configuration
     endpoint: Option<SocketAddr>,
     #[command(flatten)]
     config: ConfigArgs,
-    /// Write JSON: what was made, each with file and note
+    /// Print the created files as JSON, each with file and note
     #[arg(long)]
     json: bool,
 }
@@ -66,11 +67,12 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<u8> {
         }
         (None, true) => {}
         (Some(_), true) => anyhow::bail!(
-            "{} is there already. Write the route into a file that it names, and leave out ENDPOINT here",
+            "{} already exists: add the route to one of its route files, and omit ENDPOINT",
             file.display()
         ),
         (None, false) => {
-            let text = "there is no configuration yet. Say what to serve first: router init shop.localhost 127.0.0.1:8000";
+            let text = "no configuration found: give a host and an endpoint to create one, as in \
+                 `router init shop.localhost 127.0.0.1:8000`";
             return Err(WrongUsage(text).into());
         }
     }
@@ -131,11 +133,11 @@ fn complete(
             write_owners(&place, &format!("{token}\n"))?;
             made.push(Made::new(
                 operators,
-                "digests of the tokens of the registry's operators",
+                "token digests of the registry operators",
             ));
             made.push(Made::new(
                 &place,
-                "the token of the first of them, for GATEHOUSE_TOKEN_FILE",
+                "token of the first operator, for GATEHOUSE_TOKEN_FILE",
             ));
         }
     }
@@ -162,7 +164,7 @@ fn told(made: &[Made]) -> String {
     let name = |it: &Made| it.file.display().to_string();
     let width = made.iter().map(|it| name(it).chars().count()).max();
     let width = width.unwrap_or_default();
-    let line = |it: &Made| format!("made {:<width$}  {}\n", name(it), it.note);
+    let line = |it: &Made| format!("created {:<width$}  {}\n", name(it), it.note);
     made.iter().map(line).collect()
 }
 
@@ -180,7 +182,7 @@ fn next_steps(file: &Path, router: &RouterConfig, host: &HostMatch) -> String {
     let name = host.to_string().replace('*', "www");
     let authority = certificates::beside(file);
     format!(
-        "\nNow:\n  router run{config}\n  curl --cacert {} https://{name}{port}/\n",
+        "\nNext steps:\n  router run{config}\n  curl --cacert {} https://{name}{port}/\n",
         authority.display()
     )
 }
@@ -201,7 +203,7 @@ fn folder(place: &Path) -> anyhow::Result<()> {
             .open(place)?;
         give_to_folders_owner(&made, place)
     };
-    make().with_context(|| format!("cannot make {}", place.display()))
+    make().with_context(|| format!("cannot create {}", place.display()))
 }
 
 /// Creates the missing directories above a path.

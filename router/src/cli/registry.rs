@@ -20,42 +20,42 @@ use registry_client::Address;
 pub(super) use session::WrongUsage;
 
 pub(super) const ABOUT: &str = "\
-Asks the route registry, the HTTPS API of the routers, as an operator or a tenant. The registries, \
-whom to trust and the credential stand in options or in the environment:
+Manages the route registry through the routers' HTTPS API, as an operator or a tenant. Set the \
+registry URLs, CA bundle and credential with options or environment variables:
 
     export GATEHOUSE_REGISTRY=https://edge-1.example.org:8444,https://edge-2.example.org:8444
     export GATEHOUSE_CA=registry-ca.crt
     export GATEHOUSE_TOKEN_FILE=me.token
 
-One registry after the other is asked until one answers. A token stands in a file that only its \
-owner can read, never in an argument, which every process of the machine can see.";
+The registries are tried in order until one responds. Tokens are read from a file that only its \
+owner can read, never from an argument, because arguments are visible to every process on the host.";
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
   router registry token create --operator me --file operators.tokens --output me.token
-      On a router: makes an operator's token; operators.tokens gets its digest alone.
+      Create an operator token on a router; operators.tokens stores only its digest.
   router registry zone add acme '*.acme.example.org' --address 10.0.7.0/24
-      Leases names to a tenant, and the addresses that its endpoints may have.
+      Lease host names to a tenant and set the addresses allowed for its endpoints.
   router registry zone extend acme '*.acme.example.org' --address 10.0.8.0/24
-      More addresses for the same names.
+      Allow more endpoint addresses in the zone.
   router registry token create --tenant acme --note workers --output acme.token
-      Makes a token for the tenant's registrars.
+      Create a token for the tenant's registrars.
   router registry limits set acme --requests 5000 --requests-per-second 2000
-      Limits the tenant's traffic on each router.
+      Limit the tenant's traffic on each router.
   router registry route list --tenant acme
   router registry route get www.acme.example.org --json
   router registry route add www.acme.example.org --tenant acme --endpoint 10.0.7.21:8080
-      Puts a route that stays until it is deleted; add --ttl 1h to let it go by itself.
+      Add a permanent route; with --ttl 1h it expires after an hour.
   router registry route watch --json
-      One JSON object per change, until it is stopped.
+      Print one JSON object per change until interrupted.
   router registry instance list
-      Which registrars announce what, and with which credential.
+      List the registrars with their routes and credentials.
   router registry token revoke 0123456789abcdef --withdraw
-      A token has leaked: makes it invalid, and takes away what was made with it.
+      Revoke a leaked token and remove the routes that were created with it.
   router registry copy --from /var/lib/gatehouse/router --to router.yaml
-      On a router that is stopped: carries its own store over to the etcd that router.yaml names.
+      Copy a stopped router's embedded store to the etcd configured in router.yaml.
 
-Exit codes: 0 well, 1 refused or failed, 2 wrong usage.";
+Exit codes: 0 success, 1 rejected or failed, 2 usage error.";
 
 #[derive(Debug, Args)]
 #[command(long_about = ABOUT, after_help = EXAMPLES)]
@@ -66,11 +66,10 @@ pub(super) struct RegistryArgs {
     object: Object,
 }
 
-/// Whom to ask, and as whom.
+/// Registry addresses and credentials.
 #[derive(Debug, Args)]
 struct ConnectionArgs {
-    /// A registry, such as https://edge-1.example.org:8444; may be repeated, or list several with
-    /// commas
+    /// Registry URL, such as https://edge-1.example.org:8444; may be repeated or comma-separated
     #[arg(
         long,
         value_name = "URL",
@@ -79,57 +78,56 @@ struct ConnectionArgs {
         value_delimiter = ','
     )]
     registry: Vec<Address>,
-    /// PEM file of the authorities that sign the registries' certificates [default: the system's]
+    /// CA bundle (PEM) that verifies the registries' certificates [default: the system's CAs]
     #[arg(long, value_name = "FILE", global = true, env = "GATEHOUSE_CA")]
     ca: Option<PathBuf>,
-    /// PEM file of a client certificate; goes before a token
+    /// Client certificate (PEM); takes precedence over a token
     #[arg(long, value_name = "FILE", global = true)]
     certificate: Option<PathBuf>,
-    /// PEM file of its private key
+    /// Private key (PEM) of the client certificate
     #[arg(long, value_name = "FILE", global = true)]
     key: Option<PathBuf>,
-    /// File that holds a bearer token, which only its owner can read
+    /// File with a bearer token; must be readable only by its owner
     #[arg(long, value_name = "FILE", global = true, env = "GATEHOUSE_TOKEN_FILE")]
     token_file: Option<PathBuf>,
-    /// Write JSON
+    /// Print JSON
     #[arg(long, global = true)]
     json: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum Object {
-    /// Routes: list, get, add, delete, watch
+    /// Manage routes: list, get, add, delete, watch
     #[command(subcommand)]
     Route(route::RouteCommand),
-    /// Instances, which announce routes: list, withdraw
+    /// Manage the instances that announce routes: list, withdraw
     #[command(subcommand)]
     Instance(instance::InstanceCommand),
-    /// Tokens, which prove a tenant or an operator: create, list, revoke
+    /// Manage tenant and operator tokens: create, list, revoke
     #[command(subcommand)]
     Token(token::TokenCommand),
-    /// Zones, the names leased to a tenant: list, get, add, extend, delete
+    /// Manage zones, the host names leased to a tenant: list, get, add, extend, delete
     #[command(subcommand)]
     Zone(zone::ZoneCommand),
-    /// Traffic limits of tenants: list, set, delete
+    /// Manage tenants' traffic limits: list, set, delete
     #[command(subcommand)]
     Limits(limits::LimitsCommand),
-    /// Carry everything over to another store: from a router's own file to etcd, or back
+    /// Copy all data to another store: from a router's embedded store to etcd, or back
     ///
-    /// Zones, limits, tokens, routes and what instances announced; tokens stay valid, and what was revoked stays
-    /// so. Asks the stores themselves and no registry, so that neither a URL nor a token is needed, but
-    /// what the router reads: run it as the router's user or as root. An embedded store is read and
-    /// written while its router is stopped, and what is read stays as it is. Times to live run from the
-    /// copy on.
+    /// Copies zones, limits, tokens, routes and announcements. Valid tokens stay valid and revoked
+    /// tokens stay revoked. The command opens the stores directly, so it needs no registry URL or
+    /// token, but it must run as the router's user or as root. Stop a router before you copy from
+    /// or to its embedded store. The source is not modified. TTLs count from the time of the copy.
     ///
     ///   systemctl stop gatehouse-router
     ///   router registry copy --from /var/lib/gatehouse/router --to /etc/gatehouse/router.yaml
     ///   systemctl start gatehouse-router
     ///
-    /// And back, with the router.yaml that names etcd:
+    /// To copy back, pass the router.yaml that configures etcd:
     ///
     ///   router registry copy --from etcd-router.yaml --to /var/lib/gatehouse/router
     ///
-    /// Ends with 1 if the target holds something already: --replace says that it may go.
+    /// Exits with 1 if the target already contains data; use --replace to overwrite it.
     #[command(verbatim_doc_comment)]
     Copy(copy::CopyArgs),
 }

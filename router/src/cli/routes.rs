@@ -14,10 +14,10 @@ use crate::control::listing::{self, ListedRoute};
 pub(super) struct RoutesArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Only the rules of one tenant
+    /// List only this tenant's rules
     #[arg(long, value_name = "NAME")]
     tenant: Option<String>,
-    /// Write a JSON array
+    /// Print a JSON array
     #[arg(long)]
     json: bool,
 }
@@ -34,7 +34,7 @@ pub(super) fn routes(args: &RoutesArgs) -> anyhow::Result<u8> {
     if let Some(tenant) = &args.tenant {
         routes.retain(|route| route.tenant == *tenant);
         if routes.is_empty() {
-            anyhow::bail!("no tenant {tenant:?} owns a route");
+            anyhow::bail!("tenant {tenant:?} has no routes");
         }
     }
     output::print(&if args.json {

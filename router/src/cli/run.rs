@@ -12,14 +12,14 @@ use crate::start;
 pub(super) struct RunArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// How log lines are written; auto is text on a terminal and JSON elsewhere
+    /// Log format; auto is text on a terminal and JSON otherwise
     #[arg(long, value_enum, default_value_t)]
     log_format: LogFormat,
-    /// What is logged, as in RUST_LOG, for example info,router::control=debug
+    /// Log filter in RUST_LOG syntax, for example info,router::control=debug
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
-    /// Start beside a router that listens on the same addresses, to take its place: stop that one
-    /// once this one is ready. Without this, addresses that are taken are an error
+    /// Share the listen addresses with a running router in order to replace it; stop the old router
+    /// once this one is ready. Without this flag, an address in use is an error
     #[arg(long)]
     take_over: bool,
 }

@@ -65,9 +65,9 @@ impl Refused {
     /// What is served in its place, as the subject or object of a sentence.
     pub fn served(&self) -> &'static str {
         match (self.partly, self.stays) {
-            (true, _) => "the part of it that is not in conflict",
-            (false, true) => "what was last good of it",
-            (false, false) => "nothing of it",
+            (true, _) => "only its non-conflicting names",
+            (false, true) => "its last good version",
+            (false, false) => "nothing from it",
         }
     }
 
@@ -208,7 +208,10 @@ pub(super) fn read(
         let broken = routes.iter().filter_map(|file| file.content.as_ref().err());
         errors.extend(broken.flat_map(|it| it.errors()).cloned());
         return Err(ConfigErrors::from_errors(errors).unwrap_or_else(|| {
-            ConfigErrors::whole_file(&file, InvalidValue::new("was refused without a reason"))
+            ConfigErrors::whole_file(
+                &file,
+                InvalidValue::new("was rejected for an unknown reason"),
+            )
         }));
     };
     let mut authorities = Authorities::new();
@@ -226,19 +229,19 @@ pub(super) fn read(
     }) = &router.registry
     {
         warnings.push(
-            "registry.store.etcd: without TLS every user of this host can change every route"
+            "registry.store.etcd: TLS is off, so any user on this host can change any route"
                 .to_owned(),
         );
     }
     for LoadedRoutes { file, content, .. } in &routes {
         for unused in content.iter().flat_map(RouteFile::unused_upstreams) {
             let (file, name) = (file.display(), &unused.name);
-            warnings.push(format!("{file}: upstreams.{name}: no route leads to it"));
+            warnings.push(format!("{file}: upstreams.{name}: not used by any route"));
         }
     }
     let mut contents = routes.iter().flat_map(|file| &file.content);
     if contents.all(|content| content.routes.is_empty()) && router.registry.is_none() {
-        warnings.push("no route file holds a route: every request is answered with 404".into());
+        warnings.push("the route files contain no routes: every request gets a 404".into());
     }
     let routes = routes
         .into_iter()
@@ -472,7 +475,8 @@ fn certificates(
     if store.is_empty() {
         let directory = directory.display();
         warnings.push(format!(
-            "{directory}: holds no certificate: every handshake is refused; {FIRST_CERTIFICATE}"
+            "{directory}: contains no certificates: every TLS handshake is rejected; \
+             {FIRST_CERTIFICATE}"
         ));
     }
     for certificate in store.iter() {

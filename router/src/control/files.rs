@@ -217,16 +217,16 @@ impl FileRule {
 impl fmt::Display for FileConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Same(rule) => write!(f, "it stands in a file: {}", Place(rule)),
+            Self::Same(rule) => write!(f, "it is already defined in a route file: {}", Place(rule)),
             Self::Within(rule) => write!(
                 f,
-                "it lies within {} of another tenant, which is not shared: {}",
+                "it falls under another tenant's wildcard {}, which is not shared: {}",
                 rule.host,
                 Place(rule)
             ),
             Self::Above(rule) => write!(
                 f,
-                "it is not shared and takes {} of another tenant: {}",
+                "it is not shared and covers another tenant's host {}: {}",
                 rule.host,
                 Place(rule)
             ),

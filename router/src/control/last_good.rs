@@ -123,7 +123,7 @@ impl LastGood {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
                 let file = file.display();
-                tracing::warn!(%file, %error, unit, "what was last good cannot be read");
+                tracing::warn!(%file, %error, unit, "cannot read the last good configuration");
                 None
             }
         }
@@ -158,7 +158,7 @@ impl LastGood {
                 thread: Some(thread),
             }),
             Err(error) => {
-                tracing::warn!(%error, "what is good now is not kept for the next start");
+                tracing::warn!(%error, "cannot save the last good configuration for the next start");
                 None
             }
         }
@@ -206,7 +206,7 @@ impl Keeper {
             && self.told.as_ref() != Some(error)
         {
             let folder = self.last_good.folder.display();
-            tracing::warn!(%folder, error, "what is good now is not kept for the next start");
+            tracing::warn!(%folder, error, "cannot save the last good configuration for the next start");
         }
         self.told = error;
     }
@@ -327,20 +327,20 @@ fn read(file: &Path, unit: &str) -> io::Result<Contents> {
     file.read_until(b'\n', &mut head)?;
     let head: Head = serde_json::from_slice(&head)?;
     if head.version != VERSION {
-        return Err(invalid("it is of another version"));
+        return Err(invalid("unsupported format version"));
     }
     if head.unit != unit {
-        return Err(invalid("it is of something else"));
+        return Err(invalid("it belongs to a different file"));
     }
     let mut rest = Vec::new();
     file.read_to_end(&mut rest)?;
     if to_hex(digest(&SHA256, &rest).as_ref()) != head.sha256 {
-        return Err(invalid("it is not whole"));
+        return Err(invalid("it is truncated or corrupt"));
     }
     let mut contents = Vec::new();
     for Part { path, bytes } in head.files {
         if rest.len() < bytes {
-            return Err(invalid("it is not whole"));
+            return Err(invalid("it is truncated or corrupt"));
         }
         let after = rest.split_off(bytes);
         contents.push((path, std::mem::replace(&mut rest, after)));

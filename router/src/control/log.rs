@@ -21,13 +21,13 @@ pub(super) fn report(report: &ReloadReport, told: &[String], size: &SnapshotSize
             tracing::error!("{error}");
         }
         match stays {
-            true => tracing::error!(%file, "refused: what was last good of it stays in force"),
-            false => tracing::error!(%file, "refused: {} is in force", refused.served()),
+            true => tracing::error!(%file, "file rejected: serving its last good version"),
+            false => tracing::error!(%file, "file rejected: serving {}", refused.served()),
         }
     }
     let more = report.refused.len().saturating_sub(MAX_LOGGED);
     if more > 0 {
-        tracing::error!(more, "more files are refused: see `router check`");
+        tracing::error!(more, "more files were rejected: see `router check`");
     }
     let told: HashSet<&String> = told.iter().collect();
     let new = report.warnings.iter().filter(|it| !told.contains(it));
@@ -40,7 +40,7 @@ pub(super) fn report(report: &ReloadReport, told: &[String], size: &SnapshotSize
     }
     if !report.needs_restart.is_empty() {
         let fields = report.needs_restart.join(", ");
-        tracing::warn!(fields, "these settings change at the next start only");
+        tracing::warn!(fields, "these settings take effect only after a restart");
     }
     tracing::info!(
         generation = report.generation,
@@ -61,7 +61,7 @@ pub(super) fn refusal(errors: &ConfigErrors, generation: u64) {
     tracing::error!(
         errors = errors.errors().len(),
         generation,
-        "configuration refused: what was in force stays in force"
+        "configuration rejected: the last good configuration stays active"
     );
 }
 
@@ -73,7 +73,7 @@ pub(super) fn registry(outcome: &EditOutcome, size: &RegistrySize, took: Duratio
         routes = size.registry_routes,
         left_out = size.left_out,
         took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
-        "routes of the registry changed"
+        "registry routes changed"
     );
 }
 
@@ -81,16 +81,13 @@ pub(super) fn registry(outcome: &EditOutcome, size: &RegistrySize, took: Duratio
 pub(super) fn left_out(outcome: &EditOutcome) {
     for left_out in outcome.left_out.iter().take(MAX_LOGGED) {
         let (host, tenant, why) = (&left_out.host, &left_out.tenant, &left_out.why);
-        tracing::warn!(%host, %tenant, %why, "a route of the registry is left out");
+        tracing::warn!(%host, %tenant, %why, "registry route skipped");
     }
     let more = outcome.left_out.len().saturating_sub(MAX_LOGGED);
     if more > 0 {
-        tracing::warn!(
-            more,
-            "more routes of the registry are left out: see /config"
-        );
+        tracing::warn!(more, "more registry routes were skipped: see /config");
     }
     for host in outcome.back.iter().take(MAX_LOGGED) {
-        tracing::info!(%host, "a route of the registry is in force again");
+        tracing::info!(%host, "registry route is active again");
     }
 }

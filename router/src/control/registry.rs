@@ -435,8 +435,8 @@ impl fmt::Display for LeftOutReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (what, endpoints) = match self {
             Self::File(conflict) => return conflict.fmt(f),
-            Self::NoEndpoint(endpoints) => ("no endpoint can be used", endpoints),
-            Self::Endpoints(endpoints) => ("endpoints that cannot be used", endpoints),
+            Self::NoEndpoint(endpoints) => ("no usable endpoint", endpoints),
+            Self::Endpoints(endpoints) => ("unusable endpoints", endpoints),
         };
         f.write_str(what)?;
         for (at, UnusableEndpoint { address, reason }) in endpoints.iter().enumerate() {

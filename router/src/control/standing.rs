@@ -208,12 +208,15 @@ fn losers(
             let tenant = &known.upstream.tenant;
             lost.entry(*at).or_default().push(ConfigError {
                 position: claim.position,
-                help: Some("withdraw it there first, or leave it out of the files".to_owned()),
+                help: Some(
+                    "withdraw it from the registry first, or remove it from the route files"
+                        .to_owned(),
+                ),
                 ..about(
                     claim.file,
                     "routes",
                     format!(
-                        "{} stands in the registry, announced by tenant {tenant}",
+                        "{} is already in the registry, announced by tenant {tenant}",
                         claim.host
                     ),
                 )

@@ -87,7 +87,7 @@ pub(super) fn warnings(files: &FileRules, certificates: &CertificateStore) -> Ve
         .map(|rule| {
             let (file, line, host) = (rule.file.display(), rule.line, rule.host);
             format!(
-                "{file}:{line}: no certificate covers {host}: its visitors' browsers get an error; \
+                "{file}:{line}: no certificate covers {host}: clients get a TLS error; \
                  {FIRST_CERTIFICATE}"
             )
         })

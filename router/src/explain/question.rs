@@ -35,7 +35,7 @@ pub enum InvalidQuestion {
     #[error("the scheme of {0:?} is neither https nor http")]
     Scheme(String),
     /// Not a field.
-    #[error("{0:?} is not a field such as 'Name: value'")]
+    #[error("{0:?} is not a header such as 'Name: value'")]
     Field(String),
 }
 

@@ -33,10 +33,10 @@ impl Explanation {
                         (Some(file), Some(line)) => format!("{}:{line}", file.display()),
                         _ => format!("the {}", rule.source),
                     };
-                    format!("tenant {}, {place}: first match, so it wins", rule.tenant)
+                    format!("tenant {}, {place}: first match, selected", rule.tenant)
                 }
-                (Some(tenant), Some(_)) => format!("tenant {tenant}: shorter, so it loses"),
-                (Some(tenant), None) => format!("tenant {tenant}: not asked"),
+                (Some(tenant), Some(_)) => format!("tenant {tenant}: less specific, not selected"),
+                (Some(tenant), None) => format!("tenant {tenant}: not evaluated"),
             };
             writeln!(f, "{label:<13}{:<32} {result}", candidate.host)?;
             label = "";
@@ -55,23 +55,15 @@ impl Display for CertificateChoice {
             writeln!(f, "{:<13}  for {}", "", shown.names.join(", "))?;
             label = "";
         }
-        writeln!(f, "{:<13}  because it is {}", "", because(&self.why))
-    }
-}
-
-/// `holds the name x` reads as `one that holds the name x`; the default is a noun already.
-fn because(why: &str) -> String {
-    match why.strip_prefix("holds") {
-        Some(rest) => format!("one that holds{rest}"),
-        None => why.to_owned(),
+        writeln!(f, "{:<13}  reason: {}", "", self.why)
     }
 }
 
 impl Display for UpstreamChoice {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let security = match &self.tls_server_name {
-            Some(name) => format!("by TLS as {name}"),
-            None => "in plain text".to_owned(),
+            Some(name) => format!("over TLS with server name {name}"),
+            None => "without TLS".to_owned(),
         };
         let (name, protocol) = (&self.name, self.protocol);
         writeln!(f, "{:<13}{name}: {protocol} {security}", "upstream")?;
@@ -85,11 +77,11 @@ impl Display for UpstreamChoice {
 impl Display for FieldChanges {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let trust = if self.client_is_trusted {
-            "the client is a trusted proxy: its forwarding fields are kept and added to"
+            "the client is a trusted proxy: its forwarding headers are kept and extended"
         } else {
-            "the client is not a trusted proxy: its forwarding fields are dropped"
+            "the client is not a trusted proxy: its forwarding headers are removed"
         };
-        writeln!(f, "{:<13}{trust}", "fields")?;
+        writeln!(f, "{:<13}{trust}", "headers")?;
         // The parser has let no control bytes through.
         for line in &self.removed {
             writeln!(f, "{:<13}- {line}", "")?;
@@ -119,7 +111,7 @@ impl Display for Outcome {
                 reason,
                 why,
             } => write!(f, "{status} ({reason}): {why}"),
-            Self::HandshakeRefused { why } => write!(f, "TLS handshake refused: {why}"),
+            Self::HandshakeRefused { why } => write!(f, "TLS handshake rejected: {why}"),
         }
     }
 }

@@ -23,7 +23,7 @@ pub enum BodyFault {
     #[error("bad chunk size")]
     BadChunkSize,
     /// Other than CRLF at the end of a line or after a chunk's data.
-    #[error("chunk not ended by CRLF")]
+    #[error("chunk not terminated by CRLF")]
     BadChunkEnd,
     /// A control byte in a chunk extension, or one beyond ASCII.
     #[error("bad byte in a chunk extension")]
@@ -38,7 +38,7 @@ pub enum BodyFault {
     #[error("trailers too long")]
     TrailersTooLong,
     /// The connection ended before the body.
-    #[error("body cut off")]
+    #[error("truncated body")]
     Truncated,
 }
 

@@ -12,13 +12,13 @@ pub enum Refusal {
     #[error("empty lines before the request line")]
     EmptyLine,
     /// A name that a backend could take for a framing field, such as `Content_Length`.
-    #[error("field name that imitates a framing field")]
+    #[error("header name that imitates a framing header")]
     AmbiguousName,
     /// No token, or longer than [`MAX_METHOD`](super::head::MAX_METHOD).
     #[error("bad method")]
     BadMethod,
     /// Other than one space between the parts of the request line, or blanks around them.
-    #[error("stray blank in the request line")]
+    #[error("stray whitespace in the request line")]
     BlankInRequestLine,
     /// A target in none of the forms of RFC 9112 section 3.2, or one that is not UTF-8.
     #[error("bad request target")]
@@ -75,10 +75,10 @@ pub enum Refusal {
     #[error("too many connection options")]
     TooManyOptions,
     /// CONNECT: this is no forward proxy.
-    #[error("CONNECT is not served")]
+    #[error("CONNECT is not supported")]
     Connect,
     /// TRACE would echo fields that scripts must not see (RFC 9110 section 9.3.8).
-    #[error("TRACE is not served")]
+    #[error("TRACE is not supported")]
     Trace,
     /// The request line alone is over the limit.
     #[error("request line too long")]
@@ -87,7 +87,7 @@ pub enum Refusal {
     #[error("unknown expectation")]
     Expectation,
     /// The head is over the limit.
-    #[error("head too long")]
+    #[error("header section too long")]
     HeadTooLong,
     /// A well-formed version other than 1.0 and 1.1, the HTTP/2 preface among them.
     #[error("unsupported protocol version")]
@@ -153,31 +153,31 @@ pub enum FieldFault {
     #[error("carriage return without line feed")]
     BareCr,
     /// A zero byte.
-    #[error("zero byte in the head")]
+    #[error("NUL byte in the header section")]
     Nul,
     /// A control byte other than a tab in a value.
-    #[error("control byte in the head")]
+    #[error("control byte in the header section")]
     ControlByte,
     /// A field continued on a second line (RFC 9112 section 5.2).
-    #[error("folded field line")]
+    #[error("folded header line")]
     ObsFold,
     /// A blank between a field's name and its colon (RFC 9112 section 5.1).
-    #[error("blank before the colon of a field")]
+    #[error("whitespace before the colon of a header")]
     BlankBeforeColon,
     /// A blank inside a field's name.
-    #[error("blank in a field name")]
+    #[error("whitespace in a header name")]
     BlankInName,
     /// A field name with a byte that is no token character.
-    #[error("bad byte in a field name")]
+    #[error("invalid byte in a header name")]
     BadName,
     /// A field line that begins with its colon.
-    #[error("empty field name")]
+    #[error("empty header name")]
     EmptyName,
     /// A field line without a colon.
-    #[error("field line without a colon")]
+    #[error("header line without a colon")]
     MissingColon,
     /// More fields than the limit.
-    #[error("too many fields")]
+    #[error("too many headers")]
     TooMany,
 }
 

@@ -102,7 +102,7 @@ pub enum Fault {
     #[error("too many connection options")]
     TooManyOptions,
     /// Over the limit in bytes.
-    #[error("head too long")]
+    #[error("header section too long")]
     HeadTooLong,
 }
 

@@ -51,7 +51,7 @@ async fn establish(mut tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) -> 
             if let AcceptError::UnknownName(Some(name)) = &error {
                 refused_names::log(name, &worker.snapshot().routes);
             }
-            tracing::debug!(%peer, %error, "no TLS connection");
+            tracing::debug!(%peer, %error, "TLS connection not established");
             return None;
         }
     };

@@ -97,8 +97,8 @@ fn explain_taken(error: io::Error) -> io::Error {
     if error.kind() != io::ErrorKind::AddrInUse {
         return error;
     }
-    let why = "another process listens there, perhaps a router that runs already; to start beside \
-               it and take its place, use `router run --take-over`";
+    let why = "another process is listening on it; if that is a router that you want to replace, use \
+         `router run --take-over`";
     io::Error::new(io::ErrorKind::AddrInUse, why)
 }
 
@@ -137,7 +137,7 @@ pub(crate) async fn serve<F>(
             Err(error) => {
                 worker.metrics.accept_errors.increment();
                 if errors.is_due(&worker) {
-                    tracing::error!(%error, "cannot accept connections; trying again");
+                    tracing::error!(%error, "cannot accept connections; retrying");
                 }
                 // Most likely out of descriptors, and this frees one.
                 worker.timers.evict_idle();

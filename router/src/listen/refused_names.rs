@@ -43,10 +43,13 @@ pub(super) fn log(name: &str, routes: &RouteTable) {
                 name,
                 tenant,
                 help = FIRST_CERTIFICATE,
-                "handshake refused: there is a route, but no certificate"
+                "TLS handshake rejected: the host has a route but no certificate"
             );
         }
-        None => tracing::info!(name, "handshake refused: no certificate covers the name"),
+        None => tracing::info!(
+            name,
+            "TLS handshake rejected: no certificate covers the server name"
+        ),
     }
 }
 

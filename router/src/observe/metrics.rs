@@ -262,22 +262,18 @@ impl Metrics {
         tenants::render(&mut page, self.tenants.get().map(Arc::as_ref));
         control::render(&mut page, &self.control);
         self.registry.render(&mut page, SystemTime::now());
-        page.family(
-            "router_workers",
-            Kind::Gauge,
-            "Data-plane threads that were started.",
-        );
+        page.family("router_workers", Kind::Gauge, "Data-plane threads started.");
         page.sample(&[], shards.len() as u64);
         page.family(
             "router_build_info",
             Kind::Gauge,
-            "The program's version; always 1.",
+            "Router version, as a label; always 1.",
         );
         page.sample(&[("version", env!("CARGO_PKG_VERSION"))], 1);
         page.family(
             "process_start_time_seconds",
             Kind::Gauge,
-            "When the process started, in Unix seconds.",
+            "Process start time, in Unix seconds.",
         );
         page.sample(&[], unix_seconds(self.started));
         page.finish()
@@ -306,7 +302,7 @@ fn render_clients(page: &mut Page, shards: &[Arc<Shard>]) {
     page.family(
         "router_connections_open",
         Kind::Gauge,
-        "Client connections open now.",
+        "Open client connections.",
     );
     for l in Listener::ALL {
         let n = sum(shards, |s| s.connections_open[l as usize].value());
@@ -314,7 +310,7 @@ fn render_clients(page: &mut Page, shards: &[Arc<Shard>]) {
     }
     page.counter(
         "router_connections_over_limit_total",
-        "Connections closed at once because limits.connections was reached.",
+        "Connections closed immediately because limits.connections was reached.",
         total(|s| &s.connections_over_limit),
     );
     page.counter(
@@ -324,7 +320,7 @@ fn render_clients(page: &mut Page, shards: &[Arc<Shard>]) {
     );
     page.gauge(
         "router_workers_at_connection_limit",
-        "Workers that reject new connections now.",
+        "Workers that are currently rejecting new connections.",
         sum(shards, |s| s.at_connection_limit.value()),
     );
     page.counter(
@@ -349,7 +345,7 @@ fn render_clients(page: &mut Page, shards: &[Arc<Shard>]) {
     page.family(
         "router_requests_total",
         Kind::Counter,
-        "Requests answered, by the client's protocol and class of status.",
+        "Completed requests, by client protocol and status class.",
     );
     for p in ClientProtocol::ALL {
         for (class, label) in ["other", "1xx", "2xx", "3xx", "4xx", "5xx"]
@@ -364,34 +360,34 @@ fn render_clients(page: &mut Page, shards: &[Arc<Shard>]) {
     }
     page.gauge(
         "router_requests_open",
-        "Requests being answered now.",
+        "Requests in flight.",
         sum(shards, |s| s.requests_open.value()),
     );
     page.family(
         "router_request_duration_seconds",
         Kind::Histogram,
-        "From a request's first byte to its answer's last.",
+        "Time from the first byte of a request to the last byte of its response.",
     );
     render_histogram(page, shards, |s| &s.request_duration);
     page.counter(
         "router_redirects_total",
-        "Answers of the plain-HTTP listener that lead to https.",
+        "Redirects from HTTP to HTTPS.",
         total(|s| &s.redirects),
     );
     page.family(
         "router_refusals_total",
         Kind::Counter,
-        "Requests refused before anything was forwarded, by reason.",
+        "Requests rejected before forwarding, by reason.",
     );
     render_reasons(page, shards, |s| &s.refusals);
     page.counter(
         "router_client_bytes_received_total",
-        "Payload bytes from clients, after TLS.",
+        "Payload bytes received from clients, excluding TLS overhead.",
         total(|s| &s.bytes_from_clients),
     );
     page.counter(
         "router_client_bytes_sent_total",
-        "Payload bytes to clients, before TLS.",
+        "Payload bytes sent to clients, excluding TLS overhead.",
         total(|s| &s.bytes_to_clients),
     );
     page.counter(
@@ -401,7 +397,7 @@ fn render_clients(page: &mut Page, shards: &[Arc<Shard>]) {
     );
     page.gauge(
         "router_upgrades_open",
-        "Connections that switched protocols and are open now.",
+        "Open connections that switched protocols.",
         sum(shards, |s| s.upgrades_open.value()),
     );
     page.counter(
@@ -435,7 +431,7 @@ fn render_upstreams(page: &mut Page, shards: &[Arc<Shard>]) {
     }
     page.gauge(
         "router_upstream_connections_open",
-        "Upstream connections open now, in use or pooled.",
+        "Open upstream connections, active or pooled.",
         sum(shards, |s| s.upstream_connections_open.value()),
     );
     page.family(
@@ -449,18 +445,24 @@ fn render_upstreams(page: &mut Page, shards: &[Arc<Shard>]) {
     }
     page.counter(
         "router_upstream_retries_total",
-        "Requests sent once more because a pooled connection died without an answer.",
+        "Requests retried because a pooled connection closed without a response.",
         total(|s| &s.retries),
+    );
+    let ejections = total(|s| &s.endpoint_rests);
+    page.counter(
+        "router_upstream_endpoint_ejections_total",
+        "Times an endpoint was ejected after failed connections or requests.",
+        ejections,
     );
     page.counter(
         "router_upstream_endpoint_rests_total",
-        "Times an endpoint was ejected after failed connections or requests.",
-        total(|s| &s.endpoint_rests),
+        "Deprecated name of router_upstream_endpoint_ejections_total.",
+        ejections,
     );
     page.family(
         "router_upstream_faults_total",
         Kind::Counter,
-        "Answers 502, 503 and 504 of the router's own making, by reason.",
+        "502, 503 and 504 responses generated by the router, by reason.",
     );
     render_reasons(page, shards, |s| &s.upstream_faults);
 }

@@ -20,7 +20,7 @@ use ::http::StatusCode;
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
     /// It took too long.
-    #[error("no result within {0:?}")]
+    #[error("timed out after {0:?}")]
     Timeout(Duration),
     /// There is no connection.
     #[error("cannot connect to {address}: {source}")]
@@ -34,13 +34,13 @@ pub enum CheckError {
     #[error("{0}")]
     Http(String),
     /// The answer says that something is wrong.
-    #[error("answered with {0}")]
+    #[error("responded with {0}")]
     Status(StatusCode),
     /// The program cannot be started.
     #[error("cannot start: {0}")]
     Start(io::Error),
     /// The program says that something is wrong.
-    #[error("ended with {0}")]
+    #[error("failed with {0}")]
     Exit(ExitStatus),
 }
 

@@ -41,7 +41,7 @@ const LAST_CALL: Duration = Duration::from_millis(500);
 /// # Errors
 /// If signals cannot be listened for.
 pub fn serve(file: &Path, loaded: Loaded) -> anyhow::Result<()> {
-    let runtime = ClientRuntime::new().context("no runtime")?;
+    let runtime = ClientRuntime::new().context("cannot start the async runtime")?;
     runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
@@ -55,7 +55,7 @@ pub fn serve(file: &Path, loaded: Loaded) -> anyhow::Result<()> {
         let listener = match loaded.admin {
             Some(address) => {
                 let bound = page::bind(address);
-                Some(bound.with_context(|| format!("admin: cannot listen at {address}"))?)
+                Some(bound.with_context(|| format!("admin: cannot listen on {address}"))?)
             }
             None => None,
         };
@@ -146,7 +146,7 @@ impl Registrar {
         tokio::spawn(async move {
             let served = page::serve(listener, move |request| respond(&metrics, request)).await;
             if let Err(error) = served {
-                tracing::error!(%error, "no page with metrics");
+                tracing::error!(%error, "cannot serve the metrics page");
             }
         });
     }
@@ -188,7 +188,7 @@ impl Registrar {
                 result = ended(&mut reload) => {
                     reload = None;
                     let (loaded, mut sources) = result.unwrap_or_else(|error| {
-                        tracing::error!(%error, "a reload panicked: what was in force stays");
+                        tracing::error!(%error, "reload panicked: the last good configuration stays active");
                         (Ok(self.loaded.clone()), Vec::new())
                     });
                     let same = matches!(&loaded, Ok(loaded) if *loaded == self.loaded);
@@ -242,7 +242,8 @@ impl Registrar {
                     self.flight = Some(Box::pin(self.registries.clone().call(call)));
                 }
                 Action::Abandon => self.answered(Outcome::Failed {
-                    error: "no answer yet, and something has to be withdrawn".to_owned(),
+                    error: "request canceled before its response: a withdrawal is pending"
+                        .to_owned(),
                     retry_after: None,
                     elsewhere: true,
                 }),
@@ -304,7 +305,7 @@ impl Registrar {
             Ok(loaded) => loaded,
             Err(errors) => {
                 for error in errors.errors() {
-                    tracing::error!(%error, "the configuration is refused: nothing changes");
+                    tracing::error!(%error, "configuration rejected: the last good configuration stays active");
                 }
                 self.refused = errors.errors().first().map(ToString::to_string);
                 return;
@@ -312,7 +313,7 @@ impl Registrar {
         };
         self.refused = None;
         if loaded.admin != self.loaded.admin {
-            tracing::warn!("admin has changed: that takes effect after a restart");
+            tracing::warn!("the change to admin takes effect only after a restart");
         }
         self.flight = None;
         let (settings, wanted) = (loaded.settings, loaded.wanted.clone());
@@ -375,7 +376,7 @@ impl Registrar {
         }
         let mut status = tell::status(&self.state, &self.registries, Instant::now());
         if let Some(error) = &self.refused {
-            status.push_str("; the configuration is refused: ");
+            status.push_str("; configuration rejected: ");
             status.push_str(&error.replace(char::is_control, " "));
         }
         if self.status.as_ref() != Some(&status) {

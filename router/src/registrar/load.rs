@@ -192,12 +192,12 @@ fn instance_of_host(file: &Path) -> Result<String, ConfigErrors> {
         ConfigErrors::whole_file(file, InvalidValue::new(reason).help(help))
     };
     let name = fs::read_to_string(HOSTNAME)
-        .map_err(|error| unusable(format!("the host's name cannot be read: {error}")))?;
+        .map_err(|error| unusable(format!("cannot read the hostname: {error}")))?;
     let name = name.trim().to_ascii_lowercase().replace('.', "-");
     match check_label(&name) {
         Ok(()) => Ok(name),
         Err(_) => Err(unusable(format!(
-            "the host's name {name:?} is no name of an instance"
+            "the hostname {name:?} is not a valid instance name"
         ))),
     }
 }

@@ -127,14 +127,14 @@ impl Registries {
             let registry = client.address();
             match result {
                 Ok(()) => {
-                    tracing::info!(%registry, "everything is withdrawn");
+                    tracing::info!(%registry, "all routes withdrawn");
                     return;
                 }
                 Err(error) => tracing::warn!(%registry, %error, "cannot withdraw"),
             }
         }
         tracing::error!(
-            "no registry has withdrawn anything: it goes when its time to live is over"
+            "no registry accepted the withdrawal: the routes remain until their TTL expires"
         );
     }
 }

@@ -269,7 +269,7 @@ impl State {
                 let wait = self.bounded(retry_after.unwrap_or(BUSY), now).max(BUSY);
                 self.fail(true, None, now, random);
                 self.not_before = self.not_before.max(now + wait);
-                self.complain(flight.registry, "asked too often".to_owned())
+                self.complain(flight.registry, "rate limited".to_owned())
                     .into_iter()
                     .collect()
             }

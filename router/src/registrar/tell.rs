@@ -16,22 +16,23 @@ pub fn note(note: &Note, registries: &Registries) {
         }
         Note::Renewed { registry } => tracing::debug!(registry = name(registry), "renewed"),
         Note::Withdrawn { registry } => {
-            tracing::info!(registry = name(registry), "nothing is announced");
+            tracing::info!(registry = name(registry), "no routes are announced");
         }
         Note::LeftOut { host, refusal } => tracing::warn!(
             host,
             reason = refusal.reason,
             detail = refusal.detail,
-            "the registry refuses a route; the others are announced without it"
+            "the registry rejected a route; announcing the others without it"
         ),
         Note::Refused { registry, refusal } => tracing::error!(
             registry = name(registry),
             reason = refusal.reason,
             detail = refusal.detail,
-            "the registry refuses the announcement"
+            "the registry rejected the announcement"
         ),
         Note::Contended => tracing::warn!(
-            "the registry had something else under this instance's name: does another registrar use it?"
+            "the registry had a different announcement for this instance: check whether another \
+             registrar uses the same instance name"
         ),
         Note::Failing { registry, error } => {
             tracing::warn!(registry = name(registry), error, "cannot announce");
@@ -46,7 +47,7 @@ pub fn checked(route: &RouteState, result: &Result<(), CheckError>, changed: boo
     match result {
         Ok(()) if changed => tracing::info!(host, %endpoint, "healthy"),
         Ok(()) => {}
-        Err(error) if changed => tracing::warn!(host, %endpoint, %error, "not healthy"),
+        Err(error) if changed => tracing::warn!(host, %endpoint, %error, "unhealthy"),
         Err(error) => tracing::debug!(host, %endpoint, %error, "check failed"),
     }
 }
@@ -58,7 +59,7 @@ pub fn status(state: &State, registries: &Registries, now: Instant) -> String {
     let mut text = format!("{held} of {} routes announced", routes.len());
     // Writing to a String cannot fail.
     if held > 0 {
-        let _ = write!(text, " by {}", registries.name(state.registry()));
+        let _ = write!(text, " to {}", registries.name(state.registry()));
     }
     for (count, what) in [
         (
@@ -66,14 +67,14 @@ pub fn status(state: &State, registries: &Registries, now: Instant) -> String {
                 .iter()
                 .filter(|route| !route.health.is_healthy())
                 .count(),
-            "not healthy",
+            "unhealthy",
         ),
         (
             routes
                 .iter()
                 .filter(|route| route.refusal.is_some())
                 .count(),
-            "refused",
+            "rejected",
         ),
     ] {
         if count > 0 {

@@ -41,7 +41,7 @@ impl AdminPage {
             Self::Bound(listener) => return Ok(listener),
             Self::Awaited(address) => address,
         };
-        tracing::info!(%address, "the admin page waits for the predecessor's end");
+        tracing::info!(%address, "the admin page will start when the previous router exits");
         loop {
             match page::bind(address) {
                 Err(error) if error.kind() == ErrorKind::AddrInUse => {

@@ -36,7 +36,7 @@ pub(super) async fn stop_on_signal(control: &Control, ending: &mut Ending) -> st
     tokio::select! {
         () = wait() => {}
         part = ending.ends.next() => {
-            tracing::error!(part, "the router ends, to be started again");
+            tracing::error!(part, "exiting so that the router can be restarted");
             ending.failed.store(true, Relaxed);
         }
     }
@@ -52,7 +52,7 @@ pub(super) async fn stop_on_signal(control: &Control, ending: &mut Ending) -> st
         if !delay.is_zero() {
             tracing::info!(
                 delay_s = delay.as_secs_f64(),
-                "going to drain: no longer ready, still serving"
+                "drain delay started: not ready, still serving"
             );
             tokio::time::sleep(delay).await;
         }
@@ -64,7 +64,7 @@ pub(super) async fn stop_on_signal(control: &Control, ending: &mut Ending) -> st
         () = served => {}
         () = wait() => {}
     }
-    tracing::warn!("second signal: ending at once");
+    tracing::warn!("second signal: exiting immediately");
     drain.begin(Duration::ZERO);
     Ok(())
 }

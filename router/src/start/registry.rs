@@ -110,7 +110,7 @@ pub(super) fn follow(
             }
         })
         .map_err(FollowError::Thread)?;
-    let ended = || FollowError::Thread(io::Error::other("its thread ended"));
+    let ended = || FollowError::Thread(io::Error::other("its thread exited"));
     let registry = started.recv().map_err(|_| ended())??;
     // The second message: there are routes, or it takes too long.
     let _ = started.recv_timeout(PATIENCE + Duration::from_secs(1));
@@ -172,7 +172,7 @@ async fn run(
     let _following = Following {
         registry: Arc::clone(&registry),
         metrics: Arc::clone(&metrics),
-        _part: vital.part("the thread that follows the route registry"),
+        _part: vital.part("route registry watcher"),
     };
     let (due, rotation) = rotation(config.ticket_rotation);
     let tickets = control.shared_tickets();

@@ -35,7 +35,7 @@ impl TicketFeed {
         };
         let before = self.tickets.epoch();
         if let Err(error) = self.tickets.install(secrets) {
-            tracing::error!(%error, "secrets of session tickets are not taken; those before stay in force");
+            tracing::error!(%error, "session ticket secrets rejected; the previous secrets stay active");
             return;
         }
         let Some(epoch) = self.tickets.epoch().filter(|epoch| before != Some(*epoch)) else {
@@ -44,7 +44,7 @@ impl TicketFeed {
         self.metrics.control.ticket_epoch(epoch);
         tracing::info!(
             epoch,
-            "session tickets are encrypted by the key of this epoch"
+            "encrypting session tickets with the key of this epoch"
         );
     }
 }

@@ -57,7 +57,7 @@ impl Drop for Part {
         tracing::error!(
             part = self.name,
             panicked = std::thread::panicking(),
-            "a part that the router cannot do without has ended"
+            "a critical component stopped"
         );
         // Nobody hears it if the process ends already.
         let _ = self.ends.send(self.name);

@@ -66,7 +66,7 @@ pub(super) fn start(
         tracing::info!(
             descriptors,
             connections,
-            "the limit on open files allows fewer connections per worker than limits.connections"
+            "the open file limit allows fewer connections per worker than limits.connections"
         );
     }
     // One share for each worker.
@@ -189,7 +189,10 @@ fn run(
                 let open = worker.open_connections();
                 if open == 0 || Instant::now() >= deadline {
                     if open > 0 {
-                        tracing::warn!(connections = open, "drain deadline passed: cut off");
+                        tracing::warn!(
+                            connections = open,
+                            "drain timeout reached: closing the remaining connections"
+                        );
                     }
                     worker.tick(0);
                     return Ok(());

@@ -58,19 +58,19 @@ impl<IO> Accepted<IO> {
 #[derive(Debug, thiserror::Error)]
 pub enum AcceptError {
     /// Not done within the time allowed.
-    #[error("the TLS handshake took too long")]
+    #[error("the TLS handshake timed out")]
     Timeout,
     /// The client left without a byte, as port scanners and TCP health checks do.
     #[error("the client sent nothing")]
     Empty,
     /// The first byte is not that of a TLS handshake.
-    #[error("the client does not speak TLS{}", if *.http { " but plain HTTP" } else { "" })]
+    #[error("the client did not start a TLS handshake{}", if *.http { ": it sent plain HTTP" } else { "" })]
     NotTls {
         /// It looked like an HTTP request and was answered with a 400.
         http: bool,
     },
     /// No certificate for the name, and no default.
-    #[error("no certificate for {}", .0.as_deref().unwrap_or("a client without server name"))]
+    #[error("no certificate for {}", .0.as_deref().unwrap_or("a client without SNI"))]
     UnknownName(Option<Box<str>>),
     /// Client and router agree on nothing, or one broke the protocol. Alerts were sent.
     #[error("TLS handshake failed: {0}")]

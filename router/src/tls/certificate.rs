@@ -353,7 +353,7 @@ fn parse_key(
         rustls::SignatureAlgorithm::ED25519 => Algorithm::Ed25519,
         rustls::SignatureAlgorithm::RSA => Algorithm::Rsa,
         other => {
-            let text = format!("{other:?} is none of ECDSA, Ed25519 and RSA");
+            let text = format!("{other:?} is not ECDSA, Ed25519 or RSA");
             return Err(CertificateProblem::InvalidKey(text));
         }
     };
@@ -398,6 +398,6 @@ fn sorted(mut names: Vec<Box<str>>) -> Box<[Box<str>]> {
 fn date(timestamp: i64) -> String {
     match ASN1Time::from_timestamp(timestamp) {
         Ok(time) => time.to_string(),
-        Err(_) => format!("second {timestamp} of Unix time"),
+        Err(_) => format!("Unix time {timestamp}"),
     }
 }

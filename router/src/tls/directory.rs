@@ -193,7 +193,7 @@ impl Entries {
             }
         }
         if folder.is_none() {
-            let why = "its name is neither that of a certificate nor of a key";
+            let why = "its name is not a certificate or key file name";
             found.ignored.extend(self.files.into_values().map(|path| {
                 let why = why.to_owned();
                 Ignored { path, why }
@@ -365,13 +365,12 @@ fn stem_pair(
                 (Some(_), None) if holds.key => key = Some(pem),
                 _ => {
                     let why = if holds.key {
-                        "it holds a private key, and there is no certificate of its name".to_owned()
+                        "it contains a private key, but there is no certificate with the same \
+                         name"
+                            .to_owned()
                     } else {
                         let key = folder.join(format!("{name}.key"));
-                        format!(
-                            "there is no private key beside it: {} is missing",
-                            key.display()
-                        )
+                        format!("its private key {} is missing", key.display())
                     };
                     found.ignored.push(Ignored { path: pem, why });
                 }
@@ -384,7 +383,7 @@ fn stem_pair(
             found.pairs.push(PairFiles { name, chain, key });
         }
         (Some(chain), _) => {
-            let why = "there is no private key beside it".to_owned();
+            let why = "its private key is missing".to_owned();
             found.ignored.push(Ignored { path: chain, why });
         }
         (None, Some(key)) => found.halves.push(Half {
@@ -401,7 +400,7 @@ fn stem_pair(
         found
             .ignored
             .extend(parts.into_values().flatten().map(|path| {
-                let why = format!("{} is read in its place", served.display());
+                let why = format!("{} is used instead", served.display());
                 Ignored { path, why }
             }));
     }
@@ -445,7 +444,7 @@ fn folder_pair(
             is_certain: false,
         });
     }
-    let why = "in a folder the pair is called `tls`, or as the folder is";
+    let why = "a pair in a subdirectory must be named `tls` or after the subdirectory";
     let left = parts.into_values().flatten();
     found
         .ignored

@@ -9,7 +9,7 @@ use certificates::pem::PemProblem;
 use certificates::{CertificateError, CertificateProblem};
 
 /// What helps where there is no certificate yet.
-pub const FIRST_CERTIFICATE: &str = "`router init` makes certificates to try with";
+pub const FIRST_CERTIFICATE: &str = "run `router init` to create test certificates";
 
 /// Everything that is wrong with a directory, collected in one go; never empty.
 #[derive(Debug)]
@@ -64,10 +64,10 @@ pub enum WarningKind {
     #[error("is not valid before {0}")]
     NotYetValid(String),
     /// A subject alternative name that no server name can match.
-    #[error("names {0:?}, which no client can ask for: ignored")]
+    #[error("contains the name {0:?}, which is not a valid server name: ignored")]
     UnusableName(String),
     /// Another pair with the same kind of key serves this name.
-    #[error("is not served for {name} while {} is valid, which has the same kind of key", winner.display())]
+    #[error("is not served for {name} while {}, which has the same key type, is valid", winner.display())]
     Superseded {
         /// The name both certificates hold.
         name: String,
@@ -77,14 +77,15 @@ pub enum WarningKind {
     /// The chain ends with the server's own certificate, and its issuer is no authority that is known
     /// here.
     #[error(
-        "holds the server's own certificate alone, issued by {0}: clients that do not trust this issuer \
-         itself refuse it, so its certificate belongs behind the server's (certbot's fullchain.pem has it)"
+        "contains only the leaf certificate, issued by {0}: clients that do not trust this \
+         issuer directly will reject it; append the intermediate certificate (with certbot, use \
+         fullchain.pem)"
     )]
     NoIntermediate(String),
     /// Something beside the pairs that somebody may take for one.
-    #[error("is not read: {0}")]
+    #[error("is ignored: {0}")]
     NotRead(String),
     /// A certificate authority beside the pairs, as cert-manager writes it.
-    #[error("is a certificate authority without a key: ignored")]
+    #[error("is a CA certificate without a key: ignored")]
     AuthorityIgnored,
 }

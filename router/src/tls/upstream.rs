@@ -47,10 +47,10 @@ pub enum Trust<'a> {
 #[derive(Debug, thiserror::Error)]
 pub enum UpstreamTlsError {
     /// Neither a DNS name nor an address.
-    #[error("server name {0:?} is neither a DNS name nor an address")]
+    #[error("server name {0:?} is neither a DNS name nor an IP address")]
     InvalidServerName(String),
     /// The certificate authorities are of no use.
-    #[error("certificate authorities: {0}")]
+    #[error("CA bundle: {0}")]
     InvalidAuthorities(String),
     /// The system has no certificate authorities.
     #[error(transparent)]

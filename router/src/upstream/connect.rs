@@ -25,10 +25,10 @@ pub(crate) enum ConnectError {
     #[error("TLS: {0}")]
     Tls(io::Error),
     /// All streams of all connections of HTTP/2 that there may be were in use for as long.
-    #[error("no stream became free in time")]
+    #[error("timed out waiting for a free stream")]
     Busy,
     /// The tenant or the upstream is at a limit, so no attempt was made.
-    #[error("over a limit: {}", .0.reason())]
+    #[error("limit exceeded: {}", .0.reason())]
     Limited(Limit),
 }
 
@@ -69,7 +69,7 @@ pub(crate) async fn connect(
             .await
             .map_err(ConnectError::Tls)?;
         if wanted == Wanted::Http2 && stream.get_ref().1.alpn_protocol() != Some(b"h2") {
-            let message = "the endpoint does not speak HTTP/2 (no ALPN h2)";
+            let message = "the endpoint does not support HTTP/2 (no ALPN h2)";
             return Err(ConnectError::Tls(io::Error::other(message)));
         }
         Ok(Stream::Tls(Box::new(stream)))

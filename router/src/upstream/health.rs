@@ -146,7 +146,7 @@ async fn run(
                 let (task, outcome) = match joined {
                     Ok((task, outcome)) => (task, outcome),
                     Err(error) => {
-                        tracing::error!(%error, "a check of an endpoint broke off");
+                        tracing::error!(%error, "endpoint health check aborted");
                         (error.id(), Err(ProbeError::BrokeOff))
                     }
                 };
@@ -170,8 +170,8 @@ fn log(change: &Change, error: Option<ProbeError>) {
     } = change;
     match error {
         Some(error) => {
-            tracing::warn!(%host, %endpoint, failures, %error, "endpoint fails its checks and is passed over");
+            tracing::warn!(%host, %endpoint, failures, %error, "endpoint is unhealthy and is skipped");
         }
-        None => tracing::info!(%host, %endpoint, "endpoint passes its check again"),
+        None => tracing::info!(%host, %endpoint, "endpoint is healthy again"),
     }
 }

@@ -70,7 +70,8 @@ impl LocalAuthority {
             let file = built.router.certificates.directory.join(file);
             anyhow::ensure!(
                 !file.exists() || is_ours(&file),
-                "{}: there should be a certificate for {name}, and another file is there: move it away",
+                "{}: cannot create the certificate for {name}: the file exists and is not from \
+                 `router init`; move it away",
                 file.display()
             );
             self.issue(&file, &[name], made)?;
@@ -129,12 +130,13 @@ impl LocalAuthority {
             usages: &[ExtendedKeyUsagePurpose::ServerAuth],
         };
         let pair = self.signer(made)?.issue(&subject, now);
-        let pair = pair.with_context(|| format!("no certificate for {}", names.join(", ")))?;
+        let pair =
+            pair.with_context(|| format!("cannot issue a certificate for {}", names.join(", ")))?;
         write_owners(key, &pair.key)?;
         // Whoever is shown a chain may want to see where it ends.
         let authority = read(&self.certificate)?;
         write_public(certificate, &(pair.certificate + &authority))?;
-        let note = format!("a certificate for {}", names.join(", "));
+        let note = format!("certificate for {}", names.join(", "));
         made.push(Made::new(certificate, note));
         Ok(())
     }
@@ -150,14 +152,14 @@ impl LocalAuthority {
                 } = issue::authority("Gatehouse", AUTHORITY, now)?;
                 write_own(&key, &secret)?;
                 write_public(file, &certificate)?;
-                let note = "the authority that signs the others: for those who are to trust it";
+                let note = "local CA certificate, for clients to trust";
                 made.push(Made::new(file, note));
             }
             let signer = Signer::read(&read(file)?, &read(&key)?, now);
             let failed = |reason| anyhow::anyhow!("{} {reason}", file.display());
             self.signer = Some(signer.map_err(failed)?);
         }
-        self.signer.as_ref().context("it was read just now")
+        self.signer.as_ref().context("the local CA is not loaded")
     }
 }
 

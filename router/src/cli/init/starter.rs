@@ -18,11 +18,14 @@ pub(super) fn write(
     let routes = file.with_file_name("routes.d");
     folder(&routes)?;
     let first = routes.join("first.yaml");
-    anyhow::ensure!(!first.exists(), "{} is there already", first.display());
+    anyhow::ensure!(!first.exists(), "{} already exists", first.display());
     write_public(&first, &route(host, endpoint))?;
     write_public(file, &router(is_root))?;
-    made.push(Made::new(file, "the router's settings"));
-    made.push(Made::new(&first, format!("{host} is served by {endpoint}")));
+    made.push(Made::new(file, "router configuration"));
+    made.push(Made::new(
+        &first,
+        format!("route from {host} to {endpoint}"),
+    ));
     Ok(())
 }
 
@@ -39,9 +42,9 @@ https: {addresses: [\"127.0.0.1:8443\"]}
     };
     format!(
         "\
-{listeners}certificates: {{directory: certs}}     # pairs NAME.crt and NAME.key; names come from the certificates
-routes: [routes.d]                   # every *.yaml in there
-registry:                            # for routes that announce themselves
+{listeners}certificates: {{directory: certs}}     # NAME.crt and NAME.key pairs; host names are read from the certificates
+routes: [routes.d]                   # loads every *.yaml in this directory
+registry:                            # route registry, for routes that registrars announce
   state: {state}
   api:
     addresses: [\"127.0.0.1:8444\"]

@@ -16,14 +16,15 @@ use crate::cli::OK;
 
 #[derive(Debug, Args)]
 pub(super) struct CopyArgs {
-    /// What to read: a router.yaml, for the store that it names, or the folder of an embedded store
+    /// Source store: a router.yaml that configures it, or the directory of an embedded store
     /// (`registry.state`)
     #[arg(long, value_name = "STORE")]
     from: PathBuf,
-    /// What to write to, named in the same way
+    /// Target store, in the same form as --from
     #[arg(long, value_name = "STORE")]
     to: PathBuf,
-    /// Remove what the target holds; it is refused otherwise, unless routers alone have written to it
+    /// Delete the target's existing data. Without this flag, the target may contain only records
+    /// that routers write on their own
     #[arg(long)]
     replace: bool,
 }
@@ -36,7 +37,7 @@ pub(super) fn run(args: &CopyArgs, as_json: bool) -> anyhow::Result<u8> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("no runtime")?;
+        .context("cannot start the async runtime")?;
     let copied = runtime.block_on(async {
         let contents = from.contents().await?;
         let target = to.open().await?;
@@ -48,9 +49,11 @@ pub(super) fn run(args: &CopyArgs, as_json: bool) -> anyhow::Result<u8> {
     }
     let copied = match copied {
         Err(error @ CopyError::Occupied(_)) => {
-            bail!("{error}, and nothing was changed: --replace puts the copy in its place")
+            bail!("{error}; nothing was changed: use --replace to overwrite it")
         }
-        Err(error @ CopyError::Partly { .. }) => bail!("{error}: --replace begins anew"),
+        Err(error @ CopyError::Partly { .. }) => {
+            bail!("{error}: run again with --replace to start over")
+        }
         copied => copied?,
     };
     let text = if as_json {
@@ -70,7 +73,8 @@ fn place(named: &Path) -> anyhow::Result<Place> {
         let config = daemon::files::parse(named, RouterConfig::parse)
             .map_err(|errors| anyhow::anyhow!(errors.report()))?;
         let registry = config.registry;
-        let registry = registry.with_context(|| format!("{}: has no registry", named.display()))?;
+        let registry =
+            registry.with_context(|| format!("{}: has no registry section", named.display()))?;
         match registry.store {
             RegistryStore::Etcd(etcd) => return Ok(Place::Etcd(etcd)),
             RegistryStore::Embedded => registry.state,
@@ -91,30 +95,34 @@ fn hand_over(folder: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     chown(&file, Some(owner.uid()), Some(owner.gid()))
-        .with_context(|| format!("cannot hand over {}", file.display()))
+        .with_context(|| format!("cannot change the owner of {}", file.display()))
 }
 
 fn told(copied: &Copied) -> serde_json::Value {
+    let expires_in = copied.soonest_end.map(|it| it.as_secs());
     json!({
         "copied": copied.inventory,
         "removed": copied.removed,
-        "soonest_end": copied.soonest_end.map(|it| it.as_secs()),
+        "expires_in": expires_in,
+        // The key of earlier releases.
+        "soonest_end": expires_in,
     })
 }
 
 fn for_people(copied: &Copied, args: &CopyArgs) -> String {
     let (from, to) = (args.from.display(), args.to.display());
-    let mut text = format!("{} carried over from {from} to {to}\n", copied.inventory);
+    let mut text = format!("copied {} from {from} to {to}\n", copied.inventory);
     if copied.removed > 0 {
         text.push_str(&format!(
-            "{} records that were there are gone\n",
+            "deleted {} existing records from the target\n",
             copied.removed
         ));
     }
     if let Some(soonest) = copied.soonest_end {
         let seconds = soonest.as_secs();
         text.push_str(&format!(
-            "what is announced goes in {seconds} s unless it is renewed: start the routers now\n"
+            "announced routes expire in {seconds} s unless they are renewed: start the routers \
+             now\n"
         ));
     }
     text

@@ -12,27 +12,27 @@ use crate::cli::OK;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum InstanceCommand {
-    /// List the instances whose registrars announce something, and with which credential
+    /// List the instances that announce routes, and the credential each one uses
     List(ListArgs),
-    /// Withdraw everything that an instance announced, at once
+    /// Withdraw all routes of an instance immediately
     ///
-    /// Its registrar announces it again if it still runs and its credential still counts.
+    /// A registrar that is still running with a valid credential will announce them again.
     Withdraw(WithdrawArgs),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct ListArgs {
-    /// Only this tenant's
+    /// List only this tenant's instances
     #[arg(long, value_name = "NAME", value_parser = name)]
     tenant: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct WithdrawArgs {
-    /// Whose it is
+    /// Tenant that owns the instance
     #[arg(value_parser = name)]
     tenant: String,
-    /// As `list` shows it
+    /// Instance name, as shown by `list`
     #[arg(value_parser = name)]
     instance: String,
 }
@@ -49,7 +49,7 @@ pub(super) fn run(command: &InstanceCommand, connection: &ConnectionArgs) -> any
             session.ask(async |client| client.withdraw(tenant, instance, DEADLINE).await)?;
             let withdrawn = json!({"tenant": tenant, "withdrawn": instance});
             session.print(&withdrawn, || {
-                format!("everything of instance {instance} of {tenant} is withdrawn\n")
+                format!("withdrew all routes of instance {instance} of tenant {tenant}\n")
             })?;
         }
     }

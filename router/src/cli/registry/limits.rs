@@ -15,7 +15,7 @@ use crate::cli::OK;
 pub(super) enum LimitsCommand {
     /// List the limits that are set in the registry
     List {
-        /// Only this tenant's
+        /// List only this tenant's limits
         #[arg(long, value_name = "NAME", value_parser = name)]
         tenant: Option<String>,
     },
@@ -44,22 +44,22 @@ pub(super) struct SetArgs {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 struct LimitArgs {
-    /// Connections to endpoints that carry a request
+    /// Maximum active connections to endpoints
     #[arg(long, value_name = "N", value_parser = limit())]
     connections: Option<u32>,
-    /// Requests in flight
+    /// Maximum requests in flight
     #[arg(long, value_name = "N", value_parser = limit())]
     requests: Option<u32>,
-    /// Requests per second
+    /// Maximum requests per second
     #[arg(long, value_name = "N", value_parser = limit())]
     requests_per_second: Option<u32>,
-    /// Connections to the endpoints of each upstream that carry a request
+    /// Maximum active connections to the endpoints of each upstream
     #[arg(long, value_name = "N", value_parser = limit())]
     upstream_connections: Option<u32>,
-    /// Requests in flight to each upstream
+    /// Maximum requests in flight to each upstream
     #[arg(long, value_name = "N", value_parser = limit())]
     upstream_requests: Option<u32>,
-    /// Requests per second to each upstream
+    /// Maximum requests per second to each upstream
     #[arg(long, value_name = "N", value_parser = limit())]
     upstream_requests_per_second: Option<u32>,
 }

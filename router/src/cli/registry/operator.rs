@@ -17,7 +17,7 @@ pub(in crate::cli) fn create_operator(name: &str, file: &Path) -> anyhow::Result
     let mut random = [0; TOKEN_BYTES];
     aws_lc_rs::rand::fill(&mut random)
         .ok()
-        .context("the system hands out no random numbers")?;
+        .context("cannot get random bytes from the operating system")?;
     let new = new_token(TokenKind::Operator, &random);
     append(file, &new.operators_line(name))
         .with_context(|| format!("cannot write {}", file.display()))?;

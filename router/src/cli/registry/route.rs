@@ -25,100 +25,101 @@ use crate::registrar::load::certificates;
 pub(super) enum RouteCommand {
     /// List routes
     List(ListArgs),
-    /// Show a route: who contributes which endpoints
+    /// Show a route and the source of each endpoint
     Get(GetArgs),
-    /// Put a route, in place of one that was put before
+    /// Add a route, or replace one that was added earlier
     ///
-    /// Endpoints that instances announce for the same name add to it.
+    /// Endpoints that instances announce for the same host are merged with it.
     Add(Box<AddArgs>),
-    /// Delete a route that was put
+    /// Delete a route that was created with `add`
     ///
-    /// What instances announce for the name stays until they withdraw it.
+    /// Endpoints that instances announce for the host remain until they are withdrawn.
     Delete(DeleteArgs),
-    /// Print routes and their changes, one line each, until it is stopped
+    /// Stream routes and their changes, one per line, until interrupted
     ///
-    /// First everything there is, then `synced`, then each change. A connection that breaks is made
-    /// again, at the next registry if need be, and goes on where it was; `reset` says that what was
-    /// printed before is void.
+    /// Prints all existing routes, then `synced`, then each change. After a connection failure it
+    /// reconnects, to the next registry if necessary, and resumes. `reset` means that all earlier
+    /// output must be discarded.
     Watch(WatchArgs),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct ListArgs {
-    /// Only this tenant's
+    /// Show only this tenant's routes
     #[arg(long, value_name = "NAME", value_parser = name)]
     tenant: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct GetArgs {
-    /// A name, or a star and a suffix: *.example.org, *-7.example.org
+    /// Host name or wildcard, such as *.example.org or *-7.example.org
     host: HostMatch,
-    /// Only if this tenant holds it
+    /// Match only if this tenant owns the route
     #[arg(long, value_name = "NAME", value_parser = name)]
     tenant: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct AddArgs {
-    /// A name, or a star and a suffix: *.example.org, *-7.example.org
+    /// Host name or wildcard, such as *.example.org or *-7.example.org
     host: HostMatch,
-    /// Where requests go; may be repeated
+    /// Endpoint to forward requests to; may be repeated
     #[arg(long = "endpoint", value_name = "ADDRESS:PORT", required = true, num_args = 1..)]
     endpoints: Vec<SocketAddr>,
-    /// Whose it is; operators have to say
+    /// Tenant that owns the route; required for operators
     #[arg(long, value_name = "NAME", value_parser = name)]
     tenant: Option<String>,
-    /// The HTTP version spoken towards the endpoints
+    /// HTTP version for connections to the endpoints
     #[arg(long, value_enum, default_value_t)]
     protocol: SpokenProtocol,
-    /// Speak TLS towards the endpoints, with this name
+    /// Connect to the endpoints over TLS with this server name
     #[arg(long, value_name = "NAME")]
     tls_server_name: Option<String>,
-    /// PEM file of the authorities that sign the endpoints' certificates [default: those of the
-    /// routers' system]
+    /// CA bundle (PEM) that verifies the endpoints' certificates [default: the routers' system CAs]
     #[arg(long, value_name = "FILE", requires = "tls_server_name")]
     tls_ca: Option<PathBuf>,
-    /// Take any certificate: whoever is in between can read and change everything
+    /// Skip certificate verification. Insecure: an attacker on the path can read and modify all
+    /// traffic
     #[arg(long, requires = "tls_server_name", conflicts_with = "tls_ca")]
     tls_insecure_accept_any_certificate: bool,
-    /// It goes after this time unless it is put again [default: it stays]
+    /// Expire the route after this time unless it is added again [default: never]
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     ttl: Option<u32>,
-    /// Let other tenants hold narrower names beneath a suffix
+    /// Allow other tenants to own more specific hosts under this wildcard
     #[arg(long)]
     shared: bool,
-    /// Have the routers check the endpoints: a connection is enough
+    /// Enable TCP health checks of the endpoints by the routers
     #[arg(long)]
     check: bool,
-    /// Have the routers check the endpoints: a GET of this path answered with 200 to 399
+    /// Enable HTTP health checks by the routers: a GET of this path must return 200 to 399
     #[arg(long, value_name = "PATH")]
     check_path: Option<String>,
-    /// From the start of one check to the start of the next
+    /// Interval between the starts of two health checks
     #[arg(long, value_name = "DURATION", value_parser = seconds, default_value = "5s")]
     check_interval: u32,
-    /// How long a check may take
+    /// Timeout of a health check
     #[arg(long, value_name = "DURATION", value_parser = seconds, default_value = "2s")]
     check_timeout: u32,
-    /// Failures in a row until an endpoint is left out
+    /// Consecutive failures after which an endpoint is unhealthy
     #[arg(long, value_name = "COUNT", default_value_t = 2)]
     check_failures: u32,
-    /// Only if the route is still this version, as `get` and `add` tell it
+    /// Fail unless the route still has this version, as shown by `get` and `add`
     #[arg(long, value_name = "VERSION")]
     if_match: Option<String>,
-    /// Only if there is no such route
+    /// Fail if the route already exists
     #[arg(long, conflicts_with = "if_match")]
     new: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct DeleteArgs {
-    /// A name, or a star and a suffix
+    /// Host name or wildcard, such as *.example.org or *-7.example.org
     host: HostMatch,
-    /// Only if this tenant holds it; anybody's otherwise, for an operator
+    /// Delete only if this tenant owns the route; without this flag, an operator can delete any
+    /// tenant's route
     #[arg(long, value_name = "NAME", value_parser = name)]
     tenant: Option<String>,
-    /// Only if the route is still this version, as `get` and `add` tell it
+    /// Fail unless the route still has this version, as shown by `get` and `add`
     #[arg(long, value_name = "VERSION")]
     if_match: Option<String>,
 }
@@ -160,7 +161,9 @@ pub(super) fn run(command: &RouteCommand, connection: &ConnectionArgs) -> anyhow
                     .delete_route(&host, args.tenant.as_deref(), &precondition)
                     .await
             })?;
-            session.print(&json!({"deleted": host}), || format!("{host} is deleted\n"))?;
+            session.print(&json!({"deleted": host}), || {
+                format!("route {host} deleted\n")
+            })?;
         }
         RouteCommand::Watch(args) => return watch(args, &session),
     }
@@ -180,7 +183,7 @@ fn add(args: &AddArgs, session: &Session) -> anyhow::Result<()> {
     let done = if put.created { "added" } else { "replaced" };
     session.print(&versioned(&put), || {
         let version = version(&put).unwrap_or("unknown");
-        format!("{host} is {done}, version {version}\n")
+        format!("route {host} {done}, version {version}\n")
     })
 }
 
@@ -265,14 +268,14 @@ pub(super) fn listed(routes: &[Route]) -> String {
 
 fn shown(found: &Tagged<Route>) -> String {
     let route = &found.value;
-    let mut text = format!("{} of {}, {}", route.host, route.tenant, spoken(route));
+    let mut text = format!("{}, tenant {}, {}", route.host, route.tenant, spoken(route));
     if route.shared {
         text.push_str(", shared");
     }
     if let Some(check) = &route.check {
-        let what = check.path.as_deref().unwrap_or("a connection");
+        let what = check.path.as_deref().unwrap_or("TCP connect");
         let seconds = check.interval;
-        text.push_str(&format!(", routers check {what} every {seconds} s"));
+        text.push_str(&format!(", health check: {what} every {seconds} s"));
     }
     let version = version(found).unwrap_or("unknown");
     text.push_str(&format!(", version {version}\n"));
@@ -283,8 +286,8 @@ fn shown(found: &Tagged<Route>) -> String {
 
 fn source(source: &Source) -> [String; 4] {
     let trust = |tls: &SourceTls| match tls.trust {
-        SourceTrust::CaSha256(_) => "verified by its own authorities",
-        SourceTrust::System => "verified by the system's authorities",
+        SourceTrust::CaSha256(_) => "verified with its own CA bundle",
+        SourceTrust::System => "verified with the system CAs",
         SourceTrust::InsecureAcceptAnyCertificate => "not verified",
     };
     [
@@ -296,7 +299,7 @@ fn source(source: &Source) -> [String; 4] {
         },
         match source.ttl {
             Some(seconds) => format!("{seconds} s"),
-            None => "stays".to_owned(),
+            None => "none".to_owned(),
         },
     ]
 }

@@ -27,7 +27,7 @@ impl Session {
     pub(super) fn open(args: &ConnectionArgs) -> anyhow::Result<Self> {
         if args.registry.is_empty() {
             return Err(WrongUsage(
-                "which registry? Give --registry URL, or set GATEHOUSE_REGISTRY",
+                "no registry specified: use --registry URL or set GATEHOUSE_REGISTRY",
             )
             .into());
         }
@@ -38,11 +38,11 @@ impl Session {
             },
             (None, None, Some(file)) => Proof::Token(file.clone()),
             (None, None, None) => {
-                let what = "who asks? Give --token-file FILE, set GATEHOUSE_TOKEN_FILE, or give \
-                            --certificate FILE --key FILE";
+                let what = "no credential specified: use --token-file FILE, set GATEHOUSE_TOKEN_FILE, \
+                     or use --certificate FILE --key FILE";
                 return Err(WrongUsage(what).into());
             }
-            _ => return Err(WrongUsage("--certificate and --key belong together").into()),
+            _ => return Err(WrongUsage("--certificate and --key must be used together").into()),
         };
         let credentials = Credentials {
             ca: args.ca.clone(),
@@ -51,7 +51,7 @@ impl Session {
         let client = |address: &_| Client::new(Clone::clone(address), credentials.clone());
         Ok(Self {
             clients: args.registry.iter().map(client).collect(),
-            runtime: ClientRuntime::new().context("no runtime")?,
+            runtime: ClientRuntime::new().context("cannot start the async runtime")?,
             json: args.json,
         })
     }
@@ -92,8 +92,8 @@ impl Session {
 /// The warning that a registry's answers may be out of date.
 pub(super) fn stale(address: &Address, seconds: u64) -> String {
     format!(
-        "router: {address} has not reached its store for {seconds} s: what it tells may be out of \
-         date\n"
+        "router: {address} has not reached its store for {seconds} s: its responses may be \
+         stale\n"
     )
 }
 
@@ -101,9 +101,9 @@ pub(super) fn stale(address: &Address, seconds: u64) -> String {
 pub(super) fn seconds(text: &str) -> Result<u32, String> {
     let duration = parse_duration(text).map_err(|error| error.to_string())?;
     if duration.subsec_millis() != 0 || duration.is_zero() {
-        return Err("whole seconds are expected, such as 90s or 1h".to_owned());
+        return Err("expected a whole number of seconds, such as 90s or 1h".to_owned());
     }
-    u32::try_from(duration.as_secs()).map_err(|_| "is too long".to_owned())
+    u32::try_from(duration.as_secs()).map_err(|_| "the duration is too long".to_owned())
 }
 
 /// Reads the name of a tenant or an operator.

@@ -21,24 +21,24 @@ use crate::cli::OK;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TokenCommand {
-    /// Make a token: the only time that it is shown
+    /// Create a token; it is shown only once
     ///
-    /// A tenant's is made by a registry. An operator's is made on the spot, without any: its digest
-    /// goes into the file that `registry.api.operators` of router.yaml names.
+    /// A tenant token is issued by a registry. An operator token is generated locally, and its
+    /// digest is appended to the file that `registry.api.operators` in router.yaml refers to.
     Create(CreateArgs),
     /// List tenants' tokens, without their secrets
     List(ListArgs),
-    /// Make a tenant's token invalid
+    /// Revoke a tenant token
     ///
-    /// What was announced or put with it stays until its time is up, unless --withdraw takes it away
-    /// as well. An operator's is revoked by deleting its line from the operators' file; --withdraw
-    /// with its id takes away what was made with it.
+    /// Routes that were announced or added with the token remain until they expire, unless you pass
+    /// --withdraw. To revoke an operator token, delete its line from the operators file; --withdraw
+    /// with its ID removes the routes that were created with it.
     Revoke(RevokeArgs),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct CreateArgs {
-    /// For the registrars of this tenant
+    /// Create a token for this tenant's registrars
     #[arg(
         long,
         value_name = "NAME",
@@ -47,14 +47,14 @@ pub(super) struct CreateArgs {
         conflicts_with = "operator"
     )]
     tenant: Option<String>,
-    /// For an operator of this name
+    /// Create a token for the operator with this name
     #[arg(long, value_name = "NAME", value_parser = name, requires = "file")]
     operator: Option<String>,
-    /// The operators' file, which gets a line; it is made if it is not there, by root for the owner
-    /// of its folder
+    /// Operators file to append the digest to. Created if missing; when run as root, it gets the
+    /// owner of its directory
     #[arg(long, value_name = "FILE", requires = "operator")]
     file: Option<PathBuf>,
-    /// What it is for, to be seen in lists
+    /// Description, shown by `list`
     #[arg(
         long,
         value_name = "TEXT",
@@ -62,39 +62,39 @@ pub(super) struct CreateArgs {
         conflicts_with = "operator"
     )]
     note: String,
-    /// It stops being valid after this time [default: never]
+    /// Expire the token after this time [default: never]
     #[arg(long, value_name = "DURATION", value_parser = seconds, conflicts_with = "operator")]
     expires_in: Option<u32>,
-    /// It announces as this instance only, and puts no routes
+    /// Restrict the token to announcing as this instance; it cannot add routes
     #[arg(long, value_name = "NAME", value_parser = name, conflicts_with = "operator")]
     instance: Option<String>,
-    /// It is good for these names only, a part of the tenant's zones; several times
+    /// Restrict the token to these hosts within the tenant's zones; may be repeated
     #[arg(long, value_name = "PATTERN", value_parser = pattern, conflicts_with = "operator")]
     pattern: Vec<Pattern>,
-    /// Its endpoints have these addresses or ranges only; several times
+    /// Restrict the token to these endpoint addresses or CIDR ranges; may be repeated
     #[arg(long, value_name = "RANGE", value_parser = range, conflicts_with = "operator")]
     address: Vec<IpRange>,
-    /// Write the token into this file, which only its owner can read, and not to stdout
+    /// Write the token to this file, readable only by its owner, instead of stdout
     ///
-    /// A file that is there is replaced, and keeps its owner. A new one that root makes gets the
-    /// owner of its folder.
+    /// An existing file is replaced and keeps its owner. A new file created by root gets the owner
+    /// of its directory.
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct ListArgs {
-    /// Only this tenant's
+    /// List only this tenant's tokens
     #[arg(long, value_name = "NAME", value_parser = name)]
     tenant: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct RevokeArgs {
-    /// As `list` shows it
+    /// Token ID, as shown by `list`
     id: String,
-    /// Withdraw at once whatever instances announced with it last, and delete the routes that were
-    /// put with it
+    /// Also withdraw the instances that last announced with this token, and delete the routes that
+    /// were added with it
     #[arg(long)]
     withdraw: bool,
 }
@@ -123,9 +123,12 @@ pub(super) fn run(command: &TokenCommand, connection: &ConnectionArgs) -> anyhow
             let told = json!({"revoked": id, "instances": instances, "routes": routes});
             session.print(&told, || {
                 if withdraw {
-                    format!("{id} is revoked; withdrawn with it: {instances} instances, {routes} routes that were put\n")
+                    format!(
+                        "token {id} revoked; withdrew {instances} instances and deleted {routes} \
+                         added routes\n"
+                    )
                 } else {
-                    format!("{id} is revoked\n")
+                    format!("token {id} revoked\n")
                 }
             })?;
         }
@@ -137,7 +140,7 @@ fn create(args: &CreateArgs, connection: &ConnectionArgs) -> anyhow::Result<()> 
     let tenant = args
         .tenant
         .clone()
-        .ok_or(WrongUsage("whose token? Give --tenant NAME"))?;
+        .ok_or(WrongUsage("no tenant specified: use --tenant NAME"))?;
     let session = Session::open(connection)?;
     // Before there is a token that could be lost.
     let destination = destination(args.output.as_deref())?;
@@ -185,7 +188,7 @@ fn deliver(
             destination.write_all(format!("{token}\n").as_bytes())?;
             destination.finish()?;
             told["file"] = file.display().to_string().into();
-            format!("token {id} is in {}\n", file.display())
+            format!("token {id} written to {}\n", file.display())
         }
         None => {
             let text = format!("{token}\n");
@@ -212,7 +215,7 @@ fn listed(tokens: &[Token]) -> String {
         ]
     };
     table(
-        ["ID", "TENANT", "MADE", "EXPIRES", "NOTE"],
+        ["ID", "TENANT", "CREATED", "EXPIRES", "NOTE"],
         tokens.iter().map(row),
     )
 }

@@ -16,7 +16,7 @@ use crate::registrar::schedule::{LONGEST_PAUSE, pause};
 
 #[derive(Debug, Args)]
 pub(super) struct WatchArgs {
-    /// Only this tenant's
+    /// Watch only this tenant's routes
     #[arg(long, value_name = "NAME", value_parser = name)]
     tenant: Option<String>,
 }
@@ -61,14 +61,14 @@ pub(super) fn watch(args: &WatchArgs, session: &Session) -> anyhow::Result<u8> {
             };
             let error = match end {
                 End::Reader => return Ok(OK),
-                End::Stream(None) => format!("{} ended the stream", client.address()),
+                End::Stream(None) => format!("{} closed the stream", client.address()),
                 End::Stream(Some(error)) => error.to_string(),
             };
             failures += 1;
             if !connected && failures as usize >= count {
                 anyhow::bail!(error);
             }
-            output::complain(&format!("router: {error}; goes on\n"));
+            output::complain(&format!("router: {error}; reconnecting\n"));
             let rounds = failures / u32::try_from(count).unwrap_or(u32::MAX);
             // No jitter: a person watches, not a fleet. After a stream that ended there is a moment,
             // so that one that ends at once is not asked in a loop.

@@ -24,23 +24,23 @@ pub(super) enum ZoneCommand {
     List(ListArgs),
     /// Show a zone, with its version
     Get(GetArgs),
-    /// Lease names to a tenant, and the addresses that its endpoints may have
+    /// Lease host names to a tenant and set the addresses allowed for its endpoints
     ///
-    /// Refused if there is a zone of this pattern already: `extend` adds addresses to it, --replace
-    /// puts this one in its place.
+    /// Fails if a zone with this pattern already exists. Use `extend` to add addresses to it, or
+    /// --replace to replace it.
     Add(AddArgs),
-    /// Add addresses to a zone, whatever else is in it
+    /// Add addresses to a zone and keep its other settings
     Extend(ExtendArgs),
-    /// Take a zone back
+    /// Delete a zone
     ///
-    /// Routes of the tenant that no other zone allows go with it at once; --evict says that they
-    /// may. Asking again ends what was cut short.
+    /// The tenant's routes that no other zone allows are deleted with it, which requires --evict.
+    /// If the deletion is interrupted, run the command again to finish it.
     Delete(DeleteArgs),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct ListArgs {
-    /// Only this tenant's
+    /// List only this tenant's zones
     #[arg(long, value_name = "NAME", value_parser = name)]
     tenant: Option<String>,
 }
@@ -54,10 +54,10 @@ pub(super) struct GetArgs {
 /// Which zone.
 #[derive(Debug, Args)]
 struct ZoneArgs {
-    /// Whom the names are leased to
+    /// Tenant that the host names are leased to
     #[arg(value_parser = name)]
     tenant: String,
-    /// The names: one, or a star and what they end with, however many labels the star stands for
+    /// Host name or wildcard; the `*` matches any number of labels
     pattern: HostMatch,
 }
 
@@ -65,19 +65,20 @@ struct ZoneArgs {
 pub(super) struct AddArgs {
     #[command(flatten)]
     zone: ZoneArgs,
-    /// Where the tenant's endpoints are; may be repeated
+    /// Address or CIDR range allowed for the tenant's endpoints; may be repeated
     #[arg(long = "address", value_name = "RANGE", required = true, num_args = 1..)]
     addresses: Vec<IpRange>,
-    /// Let zones of other tenants overlap with this one; inside, who claims first holds
+    /// Allow zones of other tenants to overlap this one; in the overlap, the first tenant to claim
+    /// a host owns it
     #[arg(long)]
     shared: bool,
-    /// In place of the zone of this pattern, if there is one
+    /// Replace the zone with this pattern, if it exists
     #[arg(long)]
     replace: bool,
-    /// Only if the zone is still this version, as `get` tells it
+    /// Fail unless the zone still has this version, as shown by `get`
     #[arg(long, value_name = "VERSION", requires = "replace")]
     if_match: Option<String>,
-    /// Let routes go that no zone would allow any more
+    /// Delete the routes that no zone allows after this change
     #[arg(long, requires = "replace")]
     evict: bool,
 }
@@ -86,7 +87,7 @@ pub(super) struct AddArgs {
 pub(super) struct ExtendArgs {
     #[command(flatten)]
     zone: ZoneArgs,
-    /// Where endpoints may be as well; may be repeated
+    /// Additional address or CIDR range allowed for endpoints; may be repeated
     #[arg(long = "address", value_name = "RANGE", required = true, num_args = 1..)]
     addresses: Vec<IpRange>,
 }
@@ -95,10 +96,10 @@ pub(super) struct ExtendArgs {
 pub(super) struct DeleteArgs {
     #[command(flatten)]
     zone: ZoneArgs,
-    /// Only if the zone is still this version, as `get` tells it
+    /// Fail unless the zone still has this version, as shown by `get`
     #[arg(long, value_name = "VERSION")]
     if_match: Option<String>,
-    /// Let routes go that no zone would allow any more
+    /// Delete the routes that no zone allows after this change
     #[arg(long)]
     evict: bool,
 }
@@ -142,7 +143,7 @@ pub(super) fn run(command: &ZoneCommand, connection: &ConnectionArgs) -> anyhow:
             let deleted = json!({"tenant": tenant, "deleted": pattern, "evicted": evicted});
             session.print(&deleted, || {
                 let routes = routes(evicted);
-                format!("{pattern} is taken back from {tenant}{routes}\n")
+                format!("zone {pattern} of tenant {tenant} deleted{routes}\n")
             })?;
         }
     }
@@ -209,16 +210,12 @@ fn print_added(zone: &ZoneArgs, added: &Added, session: &Session) -> anyhow::Res
     let (tenant, pattern) = zone.named();
     match added {
         Added::Already(zone) => session.print(zone, || {
-            format!("{pattern} is leased to {tenant} like that already\n")
+            format!("zone {pattern} of tenant {tenant} unchanged\n")
         }),
         Added::Put(put) => session.print(&put.value, || {
-            let done = if put.created {
-                "leased to"
-            } else {
-                "replaced for"
-            };
+            let done = if put.created { "added" } else { "replaced" };
             let routes = routes(put.value.evicted);
-            format!("{pattern} is {done} {tenant}{routes}\n")
+            format!("zone {pattern} of tenant {tenant} {done}{routes}\n")
         }),
     }
 }
@@ -258,8 +255,8 @@ fn is(error: &ClientError, status: StatusCode) -> bool {
 fn routes(evicted: usize) -> String {
     match evicted {
         0 => String::new(),
-        1 => "; 1 route went with it".to_owned(),
-        more => format!("; {more} routes went with it"),
+        1 => "; 1 route evicted".to_owned(),
+        more => format!("; {more} routes evicted"),
     }
 }
 

@@ -130,33 +130,35 @@ pub(super) fn render(page: &mut Page, control: &ControlMetrics) {
     page.family(
         "router_reloads_total",
         Kind::Counter,
-        "Configuration loads, the first included, by outcome; failed: all or some files were refused.",
+        "Configuration loads, including the first, by outcome; failed means that some or all \
+         files were rejected.",
     );
     page.sample(&[("outcome", "ok")], load(&control.reloads_ok));
     page.sample(&[("outcome", "failed")], load(&control.reloads_failed));
     page.gauge(
         "router_last_reload_failed",
-        "1 while the files on disk are not what is in force because some or all were refused.",
+        "1 while the active configuration differs from the files on disk because some or all \
+         were rejected.",
         load(&control.last_failed),
     );
     page.gauge(
         "router_files_refused",
-        "Pairs of certificates and route files that are not in force as they are: see /config.",
+        "Certificate pairs and route files whose current version was rejected; see /config.",
         load(&control.files_refused),
     );
     page.gauge(
         "router_routes_without_certificate",
-        "Host rules in force that no certificate covers: see /readyz.",
+        "Active host rules that no certificate covers; see /readyz.",
         load(&control.routes_uncovered),
     );
     page.gauge(
         "router_last_reload_success_timestamp_seconds",
-        "When a configuration was last loaded, in Unix seconds.",
+        "Time of the last successful configuration load, in Unix seconds.",
         load(&control.last_success),
     );
     page.gauge(
         "router_snapshot_generation",
-        "Generation of the configuration in force.",
+        "Generation of the active configuration.",
         load(&control.generation),
     );
     page.gauge(
@@ -164,56 +166,57 @@ pub(super) fn render(page: &mut Page, control: &ControlMetrics) {
         "Replaced generations of the configuration that are still in memory.",
         load(&control.snapshots_retained),
     );
-    page.gauge(
-        "router_routes",
-        "Host rules in force.",
-        load(&control.routes),
-    );
+    page.gauge("router_routes", "Active host rules.", load(&control.routes));
     page.gauge(
         "router_upstreams",
-        "Upstreams in force, and those of routes of the registry that are left out.",
+        "Active upstreams, plus those of skipped registry routes.",
         load(&control.upstreams),
     );
     page.gauge(
         "router_certificates",
-        "Server certificates in force.",
+        "Active server certificates.",
         load(&control.certificates),
     );
     page.gauge(
         "router_endpoints_unhealthy",
-        "Endpoints that fail this router's checks and are passed over.",
+        "Endpoints that fail this router's health checks and are skipped.",
         load(&control.endpoints_unhealthy),
     );
     page.gauge(
         "router_ticket_epoch",
-        "Epoch of the shared secrets that encrypts session tickets; 0 while there is none.",
+        "Epoch of the shared secret that encrypts session tickets; 0 if there is none.",
         load(&control.ticket_epoch),
     );
     page.gauge(
         "router_registry_routes",
-        "Host rules in force that the registry announces.",
+        "Active host rules from the registry.",
         load(&control.registry_routes),
     );
     page.gauge(
+        "router_registry_routes_skipped",
+        "Registry routes that are skipped; see /config.",
+        load(&control.registry_left_out),
+    );
+    page.gauge(
         "router_registry_left_out",
-        "Routes that the registry announces and that are not in force: see /config.",
+        "Deprecated name of router_registry_routes_skipped.",
         load(&control.registry_left_out),
     );
     page.counter(
         "router_registry_batches_total",
-        "Batches of changes that were taken from the registry.",
+        "Batches of changes received from the registry.",
         load(&control.registry_batches),
     );
     page.counter(
         "router_registry_changes_total",
-        "Routes of the registry that came, changed or went.",
+        "Registry routes added, changed or removed.",
         load(&control.registry_changes),
     );
     let expiry = load(&control.soonest_expiry);
     if expiry != 0 {
         page.gauge(
             "router_certificate_soonest_expiry_timestamp_seconds",
-            "When the first of the server certificates expires, in Unix seconds.",
+            "Earliest expiry time of the server certificates, in Unix seconds.",
             expiry,
         );
     }

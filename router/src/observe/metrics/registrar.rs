@@ -78,9 +78,7 @@ impl RegistrarMetrics {
         let missing = count(|route| route.healthy == Some(true) && !route.announced);
         let of = numbers.routes.len();
         (of == 0 || unknown + missing > 0).then(|| {
-            format!(
-                "of {of} routes, {unknown} not checked yet, {missing} healthy and not announced"
-            )
+            format!("{of} routes: {unknown} not checked yet, {missing} healthy but not announced")
         })
     }
 
@@ -92,12 +90,12 @@ impl RegistrarMetrics {
         let flags: [Flag; 2] = [
             (
                 "gatehouse_registrar_route_healthy",
-                "1 if the route's checks say that its endpoint is healthy.",
+                "1 if the route's endpoint passes its health checks.",
                 |route| route.healthy == Some(true),
             ),
             (
                 "gatehouse_registrar_route_announced",
-                "1 if the route stands in the registry, as far as is known.",
+                "1 if the route is in the registry, as far as the registrar knows.",
                 |route| route.announced,
             ),
         ];
@@ -120,27 +118,29 @@ impl RegistrarMetrics {
         page.family(
             "gatehouse_registrar_routes_refused",
             Kind::Gauge,
-            "Routes that the registry does not take, by its reason.",
+            "Routes rejected by the registry, by reason.",
         );
         for (reason, count) in refused {
             page.sample(&[("reason", reason)], count);
         }
         page.gauge(
             "gatehouse_registrar_last_accepted_seconds",
-            "Seconds since a registry has accepted an announcement or a withdrawal; since the start if none has.",
+            "Seconds since a registry last accepted an announcement or withdrawal, or since \
+             startup if none has.",
             now.saturating_duration_since(numbers.accepted).as_secs(),
         );
         page.family(
             "gatehouse_registrar_calls_total",
             Kind::Counter,
-            "Calls of registries: accepted, refused (what is announced), unwelcome (the caller), busy, failed.",
+            "Registry requests, by outcome: accepted, refused (announcement rejected), unwelcome \
+             (caller rejected), busy, failed.",
         );
         for ((registry, outcome), count) in &numbers.calls {
             page.sample(&[("registry", registry), ("outcome", outcome)], *count);
         }
         page.gauge(
             "gatehouse_registrar_configuration_refused",
-            "1 if the files that are there now were refused and earlier ones are in force.",
+            "1 if the files on disk were rejected and the last good configuration is active.",
             numbers.configuration_refused.into(),
         );
         page.finish()

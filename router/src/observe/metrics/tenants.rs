@@ -20,7 +20,7 @@ pub(super) fn render(page: &mut Page, tenants: Option<&Tenants>) {
     page.family(
         "router_tenant_upstream_connections_open",
         Kind::Gauge,
-        "Upstream connections open now, in use or pooled, by tenant.",
+        "Open upstream connections, active or pooled, by tenant.",
     );
     for tenant in tenants.iter().filter(|it| it.sockets() > 0) {
         page.sample(&[("tenant", tenant.name())], tenant.sockets() as u64);

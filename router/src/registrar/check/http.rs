@@ -25,7 +25,9 @@ use crate::upstream::health::{HEAD_BYTES, answer};
 pub(super) async fn get(url: &str, within: Duration) -> Result<(), CheckError> {
     let odd = |reason: &str| CheckError::Http(format!("{url}: {reason}"));
     let without_fragment = url.split('#').next().unwrap_or(url);
-    let uri: Uri = without_fragment.parse().map_err(|_| odd("is no URL"))?;
+    let uri: Uri = without_fragment
+        .parse()
+        .map_err(|_| odd("is not a valid URL"))?;
     let authority = uri.authority().ok_or_else(|| odd("has no host"))?;
     let host = authority.host();
     let host = host
@@ -53,7 +55,7 @@ pub(super) async fn get(url: &str, within: Duration) -> Result<(), CheckError> {
         let stream = TlsConnector::from(tls.http1)
             .connect(tls.server_name, tcp)
             .await
-            .map_err(|error| odd(&format!("no TLS: {error}")))?;
+            .map_err(|error| odd(&format!("TLS failed: {error}")))?;
         ask(stream, request).await
     } else {
         ask(tcp, request).await

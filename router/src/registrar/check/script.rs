@@ -48,7 +48,7 @@ pub(super) async fn run(command: &[String]) -> Result<(), CheckError> {
     }
     let status = group.0.wait().await.map_err(CheckError::Start)?;
     let said = String::from_utf8_lossy(&said);
-    tracing::debug!(program, %status, output = said.trim_end(), "script ended");
+    tracing::debug!(program, %status, output = said.trim_end(), "script exited");
     if status.success() {
         Ok(())
     } else {
@@ -112,7 +112,7 @@ impl Group {
             return;
         };
         if let Err(error) = killpg(leader, Signal::SIGKILL) {
-            tracing::debug!(%error, %leader, "a script's processes cannot be killed");
+            tracing::debug!(%error, %leader, "cannot kill the processes of a check script");
         }
     }
 

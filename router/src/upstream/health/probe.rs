@@ -21,22 +21,22 @@ pub(crate) const HEAD_BYTES: usize = 32 << 10;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProbeError {
     /// There was no connection.
-    #[error("no connection: {0}")]
+    #[error("cannot connect: {0}")]
     Connect(#[from] ConnectError),
     /// No answer in time.
-    #[error("no answer in time")]
+    #[error("timed out waiting for a response")]
     Timeout,
     /// The path of the check is none.
-    #[error("no request can be made of the check's path: {0}")]
+    #[error("invalid health check path: {0}")]
     Request(#[from] http::Error),
     /// The connection broke, or what came is not HTTP.
-    #[error("no answer: {0}")]
+    #[error("no response: {0}")]
     Http(#[from] hyper::Error),
     /// A mistake of ours.
-    #[error("the check broke off")]
+    #[error("the check was aborted")]
     BrokeOff,
     /// An answer that says no.
-    #[error("answered with {0}")]
+    #[error("responded with {0}")]
     Status(StatusCode),
 }
 

@@ -121,7 +121,7 @@ impl Pools {
                 endpoint = %state.endpoint.address,
                 %error,
                 rest_ms = rest.as_millis() as u64,
-                "endpoint cannot be connected to and is passed over"
+                "endpoint ejected: cannot connect"
             );
         }
     }
@@ -133,7 +133,7 @@ impl Pools {
             tracing::warn!(
                 endpoint = %state.endpoint.address,
                 rest_ms = rest.as_millis() as u64,
-                "endpoint's host acknowledges nothing and is passed over"
+                "endpoint ejected: its host does not acknowledge packets"
             );
         }
         state.http2.close();
