@@ -116,14 +116,14 @@ fn an_alias_bomb_is_refused_in_no_time() {
 
 #[test]
 fn more_than_one_document() {
-    refused("a: 1\n---\nb: 2\n", 2, 1, "more than one document");
+    refused("a: 1\n---\nb: 2\n", 2, 1, "more than one YAML document");
     assert!(faults("---\na: 1\n...\n").is_empty());
 }
 
 #[test]
 fn nothing_at_all() {
     for text in ["", "\n", "# only a comment\n", "---\n", "~"] {
-        refused(text, 1, 1, "holds no settings");
+        refused(text, 1, 1, "contains no settings");
     }
 }
 
@@ -146,7 +146,7 @@ fn depth_is_bounded() {
 #[test]
 fn length_is_bounded() {
     let text = format!("a: {}", "x".repeat(MAX_BYTES));
-    refused(&text, 1, 1, "at most 1048576");
+    refused(&text, 1, 1, "the limit is 1048576");
     let error = text_of(text.as_bytes(), Path::new("f.yaml")).unwrap_err();
     assert!(
         error
@@ -276,7 +276,7 @@ fn characters_that_look_like_others_are_named() {
     }
     let curly =
         "tenant: acme\nupstreams: {}\nroutes: [{host: \u{201C}*.a.org\u{201D}, upstream: w}]\n";
-    assert!(told(curly).contains("quotation mark (U+201C) stands in column 17"));
+    assert!(told(curly).contains("column 17 contains a typographic quotation mark (U+201C)"));
     let dash = "tenant: acme\nupstreams: {}\nroutes:\n  \u{2013} host: a.org\n    upstream: w\n";
     assert!(told(dash).contains("dash (U+2013)"), "{}", told(dash));
     // In a comment it is nobody's fault.

@@ -149,7 +149,7 @@ fn api() {
     refused(
         API,
         ("    key: registry.key\n", ""),
-        "3:5: registry.api: missing field `key`; PEM file of its private key",
+        "3:5: registry.api: missing field `key`; PEM file of the certificate's private key",
     );
     refused(
         API,
@@ -175,7 +175,7 @@ fn api() {
     refused(
         API,
         (last, "operators: o\n    client_crl: t.crl"),
-        "api.client_crl: revokes nothing without `client_ca`; name the authorities",
+        "api.client_crl: has no effect without `client_ca`; set `client_ca` to the CAs",
     );
     let revoking = API.replace(last, "client_ca: t\n    client_crl: t.crl");
     let revoking = parse(&revoking).unwrap().registry.unwrap().api.unwrap();
@@ -184,7 +184,7 @@ fn api() {
     refused(
         &nobody,
         ("registry:", "registry:"),
-        "registry.api: lets no operator in; give `client_ca`, `operators` or both",
+        "registry.api: has no way to authenticate an operator; set `client_ca`, `operators` or both",
     );
     // Another router of the cluster may have issued tokens.
     assert!(parse(&format!("{ETCD}{}", &nobody["registry:\n".len()..])).is_ok());
@@ -227,7 +227,7 @@ fn store() {
     refused(
         ETCD,
         ("10.0.0.2", "10.0.0.1"),
-        "store.etcd.endpoints[1]: this endpoint stands twice",
+        "store.etcd.endpoints[1]: this endpoint is listed twice",
     );
     refused(
         ETCD,
@@ -244,7 +244,7 @@ fn store() {
         "/a b/",
     ] {
         let to = format!("key: k\n      prefix: \"{wrong}\"");
-        refused(ETCD, ("key: etcd.key", &to), "is not a prefix of keys");
+        refused(ETCD, ("key: etcd.key", &to), "is not a valid key prefix");
     }
     refused(
         ETCD,

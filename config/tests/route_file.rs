@@ -140,16 +140,13 @@ fn refusals_within_one_file() {
     );
     refused(
         &twice,
-        "6:12: routes[1].host: a.example stands twice; first in line 5",
+        "6:12: routes[1].host: a.example is listed twice; first in line 5",
     );
     let flow =
         routes("  [{host: a.example, upstream: workers}, {host: a.example, upstream: workers}]\n");
-    refused(&flow, "stands twice");
+    refused(&flow, "is listed twice");
     let shared = routes("  - {host: a.example, upstream: workers, shared: true}\n");
-    refused(
-        &shared,
-        "routes[0].shared: an exact name has nothing beneath it",
-    );
+    refused(&shared, "routes[0].shared: only a wildcard can be shared");
 
     let upstream =
         |upstream: &str| format!("tenant: acme\nupstreams: {{{upstream}}}\nroutes: []\n");
@@ -160,7 +157,7 @@ fn refusals_within_one_file() {
     refused(&upstream("a: {}"), "upstreams.a: missing field `endpoints`");
     refused(
         &upstream("a: {endpoints: [\"10.0.0.1:80\", \"10.0.0.1:80\"]}"),
-        "upstreams.a.endpoints[1]: this endpoint stands twice",
+        "upstreams.a.endpoints[1]: this endpoint is listed twice",
     );
     refused(
         &upstream("A_b: {endpoints: [\"10.0.0.1:80\"]}"),
@@ -176,13 +173,13 @@ fn refusals_within_one_file() {
     );
     refused(
         &upstream("a: {endpoints: [\"10.0.0.1:80\"], tls: {server_name: a, verify: none}}"),
-        "unknown value `none`; known here: `insecure-accept-any-certificate`",
+        "unknown value `none`; expected one of: `insecure-accept-any-certificate`",
     );
     refused(
         &upstream(
             "a: {endpoints: [\"10.0.0.1:80\"], tls: {server_name: a, ca: c, verify: insecure-accept-any-certificate}}",
         ),
-        "contradicts `ca`",
+        "conflicts with `ca`",
     );
     for wrong in ["Acme", "a_b", "-a", "a-", "a.b", "''", "7", "a/b"] {
         refused(
@@ -206,7 +203,7 @@ fn one_name_with_two_owners_names_both_places() {
     let errors = check(&[("a.yaml", a.clone()), ("b.yaml", b)]).unwrap_err();
     assert_eq!(
         errors.to_string(),
-        "b.yaml:6:12: routes[1].host: www.example.org is already owned by tenant acme (a.yaml:5); this is tenant globex"
+        "b.yaml:6:12: routes[1].host: www.example.org is already owned by tenant acme (a.yaml:5); this file belongs to tenant globex"
     );
     // Also when both files are one tenant's: which of the two would count?
     assert!(check(&[("a.yaml", a.clone()), ("c.yaml", a)]).is_err());

@@ -115,16 +115,16 @@ surprise: true
 ";
     let errors = parse(text).unwrap_err();
     let expected = "\
-/etc/gatehouse/router.yaml:1:1: missing field `routes`; route files: paths, or folders whose *.yaml and *.yml are all read
+/etc/gatehouse/router.yaml:1:1: missing field `routes`; route files, or directories from which every *.yaml and *.yml file is read
 /etc/gatehouse/router.yaml:2:3: http: unknown field `adresses`; did you mean `addresses`?
 /etc/gatehouse/router.yaml:3:13: http.redirect: expected one of the numbers 301, 308, found the number `302`
 /etc/gatehouse/router.yaml:7:7: https.addresses[1]: `10.0.0.1` is not an address with a port; add the port: `10.0.0.1:443`, or \"[fd00::1]:443\" for IPv6
 /etc/gatehouse/router.yaml:8:16: https.minimum_tls: expected one of `1.2`, `1.3`, found the number `1.3`; put quotes around it: \"1.3\"
-/etc/gatehouse/router.yaml:9:10: https.http2: expected `true` or `false`, found the text `yes`; write `true`, without quotes
-/etc/gatehouse/router.yaml:10:15: certificates: missing field `directory`; folder that holds NAME.crt (chain) and NAME.key (private key) pairs, or a folder for each as certbot, acme.sh and Kubernetes write them
+/etc/gatehouse/router.yaml:9:10: https.http2: expected `true` or `false`, found the string `yes`; write `true`, without quotes
+/etc/gatehouse/router.yaml:10:15: certificates: missing field `directory`; directory of NAME.crt (chain) and NAME.key (private key) pairs, or with one subdirectory per certificate as written by certbot, acme.sh and Kubernetes
 /etc/gatehouse/router.yaml:11:21: timeouts.connect: a duration needs a unit, found the number 3; write `3s` or `3ms`
 /etc/gatehouse/router.yaml:12:23: limits.head_fields: must be from 1 to 256, found 257
-/etc/gatehouse/router.yaml:13:1: unknown field `surprise`; known here: `http`, `https`, `certificates`, `routes`, `trusted_proxies`, `proxy_protocol`, `workers`, `admin`, `readiness`, `timeouts`, `limits`, `upgrades`, `access_log`, `registry`, `state`";
+/etc/gatehouse/router.yaml:13:1: unknown field `surprise`; expected one of: `http`, `https`, `certificates`, `routes`, `trusted_proxies`, `proxy_protocol`, `workers`, `admin`, `readiness`, `timeouts`, `limits`, `upgrades`, `access_log`, `registry`, `state`";
     assert_eq!(errors.to_string(), expected);
 }
 
@@ -284,7 +284,7 @@ fn timeouts() {
         "timeouts.connect",
         "not a duration",
     );
-    let closed = "the ingress closes an unused connection after 75s";
+    let closed = "the ingress controller closes idle connections after 75s";
     refused_as(
         "timeouts: {upstream_idle: 75s}",
         1,
@@ -309,6 +309,18 @@ fn timeouts() {
             .to_string()
             .contains("must be from 1ms to 5m, or 0 for none")
     );
+}
+
+#[test]
+fn ejection_is_also_read_by_its_older_name() {
+    for (fields, seconds) in [
+        ("ejection: 7s", 7),
+        ("endpoint_rest: 8s", 8),
+        ("endpoint_rest: 8s, ejection: 7s", 7),
+    ] {
+        let timeouts = with(&format!("timeouts: {{{fields}}}")).unwrap().timeouts;
+        assert_eq!(timeouts.endpoint_rest.as_secs(), seconds, "{fields}");
+    }
 }
 
 #[test]
@@ -376,14 +388,14 @@ fn limits() {
 fn upgrades() {
     for wrong in ["h2c", "H2C", "h2", "HTTP/2.0"] {
         let error = refused(&format!("upgrades: [{wrong}]"));
-        assert!(error.message.contains("is refused"), "{error}");
+        assert!(error.message.contains("is not allowed"), "{error}");
     }
     refused_as(
         "upgrades: [websocket, WebSocket]",
         1,
         23,
         "upgrades[1]",
-        "stands twice",
+        "is listed twice",
     );
     refused_as(
         "upgrades: [\"a b\"]",
@@ -407,18 +419,19 @@ fn certificates_and_routes() {
     let error = |text: &str| parse(text).unwrap_err().to_string();
     let ending = error("certificates: {directory: c, default: a.crt}\nroutes: [r]\n");
     assert!(
-        ending.contains("1:39: certificates.default: `a.crt` has an ending; write `a`"),
+        ending.contains("1:39: certificates.default: `a.crt` includes a file extension; write `a`"),
         "{ending}"
     );
     assert!(
         error("certificates: {directory: c, default: a/b}\nroutes: [r]\n")
-            .contains("name of a pair")
+            .contains("not a certificate name")
     );
     let none = error("certificates: {directory: c}\nroutes: []\n");
-    let says = "2:9: routes: needs at least 1 item, found 0; only a `registry` has other routes";
+    let says = "2:9: routes: needs at least 1 item, found 0; `routes` may be empty only if `registry` is set";
     assert!(none.contains(says), "{none}");
     assert!(
-        error("certificates: {directory: c}\nroutes: [r, r]\n").contains("this path stands twice")
+        error("certificates: {directory: c}\nroutes: [r, r]\n")
+            .contains("this path is listed twice")
     );
     assert!(error("certificates: {directory: c}\nroutes: r\n").contains("expected a list"));
     assert!(
@@ -432,7 +445,7 @@ fn certificates_and_routes() {
 fn trusted_proxies() {
     let router = with("trusted_proxies: [10.0.0.0/8, \"::1\"]").unwrap();
     assert!(router.trusted_proxies[0].contains("::ffff:10.1.2.3".parse().unwrap()));
-    let bits = "write `10.0.0.0/8`, or `10.0.0.1` for the one address";
+    let bits = "write `10.0.0.0/8`, or `10.0.0.1` for a single address";
     refused_as(
         "trusted_proxies: [10.0.0.1/8]",
         1,

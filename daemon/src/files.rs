@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(read_bounded(&file, 100).unwrap().len(), 100);
         for limit in [99, 10, 0] {
             let errors = read_bounded(&file, limit).unwrap_err().to_string();
-            let says = format!("is longer than {limit} bytes");
+            let says = format!("is larger than {limit} bytes");
             assert!(errors.contains(&says), "{errors}");
         }
     }

@@ -295,7 +295,7 @@ mod tests {
         let mut written = Vec::new();
         write_lines(&queue, &mut written);
         let written = String::from_utf8(written).unwrap();
-        assert_eq!(written, "four\n(2 lines were dropped before)\n");
+        assert_eq!(written, "four\n(2 earlier lines were dropped)\n");
     }
 
     #[test]

@@ -325,7 +325,7 @@ impl Mapping for ReadNetworks {
         );
         let services = f.defaulted(
             "services",
-            "Services.",
+            "The Service CIDR.",
             placed(ip_range()),
             json!("10.96.0.0/16"),
         );

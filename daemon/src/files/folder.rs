@@ -160,8 +160,8 @@ mod tests {
         let told: Vec<String> = found.ignored.iter().map(ToString::to_string).collect();
         let ignored = names(found.ignored.into_iter().map(|it| it.path));
         assert_eq!(ignored, ["e.yaml.txt", "f.json", "g.yml", "k", "more"]);
-        assert!(told[2].ends_with("g.yaml is read in its place"), "{told:?}");
-        assert!(told[4].contains("not looked into"), "{told:?}");
+        assert!(told[2].ends_with("g.yaml is read instead"), "{told:?}");
+        assert!(told[4].contains("subdirectories are not read"), "{told:?}");
     }
 
     #[test]
