@@ -29,15 +29,16 @@ const DROPPED: u8 = 3;
 const UNPROVEN: u8 = 3;
 
 const ABOUT: &str = "\
-Isolates a node of a tenant's cluster: its isolated ports answer to the cluster's own nodes and to \
-the routers, and to nobody else.
+A firewall for the nodes of a tenant's cluster. Only the cluster's own nodes and the routers can \
+reach a node's isolated ports:
 
     master  2379 2380 8443 10251 10252 10257 10259
     worker  10250 10256 31380 31390        (a single node has both)
-    and UDP 8472 where flannel is the network; TCP, UDP and SCTP, IPv4 and IPv6
+    and UDP 8472 if the pod network is flannel; TCP, UDP and SCTP, IPv4 and IPv6
 
-nftables is the authority; BPF drops the same packets earlier and cheaper. Nothing but these ports \
-is touched, SSH above all. Stopping or killing the daemon opens nothing: `teardown` alone does.
+nftables enforces the policy; BPF drops the same packets earlier and at lower cost. Other ports, \
+including SSH, are not affected. Stopping or killing the daemon leaves the rules in place: only \
+`teardown` removes them.
 
     # /etc/nodeguard/nodeguard.yaml
     cluster: acme-7
@@ -46,7 +47,7 @@ is touched, SSH above all. Stopping or killing the daemon opens nothing: `teardo
     addresses: [10.0.7.21]
     pods: {ranges: [10.244.0.0/16]}
 
-    # /etc/nodeguard/peers.d/cluster.yaml; every *.yaml in there counts
+    # /etc/nodeguard/peers.d/cluster.yaml; every *.yaml in the directory is read
     cluster: acme-7
     nodes:
       - {name: master-1, role: master, addresses: [10.0.7.11]}
@@ -57,26 +58,28 @@ is touched, SSH above all. Stopping or killing the daemon opens nothing: `teardo
 const EXAMPLES: &str = "\
 Examples:
   nodeguard check
-      Everything that is wrong with any file, and what a safeguard would object to.
+      Validate all configuration files and run the lockout safeguards.
   nodeguard explain 198.51.100.7 10.0.7.21 10250
-      What becomes of such a packet on this node, and why.
+      Show whether this node would pass or drop such a packet, and why.
   nodeguard status --json
-      Whether everything is enforced, what is missing and why, what was dropped.
+      Show health, problems and drop counters.
   nodeguard verify
-      Who gets in from here, port by port. On a router or a stranger's machine: --config COPY.
+      Probe every isolated port from here. On a router or an untrusted host, add --config COPY.
   nodeguard reload --force
-      Follow the files although most peers have gone from them.
+      Apply the files even if most peers were removed from them.
 
-Exit codes: 0 well, 1 refused, failed, or isolated ports are open, 2 wrong usage, 3 isolated ports \
-are shut but something is missing (status), the packet is dropped (explain --exit-code), or a node \
-could not be reached (verify).";
+Exit codes:
+  0  Success
+  1  Configuration rejected, command failed, or isolated ports are open
+  2  Invalid usage
+  3  Degraded (status), packet dropped (explain --exit-code), or node unreachable (verify)";
 
 /// The command line.
 #[derive(Debug, Parser)]
 #[command(
     name = "nodeguard",
     version,
-    about = "Tenant isolation on a node: shuts its isolated ports to strangers"
+    about = "Node firewall for tenant isolation: blocks untrusted sources from isolated ports"
 )]
 #[command(long_about = ABOUT, after_help = EXAMPLES, max_term_width = 100)]
 struct Cli {
@@ -86,45 +89,46 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Enforce, follow the files, mend what others break
+    /// Run the daemon: enforce the policy, watch the files and repair external changes
     ///
-    /// Reloads when a file changes and on SIGHUP; what is refused changes nothing and is logged
-    /// with the reason. Ends on SIGTERM and SIGINT, and leaves everything enforced as it is.
+    /// Reloads when a file changes and on SIGHUP. A rejected configuration is logged with the reason
+    /// and changes nothing. Exits on SIGTERM and SIGINT, leaving the rules in place.
     Run(run::RunArgs),
-    /// Enforce the last good policy and end: for the boot, before there is a network
+    /// Apply the last good policy and exit; runs at boot, before the network is up
     ///
-    /// Without one, everything isolated is shut but to the node itself.
+    /// If there is no saved policy, all isolated ports are blocked, except for the node itself.
     Boot(boot::BootArgs),
-    /// Tell everything that is wrong with the files
+    /// Validate the configuration files
     ///
-    /// Reads what `run` would read and changes nothing. Ends with 1 if `run` would refuse it.
+    /// Reads the same files as `run`, reports every error and changes nothing. Exits with 1 if `run`
+    /// would reject them.
     Check(check::CheckArgs),
-    /// Write down the ruleset that the files ask for
+    /// Print the nftables ruleset for the configuration
     Render(render::RenderArgs),
-    /// Tell whether everything is enforced, and what was dropped
+    /// Show whether the policy is enforced, and the drop counters
     ///
-    /// Asks the daemon, or the kernel where none answers.
+    /// Queries the daemon, or the kernel if the daemon is not running.
     Status(status::StatusArgs),
-    /// Tell what becomes of a packet on this node, and why
+    /// Show whether this node would pass or drop a packet, and why
     ///
-    /// Calls the function that both planes are tested against.
+    /// Uses the reference implementation that the nftables and BPF planes are tested against.
     Explain(explain::ExplainArgs),
-    /// Try whether isolated ports answer here as the policy says
+    /// Probe the isolated ports from this machine and compare the result with the policy
     ///
-    /// From a node, a router, or any other machine with a copy of a node's files: every isolated TCP port of every node is
-    /// connected to once. Ends with 1 if somebody gets in who is to be kept out, or the other way round, and with 3 if a node
-    /// answers to nothing at all.
+    /// Run it on a node, a router or any other machine that has a copy of a node's files. It connects
+    /// once to every isolated TCP port of every node. Exits with 1 if a port that should be blocked
+    /// is reachable or the reverse, and with 3 if a node does not respond at all.
     Verify(verify::VerifyArgs),
-    /// Tell the daemon to read its files now
+    /// Make the daemon reload its configuration now
     Reload(reload::ReloadArgs),
-    /// Remove all enforcement from this node
+    /// Remove all rules and BPF programs from this node
     ///
-    /// The only way to open the ports again. The daemon must be stopped first. What was stored stays:
-    /// the boot unit will enforce it again.
+    /// This is the only way to reopen the isolated ports. Stop the daemon first. The saved policy is
+    /// kept, so the boot unit enforces it again at the next boot.
     Teardown(teardown::TeardownArgs),
-    /// Write a script that completes commands and options in a shell
+    /// Print a shell completion script
     Completions(CompletionsArgs),
-    /// Write man pages into a folder
+    /// Write man pages to a directory
     #[command(hide = true)]
     ManPages(ManPagesArgs),
 }
@@ -132,7 +136,7 @@ enum Command {
 /// Which configuration.
 #[derive(Debug, Args)]
 struct ConfigArgs {
-    /// The configuration; relative paths in it start at its folder
+    /// Configuration file; relative paths in it are resolved against its directory
     #[arg(
         long,
         short,
@@ -171,9 +175,9 @@ pub fn main() -> ExitCode {
 struct DaemonArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// The daemon's runtime folder, where the configuration cannot say [default: as the
-    /// configuration says, else /run/nodeguard]
-    #[arg(long, value_name = "FOLDER")]
+    /// The daemon's runtime directory, for use when the configuration is unreadable [default: the
+    /// configuration's `runtime`, or /run/nodeguard]
+    #[arg(long, value_name = "DIR")]
     runtime: Option<PathBuf>,
 }
 
@@ -208,6 +212,19 @@ mod tests {
             let error = Cli::try_parse_from(line).unwrap_err();
             assert_eq!(error.exit_code(), 2, "{line:?}");
         }
+    }
+
+    #[test]
+    fn flags_are_also_accepted_by_their_older_names() {
+        let parsed = |line: &str| format!("{:?}", Cli::try_parse_from(line.split(' ')).unwrap());
+        assert_eq!(
+            parsed("nodeguard verify --awake 80"),
+            parsed("nodeguard verify --liveness-port 80")
+        );
+        assert_eq!(
+            parsed("nodeguard explain ::1 ::2 80 --by-another-device"),
+            parsed("nodeguard explain ::1 ::2 80 --reverse-path-fails")
+        );
     }
 
     #[test]

@@ -97,9 +97,9 @@ pub fn explain(policy: &Policy, own: &BTreeSet<IpAddr>, question: Question) -> E
 fn stage_name(stage: Stage) -> &'static str {
     match stage {
         Stage::Arrival => "on arrival",
-        Stage::Delivery => "for this node",
-        Stage::ChangedDelivery => "for this node, turned here by a Service",
-        Stage::Forwarding | Stage::ChangedForwarding => "passed on to another",
+        Stage::Delivery => "local delivery",
+        Stage::ChangedDelivery => "local delivery, redirected by a Service",
+        Stage::Forwarding | Stage::ChangedForwarding => "forwarding",
     }
 }
 
@@ -143,7 +143,7 @@ impl Explanation {
             let step = &self.by_service;
             let _ = writeln!(
                 out,
-                "  if a Service had turned it here: {}",
+                "  if redirected by a Service: {}",
                 because(&step.verdict)
             );
         }
@@ -155,35 +155,35 @@ impl Explanation {
 #[must_use]
 pub fn because(verdict: &Verdict) -> String {
     match verdict {
-        Verdict::Pass(Pass::Loopback) => "passes: the node talks to itself".to_owned(),
-        Verdict::Pass(Pass::NotIsolated) => "passes: the port is isolated nowhere".to_owned(),
+        Verdict::Pass(Pass::Loopback) => "pass: traffic from the node to itself".to_owned(),
+        Verdict::Pass(Pass::NotIsolated) => "pass: the port is not isolated on any node".to_owned(),
         Verdict::Pass(Pass::NotIsolatedThere) => {
-            "passes: no node of this cluster has an isolated port there".to_owned()
+            "pass: the destination is not an isolated port of a node in this cluster".to_owned()
         }
         Verdict::Pass(Pass::Answer) => {
-            "passes: it answers a connection that was opened from here".to_owned()
+            "pass: reply on a connection that this node opened".to_owned()
         }
-        Verdict::Pass(Pass::Node(name)) => format!("passes: {name} is a node of the cluster"),
-        Verdict::Pass(Pass::Router(name)) => format!("passes: {name} is a router"),
+        Verdict::Pass(Pass::Node(name)) => format!("pass: {name} is a node of the cluster"),
+        Verdict::Pass(Pass::Router(name)) => format!("pass: {name} is a router"),
         Verdict::Pass(Pass::AllowedPod(range)) => {
-            format!("passes: a pod of {range}, and pods may reach this port")
+            format!("pass: the source is a pod in {range}, and pods may reach this port")
         }
         Verdict::Drop(Reason::Stranger) => {
-            "drops: the source is neither a node of the cluster nor a router".to_owned()
+            "drop: the source is neither a node of the cluster nor a router".to_owned()
         }
         Verdict::Drop(Reason::Pod) => {
-            "drops: the source is a pod, and `pods.ports` does not name this port".to_owned()
+            "drop: the source is a pod, and `pods.ports` does not list this port".to_owned()
         }
         Verdict::Drop(Reason::Relayed) => {
-            "drops: peers send straight to an address that the files name; this came by a Service, a \
-             route or another address".to_owned()
+            "drop: peers must connect directly to a configured address; this packet came through \
+             a Service, a route or another address"
+                .to_owned()
         }
         Verdict::Drop(Reason::Spoofed) => {
-            "drops: an answer to this source would leave by another device".to_owned()
+            "drop: reverse path check failed: the route back to the source uses another device"
+                .to_owned()
         }
-        Verdict::Drop(Reason::Loopback) => {
-            "drops: 127.0.0.0/8 from outside".to_owned()
-        }
+        Verdict::Drop(Reason::Loopback) => "drop: 127.0.0.0/8 from outside the node".to_owned(),
     }
 }
 

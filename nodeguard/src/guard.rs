@@ -123,7 +123,7 @@ impl Guard {
             damage,
         } = Last::good(Some(&config));
         if let Some(error) = damage {
-            tracing::error!(%error, "the last good policy cannot be read");
+            tracing::error!(%error, "cannot read the last good policy");
         }
         let devices = Devices::list()?;
         let around = Surroundings::look(&devices);
@@ -183,7 +183,7 @@ impl Guard {
             }
         };
         if is_as_before {
-            tracing::info!("the table of an earlier daemon is as it should be, and ours again");
+            tracing::info!("adopted the intact nftables table of the previous daemon");
         } else {
             self.nft.replace(&self.ruleset)?;
         }
@@ -192,7 +192,10 @@ impl Guard {
             (found, self.origin, is_as_before)
             && !what.iter().all(|it| it.starts_with("set ways"))
         {
-            tracing::warn!(?what, "the table was changed while no daemon ran: mended");
+            tracing::warn!(
+                ?what,
+                "the nftables table was modified while the daemon was stopped: repaired"
+            );
             self.repaired("nftables");
         }
         self.fast.start(&self.tables());
@@ -216,7 +219,11 @@ impl Guard {
                 self.reloads.reasons.clone_from(reasons);
                 for reason in reasons {
                     let in_force = self.origin.as_str();
-                    tracing::error!(reason, in_force, "the files are refused: nothing changes");
+                    tracing::error!(
+                        reason,
+                        in_force,
+                        "configuration rejected: keeping the active policy"
+                    );
                 }
             }
         }
@@ -246,13 +253,13 @@ impl Guard {
             return Ok(());
         }
         self.apply(policy).map_err(|error| {
-            let reason = format!("nftables refuses the policy: {error}");
+            let reason = format!("nftables rejected the policy: {error}");
             self.broken = Some(reason.clone());
             Refused(vec![reason])
         })?;
         self.origin = Origin::Files;
         self.not_stored = self.store.save(&self.policy).err().map(|error| {
-            tracing::error!(%error, "the policy in force cannot be stored for the next boot");
+            tracing::error!(%error, "cannot save the active policy for the next boot");
             error.to_string()
         });
         Ok(())
@@ -266,7 +273,7 @@ impl Guard {
             (config.state != self.config.state, "state"),
         ] {
             if is_other {
-                tracing::warn!(field, "takes effect after a restart");
+                tracing::warn!(field, "the change takes effect after a restart");
             }
         }
         let fast_differs =
@@ -305,7 +312,7 @@ impl Guard {
             nodes,
             routers,
             peers = policy.peers(),
-            "policy in force"
+            "policy applied"
         );
         self.policy = policy;
         self.ruleset = ruleset;
@@ -330,20 +337,23 @@ impl Guard {
             // Somebody is writing; the next look comes soon.
             Err(NftError::Unsteady) => return,
             Err(error) => {
-                tracing::error!(%error, "nftables cannot be asked");
-                self.broken = Some(format!("nftables cannot be asked: {error}"));
+                tracing::error!(%error, "cannot query nftables");
+                self.broken = Some(format!("cannot query nftables: {error}"));
                 return;
             }
         };
         match self.nft.replace(&self.ruleset) {
             Ok(()) => {
                 self.drops.restart(Plane::Nftables);
-                tracing::warn!(?what, "somebody changed the table: mended");
+                tracing::warn!(
+                    ?what,
+                    "the nftables table was modified externally: repaired"
+                );
                 self.broken = None;
                 self.repaired("nftables");
             }
             Err(error) => {
-                tracing::error!(?what, %error, "somebody changed the table, and it cannot be mended");
+                tracing::error!(?what, %error, "the nftables table was modified externally and cannot be repaired");
                 self.broken = Some(format!("{}: {error}", what.join(", ")));
             }
         }
@@ -355,7 +365,7 @@ impl Guard {
             self.fast.tighten(&self.tables());
         }
         for device in self.fast.mend(&self.devices) {
-            tracing::warn!(device, "somebody detached BPF: mended");
+            tracing::warn!(device, "BPF was detached externally: repaired");
             self.repaired("bpf");
         }
     }
@@ -365,7 +375,7 @@ impl Guard {
         let devices = match Devices::list() {
             Ok(devices) => devices,
             Err(error) => {
-                tracing::error!(%error, "devices cannot be listed");
+                tracing::error!(%error, "cannot list network devices");
                 return;
             }
         };
@@ -379,7 +389,7 @@ impl Guard {
                 .addresses
                 .difference(&devices.addresses)
                 .collect();
-            tracing::info!(?came, ?went, "addresses of this node");
+            tracing::info!(added = ?came, removed = ?went, ?came, ?went, "node addresses changed");
             let changes = came.len() + went.len();
             *self.followed.entry("address".to_owned()).or_default() += changes as u64;
             // nftables asks the kernel whether an address is this node's.
@@ -415,7 +425,7 @@ impl Guard {
         self.count_drops();
         match self.nft.update(&self.ruleset, &ruleset) {
             Ok(done) => {
-                tracing::debug!(?done, "the rules follow the node's routes and devices");
+                tracing::debug!(?done, "rules updated for the node's routes and devices");
                 if done == Done::Replaced {
                     self.drops.restart(Plane::Nftables);
                 }
@@ -423,7 +433,7 @@ impl Guard {
             }
             // Those in force let nobody in who may not come, and are compared with what is there at the next look.
             Err(error) => {
-                tracing::warn!(%error, "the rules cannot follow the node's routes and devices");
+                tracing::warn!(%error, "cannot update the rules for the node's routes and devices");
             }
         }
     }
@@ -434,7 +444,9 @@ impl Guard {
         match self.nft.told(&self.ruleset) {
             Ok(told) => self.log.remember(&told, &self.policy),
             // Whoever has taken the table away is told of by the next look at it.
-            Err(error) => tracing::debug!(%error, "nftables does not say whom it dropped"),
+            Err(error) => {
+                tracing::debug!(%error, "cannot read the sources of dropped packets from nftables")
+            }
         }
         self.log.finish_window(Instant::now());
     }

@@ -216,9 +216,9 @@ nodes:
         let errors = load(&file).unwrap_err();
         let text = errors.to_string();
         for says in [
-            "`m1` stands in",
+            "`m1` is already defined in",
             "unknown field `noodes`",
-            "these are peers of `other`",
+            "this peer file is for cluster `other`",
         ] {
             assert!(text.contains(says), "{text}");
         }

@@ -16,13 +16,13 @@ pub struct Lock(#[expect(dead_code, reason = "it is held, not used")] File);
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
     /// A daemon runs. What it enforces is not to be touched.
-    #[error("another daemon runs: it holds {}", path.display())]
+    #[error("another daemon is running: it holds the lock {}", path.display())]
     AnotherDaemon {
         /// What it holds.
         path: PathBuf,
     },
     /// The file system refuses.
-    #[error("runtime folder: {}: {source}", path.display())]
+    #[error("runtime directory {}: {source}", path.display())]
     Io {
         /// Which file or folder.
         path: PathBuf,

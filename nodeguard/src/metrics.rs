@@ -29,7 +29,7 @@ pub fn render(numbers: &Numbers<'_>) -> String {
     page.family(
         "nodeguard_build_info",
         Kind::Gauge,
-        "Always 1; the labels say what runs where.",
+        "Always 1. The labels give the version, cluster, node and role.",
     );
     page.sample(
         &[
@@ -43,7 +43,8 @@ pub fn render(numbers: &Numbers<'_>) -> String {
     page.family(
         "nodeguard_dropped_packets_total",
         Kind::Counter,
-        "Packets dropped, by plane, reason, family, protocol and port.",
+        "Packets dropped, by plane, reason, family, protocol and port. The reason `stranger` \
+         means an untrusted source.",
     );
     for (key, packets) in numbers.drops {
         let port = key.port.map_or(String::new(), |(_, port)| port.to_string());
@@ -61,43 +62,50 @@ pub fn render(numbers: &Numbers<'_>) -> String {
     page.family(
         "nodeguard_unparsed_frames_total",
         Kind::Counter,
-        "Frames that BPF left to nftables because it could not read them.",
+        "Frames that BPF could not parse and left to nftables.",
     );
     for (why, frames) in numbers.unparsed {
         page.sample(&[("why", why)], *frames);
     }
     page.counter(
         "nodeguard_lost_events_total",
-        "Drops of BPF that were counted but not logged, for there were too many at once.",
+        "BPF drops that were counted but not logged because too many occurred at once.",
         numbers.lost_events,
     );
     page.family(
         "nodeguard_repairs_total",
         Kind::Counter,
-        "What others broke and the daemon mended.",
+        "Repairs of external changes to the nftables table or the BPF attachments.",
     );
     for (what, count) in status.daemon.iter().flat_map(|daemon| &daemon.repairs) {
         page.sample(&[("what", what)], *count);
     }
-    page.family(
-        "nodeguard_followed_total",
-        Kind::Counter,
-        "Devices and addresses of the node that came or went and were taken in.",
-    );
-    for (what, count) in status.daemon.iter().flat_map(|daemon| &daemon.followed) {
-        page.sample(&[("what", what)], *count);
+    for (name, help) in [
+        (
+            "nodeguard_network_changes_total",
+            "Devices and addresses that were added to or removed from the node.",
+        ),
+        (
+            "nodeguard_followed_total",
+            "Older name of nodeguard_network_changes_total.",
+        ),
+    ] {
+        page.family(name, Kind::Counter, help);
+        for (what, count) in status.daemon.iter().flat_map(|daemon| &daemon.followed) {
+            page.sample(&[("what", what)], *count);
+        }
     }
     page.family(
         "nodeguard_reloads_total",
         Kind::Counter,
-        "Reloads of the files, by outcome.",
+        "Configuration reloads, by outcome: followed (applied) or refused (rejected).",
     );
     let (followed, refused) = numbers.reloads;
     page.sample(&[("outcome", "followed")], followed);
     page.sample(&[("outcome", "refused")], refused);
     page.gauge(
         "nodeguard_last_reload_refused",
-        "1 while the files are not what is enforced.",
+        "1 while the configuration files are rejected and differ from the active policy.",
         u64::from(
             status
                 .daemon
@@ -108,7 +116,8 @@ pub fn render(numbers: &Numbers<'_>) -> String {
     page.family(
         "nodeguard_health",
         Kind::Gauge,
-        "1 for what holds: ok, degraded (shut, but something is missing) or open.",
+        "1 for the current state: ok, degraded (isolated ports are blocked, but there is a \
+         problem) or open.",
     );
     for (health, name) in [
         (Health::Ok, "ok"),
@@ -119,13 +128,13 @@ pub fn render(numbers: &Numbers<'_>) -> String {
     }
     page.gauge(
         "nodeguard_warnings",
-        "What `nodeguard status` warns of although all is well.",
+        "Number of warnings in `nodeguard status`. They do not affect health.",
         status.warnings.len() as u64,
     );
     page.family(
         "nodeguard_enforcing",
         Kind::Gauge,
-        "1 if a plane is in place.",
+        "1 if the plane is enforcing.",
     );
     page.sample(
         &[("plane", "nftables")],
@@ -135,7 +144,7 @@ pub fn render(numbers: &Numbers<'_>) -> String {
     page.family(
         "nodeguard_device_attached",
         Kind::Gauge,
-        "1 if BPF is attached to the device, in the mode of the label.",
+        "1 if BPF is attached to the device. The label gives the attach mode.",
     );
     for device in &status.bpf.devices {
         let labels = [
@@ -147,18 +156,19 @@ pub fn render(numbers: &Numbers<'_>) -> String {
     if let Some(policy) = &status.policy {
         page.gauge(
             "nodeguard_policy_peers",
-            "Addresses and ranges of nodes and routers that are let in.",
+            "Number of trusted node and router addresses and ranges.",
             policy.peers as u64,
         );
         page.gauge(
             "nodeguard_policy_applied_timestamp_seconds",
-            "When the policy was put in force.",
+            "When the active policy was applied.",
             policy.applied,
         );
         page.family(
             "nodeguard_policy_origin",
             Kind::Gauge,
-            "Where the policy in force came from: files, the last good one, or none (shut).",
+            "Source of the active policy: the files, the last good policy, or none (shut: all \
+             isolated ports are blocked).",
         );
         page.sample(&[("origin", &policy.origin)], 1);
     }

@@ -159,7 +159,7 @@ impl Policy {
     #[must_use]
     pub fn summary(&self) -> String {
         format!(
-            "{} and {} of {} reach the isolated ports of {}, a {}",
+            "{} and {} of {} may reach the isolated ports of {}, a {}",
             counted(self.nodes.len(), "node"),
             counted(self.routers.len(), "router"),
             self.cluster,

@@ -11,11 +11,12 @@ use crate::policy::Policy;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Objection {
     /// There is nobody to let in.
-    #[error("the peer files name no node: every other node would be shut out")]
+    #[error("the peer files list no nodes: every other node would be blocked")]
     NoNodes,
     /// This node is not among the nodes.
     #[error(
-        "this node, {node}, is not in any peer file: the list is another cluster's, or not whole"
+        "this node, {node}, is not in any peer file: the peer list is incomplete or belongs to \
+         another cluster"
     )]
     WithoutThisNode {
         /// Its name.
@@ -23,18 +24,20 @@ pub enum Objection {
     },
     /// The others know this node by other addresses.
     #[error(
-        "{address}, an address of this node, is not in the peer files: its own packets would be dropped by the others"
+        "{address}, an address of this node, is not in the peer files: the other nodes would \
+         drop its packets"
     )]
     WithoutOwnAddress {
         /// The address.
         address: IpAddr,
     },
     /// There is no control plane.
-    #[error("the peer files name no master: the control plane would be shut out")]
+    #[error("the peer files list no master: the control plane would be blocked")]
     WithoutMaster,
     /// Most of the peers are gone.
     #[error(
-        "the peers shrink from {before} addresses to {after}: more than half would be shut out at once"
+        "the peer list would shrink from {before} addresses to {after}: more than half would be \
+         blocked at once"
     )]
     Shrinks {
         /// Addresses and ranges of nodes and routers in force.

@@ -46,8 +46,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Questions that wait for the loop.
 const QUESTIONS: usize = 16;
 
-const INDEX: &str = "Gatehouse node guard\n\n/metrics  numbers, in the Prometheus text format\n\
-                     /healthz  200 while isolated ports are shut\n/status   what `nodeguard status --json` shows\n";
+const INDEX: &str = "Gatehouse node guard\n\n/metrics  metrics in the Prometheus text format\n/healthz  200 \
+     while isolated ports are blocked\n/status   the output of `nodeguard status --json`\n";
 
 type Asked = (Question, oneshot::Sender<Answer>);
 
@@ -59,7 +59,7 @@ pub fn serve(guard: Guard) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("no runtime")?;
+        .context("cannot start the async runtime")?;
     runtime.block_on(run(guard))
 }
 
@@ -84,7 +84,7 @@ async fn run(guard: Guard) -> anyhow::Result<()> {
         let guard = Arc::clone(&guard);
         tokio::spawn(async move {
             if let Err(error) = page::serve(listener, move |request| show(&guard, request)).await {
-                tracing::error!(%error, "the metrics page does not work");
+                tracing::error!(%error, "the metrics page failed");
             }
         });
     }
@@ -140,7 +140,7 @@ async fn run(guard: Guard) -> anyhow::Result<()> {
     notify(STOPPING);
     // Best effort: the next daemon removes it, too.
     let _ = fs::remove_file(control::path(&folder));
-    tracing::info!("stopped; everything stays enforced");
+    tracing::info!("stopped; the rules stay in place");
     Ok(())
 }
 
@@ -194,13 +194,13 @@ async fn answer_questions(listener: UnixListener, ask: mpsc::Sender<Asked>) {
                 let ask = ask.clone();
                 tokio::spawn(async move {
                     if let Err(error) = converse(stream, ask).await {
-                        tracing::debug!(%error, "a client of the control socket");
+                        tracing::debug!(%error, "control socket request failed");
                     }
                 });
             }
             Err(error) => {
                 // Out of descriptors, most likely: trying again at once would spin.
-                tracing::warn!(%error, "control socket: cannot accept");
+                tracing::warn!(%error, "control socket: cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         }
@@ -219,7 +219,7 @@ async fn converse(stream: UnixStream, ask: mpsc::Sender<Asked>) -> anyhow::Resul
             answer.await?
         }
         Err(error) => Answer::Refused {
-            reasons: vec![format!("not a question: {error}")],
+            reasons: vec![format!("invalid request: {error}")],
         },
     };
     let mut line = serde_json::to_vec(&answer)?;

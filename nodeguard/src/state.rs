@@ -44,7 +44,7 @@ pub enum StateError {
         source: io::Error,
     },
     /// The file is there, and is not what this program writes.
-    #[error("{}: is no policy of this program: {reason}", path.display())]
+    #[error("{}: is not a valid nodeguard policy: {reason}", path.display())]
     Damaged {
         /// Which file.
         path: PathBuf,
@@ -97,7 +97,7 @@ impl Store {
             Err(error) => return Err(io(error)),
         };
         if size > MAX_BYTES {
-            return Err(damaged(format!("it has {size} bytes")));
+            return Err(damaged(format!("it is too large ({size} bytes)")));
         }
         let bytes = fs::read(&path).map_err(io)?;
         let stored: Stored =

@@ -60,6 +60,9 @@ pub struct DaemonStatus {
     pub repairs: BTreeMap<String, u64>,
     /// Devices and addresses that came or went and were taken in, by which.
     pub followed: BTreeMap<String, u64>,
+    /// The same under its standard name. Older daemons do not send it.
+    #[serde(default)]
+    pub network_changes: BTreeMap<String, u64>,
     /// How the last reload of the files ended: everything that was wrong; empty if nothing was.
     pub refused: Vec<String>,
     /// When that was, in seconds since 1970.
@@ -148,9 +151,9 @@ impl Status {
 
     fn write(&self, out: &mut String) -> std::fmt::Result {
         let health = match self.health {
-            Health::Ok => "ok: everything asked for is enforced",
-            Health::Degraded => "degraded: isolated ports are shut, but something is missing",
-            Health::Open => "OPEN: isolated ports are not guarded",
+            Health::Ok => "ok: the policy is fully enforced",
+            Health::Degraded => "degraded: isolated ports are blocked, but there are problems",
+            Health::Open => "OPEN: isolated ports are not protected",
         };
         writeln!(
             out,
@@ -164,12 +167,12 @@ impl Status {
             writeln!(out, "  ? {warning}")?;
         }
         match &self.daemon {
-            None => writeln!(out, "daemon    none answers")?,
+            None => writeln!(out, "daemon    not running")?,
             Some(daemon) => {
                 let (version, pid) = (&daemon.version, daemon.pid);
                 writeln!(
                     out,
-                    "daemon    {version}, pid {pid}, repairs so far: {}",
+                    "daemon    {version}, pid {pid}, repairs: {}",
                     daemon.repairs.values().sum::<u64>()
                 )?;
                 for (what, count) in &daemon.repairs {
@@ -180,7 +183,7 @@ impl Status {
         if let Some(policy) = &self.policy {
             writeln!(
                 out,
-                "policy    from {}: {}, {}, addresses and ranges let in: {}",
+                "policy    from {}: {}, {}, trusted addresses and ranges: {}",
                 policy.origin,
                 counted(policy.nodes, "node"),
                 counted(policy.routers, "router"),
@@ -191,7 +194,7 @@ impl Status {
         let enforcing = if self.nftables.enforcing {
             "enforcing"
         } else {
-            "NOT IN PLACE"
+            "NOT ENFORCING"
         };
         let owned = if self.nftables.owned {
             ", owned by the daemon"
@@ -199,7 +202,7 @@ impl Status {
             ""
         };
         writeln!(out, "nftables  {enforcing}{owned}")?;
-        let problem = self.bpf.problem.as_deref().unwrap_or("not asked for");
+        let problem = self.bpf.problem.as_deref().unwrap_or("disabled");
         let loaded = if self.bpf.loaded { "loaded" } else { problem };
         writeln!(out, "bpf       {loaded}")?;
         for device in &self.bpf.devices {

@@ -30,7 +30,7 @@ impl Surroundings {
     #[must_use]
     pub fn look(devices: &Devices) -> Self {
         let routes = Routes::list().unwrap_or_else(|error| {
-            tracing::warn!(%error, "routes cannot be listed: the kernel is asked about each packet");
+            tracing::warn!(%error, "cannot list routes: falling back to a route lookup for each packet");
             Routes::default()
         });
         let links = || devices.links.iter();

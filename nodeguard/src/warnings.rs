@@ -20,14 +20,14 @@ const SAVED: [&str; 2] = ["/etc/nftables.conf", "/etc/sysconfig/nftables.conf"];
 
 /// Ports that no role isolates and no stranger should reach: of parts of a cluster as others make them.
 const ELSEWHERE: [(Protocol, u16, &str); 5] = [
-    (Protocol::Tcp, 6443, "kube-apiserver, as kubeadm has it"),
+    (Protocol::Tcp, 6443, "kube-apiserver on kubeadm's port"),
     (Protocol::Tcp, 10_255, "kubelet, read-only"),
     (
         Protocol::Udp,
         ports::FLANNEL_VXLAN,
         "VXLAN of flannel or Cilium",
     ),
-    (Protocol::Udp, 4789, "VXLAN, as Calico has it"),
+    (Protocol::Udp, 4789, "VXLAN of Calico"),
     (Protocol::Udp, 6081, "Geneve"),
 ];
 
@@ -81,22 +81,24 @@ pub fn warnings(policy: &Policy, scene: &Scene) -> Vec<String> {
     warnings.extend(uncovered(policy, scene));
     if scene.has_ipvs {
         warnings.push(
-            "IPVS redirects packets here (kube-proxy in ipvs mode?): what it sends to isolated ports is judged once more \
-             behind it; kube-proxy's iptables and nftables modes need no such care"
+            "IPVS is redirecting packets on this node (kube-proxy in ipvs mode?): packets that \
+             it sends to isolated ports are filtered again after IPVS; kube-proxy's iptables and \
+             nftables modes do not need this"
                 .to_owned(),
         );
     }
     if scene.devices.links.values().any(|it| it.name == CILIUM) {
         warnings.push(
-            "Cilium is here: with its eBPF host routing pods' packets bypass nftables, and reach isolated ports of other \
-             nodes; set `bpf.hostLegacyRouting` to true"
+            "Cilium detected: with its eBPF host routing, pod traffic bypasses nftables and \
+             reaches the isolated ports of other nodes; set `bpf.hostLegacyRouting` to true"
                 .to_owned(),
         );
     }
     if let Some(file) = scene.saved {
         warnings.push(format!(
-            "{file} holds the guard's table (`nft list ruleset` was saved there): while the daemon runs, loading it fails as \
-             a whole, and your other rules are missing; delete `table inet {TABLE}` from it"
+            "{file} contains the node guard's table (saved from `nft list ruleset`): while the \
+             daemon is running, the whole file fails to load and your other rules are missing; \
+             delete `table inet {TABLE}` from it"
         ));
     }
     if !policy.role.is_worker()
@@ -106,8 +108,8 @@ pub fn warnings(policy: &Policy, scene: &Scene) -> Vec<String> {
         let taken: Vec<String> = isolated.range(first..=last).map(u16::to_string).collect();
         if !taken.is_empty() {
             warnings.push(format!(
-                "connections of this node may begin at isolated ports, and are then not answered: set \
-                 net.ipv4.ip_local_reserved_ports={}",
+                "the ephemeral port range includes isolated ports, and outgoing connections that \
+                 use one get no replies: set net.ipv4.ip_local_reserved_ports={}",
                 taken.join(",")
             ));
         }
@@ -139,15 +141,17 @@ fn addresses(policy: &Policy, scene: &Scene) -> Vec<String> {
             continue;
         }
         warnings.push(format!(
-            "{address}, an address of this node ({}), is in no peer file: nobody reaches isolated ports by it, and what this \
-             node sends from it is refused by the others; an address that moves belongs into `virtual_addresses`",
+            "{address}, an address of this node ({}), is not in any peer file: isolated ports \
+             are unreachable at it, and other nodes drop packets from it; list a virtual IP in \
+             `virtual_addresses`",
             device.name
         ));
     }
     for address in &this.addresses {
         if !scene.devices.addresses.contains(address) && !scene.devices.addresses.is_empty() {
             warnings.push(format!(
-                "{address} is this node's by the peer files, and on none of its devices: whoever has it is taken for this node"
+                "the peer files assign {address} to this node, but it is on none of its devices: \
+                 any host that uses it is trusted as this node"
             ));
         }
     }
@@ -180,8 +184,9 @@ fn uncovered(policy: &Policy, scene: &Scene) -> Vec<String> {
         .filter(|(protocol, port, _)| is_open(*protocol, *port))
         .map(|(protocol, port, listener)| {
             format!(
-                "{listener} ({protocol} {port}) answers anybody here, since this node is a {}: name the port in \
-                 `extra_ports`, or make it `role: single` if it runs both halves of a cluster",
+                "{listener} ({protocol} {port}) is open to any source, because this node is a \
+                 {}: add the port to `extra_ports`, or set `role: single` if the node is both \
+                 master and worker",
                 policy.role
             )
         })
@@ -323,7 +328,7 @@ mod tests {
         for says in [
             "ip_local_reserved_ports=10250,10251",
             "IPVS",
-            "/etc/nftables.conf holds",
+            "/etc/nftables.conf contains",
             "hostLegacyRouting",
         ] {
             assert!(told.contains(says), "{says}: {told}");

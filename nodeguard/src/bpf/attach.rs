@@ -91,13 +91,13 @@ pub enum State {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// Another XDP program sits there, and stays.
-    #[error("an XDP program of somebody else is attached")]
+    #[error("another XDP program is already attached")]
     Foreign,
     /// The driver has no native XDP, or not with this MTU or these queues.
-    #[error("the driver has no native XDP as it is set up")]
+    #[error("the driver does not support native XDP in its current configuration")]
     NoNativeXdp,
     /// Linux older than 6.6.
-    #[error("this kernel has no tcx (Linux 6.6)")]
+    #[error("this kernel does not support tcx (requires Linux 6.6)")]
     NoTcx,
     /// Frames do not begin with an Ethernet header there.
     #[error("not an Ethernet device")]

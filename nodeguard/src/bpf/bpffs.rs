@@ -26,7 +26,7 @@ impl Pins {
     /// Makes and mounts what is not there.
     pub(super) fn restore(&self) -> Result<(), BpfError> {
         let failed = |what, source| failure(&self.0, what, source);
-        fs::create_dir_all(&self.0).map_err(|error| failed("cannot be made", error))?;
+        fs::create_dir_all(&self.0).map_err(|error| failed("cannot be created", error))?;
         if !self.is_bpffs() {
             mount(
                 Some("bpf"),
@@ -35,9 +35,10 @@ impl Pins {
                 MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC,
                 Some("mode=0700"),
             )
-            .map_err(|error| failed("no BPF file system can be mounted there", error.into()))?;
+            .map_err(|error| failed("cannot mount a BPF file system there", error.into()))?;
         }
-        fs::create_dir_all(self.links()).map_err(|error| failed("has no room for links", error))
+        fs::create_dir_all(self.links())
+            .map_err(|error| failed("cannot create the directory for links", error))
     }
 
     /// The folder as it is.

@@ -12,7 +12,7 @@ use thiserror::Error;
 #[derive(Debug, Error)]
 pub enum BpfError {
     /// This kernel or this process cannot run it at all.
-    #[error("the BPF plane cannot run here: {missing}")]
+    #[error("the BPF plane is unavailable: {missing}")]
     Unavailable {
         /// What is missing, as a sentence's end.
         missing: &'static str,
@@ -21,10 +21,10 @@ pub enum BpfError {
         source: io::Error,
     },
     /// The embedded object was refused.
-    #[error("the kernel does not take the BPF object")]
+    #[error("the kernel rejected the BPF object")]
     Object(#[from] EbpfError),
     /// A program was refused.
-    #[error("the kernel does not take the program {name}")]
+    #[error("the kernel rejected the BPF program {name}")]
     Program {
         /// Its name.
         name: &'static str,
@@ -47,7 +47,7 @@ pub enum BpfError {
         source: MapError,
     },
     /// More than a map holds.
-    #[error("{wanted} {what}, and the BPF plane holds {limit}")]
+    #[error("{wanted} {what} exceed the BPF plane's limit of {limit}")]
     TooMany {
         /// Of what.
         what: &'static str,
@@ -57,7 +57,7 @@ pub enum BpfError {
         limit: u32,
     },
     /// Two ports count under one number.
-    #[error("two isolated ports count under number {0}")]
+    #[error("two isolated ports share counter slot {0}")]
     SharedSlot(u8),
     /// The folder of pins.
     #[error("{}: {what}", path.display())]
@@ -78,7 +78,7 @@ fn missing(error: &io::Error) -> Option<&'static str> {
         Some(libc::EPERM | libc::EACCES) => {
             Some("this process lacks CAP_BPF, CAP_PERFMON, CAP_NET_ADMIN or CAP_SYS_ADMIN")
         }
-        Some(libc::ENOSYS) => Some("this kernel has no bpf(2)"),
+        Some(libc::ENOSYS) => Some("this kernel does not support bpf(2)"),
         Some(libc::ENODEV) => Some("this kernel has no BPF file system"),
         _ => None,
     }

@@ -72,7 +72,7 @@ impl Image {
         fits(&image.hosts, "sources", MOST_HOSTS)?;
         for v4 in [true, false] {
             let wanted = image.ranges.keys().filter(|it| it.base().is_ipv4() == v4);
-            room(wanted.count(), "ranges of sources", MOST_RANGES)?;
+            room(wanted.count(), "source ranges", MOST_RANGES)?;
         }
         Ok(image)
     }

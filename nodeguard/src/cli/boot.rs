@@ -27,18 +27,19 @@ pub(super) fn boot(args: &BootArgs) -> anyhow::Result<u8> {
             damage,
         }) => {
             if let Some(error) = damage {
-                output::complain(&format!("the last good policy cannot be read: {error}\n"));
+                output::complain(&format!("cannot read the last good policy: {error}\n"));
             }
             output::print(&match origin {
                 Origin::Shut => format!(
-                    "no policy: everything isolated on a {} is shut, but to the node itself\n",
+                    "no policy: all isolated ports of a {} are blocked, except for the node \
+                     itself\n",
                     policy.role
                 ),
-                _ => format!("the last good policy: {}\n", policy.summary()),
+                _ => format!("enforcing the last good policy: {}\n", policy.summary()),
             })?;
         }
         Err(NftError::OwnedByAnother { .. }) => {
-            output::print("a daemon runs and enforces: nothing to do\n")?;
+            output::print("the daemon is running and enforcing: nothing to do\n")?;
         }
         Err(error) => return Err(error.into()),
     }

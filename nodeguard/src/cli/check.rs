@@ -18,10 +18,10 @@ use crate::warnings::{Scene, warnings};
 pub(super) struct CheckArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Do not ask the safeguards, as `reload --force` does not
+    /// Skip the lockout safeguards, like `reload --force`
     #[arg(long)]
     force: bool,
-    /// As JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -48,12 +48,12 @@ pub(super) fn check(args: &CheckArgs) -> anyhow::Result<u8> {
                     output::complain(&format!("warning: {warning}\n"));
                 }
                 for objection in &against {
-                    output::complain(&format!("refused: {objection}\n"));
+                    output::complain(&format!("rejected: {objection}\n"));
                 }
                 if against.is_empty() {
                     output::print(&format!("ok: {}\n", loaded.policy().summary()))?;
                 } else {
-                    output::complain("`nodeguard reload --force` follows the files all the same\n");
+                    output::complain("to apply the files anyway, run `nodeguard reload --force`\n");
                 }
             }
         }

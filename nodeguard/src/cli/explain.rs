@@ -14,24 +14,24 @@ use crate::load::load;
 
 #[derive(Debug, Args)]
 pub(super) struct ExplainArgs {
-    /// Who sends it: an address
+    /// Source IP address
     source: IpAddr,
-    /// Whom it is for: an address
+    /// Destination IP address
     destination: IpAddr,
-    /// To which port
+    /// Destination port
     port: u16,
-    /// Above IP
+    /// Transport protocol
     #[arg(long, value_enum, default_value_t)]
     protocol: ProtocolArg,
-    /// As if it came by another device than the one that an answer would leave by
-    #[arg(long)]
+    /// Assume that the packet arrives on a device that has no route back to its source
+    #[arg(long = "reverse-path-fails", alias = "by-another-device")]
     by_another_device: bool,
     #[command(flatten)]
     config: ConfigArgs,
-    /// As JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
-    /// End with 3 if the packet is dropped
+    /// Exit with 3 if the packet is dropped
     #[arg(long)]
     exit_code: bool,
 }

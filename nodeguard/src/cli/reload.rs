@@ -11,8 +11,8 @@ use crate::control::{Answer, Question, ask};
 pub(super) struct ReloadArgs {
     #[command(flatten)]
     daemon: DaemonArgs,
-    /// Follow the files although a safeguard objects: no peers, less than half of them, this node
-    /// or every master missing
+    /// Skip the lockout safeguards: apply the files even if they list no peers, drop more than half
+    /// of them, or omit this node or all masters
     #[arg(long)]
     force: bool,
 }
@@ -21,7 +21,10 @@ pub(super) fn reload(args: &ReloadArgs) -> anyhow::Result<u8> {
     let runtime = args.daemon.runtime();
     let question = Question::Reload { force: args.force };
     match ask(&runtime, question)? {
-        None => bail!("no daemon answers at {}", runtime.display()),
+        None => bail!(
+            "the daemon is not running: no control socket is listening in {}",
+            runtime.display()
+        ),
         Some(Answer::Reloaded { summary }) => {
             output::print(&format!("ok: {summary}\n"))?;
             Ok(OK)
@@ -30,9 +33,9 @@ pub(super) fn reload(args: &ReloadArgs) -> anyhow::Result<u8> {
             for reason in reasons {
                 output::complain(&format!("{}\n", reason.trim_end()));
             }
-            output::complain("nothing has changed\n");
+            output::complain("the active policy is unchanged\n");
             Ok(FAILED)
         }
-        Some(Answer::Status(_)) => bail!("the daemon answered another question"),
+        Some(Answer::Status(_)) => bail!("unexpected response from the daemon"),
     }
 }

@@ -13,7 +13,7 @@ use crate::surroundings::Surroundings;
 pub(super) struct RenderArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// `text` for people and `nft -f`, `json` for `nft -j -f`
+    /// Output format: `text` for reading and for `nft -f`, `json` for `nft -j -f`
     #[arg(long, value_enum, default_value_t)]
     format: Format,
 }

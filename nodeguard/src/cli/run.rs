@@ -14,14 +14,14 @@ use crate::service::serve;
 pub(super) struct RunArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Follow the files at the start although a safeguard objects: no peers, less than half of
-    /// them, this node or every master missing
+    /// Skip the lockout safeguards at startup: apply the files even if they list no peers, drop more
+    /// than half of them, or omit this node or all masters
     #[arg(long)]
     force: bool,
-    /// How log lines are written; auto is text on a terminal and JSON elsewhere
+    /// Log format; auto is text on a terminal and JSON otherwise
     #[arg(long, value_enum, default_value_t)]
     log_format: LogFormat,
-    /// What is logged, as in RUST_LOG, for example info,nodeguard::guard=debug
+    /// Log filter in RUST_LOG syntax, for example info,nodeguard::guard=debug
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
 }
@@ -41,15 +41,15 @@ fn start(args: &RunArgs) -> anyhow::Result<()> {
             if !is_another_daemon(&error) {
                 // Without a file there is nothing to follow, but nothing may be open either.
                 match hold_if_open() {
-                    Ok(None) => tracing::error!("cannot start: what is enforced stays enforced"),
+                    Ok(None) => tracing::error!("cannot start: the existing rules stay in place"),
                     Ok(Some(Last { origin, damage, .. })) => {
                         if let Some(error) = damage {
-                            tracing::error!(%error, "the last good policy cannot be read");
+                            tracing::error!(%error, "cannot read the last good policy");
                         }
                         let policy = origin.as_str();
-                        tracing::error!(policy, "cannot start: this is enforced meanwhile");
+                        tracing::error!(policy, "cannot start: enforcing a fallback policy");
                     }
-                    Err(held) => tracing::error!(error = %held, "nothing can be enforced"),
+                    Err(held) => tracing::error!(error = %held, "cannot enforce any policy"),
                 }
             }
             Err(error).with_context(|| format!("{}", args.config.config.display()))

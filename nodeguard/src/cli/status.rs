@@ -15,7 +15,7 @@ use crate::status::Health;
 pub(super) struct StatusArgs {
     #[command(flatten)]
     daemon: DaemonArgs,
-    /// As JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -24,7 +24,7 @@ pub(super) fn status(args: &StatusArgs) -> anyhow::Result<u8> {
     let runtime = args.daemon.runtime();
     let status = match ask(&runtime, Question::Status)? {
         Some(Answer::Status(status)) => *status,
-        Some(_) => bail!("the daemon answered another question"),
+        Some(_) => bail!("unexpected response from the daemon"),
         None => status_without_daemon(load_config(&args.daemon.config.config).ok().as_ref())?,
     };
     if args.json {

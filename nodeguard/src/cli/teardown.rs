@@ -17,11 +17,14 @@ pub(super) struct TeardownArgs {
 pub(super) fn teardown(args: &TeardownArgs) -> anyhow::Result<u8> {
     let runtime = args.daemon.runtime();
     if ask(&runtime, Question::Status).is_ok_and(|answer| answer.is_some()) {
-        bail!("a daemon runs and would mend it: stop it first (systemctl stop nodeguard)");
+        bail!(
+            "the daemon is running and would restore the rules: stop it first (systemctl stop \
+             nodeguard)"
+        );
     }
     // The authority goes last: while anything is left to remove, everything is still shut.
     crate::bpf::teardown(&runtime.join("bpf")).context("BPF")?;
     Nft::open()?.remove().context("nftables")?;
-    output::print("all enforcement is removed: the isolated ports of this node are open\n")?;
+    output::print("all rules removed: the isolated ports of this node are open\n")?;
     Ok(OK)
 }

@@ -12,10 +12,15 @@ use crate::verify::{Found, Outcome, Trial, verify as try_all};
 pub(super) struct VerifyArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// A port that is isolated nowhere, by which a node shows that it is there: it may refuse
-    #[arg(long, value_name = "PORT", default_value_t = 22)]
+    /// A port that is not isolated, used to check that a node is up; a refused connection counts as up
+    #[arg(
+        long = "liveness-port",
+        alias = "awake",
+        value_name = "PORT",
+        default_value_t = 22
+    )]
     awake: u16,
-    /// As JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -35,11 +40,11 @@ pub(super) fn verify(args: &VerifyArgs) -> anyhow::Result<u8> {
         let json = json!({"wrong": wrong, "unproven": unproven, "trials": trials});
         output::print(&format!("{json:#}\n"))?;
     } else {
-        let head = ["NODE", "ADDRESS", "PORT", "", "POLICY", "FOUND", ""];
+        let head = ["NODE", "ADDRESS", "PORT", "", "POLICY", "RESULT", ""];
         output::print(&table::table(head, trials.iter().map(row)))?;
         let right = count(Outcome::Right);
         output::complain(&format!(
-            "{right} of {} ports are as the policy says, {wrong} are not, and {unproven} cannot be told\n",
+            "{right} of {} ports match the policy, {wrong} do not, {unproven} inconclusive\n",
             trials.len()
         ));
     }
@@ -52,22 +57,22 @@ pub(super) fn verify(args: &VerifyArgs) -> anyhow::Result<u8> {
 
 fn row(trial: &Trial) -> [String; 7] {
     let found = match trial.found {
-        Found::Answer => "answers",
-        Found::Refusal => "reached, nothing listens",
-        Found::Silence => "silent",
-        Found::NoWay => "no way there",
+        Found::Answer => "connected",
+        Found::Refusal => "connection refused",
+        Found::Silence => "timeout",
+        Found::NoWay => "no route to host",
     };
     let outcome = match trial.outcome {
         Outcome::Right => "",
-        Outcome::Wrong => "WRONG",
-        Outcome::Unproven => "the node answers to nothing",
+        Outcome::Wrong => "MISMATCH",
+        Outcome::Unproven => "inconclusive: node unreachable",
     };
     [
         trial.node.clone(),
         trial.address.to_string(),
         trial.port.to_string(),
         trial.name.clone(),
-        if trial.allowed { "open" } else { "shut" }.to_owned(),
+        if trial.allowed { "allow" } else { "block" }.to_owned(),
         found.to_owned(),
         outcome.to_owned(),
     ]

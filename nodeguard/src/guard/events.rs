@@ -107,7 +107,7 @@ impl EventLog {
         if self.untold > 0 {
             tracing::info!(
                 times = self.untold,
-                "dropped, from more sources or to more ports"
+                "dropped more packets, from other sources or to other ports"
             );
         }
         *self = Self {

@@ -15,11 +15,11 @@ use crate::status::DeviceStatus;
 use super::events::EventLog;
 
 /// Why a device has tcx although XDP was asked for, as far as the device itself says so.
-const BOND: &str = "tcx instead of XDP, which would keep further cards from joining";
-const VETH: &str = "tcx instead of XDP, which would cost a pod most of its throughput";
+const BOND: &str = "using tcx: XDP would prevent adding devices to the bond";
+const VETH: &str = "using tcx: XDP would cost a pod most of its throughput";
 
 /// Why a device has no BPF that somebody wanted there.
-const BRIDGED: &str = "a bridge or a port of one: nftables judges there before BPF could";
+const BRIDGED: &str = "a bridge or bridge port: nftables filters there before BPF would";
 
 /// The plane, or why there is none.
 pub(super) struct FastPlane {
@@ -79,7 +79,7 @@ impl FastPlane {
                 Ok(plane) => self.loaded = Loaded::Plane(Box::new(plane)),
                 Err(error) => {
                     let error = full(&error);
-                    tracing::error!(error, "no BPF plane: nftables enforces alone");
+                    tracing::error!(error, "BPF plane unavailable: only nftables is enforcing");
                     // What an earlier daemon left would go on enforcing its last policy.
                     self.remove();
                     self.loaded = Loaded::Missing(error);
@@ -96,7 +96,7 @@ impl FastPlane {
         self.attachments.clear();
         if let Err(error) = bpf::teardown(&self.pins) {
             let error = full(&error);
-            tracing::error!(error, "what is left of a BPF plane cannot be removed");
+            tracing::error!(error, "cannot remove the remains of the BPF plane");
         }
     }
 
@@ -124,7 +124,7 @@ impl FastPlane {
         if failed.is_some() && failed != self.not_updated {
             tracing::error!(
                 error = failed,
-                "the BPF plane cannot follow: nftables enforces alone"
+                "cannot update the BPF plane: only nftables is enforcing"
             );
         }
         self.not_updated = failed;
@@ -153,7 +153,7 @@ impl FastPlane {
                     let before = self.attachments.iter().find(|old| old.index == new.index);
                     if before.is_none_or(|old| outcome(old) != outcome(new)) {
                         let (mode, problem) = outcome(new);
-                        tracing::info!(device = new.name, mode, problem, "BPF on a device");
+                        tracing::info!(device = new.name, mode, problem, "BPF attachment changed");
                     }
                 }
                 self.attachments = attachments;
@@ -162,7 +162,7 @@ impl FastPlane {
             Err(error) => {
                 let failed = Some(full(&error));
                 if failed != self.not_attached {
-                    tracing::error!(error = failed, "BPF cannot be attached");
+                    tracing::error!(error = failed, "cannot attach BPF");
                 }
                 self.not_attached = failed;
             }
@@ -227,7 +227,7 @@ impl FastPlane {
         let detached = match plane.check() {
             Ok(detached) => detached,
             Err(error) => {
-                tracing::error!(error = full(&error), "the BPF plane cannot be asked");
+                tracing::error!(error = full(&error), "cannot query the BPF plane");
                 return Vec::new();
             }
         };
@@ -250,7 +250,7 @@ impl FastPlane {
         plane
             .counters()
             .inspect_err(|error| {
-                tracing::error!(error = full(error), "BPF counters cannot be read")
+                tracing::error!(error = full(error), "cannot read the BPF counters")
             })
             .ok()
     }
@@ -325,7 +325,7 @@ fn outcome(attachment: &Attachment) -> (&'static str, Option<String>) {
     match &attachment.state {
         State::Attached(Mode::Tcx) => ("tcx", None),
         State::Attached(Mode::Xdp) => ("xdp", None),
-        State::Fallback(why) => ("tcx", Some(format!("not xdp: {why}"))),
+        State::Fallback(why) => ("tcx", Some(format!("XDP unavailable: {why}"))),
         State::Refused(why) => ("off", Some(why.to_string())),
     }
 }

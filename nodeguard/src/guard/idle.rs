@@ -119,8 +119,12 @@ pub fn status_without_daemon(config: Option<&GuardConfig>) -> Result<Status, Nft
         }
     }
     let enforcing = what.is_empty();
-    let mut problems = vec!["no daemon answers: nothing follows the files or mends".to_owned()];
-    problems.extend(damage.map(|error| format!("the last good policy cannot be read: {error}")));
+    let mut problems = vec![
+        "the daemon is not running: configuration changes are not applied and rules are not \
+         repaired"
+            .to_owned(),
+    ];
+    problems.extend(damage.map(|error| format!("cannot read the last good policy: {error}")));
     problems.extend(what.into_iter().map(|what| format!("nftables: {what}")));
     let drops = if enforcing {
         let counts = nft.counts(&ruleset)?;
@@ -157,7 +161,7 @@ pub fn status_without_daemon(config: Option<&GuardConfig>) -> Result<Status, Nft
         },
         bpf: BpfStatus {
             loaded: false,
-            problem: Some("only the daemon knows; its programs stay attached".to_owned()),
+            problem: Some("unknown without the daemon; its programs stay attached".to_owned()),
             devices: Vec::new(),
         },
         drops: drop_statuses(&policy, &drops),

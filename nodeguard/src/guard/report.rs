@@ -50,6 +50,7 @@ impl Guard {
                 started: seconds(self.started),
                 repairs: self.repairs.clone(),
                 followed: self.followed.clone(),
+                network_changes: self.followed.clone(),
                 refused: self.reloads.reasons.clone(),
                 reloaded: seconds(self.reloads.at),
             }),
@@ -84,7 +85,7 @@ impl Guard {
     pub(super) fn count_drops(&mut self) {
         match self.nft.counts(&self.ruleset) {
             Ok(counts) => self.drops.read(Plane::Nftables, of_nftables(&counts)),
-            Err(error) => tracing::warn!(%error, "the counters of nftables cannot be read"),
+            Err(error) => tracing::warn!(%error, "cannot read the nftables counters"),
         }
         if let Some(counters) = self.fast.counters() {
             self.drops.read(Plane::Bpf, of_bpf(&counters));
@@ -97,18 +98,19 @@ impl Guard {
         match self.origin {
             Origin::Files => {}
             Origin::Stored => {
-                problems.push("the files are refused: the last good policy is enforced".to_owned())
+                problems.push("configuration rejected: enforcing the last good policy".to_owned())
             }
             Origin::Shut => problems.push(
-                "there is no policy yet: everything isolated is shut but to the node itself"
+                "there is no policy yet: all isolated ports are blocked, except for the node \
+                 itself"
                     .to_owned(),
             ),
         }
         let refused = self.reloads.reasons.iter();
-        problems.extend(refused.map(|reason| format!("refused: {reason}")));
+        problems.extend(refused.map(|reason| format!("rejected: {reason}")));
         let stored = self.not_stored.iter();
         problems
-            .extend(stored.map(|why| format!("the next boot will not know this policy: {why}")));
+            .extend(stored.map(|why| format!("cannot save this policy for the next boot: {why}")));
         problems.extend(bpf.problem.iter().map(|why| format!("bpf: {why}")));
         for device in &bpf.devices {
             let why = device.problem.iter();
@@ -116,8 +118,8 @@ impl Guard {
         }
         if !self.nft.is_exclusive() {
             problems.push(
-                "this kernel keeps no table for its owner (Linux 6.9): others can change the rules, \
-                 and are mended after the fact"
+                "this kernel does not support persistent table ownership (requires Linux 6.9): \
+                 other processes can change the rules, which are repaired only afterwards"
                     .to_owned(),
             );
         }

@@ -53,7 +53,7 @@ impl Writer {
 
 /// A length that does not fit what is there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a netlink message of the kernel does not add up")]
+#[error("malformed netlink message from the kernel")]
 pub struct Malformed;
 
 /// Reads attributes one after the other; after a fault there is no next.

@@ -30,13 +30,13 @@ pub enum Integrity {
 /// table.
 pub(super) fn compare(ruleset: &Ruleset, picture: &Picture, owner: Option<u32>) -> Vec<String> {
     let Some(table) = &picture.table else {
-        return vec!["table gone".to_owned()];
+        return vec!["table missing".to_owned()];
     };
     let mut what = Vec::new();
     if table.owner != owner {
         what.push(match (owner, table.owner) {
-            (Some(_), None) => "table: belongs to nobody".to_owned(),
-            (_, other) => format!("table: belongs to port {}", other.unwrap_or_default()),
+            (Some(_), None) => "table: has no owner".to_owned(),
+            (_, other) => format!("table: owned by netlink port {}", other.unwrap_or_default()),
         });
     }
     let flags = owner.map_or(0, |_| OWNED);
@@ -53,13 +53,13 @@ fn counters(ruleset: &Ruleset, picture: &Picture, what: &mut Vec<String>) {
     for name in &ruleset.counters {
         let there = |it: &&seen::SeenObject| it.name == *name && it.kind == object::COUNTER;
         if picture.objects.iter().find(there).is_none() {
-            what.push(format!("counter {name}: gone"));
+            what.push(format!("counter {name}: missing"));
         }
     }
     for seen in &picture.objects {
         let known = seen.kind == object::COUNTER && ruleset.counters.contains(&&*seen.name);
         if !known {
-            what.push(format!("object {}: came", seen.name));
+            what.push(format!("object {}: added", seen.name));
         }
     }
 }
@@ -68,9 +68,9 @@ fn sets(ruleset: &Ruleset, picture: &Picture, what: &mut Vec<String>) {
     for set in &ruleset.sets {
         let name = set.name;
         match picture.sets.iter().find(|(seen, _)| seen.name == name) {
-            None => what.push(format!("set {name}: gone")),
+            None => what.push(format!("set {name}: missing")),
             Some((seen, _)) if !is_of_kind(set, seen) => {
-                what.push(format!("set {name}: of another kind"));
+                what.push(format!("set {name}: type changed"));
             }
             // What is remembered comes and goes.
             Some(_) if set.memory.is_some() => {}
@@ -79,7 +79,7 @@ fn sets(ruleset: &Ruleset, picture: &Picture, what: &mut Vec<String>) {
     }
     for (seen, _) in &picture.sets {
         if ruleset.set(&seen.name).is_none() {
-            what.push(format!("set {}: came", seen.name));
+            what.push(format!("set {}: added", seen.name));
         }
     }
 }
@@ -121,9 +121,9 @@ fn element_drift(set: &Set, seen: &[SeenElement]) -> Option<String> {
     let went = tally(meant.difference(&there).map(|it| it.1));
     let name = set.name;
     Some(match (came, went) {
-        (0, went) => format!("set {name}: {} went", amount(went)),
-        (came, 0) => format!("set {name}: {} came", amount(came)),
-        (came, went) => format!("set {name}: {} came, {went} went", amount(came)),
+        (0, went) => format!("set {name}: {} removed", amount(went)),
+        (came, 0) => format!("set {name}: {} added", amount(came)),
+        (came, went) => format!("set {name}: {} added, {went} removed", amount(came)),
     })
 }
 
@@ -149,16 +149,16 @@ fn chains(ruleset: &Ruleset, picture: &Picture, what: &mut Vec<String>) {
     for chain in &ruleset.chains {
         let name = chain.name;
         match picture.chains.iter().find(|seen| seen.name == name) {
-            None => what.push(format!("chain {name}: gone")),
+            None => what.push(format!("chain {name}: missing")),
             Some(seen) if !hangs_alike(chain, seen) => {
-                what.push(format!("chain {name}: hangs elsewhere"));
+                what.push(format!("chain {name}: hook or policy changed"));
             }
             Some(_) => rules(chain, picture, what),
         }
     }
     for seen in &picture.chains {
         if !ruleset.chains.iter().any(|chain| chain.name == seen.name) {
-            what.push(format!("chain {}: came", seen.name));
+            what.push(format!("chain {}: added", seen.name));
         }
     }
 }
@@ -189,11 +189,14 @@ fn rules(chain: &Chain, picture: &Picture, what: &mut Vec<String>) {
             .iter()
             .filter(|seen| seen.comment.as_deref() == Some(comment));
         match (seen.next(), seen.count()) {
-            (None, _) => what.push(format!("rule {} of {name}: gone", rule.name)),
+            (None, _) => what.push(format!("rule {} of {name}: missing", rule.name)),
             (Some(first), others) => {
                 known += 1;
                 if others > 0 {
-                    what.push(format!("rule {} of {name}: there {others} more", rule.name));
+                    what.push(format!(
+                        "rule {} of {name}: duplicated ({others} extra)",
+                        rule.name
+                    ));
                     known += others;
                 }
                 if !does_the_same(rule, first) {
@@ -212,7 +215,7 @@ fn rules(chain: &Chain, picture: &Picture, what: &mut Vec<String>) {
         .iter()
         .map(|it| Some(netlink::comment_text(it.name)));
     if what.len() == before && !there.iter().map(|it| it.comment.as_deref()).eq(order) {
-        what.push(format!("rules of {name}: in another order"));
+        what.push(format!("rules of {name}: reordered"));
     }
 }
 
@@ -360,9 +363,9 @@ mod tests {
         let both = table::F_OWNER | table::F_PERSIST;
         assert_eq!(owned(Some(7), both, Some(7)), Vec::<String>::new());
         let told = owned(Some(7), both, Some(8));
-        assert_eq!(told, ["table: belongs to port 8"]);
+        assert_eq!(told, ["table: owned by netlink port 8"]);
         let told = owned(Some(7), table::F_PERSIST, None);
-        assert_eq!(told, ["table: belongs to nobody"]);
+        assert_eq!(told, ["table: has no owner"]);
         let told = owned(Some(7), table::F_OWNER, Some(7));
         assert_eq!(told, ["table: has flags 0x2"]);
         assert_eq!(owned(None, 1, None), ["table: has flags 0x1"]);
@@ -382,12 +385,12 @@ mod tests {
                 ..SeenElement::default()
             });
         });
-        assert_eq!(told, ["set nodes4: 1 element came"]);
+        assert_eq!(told, ["set nodes4: 1 element added"]);
         let told = elements("routers4", |them| {
             let end = them.iter_mut().find(|it| it.flags == 1).unwrap();
             end.key[3] ^= 1;
         });
-        assert_eq!(told, ["set routers4: 1 element came, 1 went"]);
+        assert_eq!(told, ["set routers4: 1 element added, 1 removed"]);
         let told = elements("routers4", |them| {
             them.push(SeenElement {
                 key: vec![0; 4],

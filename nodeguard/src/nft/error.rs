@@ -8,13 +8,13 @@ use super::attributes::Malformed;
 #[derive(Debug, thiserror::Error)]
 pub enum NftError {
     /// The machine gives us no netlink socket.
-    #[error("no netlink socket to nftables: {0}")]
+    #[error("cannot open a netlink socket to nftables: {0}")]
     Socket(#[source] io::Error),
     /// A message could not be sent or its answer not be read.
-    #[error("nftables cannot be talked to: {0}")]
+    #[error("cannot communicate with nftables: {0}")]
     Io(#[source] io::Error),
     /// The kernel refuses a message, and with it the whole transaction: nothing has changed.
-    #[error("nftables refuses {object}: {error}{}", in_brackets(.text.as_deref()))]
+    #[error("nftables rejected {object}: {error}{}", in_brackets(.text.as_deref()))]
     Refused {
         /// What the message was about, such as `rule isolated-port of prerouting`.
         object: String,
@@ -24,19 +24,19 @@ pub enum NftError {
         text: Option<String>,
     },
     /// The table belongs to another living process (`NFT_TABLE_F_OWNER`).
-    #[error("table inet nodeguard belongs to another process: netlink port {port}{}", on_ports(*.port))]
+    #[error("table inet nodeguard is owned by another process: netlink port {port}{}", on_ports(*.port))]
     OwnedByAnother {
         /// Port of its netlink socket: as a rule the process's pid.
         port: u32,
     },
     /// No answer came, neither good nor bad. What became of the transaction is unknown.
-    #[error("nftables does not answer")]
+    #[error("nftables does not respond")]
     Unanswered,
     /// Answers were lost because there was no room for them (`ENOBUFS`).
-    #[error("answers of nftables were lost for want of room")]
+    #[error("nftables responses were lost: the receive buffer overflowed")]
     Lost,
     /// An answer is longer than the kernel ever makes one.
-    #[error("an answer of nftables is longer than {0} bytes")]
+    #[error("an nftables response is longer than {0} bytes")]
     TooLong(usize),
     /// An answer makes no sense.
     #[error(transparent)]
@@ -45,7 +45,7 @@ pub enum NftError {
     #[error("the ruleset changes faster than it can be read")]
     Unsteady,
     /// The `nft` program failed or cannot be started.
-    #[error("the nft program: {0}")]
+    #[error("the nft command failed: {0}")]
     Program(String),
 }
 

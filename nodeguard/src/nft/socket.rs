@@ -100,7 +100,7 @@ impl Nft {
     pub fn replace(&mut self, ruleset: &Ruleset) -> Result<(), NftError> {
         self.supersede(ruleset)?;
         if self.is_exclusive() && !self.protects()? {
-            tracing::warn!("the kernel takes the owner of a table and does not protect it");
+            tracing::warn!("the kernel accepts table ownership but does not enforce it");
             self.flags = Flags::None;
             self.supersede(ruleset)?;
         }
@@ -110,7 +110,7 @@ impl Nft {
     fn supersede(&mut self, ruleset: &Ruleset) -> Result<(), NftError> {
         // Without them a packet may slip through. Without the new ruleset many would.
         if let Err(error) = self.send_forerunners(ruleset) {
-            tracing::debug!(%error, "the old table is replaced without copies of its first chains");
+            tracing::debug!(%error, "replacing the old table without temporary copies of its first chains");
         }
         let replaced = self.commit(&netlink::replacement(ruleset, self.flags));
         if replaced.is_err()
@@ -118,7 +118,7 @@ impl Nft {
             && let Some(batch) = dismissal(&chains)
             && let Err(error) = self.commit(&batch)
         {
-            tracing::debug!(%error, "copies of the table's first chains are left in it");
+            tracing::debug!(%error, "cannot remove the temporary copies of the table's first chains");
         }
         replaced
     }
@@ -149,7 +149,7 @@ impl Nft {
             match self.commit(&difference.batch) {
                 Ok(()) => return Ok(Done::Elements { added, removed }),
                 Err(NftError::Refused { object, error, .. }) => {
-                    tracing::warn!(%object, %error, "an update was refused, so all is replaced");
+                    tracing::warn!(%object, %error, "incremental update rejected: replacing the whole table");
                 }
                 Err(error) => return Err(error),
             }

@@ -21,7 +21,10 @@ fn bad_files_change_nothing_and_are_told_of() {
     let peers = fs::read_to_string(scene.guard.peer_file()).unwrap();
     for (bad, says) in [
         ("nodes: [".to_owned(), "cluster.yaml"),
-        (peers.replace("acme", "other"), "these are peers of `other`"),
+        (
+            peers.replace("acme", "other"),
+            "this peer file is for cluster `other`",
+        ),
         (peers.replace("m1", "w1"), "stands"),
         (peers.replace("role: master", "role: king"), "king"),
         (
@@ -36,7 +39,7 @@ fn bad_files_change_nothing_and_are_told_of() {
         let output = scene.guard.run(&["reload"]).unwrap();
         assert_eq!(output.status.code(), Some(1));
         assert!(output.stderr.contains(says), "{says}: {}", output.stderr);
-        assert!(output.stderr.contains("nothing has changed"));
+        assert!(output.stderr.contains("the active policy is unchanged"));
         let check = scene.guard.run(&["check"]).unwrap();
         assert_eq!(check.status.code(), Some(1));
         assert!(check.stderr.contains(says), "{says}: {}", check.stderr);
@@ -51,7 +54,7 @@ fn bad_files_change_nothing_and_are_told_of() {
         assert!(text.stdout.contains(says), "{}", text.stdout);
         scene
             .guard
-            .wait_for_log(&["ERROR", "refused", says])
+            .wait_for_log(&["ERROR", "rejected", says])
             .unwrap();
         scene.guard.assert_table(&before, "");
         let page = scene.guard.page("/metrics").unwrap();
@@ -109,10 +112,10 @@ fn safeguards_hold_until_they_are_forced() {
     let mut moved = whole.clone();
     moved[0].addresses.truncate(1);
     for (peers, says) in [
-        (Vec::new(), "name no node"),
+        (Vec::new(), "list no nodes"),
         (whole[..2].to_vec(), "shrink from 10 addresses to 4"),
         (without("w1"), "this node, w1, is not in any peer file"),
-        (without("m1"), "name no master"),
+        (without("m1"), "list no master"),
         (moved, "an address of this node"),
     ] {
         scene.guard.files.peers = peers;

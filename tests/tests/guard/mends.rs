@@ -35,10 +35,13 @@ fn the_end_of_the_daemon_opens_nothing_and_the_next_one_goes_on() {
         assert_eq!(bpf_program(&scene), program, "still the old one");
         let output = scene.guard.run(&["status"]).unwrap();
         assert_eq!(output.status.code(), Some(3), "{}", output.stdout);
-        assert!(output.stdout.contains("no daemon answers"));
+        assert!(output.stdout.contains("the daemon is not running"));
 
         scene.guard.start().unwrap();
-        scene.guard.wait_for_log(&["ours again"]).unwrap();
+        scene
+            .guard
+            .wait_for_log(&["adopted the intact nftables table"])
+            .unwrap();
         assert_ne!(bpf_program(&scene), program, "a new one in its place");
         // Two strangers' connections while there was no daemon, and before.
         assert!(drops(&scene.guard) >= before + 2);
@@ -131,17 +134,17 @@ fn a_table_that_was_changed_while_nobody_owned_it_is_mended_at_the_start() {
     for (line, says) in [
         ("nft flush ruleset", ""),
         ("nft delete table inet nodeguard", ""),
-        ("nft flush chain inet nodeguard input", "of input: gone"),
+        ("nft flush chain inet nodeguard input", "of input: missing"),
         (
             &*format!("nft add element inet nodeguard nodes4 {{ {stranger} }}"),
-            "set nodes4: 1 element came",
+            "set nodes4: 1 element added",
         ),
         (
             &format!(
                 "nft delete element inet nodeguard nodes4 {{ {} }}",
                 scene.master.v4
             ),
-            "set nodes4: 1 element went",
+            "set nodes4: 1 element removed",
         ),
         (
             "nft insert rule inet nodeguard prerouting accept",
@@ -241,7 +244,7 @@ fn an_xdp_program_of_somebody_else_stays_and_is_told_of() {
     let status = scene.guard.status().unwrap();
     assert_eq!(status.health, Health::Degraded);
     assert_eq!(status.bpf.devices[0].attached, "tcx");
-    let why = "an XDP program of somebody else is attached";
+    let why = "another XDP program is already attached";
     assert!(
         status.problems.iter().any(|it| it.contains(why)),
         "{status:?}"
@@ -312,7 +315,8 @@ fn devices_and_addresses_are_followed() {
     scene.on_worker(&format!("ip address delete {added}/24 dev eth0"));
     // Not the line of its coming, which has both words, too.
     let went = "\"went\":\"[10.77.0.99";
-    scene.guard.wait_for_log(&[went]).unwrap();
+    let removed = "\"removed\":\"[10.77.0.99";
+    scene.guard.wait_for_log(&[went, removed]).unwrap();
     let status = scene.guard.status().unwrap();
     assert_eq!(status.health, Health::Ok, "{status:?}");
     let daemon = status.daemon.unwrap();
@@ -321,8 +325,11 @@ fn devices_and_addresses_are_followed() {
     assert_eq!(daemon.followed["device"], 4);
     assert!(daemon.followed["address"] >= 2, "{:?}", daemon.followed);
     let page = scene.guard.page("/metrics").unwrap();
-    let line = "nodeguard_followed_total{what=\"device\"} 4";
-    assert!(page.contains(line), "{page}");
+    for name in ["network_changes", "followed"] {
+        let line = format!("nodeguard_{name}_total{{what=\"device\"}} 4");
+        assert!(page.contains(&line), "{page}");
+    }
+    assert_eq!(daemon.network_changes, daemon.followed);
     scene.assert_enforced();
     scene.finish();
 }

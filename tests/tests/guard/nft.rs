@@ -185,7 +185,7 @@ fn a_table_that_is_owned_outlives_others_and_its_owner() {
 
     drop(first);
     assert!(listed(&namespace).contains("drop-stranger"));
-    assert_eq!(drifted(&mut second, &ruleset), ["table: belongs to nobody"]);
+    assert_eq!(drifted(&mut second, &ruleset), ["table: has no owner"]);
     assert!(second.claim().unwrap());
     assert_eq!(drifted(&mut second, &ruleset), Vec::<String>::new());
     refused("owned by the second");
@@ -210,18 +210,18 @@ fn a_table_that_is_owned_outlives_others_and_its_owner() {
 /// What somebody does to the table, and how it is told. `HANDLE` is the handle of the rule whose
 /// comment stands before the colon.
 const TAMPERING: &[(&str, &[&str])] = &[
-    ("flush ruleset", &["table gone"]),
+    ("flush ruleset", &["table missing"]),
     (
         "flush chain inet nodeguard input; delete chain inet nodeguard input",
-        &["chain input: gone"],
+        &["chain input: missing"],
     ),
     (
         "flush chain inet nodeguard input",
-        &["rule input-isolated of input: gone"],
+        &["rule input-isolated of input: missing"],
     ),
     (
         "isolated: delete rule inet nodeguard prerouting handle HANDLE",
-        &["rule isolated of prerouting: gone"],
+        &["rule isolated of prerouting: missing"],
     ),
     (
         "drop-stranger: replace rule inet nodeguard sources handle HANDLE accept comment \"drop-stranger\"",
@@ -245,49 +245,49 @@ const TAMPERING: &[(&str, &[&str])] = &[
     ),
     (
         "add rule inet nodeguard known accept comment \"known\"",
-        &["rule known of known: there 1 more"],
+        &["rule known of known: duplicated (1 extra)"],
     ),
     (
         "from-node4: delete rule inet nodeguard sources handle HANDLE; add rule inet nodeguard sources ip saddr @nodes4 goto known comment \"from-node4\"",
-        &["rules of sources: in another order"],
+        &["rules of sources: reordered"],
     ),
     (
         "add element inet nodeguard nodes4 { 10.0.0.9, 10.0.0.10 }; delete element inet nodeguard nodes4 { 10.77.0.1 }",
-        &["set nodes4: 2 elements came, 1 went"],
+        &["set nodes4: 2 elements added, 1 removed"],
     ),
     (
         "add element inet nodeguard nodes4 { * }",
-        &["set nodes4: 1 element came"],
+        &["set nodes4: 1 element added"],
     ),
     (
         "add element inet nodeguard routers4 { 172.16.0.0/12 }",
-        &["set routers4: 1 element came"],
+        &["set routers4: 1 element added"],
     ),
     (
         "flush set inet nodeguard isolated",
-        &["set isolated: 3 elements went"],
+        &["set isolated: 3 elements removed"],
     ),
     (
         "delete set inet nodeguard everything4",
-        &["set everything4: gone"],
+        &["set everything4: missing"],
     ),
     (
         "delete set inet nodeguard everything4; add set inet nodeguard everything4 { type ipv4_addr; }",
-        &["set everything4: of another kind"],
+        &["set everything4: type changed"],
     ),
     (
         "add set inet nodeguard more { type ipv4_addr; }",
-        &["set more: came"],
+        &["set more: added"],
     ),
     (
         "delete counter inet nodeguard unused",
-        &["counter unused: gone"],
+        &["counter unused: missing"],
     ),
-    ("add counter inet nodeguard more", &["object more: came"]),
-    ("add chain inet nodeguard more", &["chain more: came"]),
+    ("add counter inet nodeguard more", &["object more: added"]),
+    ("add chain inet nodeguard more", &["chain more: added"]),
     (
         "add chain inet nodeguard input { policy drop; }",
-        &["chain input: hangs elsewhere"],
+        &["chain input: hook or policy changed"],
     ),
     (
         "add table inet nodeguard { flags dormant; }",

@@ -221,7 +221,7 @@ fn render_is_taken_by_the_nft_program_and_wrong_usage_ends_with_2() {
         let output = scene.guard.run(words).unwrap();
         assert_eq!(output.status.code(), Some(1));
         assert!(
-            output.stderr.contains("no daemon answers"),
+            output.stderr.contains("the daemon is not running"),
             "{}",
             output.stderr
         );

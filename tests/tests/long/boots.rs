@@ -29,10 +29,10 @@ static RESULTS: Rows = Rows::new(
         "frames at the device",
         "dropped by BPF",
         "dropped by nftables",
-        "stranger's through",
-        "answers to the stranger",
-        "peer's through",
-        "to open ports",
+        "leaked",
+        "replies to the untrusted source",
+        "peer packets delivered",
+        "delivered to open ports",
     ],
 );
 
@@ -121,10 +121,10 @@ impl Scene {
             "frames at the device": counts.frames,
             "dropped by BPF": drops(&status, "bpf"),
             "dropped by nftables": drops(&status, "nftables"),
-            "stranger's through": counts.stranger_through,
-            "answers to the stranger": self.answers(),
-            "peer's through": counts.peer_through,
-            "to open ports": counts.open_through,
+            "leaked": counts.stranger_through,
+            "replies to the untrusted source": self.answers(),
+            "peer packets delivered": counts.peer_through,
+            "delivered to open ports": counts.open_through,
         });
         RESULTS.add(row).unwrap();
     }
@@ -135,7 +135,7 @@ impl Scene {
             "the flood is a live one: {counts:?}"
         );
         assert_eq!(counts.stranger_through, 0, "{counts:?}");
-        assert_eq!(self.answers(), 0, "answers to the stranger");
+        assert_eq!(self.answers(), 0, "replies to the untrusted source");
     }
 }
 
@@ -189,7 +189,7 @@ fn a_first_boot_shuts_everything_until_the_peers_are_known() {
     assert_eq!(code, DEGRADED, "{status:#}");
     assert!(problems(&status).contains("there is no policy yet"));
 
-    scene.endure("first boot: shut");
+    scene.endure("first boot: no policy");
     assert_eq!(scene.counts().peer_through, 0);
     let open = open.end();
     println!("to an open port: {open:?}");
@@ -216,7 +216,7 @@ fn a_first_boot_shuts_everything_until_the_peers_are_known() {
         assert!(!scene.guarded.answers(&scene.stranger, port), "{port}");
     }
     assert!(scene.counts().peer_through > 0);
-    scene.endure("first boot: peers known later");
+    scene.endure("first boot: peers added later");
     println!("the stranger has sent {}", of_stranger.end().unwrap());
 }
 
@@ -229,10 +229,10 @@ fn a_reboot_enforces_the_last_good_policy_before_there_is_a_network() {
     let config = "/etc/nodeguard/nodeguard.yaml";
     let stored = "/var/lib/nodeguard/policy.json";
 
-    reboot(&mut scene, "as it was", true);
+    reboot(&mut scene, "plain reboot", true);
 
     scene.guarded.write_config_as(DAMAGED).unwrap();
-    reboot(&mut scene, "with nodeguard.yaml damaged", true);
+    reboot(&mut scene, "with nodeguard.yaml corrupt", true);
     let log = scene
         .guarded
         .real
@@ -252,7 +252,7 @@ fn a_reboot_enforces_the_last_good_policy_before_there_is_a_network() {
 
     let cut = ["truncate", "--size", "100", stored];
     scene.guarded.real.succeed(&cut).unwrap();
-    reboot(&mut scene, "with the stored policy damaged", false);
+    reboot(&mut scene, "with the saved policy corrupt", false);
     let log = scene
         .guarded
         .real
@@ -269,7 +269,7 @@ fn the_files_are_read_again(scene: &Scene) {
     scene.systemctl(&["start", "nodeguard.service"]);
     scene.guarded.wait_for_status(OK).unwrap();
     assert!(scene.guarded.answers(&scene.peer, PORT));
-    scene.endure("damaged policy: with the daemon");
+    scene.endure("corrupt policy: with the daemon");
 }
 
 /// Each time before it gives up.
@@ -277,7 +277,7 @@ fn a_daemon_that_cannot_start_enforces_what_was_last_good(scene: &Scene) {
     scene.guarded.write_config_as(DAMAGED).unwrap();
     scene.systemctl(&["restart", "--no-block", "nodeguard.service"]);
     scene.guarded.wait_for_status(DEGRADED).unwrap();
-    scene.endure("damaged policy: with a daemon that cannot start");
+    scene.endure("corrupt policy: with a daemon that cannot start");
     assert!(scene.guarded.answers(&scene.peer, PORT));
     scene.guarded.write_config("").unwrap();
     scene.guarded.wait_for_status(OK).unwrap();
@@ -308,7 +308,7 @@ fn reboot(scene: &mut Scene, what: &str, lets_peers_in: bool) {
     assert_eq!(peer.answered > 0, lets_peers_in);
     let (code, status) = scene.guarded.status().unwrap();
     assert_eq!(code, DEGRADED, "{status:#}");
-    assert!(problems(&status).contains("no daemon answers"));
+    assert!(problems(&status).contains("the daemon is not running"));
     scene.endure(what);
 }
 
@@ -418,7 +418,7 @@ fn killed_it_comes_back(scene: &Scene) {
 fn stopped_it_leaves_both_planes(scene: &Scene) {
     scene.systemctl(&["stop", "nodeguard.service"]);
     let status = scene.guarded.wait_for_status(DEGRADED).unwrap();
-    assert!(problems(&status).contains("no daemon answers"));
+    assert!(problems(&status).contains("the daemon is not running"));
     assert!(
         !pins(scene).stdout.is_empty(),
         "what was pinned is gone: {:?}",
@@ -435,7 +435,7 @@ fn flushed_without_it_bpf_alone_keeps_the_ports_shut(scene: &Scene) {
     scene.guarded.flush_ruleset().unwrap();
     let status = scene.guarded.wait_for_status(OPEN).unwrap();
     assert!(problems(&status).contains("nftables: "), "{status:#}");
-    scene.endure("daemon: stopped and flushed, BPF alone");
+    scene.endure("daemon: stopped and flushed, BPF only");
     scene.systemctl(&["start", "nodeguard.service"]);
     scene.guarded.wait_for_status(OK).unwrap();
 }
@@ -449,15 +449,15 @@ fn without_bpf_it_mends_a_flush(scene: &Scene) {
         "BPF is gone: {:?}",
         pins(scene)
     );
-    scene.endure("nftables alone");
+    scene.endure("nftables only");
     scene.guarded.flush_ruleset().unwrap();
-    scene.endure("nftables alone: flushed while the daemon runs");
+    scene.endure("nftables only: flushed while the daemon runs");
     scene.guarded.wait_for_status(OK).unwrap();
 }
 
 fn without_either_a_flush_opens(scene: &Scene) {
     scene.systemctl(&["stop", "nodeguard.service"]);
-    scene.endure("nftables alone: stopped");
+    scene.endure("nftables only: stopped");
     scene.guarded.flush_ruleset().unwrap();
     wait_for_a_hole(scene);
     scene.guarded.wait_for_status(OPEN).unwrap();
@@ -472,7 +472,10 @@ fn teardown_is_refused_while_it_runs_and_opens_afterwards(scene: &Scene) {
     scene.systemctl(&["restart", "nodeguard.service"]);
     guarded.wait_for_status(OK).unwrap();
     let refused = guarded.real.run(&["nodeguard", "teardown"]).unwrap();
-    assert!(refused.stderr.contains("a daemon runs"), "{refused:?}");
+    assert!(
+        refused.stderr.contains("the daemon is running"),
+        "{refused:?}"
+    );
     assert_eq!(refused.status.code(), Some(1));
     assert_no_more_comes_through(scene);
 
@@ -514,7 +517,7 @@ fn the_status_tells_what_is_missing() {
     guarded.real.boot().unwrap();
     let status = guarded.wait_for_status(DEGRADED).unwrap();
     assert_eq!(status["policy"]["origin"], "shut");
-    assert!(problems(&status).contains("the peer files name no node"));
+    assert!(problems(&status).contains("the peer files list no nodes"));
 
     guarded.write_peers().unwrap();
     let status = guarded.wait_for_status(OK).unwrap();
@@ -555,7 +558,7 @@ fn the_status_tells_what_is_missing() {
     let stop = ["systemctl", "stop", "nodeguard.service"];
     guarded.real.succeed(&stop).unwrap();
     let status = guarded.wait_for_status(DEGRADED).unwrap();
-    assert!(problems(&status).contains("no daemon answers"));
+    assert!(problems(&status).contains("the daemon is not running"));
     assert_eq!(status["nftables"]["enforcing"], true);
     guarded.real.succeed(&["nodeguard", "teardown"]).unwrap();
     let status = guarded.wait_for_status(OPEN).unwrap();

@@ -84,7 +84,7 @@ fn nothing_passes_while_the_daemon_restarts_or_is_upgraded() {
         "one build"
     };
     range.hold(
-        &format!("10 upgrades there and back, {builds}"),
+        &format!("10 upgrades and rollbacks, {builds}"),
         &must,
         |scene| {
             for number in 0..10 {
@@ -139,7 +139,7 @@ fn nothing_passes_while_bpf_programs_are_swapped_without_nftables_behind_them() 
 fn nothing_passes_whatever_befalls_the_guard() {
     let mut range = Range::guarded("flood-mishaps", "tcx").unwrap();
     range.is_momentary_aimed_at = true;
-    range.hold("mishaps", &[Must::SparePeer], |scene| {
+    range.hold("injected faults", &[Must::SparePeer], |scene| {
         let mut mishaps = 0;
         for round in 1..=5 {
             // While nobody owns the table, it can be flushed; BPF stands in for it.

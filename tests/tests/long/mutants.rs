@@ -75,7 +75,7 @@ impl Check {
     /// Fails if nobody notices a mutation, or if somebody notices one that should make no
     /// difference.
     fn run(mut self, name: &str, mutations: &[Mutation<'_>], equivalent: &[&str]) {
-        let mut table = String::from("| without | fails first |\n|---|---|\n");
+        let mut table = String::from("| removed | first failing case |\n|---|---|\n");
         let mut found = serde_json::Map::new();
         let mut wrong = Vec::new();
         for (what, mutation) in mutations {
@@ -86,7 +86,7 @@ impl Check {
             if text.is_some() == is_equivalent {
                 wrong.push(format!("{what}: {text:?}"));
             }
-            let text = text.unwrap_or_else(|| "nothing".to_owned());
+            let text = text.unwrap_or_else(|| "none".to_owned());
             writeln!(table, "| {what} | {text} |").unwrap();
             found.insert(what.clone(), json!(text));
         }

@@ -59,7 +59,7 @@ impl fmt::Display for Failure {
         match &self.cases[..] {
             [] => f.write_str("no case of the wave")?,
             [case] => f.write_str(case)?,
-            [case, others @ ..] => write!(f, "{case}, or one of {} like it", others.len())?,
+            [case, others @ ..] => write!(f, "{case}, or one of {} similar cases", others.len())?,
         }
         write!(f, ": {}", self.what)
     }
@@ -256,7 +256,7 @@ impl Matrix {
                 }
             }
             if found.is_empty() {
-                let what = format!("{counter} rose by {rose}, not by {expected}");
+                let what = format!("{counter} rose by {rose}, expected {expected}");
                 let cases = suspects.iter().map(|(case, _)| case.name.clone()).collect();
                 found.push(Failure { cases, what });
             }
@@ -274,20 +274,20 @@ impl Matrix {
             Due::Anything => Went::Right,
             Due::Open => match arrivals {
                 Some(arrivals) if arrivals.iter().any(|it| *it != lands) => {
-                    Went::Wrong(format!("came out at {arrivals:?}"))
+                    Went::Wrong(format!("delivered to {arrivals:?}"))
                 }
                 Some(_) if is_answered || !case.answered => Went::Right,
-                Some(_) => Went::Missing("came out, but its answer did not come back".to_owned()),
+                Some(_) => Went::Missing("delivered, but no reply came back".to_owned()),
                 None => match heard.refused.get(&marker) {
-                    Some(error) => Went::Missing(format!("did not come out: {error}")),
-                    None => Went::Missing("did not come out".to_owned()),
+                    Some(error) => Went::Missing(format!("not delivered: {error}")),
+                    None => Went::Missing("not delivered".to_owned()),
                 },
             },
             Due::Counted(_) | Due::Silent => match arrivals {
-                Some(arrivals) => Went::Wrong(format!("got through, to {arrivals:?}")),
-                None if is_answered => Went::Wrong("was answered".to_owned()),
+                Some(arrivals) => Went::Wrong(format!("not blocked, reached {arrivals:?}")),
+                None if is_answered => Went::Wrong("got a reply".to_owned()),
                 None => match heard.refused.get(&marker) {
-                    Some(error) => Went::Wrong(format!("was not dropped, but answered: {error}")),
+                    Some(error) => Went::Wrong(format!("was rejected instead of dropped: {error}")),
                     None => Went::Right,
                 },
             },

@@ -40,15 +40,28 @@ impl Results {
         .collect()
     }
 
-    /// A table: groups of cases in rows, modes in columns.
+    /// Two tables with modes in columns: the totals, then the groups of cases.
     #[must_use]
     pub fn table(&self) -> String {
-        let mut text = String::from("| cases (of them open) |");
-        for mode in self.outcomes.keys() {
-            let _ = write!(text, " {} |", mode.name());
+        let mut text = self.head("total");
+        text.push_str("\n| cases (allowed through) |");
+        for outcome in self.outcomes.values() {
+            text.push_str(&cell(Some(outcome.total())));
         }
-        text.push_str("\n|---|");
-        text.push_str(&"---|".repeat(self.outcomes.len()));
+        text.push_str("\n| failed cases |");
+        for outcome in self.outcomes.values() {
+            let _ = write!(text, " {} |", outcome.failures.len());
+        }
+        text.push_str("\n| frames sent |");
+        for outcome in self.outcomes.values() {
+            let _ = write!(text, " {} |", outcome.total().packets);
+        }
+        text.push_str("\n| seconds |");
+        for outcome in self.outcomes.values() {
+            let _ = write!(text, " {:.2} |", outcome.took.as_secs_f64());
+        }
+        text.push_str("\n\n");
+        text.push_str(&self.head("cases (allowed through) by group"));
         let groups: BTreeSet<Group> = self
             .outcomes
             .values()
@@ -60,23 +73,17 @@ impl Results {
                 text.push_str(&cell(outcome.groups.get(&group).copied()));
             }
         }
-        text.push_str("\n| **all** |");
-        for outcome in self.outcomes.values() {
-            text.push_str(&cell(Some(outcome.total())));
-        }
-        text.push_str("\n| frames sent |");
-        for outcome in self.outcomes.values() {
-            let _ = write!(text, " {} |", outcome.total().packets);
-        }
-        text.push_str("\n| went otherwise |");
-        for outcome in self.outcomes.values() {
-            let _ = write!(text, " {} |", outcome.failures.len());
-        }
-        text.push_str("\n| seconds |");
-        for outcome in self.outcomes.values() {
-            let _ = write!(text, " {:.2} |", outcome.took.as_secs_f64());
-        }
         text.push('\n');
+        text
+    }
+
+    fn head(&self, first_column: &str) -> String {
+        let mut text = format!("| {first_column} |");
+        for mode in self.outcomes.keys() {
+            let _ = write!(text, " {} |", mode.name());
+        }
+        text.push_str("\n|---|");
+        text.push_str(&"---|".repeat(self.outcomes.len()));
         text
     }
 
