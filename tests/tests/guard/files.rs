@@ -25,7 +25,7 @@ fn bad_files_change_nothing_and_are_told_of() {
             peers.replace("acme", "other"),
             "this peer file is for cluster `other`",
         ),
-        (peers.replace("m1", "w1"), "stands"),
+        (peers.replace("m1", "w1"), "is listed twice"),
         (peers.replace("role: master", "role: king"), "king"),
         (
             format!("{peers}routers:\n  - {{name: edge, addresses: [10.244.1.0/24]}}\n"),
