@@ -25,29 +25,30 @@ pub enum CertificateProblem {
     #[error(transparent)]
     Pem(#[from] PemProblem),
     /// A chain stands alone.
-    #[error("has no private key beside it: {} is missing", .0.display())]
+    #[error("has no private key: {} is missing", .0.display())]
     NoKey(PathBuf),
     /// A key stands alone.
-    #[error("has no certificate beside it: {} is missing", .0.display())]
+    #[error("has no certificate: {} is missing", .0.display())]
     NoChain(PathBuf),
     /// No section with a private key.
-    #[error("holds no private key (PKCS #8, SEC 1 or PKCS #1, not encrypted)")]
+    #[error("contains no private key (unencrypted PKCS #8, SEC 1 or PKCS #1)")]
     NoPrivateKey,
     /// The leaf is not a certificate.
     #[error("starts with a certificate that cannot be parsed: {0}")]
     InvalidCertificate(String),
     /// The key is of no kind that TLS can use.
-    #[error("holds a private key that cannot be used: {0}")]
+    #[error("contains an unusable private key: {0}")]
     InvalidKey(String),
     /// The key belongs to another certificate.
     #[error("does not match the first certificate of {}", .0.display())]
     KeyMismatch(PathBuf),
     /// The key belongs to the chain, yet not to its first certificate.
-    #[error("matches a later certificate of {}: the server's own must come first", .0.display())]
+    #[error("matches a later certificate of {}: the leaf certificate must come first", .0.display())]
     LeafNotFirst(PathBuf),
     /// Nothing a client could ask for.
     #[error(
-        "names no host: the first certificate has no DNS name among its subject alternative names"
+        "covers no host: the first certificate has no DNS name among its subject alternative \
+         names"
     )]
     NoNames,
     /// Another pair holds a name, and clients may not accept this one in its place.

@@ -121,12 +121,12 @@ impl Signer {
         let keys = pem::text_blocks(key);
         let keys = keys.iter().filter_map(|it| KeyPair::from_pem(it).ok());
         let mut keys = keys.peekable();
-        keys.peek().ok_or("has a key that cannot be read")?;
+        keys.peek().ok_or("has an unreadable private key")?;
         let found = pem::certificates(certificate.as_bytes()).unwrap_or_default();
         let parsed = found
             .first()
             .and_then(|der| X509Certificate::from_der(der).ok());
-        let (_, parsed) = parsed.ok_or("is no certificate")?;
+        let (_, parsed) = parsed.ok_or("is not a certificate")?;
         let validity = parsed.validity();
         let (begins, ends) = (
             validity.not_before.to_datetime(),
@@ -134,17 +134,17 @@ impl Signer {
         );
         // While an authority is replaced there are two.
         let key = keys.find(|it| it.subject_public_key_info() == parsed.public_key().raw);
-        let key = key.ok_or("has another key than the one beside it")?;
+        let key = key.ok_or("does not match its private key")?;
         if !parsed.is_ca() {
-            return Err("is no authority".to_owned());
+            return Err("is not a CA certificate".to_owned());
         }
         if now < begins {
             return Err(format!(
-                "is valid from {begins} only: is this machine's clock right?"
+                "is not valid before {begins}: check this machine's clock"
             ));
         }
         if now >= ends {
-            return Err(format!("has ended on {}", ends.date()));
+            return Err(format!("expired on {}", ends.date()));
         }
         let issuer =
             Issuer::from_ca_cert_pem(certificate, key).map_err(|error| error.to_string())?;

@@ -48,9 +48,7 @@ pub enum PemProblem {
         most: u64,
     },
     /// Users other than owner and group may use the key.
-    #[error(
-        "is a private key that every user of this machine can read (mode {mode:04o}): chmod o= it"
-    )]
+    #[error("is a world-readable private key (mode {mode:04o}): run chmod o= on it")]
     KeyOpenToOthers {
         /// The permission bits.
         mode: u32,
@@ -62,21 +60,24 @@ pub enum PemProblem {
     #[error("{0}")]
     Foreign(&'static str),
     /// No `CERTIFICATE` section.
-    #[error("holds no certificate")]
+    #[error("contains no certificate")]
     NoCertificate,
     /// No section with a private key.
-    #[error("holds no private key (PKCS #8, SEC 1 or PKCS #1, not encrypted)")]
+    #[error("contains no private key (unencrypted PKCS #8, SEC 1 or PKCS #1)")]
     NoPrivateKey,
     /// No `X509 CRL` section.
-    #[error("holds no revocation list")]
+    #[error("contains no revocation list")]
     NoRevocationList,
     /// A server's or client's own certificate that cannot hold names, or a purpose.
     #[error(
-        "starts with a certificate of version 1, which holds no names: sign it with extensions (openssl x509 -extfile)"
+        "starts with an X.509 version 1 certificate, which has no subject alternative names: \
+         reissue it with extensions (openssl x509 -extfile)"
     )]
     Version1,
     /// The key is too short to be trusted.
-    #[error("holds an RSA key of {bits} bits, which is too short: {LEAST_RSA_BITS} are needed")]
+    #[error(
+        "contains an RSA key of {bits} bits, which is too short: the minimum is {LEAST_RSA_BITS}"
+    )]
     ShortKey {
         /// Its length.
         bits: usize,
@@ -93,7 +94,7 @@ pub enum PemProblem {
 
 /// The system has no certificate authorities.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("the system's certificate authorities cannot be used: {0}")]
+#[error("cannot use the system CAs: {0}")]
 pub struct NoSystemAuthorities(pub String);
 
 /// What a file of certificates holds.
@@ -345,7 +346,7 @@ pub fn system_authorities() -> Result<RootCertStore, NoSystemAuthorities> {
     if roots.is_empty() {
         let reason = match found.errors.first() {
             Some(error) => error.to_string(),
-            None => "there are none (Debian: package ca-certificates)".into(),
+            None => "none found (on Debian, install ca-certificates)".into(),
         };
         return Err(NoSystemAuthorities(reason));
     }

@@ -18,7 +18,8 @@ pub struct Address {
 /// Why a text is no address of a registry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{text:?} is no address of a registry ({reason}); write for example https://edge-1.example.org:8444"
+    "{text:?} is not a valid registry URL ({reason}); expected, for example, \
+     https://edge-1.example.org:8444"
 )]
 pub struct InvalidAddress {
     text: String,
@@ -58,15 +59,15 @@ impl FromStr for Address {
             reason,
         };
         if !text.starts_with("https://") {
-            return Err(wrong("it does not begin with https://"));
+            return Err(wrong("it does not start with https://"));
         }
-        let uri: Uri = text.parse().map_err(|_| wrong("it is no URL"))?;
+        let uri: Uri = text.parse().map_err(|_| wrong("it is malformed"))?;
         if !matches!(uri.path(), "" | "/") || uri.query().is_some() || text.contains('#') {
             return Err(wrong("it has a path"));
         }
         let authority = uri.authority().ok_or_else(|| wrong("it has no host"))?;
         if authority.as_str().contains('@') {
-            return Err(wrong("it has a user: credentials stand in files"));
+            return Err(wrong("it has a user name: credentials belong in files"));
         }
         let host = authority.host();
         let port = match authority.as_str().strip_prefix(host) {
@@ -82,7 +83,7 @@ impl FromStr for Address {
             .unwrap_or(host)
             .to_ascii_lowercase();
         let name = ServerName::try_from(host.clone())
-            .map_err(|_| wrong("its host is neither a name nor an address"))?;
+            .map_err(|_| wrong("its host is neither a DNS name nor an IP address"))?;
         Ok(Self {
             host: host.into(),
             port,
@@ -129,7 +130,7 @@ mod tests {
         for (text, reason) in [
             ("http://a.example", "https://"),
             ("edge-1.example.org:8444", "https://"),
-            ("https://", "no URL"),
+            ("https://", "malformed"),
             ("https://a.example/v1", "a path"),
             ("https://a.example/?x", "a path"),
             ("https://a.example#x", "a path"),

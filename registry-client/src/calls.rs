@@ -291,7 +291,7 @@ impl Client {
                 Some(next) => after = Some(next),
             }
         }
-        Err(self.unexpected("a list without an end".to_owned()))
+        Err(self.unexpected("the list has too many pages".to_owned()))
     }
 
     async fn tagged<T: DeserializeOwned>(
@@ -332,7 +332,7 @@ impl Client {
     }
 
     fn field_value(&self, text: &str) -> Result<HeaderValue, ClientError> {
-        let odd = |_| self.unexpected(format!("{text:?} cannot stand in a field"));
+        let odd = |_| self.unexpected(format!("{text:?} is not a valid header value"));
         HeaderValue::try_from(text).map_err(odd)
     }
 }

@@ -93,12 +93,12 @@ impl Connection {
         };
         let (tcp, addresses) = timeout(find, found)
             .await
-            .unwrap_or_else(|_| Err(format!("no connection within {find:?}")))
+            .unwrap_or_else(|_| Err(format!("connection timed out after {find:?}")))
             .map_err(&unreachable)?;
         let tls = TlsConnector::from(loaded.tls)
             .connect(address.server_name(), tcp)
             .await
-            .map_err(|error| unreachable(format!("no TLS: {error}")))?;
+            .map_err(|error| unreachable(format!("TLS failed: {error}")))?;
         known.set(addresses);
         let (sender, connection) = handshake(TokioIo::new(tls))
             .await
@@ -127,7 +127,7 @@ impl Connection {
         *request.method_mut() = question.method.clone();
         *request.uri_mut() = question.path.parse().map_err(|error| SendFailure {
             unsent: true,
-            reason: format!("{:?} is no path: {error}", question.path),
+            reason: format!("{:?} is not a valid path: {error}", question.path),
         })?;
         let fields = request.headers_mut();
         fields.insert(HOST, self.host.clone());
@@ -181,9 +181,9 @@ async fn addresses(
     let failure = match timeout(patience, looked_up).await {
         Ok(Ok(found)) => return Ok(found),
         Ok(Err(failure)) => failure,
-        Err(_) => format!("no address within {patience:?}"),
+        Err(_) => format!("DNS lookup timed out after {patience:?}"),
     };
-    tracing::debug!(failure, "a registry's last addresses are used");
+    tracing::debug!(failure, "using the registry's last known addresses");
     Ok(known)
 }
 

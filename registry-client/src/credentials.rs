@@ -200,7 +200,10 @@ fn with_certificate(
         .with_client_auth_cert(chain, key)
         .map_err(|error| {
             let chain = chain_file.display();
-            wrong(key_file, format!("is not the key of {chain}: {error}"))
+            wrong(
+                key_file,
+                format!("does not match the certificate {chain}: {error}"),
+            )
         })?;
     Ok(http1(config))
 }
@@ -215,10 +218,7 @@ fn bearer(file: &Path) -> Result<HeaderValue, ClientError> {
     let text = read_owners(file, MAX_TOKEN).map_err(|problem| wrong(file, problem))?;
     let token = match text.contains(&0) {
         true => {
-            return Err(wrong(
-                file,
-                "is saved as UTF-16, or no text: save it as UTF-8",
-            ));
+            return Err(wrong(file, "is UTF-16 or not text: save it as UTF-8"));
         }
         false => String::from_utf8_lossy(&text),
     };
@@ -300,7 +300,7 @@ mod tests {
                 proof,
             };
             let error = credentials.load().err().unwrap().to_string();
-            assert!(error.contains("a file's path belongs here"), "{error}");
+            assert!(error.contains("expected a file path"), "{error}");
             assert!(!error.contains(&secret), "{error}");
         }
     }

@@ -44,7 +44,7 @@ pub enum ClientError {
         problem: Box<Problem>,
     },
     /// Something answered that does not speak like a registry.
-    #[error("{address} does not answer like a registry: {reason}")]
+    #[error("{address} sent an unexpected response for a registry: {reason}")]
     Unexpected {
         /// The registry.
         address: Address,

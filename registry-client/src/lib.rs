@@ -133,7 +133,7 @@ impl Client {
         let until = Instant::now() + deadline;
         timeout_at(until, self.ask(&question, limit, until))
             .await
-            .unwrap_or_else(|_| Err(self.unreachable(format!("no answer within {deadline:?}"))))
+            .unwrap_or_else(|_| Err(self.unreachable(format!("no response within {deadline:?}"))))
     }
 
     /// Asks on the kept connection, or on a new one where there is none or it does not do.
@@ -192,9 +192,9 @@ impl Client {
         match Limited::new(body, limit).collect().await {
             Ok(collected) => Ok(collected.to_bytes()),
             Err(error) if error.is::<LengthLimitError>() => {
-                Err(self.unexpected(format!("an answer of more than {limit} bytes")))
+                Err(self.unexpected(format!("the response exceeds {limit} bytes")))
             }
-            Err(error) => Err(self.unreachable(format!("the answer broke off: {error}"))),
+            Err(error) => Err(self.unreachable(format!("the response was truncated: {error}"))),
         }
     }
 
@@ -227,7 +227,7 @@ impl Client {
             }
             let kind = head.headers.get(CONTENT_TYPE).map(|kind| kind.as_bytes());
             if !kind.is_some_and(|kind| kind.starts_with(b"text/event-stream")) {
-                return Err(self.unexpected("no stream of events".to_owned()));
+                return Err(self.unexpected("not an event stream".to_owned()));
             }
             Ok(Events {
                 address: self.address.clone(),
@@ -239,7 +239,7 @@ impl Client {
         };
         timeout(DEADLINE, attempt)
             .await
-            .unwrap_or_else(|_| Err(self.unreachable(format!("no answer within {DEADLINE:?}"))))
+            .unwrap_or_else(|_| Err(self.unreachable(format!("no response within {DEADLINE:?}"))))
     }
 
     fn take_kept(&self) -> Option<Connection> {
@@ -283,7 +283,7 @@ impl Events {
                 reason,
             };
             let frame = match timeout(SILENCE, self.body.frame()).await {
-                Err(_) => return Err(broken(format!("silent for {SILENCE:?}"))),
+                Err(_) => return Err(broken(format!("no data received for {SILENCE:?}"))),
                 Ok(None) => return Ok(None),
                 Ok(Some(Err(error))) => return Err(broken(with_causes(&error))),
                 Ok(Some(Ok(frame))) => frame,

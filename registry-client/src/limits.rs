@@ -7,10 +7,10 @@ use utoipa::ToSchema;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LimitsSpec {
-    /// For all of its routes together.
+    /// Limits for all of the tenant's routes combined.
     #[serde(default)]
     pub per_tenant: TrafficSpec,
-    /// For each of its routes.
+    /// Limits for each of the tenant's routes.
     #[serde(default)]
     pub per_upstream: TrafficSpec,
 }
@@ -19,15 +19,15 @@ pub struct LimitsSpec {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TrafficSpec {
-    /// Connections to endpoints that carry a request.
+    /// Maximum active connections to endpoints.
     #[schema(minimum = 1, maximum = 10_000_000)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connections: Option<u32>,
-    /// Requests in flight.
+    /// Maximum requests in flight.
     #[schema(minimum = 1, maximum = 10_000_000)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<u32>,
-    /// Requests per second.
+    /// Maximum requests per second.
     #[schema(minimum = 1, maximum = 10_000_000)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests_per_second: Option<u32>,
@@ -36,13 +36,13 @@ pub struct TrafficSpec {
 /// Limits on each router, as they are stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Traffic {
-    /// Connections to endpoints that carry a request.
+    /// Maximum active connections to endpoints.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connections: Option<u32>,
-    /// Requests in flight.
+    /// Maximum requests in flight.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<u32>,
-    /// Requests per second.
+    /// Maximum requests per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests_per_second: Option<u32>,
 }
@@ -52,9 +52,9 @@ pub struct Traffic {
 pub struct TenantLimits {
     /// The tenant.
     pub tenant: String,
-    /// For all of its routes together.
+    /// Limits for all of the tenant's routes combined.
     pub per_tenant: Traffic,
-    /// For each of its routes.
+    /// Limits for each of the tenant's routes.
     pub per_upstream: Traffic,
 }
 

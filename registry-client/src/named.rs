@@ -16,7 +16,7 @@ pub async fn connect(host: &str, port: u16, within: Duration) -> Result<TcpStrea
 pub async fn look_up(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     let addresses = lookup_host((host, port))
         .await
-        .map_err(|error| format!("cannot look up {host}: {error}"))?;
+        .map_err(|error| format!("cannot resolve {host}: {error}"))?;
     let addresses: Vec<SocketAddr> = addresses.collect();
     if addresses.is_empty() {
         return Err(format!("{host} has no address"));
@@ -30,7 +30,7 @@ pub async fn first_that_answers(
     addresses: &[SocketAddr],
     within: Duration,
 ) -> Result<TcpStream, String> {
-    let mut failure = "there is no address".to_owned();
+    let mut failure = "no address to connect to".to_owned();
     let share = within / u32::try_from(addresses.len().max(1)).unwrap_or(u32::MAX);
     for address in addresses {
         match timeout(share, TcpStream::connect(address)).await {
@@ -40,7 +40,7 @@ pub async fn first_that_answers(
                 return Ok(tcp);
             }
             Ok(Err(error)) => failure = format!("cannot connect to {address}: {error}"),
-            Err(_) => failure = format!("{address} does not answer within {share:?}"),
+            Err(_) => failure = format!("connection to {address} timed out after {share:?}"),
         }
     }
     Err(failure)

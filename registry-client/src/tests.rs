@@ -113,7 +113,7 @@ async fn a_token_that_others_can_read_never_leaves() {
     fs::set_permissions(file, fs::Permissions::from_mode(0o644)).unwrap();
     let client = registry.client(credentials);
     let error = client.withdraw("acme", "w1", DEADLINE).await.unwrap_err();
-    assert!(error.to_string().ends_with("chmod go= it"), "{error}");
+    assert!(error.to_string().ends_with("chmod go= on it"), "{error}");
     assert!(!error.is_worth_another_registry());
     assert!(registry.seen().is_empty());
 }
@@ -196,7 +196,7 @@ async fn answers_are_bounded_in_time_and_size() {
     let deadline = Duration::from_millis(300);
     let error = client.withdraw("acme", "slow", deadline).await.unwrap_err();
     assert!(
-        error.to_string().ends_with("no answer within 300ms"),
+        error.to_string().ends_with("no response within 300ms"),
         "{error}"
     );
     let error = client
@@ -204,7 +204,7 @@ async fn answers_are_bounded_in_time_and_size() {
         .await
         .unwrap_err();
     assert!(
-        error.to_string().contains("more than 1048576 bytes"),
+        error.to_string().contains("exceeds 1048576 bytes"),
         "{error}"
     );
 }
@@ -328,7 +328,7 @@ async fn a_watch_gives_its_events_and_resumes() {
     .await;
     let client = registry.client(authority.token());
     let error = client.watch(None, None).await.err().unwrap();
-    assert!(error.to_string().contains("no stream of events"), "{error}");
+    assert!(error.to_string().contains("not an event stream"), "{error}");
     let mut events = client.watch(Some("acme"), Some("11")).await.unwrap();
     let event = events.next().await.unwrap().unwrap();
     assert_eq!((event.id.as_deref(), &*event.kind), (Some("12"), "gone"));
@@ -431,5 +431,5 @@ async fn a_registry_is_found_again_while_its_name_cannot_be_looked_up() {
     let other = client_of("other.invalid");
     other.known.set(vec![registry.address]);
     let error = other.withdraw("acme", "w1", DEADLINE).await.unwrap_err();
-    assert!(error.to_string().contains("no TLS"), "{error}");
+    assert!(error.to_string().contains("TLS failed"), "{error}");
 }

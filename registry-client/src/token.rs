@@ -37,7 +37,8 @@ pub enum TokenKind {
 /// A text is not a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not a token of this registry: gatehouse_ or gatehouse-operator_, 16 hexadecimal digits, _, 64 of them"
+    "not a token of this registry: expected gatehouse_ or gatehouse-operator_, 16 hexadecimal \
+     digits, _ and 64 hexadecimal digits"
 )]
 pub struct NotAToken;
 

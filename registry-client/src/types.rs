@@ -20,59 +20,59 @@ pub const MAX_ENDPOINTS: usize = 64;
 /// Endpoints of one route at most, of all its sources together.
 pub const MAX_ENDPOINTS_TOGETHER: usize = 256;
 
-/// A route as somebody wants it.
+/// The desired state of a route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RouteSpec {
-    /// Where requests go: `address:port`.
+    /// Endpoints to forward requests to, as `address:port`.
     #[schema(value_type = Vec<String>, min_items = 1, max_items = 64, example = json!(["10.0.7.21:31390"]))]
     pub endpoints: Vec<SocketAddr>,
-    /// What is spoken towards the endpoints.
+    /// HTTP version used to reach the endpoints.
     #[serde(default)]
     pub protocol: Protocol,
-    /// TLS towards the endpoints; plain text when absent.
+    /// TLS settings for the endpoints; plain HTTP if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
-    /// Whether other tenants may hold narrower names beneath a suffix.
+    /// Whether other tenants may own more specific hosts under this wildcard.
     #[serde(default)]
     pub shared: bool,
-    /// How routers check the endpoints; they do not when absent.
+    /// Health check that routers run on the endpoints; none if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<Check>,
-    /// Seconds until the route goes, unless it is put again; it stays when absent.
+    /// Seconds until the route expires unless it is PUT again; never if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 5, maximum = 3600)]
     pub ttl: Option<u32>,
 }
 
-/// A route as it is.
+/// The current state of a route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Route {
-    /// Which hosts it takes: a name, or a star and a suffix.
+    /// Host name or wildcard that the route matches.
     #[schema(example = "*-apps-7.k8s.example.org")]
     pub host: String,
-    /// Who holds it.
+    /// Tenant that owns the route.
     pub tenant: String,
-    /// Where requests go, of all sources together.
+    /// Endpoints of all sources combined.
     #[schema(value_type = Vec<String>)]
     pub endpoints: Vec<SocketAddr>,
-    /// What is spoken towards the endpoints.
+    /// HTTP version used to reach the endpoints.
     pub protocol: Protocol,
-    /// Whether other tenants may hold narrower names beneath a suffix.
+    /// Whether other tenants may own more specific hosts under this wildcard.
     pub shared: bool,
-    /// How routers check the endpoints.
+    /// Health check that routers run on the endpoints.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
         deserialize_with = "tolerant::check"
     )]
     pub check: Option<Check>,
-    /// Who contributes what.
+    /// The sources of the endpoints.
     pub sources: Vec<Source>,
-    /// When it changed last, counted by the store.
+    /// Store revision of the last change.
     pub revision: i64,
-    /// Where a single route is asked for: the PEM of authorities that sources name by their digests,
-    /// as far as they come to 512 KiB.
+    /// Only when a single route is requested: the CA bundles (PEM) that sources refer to by digest,
+    /// up to 512 KiB in total.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub authorities: BTreeMap<String, String>,
 }
@@ -80,66 +80,66 @@ pub struct Route {
 /// What one source contributes to a route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Source {
-    /// An instance's name, or `@api` for what was put by a call.
+    /// Instance name, or `@api` for a route that was created with PUT.
     pub source: String,
     /// Its endpoints.
     #[schema(value_type = Vec<String>)]
     pub endpoints: Vec<SocketAddr>,
-    /// What is spoken towards them.
+    /// HTTP version used to reach the endpoints.
     pub protocol: Protocol,
-    /// TLS towards them.
+    /// TLS settings for the endpoints.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<SourceTls>,
-    /// Seconds without renewal after which they go; they stay when absent.
+    /// Seconds until the endpoints expire unless they are renewed; never if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<u32>,
-    /// The credential that put them, if no instance announces them: an instance shows its own.
+    /// The credential that added the endpoints. Absent for an instance, which lists its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential: Option<String>,
 }
 
-/// TLS towards a source's endpoints, as it is shown.
+/// TLS settings for a source's endpoints.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SourceTls {
     /// Name sent as SNI and checked against the certificate.
     pub server_name: String,
-    /// What proves the endpoint's identity.
+    /// How the endpoint's certificate is verified.
     pub trust: SourceTrust,
 }
 
-/// What proves an endpoint's identity, as it is shown: authorities may be long, and many sources
-/// have the same.
+/// How an endpoint's certificate is verified. CA bundles appear as digests because they can be
+/// large and are often shared by many sources.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum SourceTrust {
-    /// A certificate that one of these authorities signed: the SHA-256 of their PEM, in hexadecimal.
+    /// Against the CA bundle whose PEM has this SHA-256 digest, in hexadecimal.
     CaSha256(String),
-    /// A certificate that one of the router system's authorities signed.
+    /// Against the router's system CAs.
     System,
-    /// Nothing does.
+    /// Not verified.
     InsecureAcceptAnyCertificate,
 }
 
 /// One page of routes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Routes {
-    /// In an order that stays the same from page to page.
+    /// The order is stable across pages.
     pub routes: Vec<Route>,
-    /// What to give as `after` for the next page; absent on the last one.
+    /// The value of `after` for the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// As of when.
+    /// Store revision at which the page was read.
     pub revision: i64,
 }
 
-/// Everything that an instance announces.
+/// All routes that an instance announces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Announcement {
-    /// Seconds without renewal after which everything goes.
+    /// Seconds until the announcement expires unless it is renewed.
     #[schema(minimum = 5, maximum = 3600, example = 60)]
     pub ttl: u32,
-    /// What is announced.
+    /// The announced routes.
     #[schema(min_items = 1, max_items = 32)]
     pub routes: Vec<AnnouncedRoute>,
 }
@@ -148,46 +148,46 @@ pub struct Announcement {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AnnouncedRoute {
-    /// Which hosts it takes: a name, or a star and a suffix.
+    /// Host name or wildcard that the route matches.
     #[schema(example = "*-apps-7.k8s.example.org", max_length = 255)]
     pub host: String,
     /// The instance's endpoint, as routers reach it: `address:port`.
     #[schema(value_type = String, example = "10.0.7.21:31390")]
     pub endpoint: SocketAddr,
-    /// What is spoken towards the endpoint.
+    /// HTTP version used to reach the endpoint.
     #[serde(default)]
     pub protocol: Protocol,
-    /// TLS towards the endpoint; plain text when absent.
+    /// TLS settings for the endpoint; plain HTTP if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
-    /// Whether other tenants may hold narrower names beneath a suffix.
+    /// Whether other tenants may own more specific hosts under this wildcard.
     #[serde(default)]
     pub shared: bool,
 }
 
-/// What became of an announcement.
+/// The result of an announcement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Announced {
-    /// The store's revision with it.
+    /// Store revision that includes the announcement.
     pub revision: i64,
-    /// Seconds that it holds from now on.
+    /// Seconds until the announcement expires.
     pub ttl: u32,
-    /// Whether nothing but the time changed.
+    /// Whether the request only renewed the existing announcement.
     pub renewed: bool,
 }
 
-/// An instance that announces.
+/// An instance that announces routes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Instance {
-    /// Whose it is.
+    /// The owning tenant.
     pub tenant: String,
-    /// Its name.
+    /// Instance name.
     pub instance: String,
-    /// Seconds without renewal after which what it announced goes.
+    /// Seconds until its announcement expires unless it is renewed.
     pub ttl: u32,
     /// The host rules it announces.
     pub hosts: Vec<String>,
-    /// The credential that announced it: `token:` with its id, or `certificate:` with its URI.
+    /// The credential that it announced with: `token:` and an ID, or `certificate:` and a URI.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub credential: String,
 }
@@ -195,18 +195,18 @@ pub struct Instance {
 /// One page of instances.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Instances {
-    /// In an order that stays the same from page to page.
+    /// The order is stable across pages.
     pub instances: Vec<Instance>,
-    /// What to give as `after` for the next page; absent on the last one.
+    /// The value of `after` for the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
 
-/// Names leased to a tenant, as the operator wants it.
+/// The desired state of a zone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ZoneSpec {
-    /// Where endpoints for these names may be: addresses or ranges, the tenant's own nodes.
+    /// Addresses or CIDR ranges allowed for endpoints in this zone: the tenant's own nodes.
     #[schema(min_items = 1, max_items = 256, example = json!(["10.0.7.0/24"]))]
     pub addresses: Vec<String>,
     /// Whether zones of other tenants may overlap with this one.
@@ -214,79 +214,79 @@ pub struct ZoneSpec {
     pub shared: bool,
 }
 
-/// Names leased to a tenant.
+/// A zone: host names leased to a tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Zone {
-    /// Whom they are leased to.
+    /// Tenant that the host names are leased to.
     pub tenant: String,
-    /// The names: one, or a star and what they end with.
+    /// Host name or wildcard.
     #[schema(example = "*.acme.example.org")]
     pub pattern: String,
-    /// Where endpoints for these names may be.
+    /// Addresses or CIDR ranges allowed for endpoints in this zone.
     pub addresses: Vec<String>,
     /// Whether zones of other tenants may overlap with this one.
     pub shared: bool,
-    /// When it changed last, counted by the store: its entity tag is this in quotes.
+    /// Store revision of the last change; in quotes, it is the entity tag.
     pub revision: i64,
 }
 
-/// A zone that was put.
+/// The result of creating or replacing a zone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ZonePut {
-    /// As it is now.
+    /// The zone after the change.
     #[serde(flatten)]
     pub zone: Zone,
-    /// Routes that went because no zone allows them any more, counted by what each source added.
+    /// Routes deleted because no zone allows them any more, counted once per source.
     pub evicted: usize,
 }
 
-/// A zone that was taken back.
+/// The result of deleting a zone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ZoneTaken {
-    /// Whose it was.
+    /// The tenant that owned the zone.
     pub tenant: String,
-    /// The names.
+    /// Host name or wildcard.
     pub pattern: String,
-    /// Routes that went because no zone allows them any more, counted by what each source added.
+    /// Routes deleted because no zone allows them any more, counted once per source.
     pub evicted: usize,
 }
 
 /// One page of zones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Zones {
-    /// By tenant and pattern.
+    /// Sorted by tenant and pattern.
     pub zones: Vec<Zone>,
-    /// What to give as `after` for the next page; absent on the last one.
+    /// The value of `after` for the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// As of when.
+    /// Store revision at which the page was read.
     pub revision: i64,
 }
 
-/// A token as the operator wants it.
+/// A request for a new token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenSpec {
-    /// Whose it is to be.
+    /// The owning tenant.
     #[schema(max_length = 63, example = "acme")]
     pub tenant: String,
-    /// What it is for.
+    /// Description of the token.
     #[serde(default)]
     #[schema(max_length = 200)]
     pub note: String,
-    /// Seconds until it stops being valid; never when absent.
+    /// Seconds until the token expires; never if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 315360000)]
     pub expires_in: Option<u32>,
-    /// What it is to be good for; everything that is the tenant's when absent.
+    /// Restrictions on the token; if absent, it has all of the tenant's permissions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Scope>,
 }
 
-/// A token that was just made: the only time that it is shown.
+/// A new token. The secret is shown only once.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NewToken {
-    /// What it is called in lists and logs.
+    /// Token ID, as used in lists and logs.
     pub id: String,
     /// The secret itself.
     pub token: String,
@@ -295,18 +295,18 @@ pub struct NewToken {
 /// A token, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Token {
-    /// What it is called in lists and logs.
+    /// Token ID, as used in lists and logs.
     pub id: String,
-    /// Whose it is.
+    /// The owning tenant.
     pub tenant: String,
-    /// What it is for.
+    /// Description of the token.
     pub note: String,
-    /// When it was made, in seconds since 1970.
+    /// Creation time, in Unix seconds.
     pub created: u64,
-    /// When it stops being valid, in seconds since 1970.
+    /// Expiry time, in Unix seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<u64>,
-    /// What it is good for; everything that is the tenant's when absent.
+    /// Restrictions on the token; if absent, it has all of the tenant's permissions.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -318,46 +318,46 @@ pub struct Token {
 /// One page of tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Tokens {
-    /// By id.
+    /// Sorted by ID.
     pub tokens: Vec<Token>,
-    /// What to give as `after` for the next page; absent on the last one.
+    /// The value of `after` for the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// As of when.
+    /// Store revision at which the page was read.
     pub revision: i64,
 }
 
 /// A token that was revoked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Revoked {
-    /// What it was called.
+    /// Token ID.
     pub id: String,
     /// Instances that were withdrawn with it.
     pub instances: usize,
-    /// Routes that were put with it and are deleted.
+    /// Routes that were added with the token and are now deleted.
     pub routes: usize,
 }
 
-/// What there is for a name beside its route.
+/// Certificate coverage of a host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HostCoverage {
-    /// The name, or a star and a suffix.
+    /// Host name or wildcard.
     #[schema(example = "www.acme.example.org")]
     pub host: String,
     /// Whether a certificate covers it.
     pub has_certificate: bool,
 }
 
-/// Whether the registry can take changes.
+/// Whether the registry accepts changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Health {
     /// `reachable` or `unreachable`.
     pub store: String,
-    /// The revision that this router has followed to.
+    /// The latest store revision that this router has applied.
     pub revision: i64,
 }
 
-/// The HTTP version spoken towards an endpoint.
+/// The HTTP version used to reach an endpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
@@ -368,63 +368,63 @@ pub enum Protocol {
     Http2,
 }
 
-/// TLS towards an endpoint.
+/// TLS settings for an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Tls {
     /// Name sent as SNI and checked against the certificate.
     pub server_name: String,
-    /// What proves the endpoint's identity.
+    /// How the endpoint's certificate is verified.
     pub trust: Trust,
 }
 
-/// What proves an endpoint's identity.
+/// How an endpoint's certificate is verified.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Trust {
-    /// A certificate that one of these authorities signed, in PEM.
+    /// Against this CA bundle, in PEM.
     CaPem(String),
-    /// A certificate that one of the router system's authorities signed.
+    /// Against the router's system CAs.
     System,
-    /// Nothing does.
+    /// Not verified.
     InsecureAcceptAnyCertificate,
 }
 
-/// A check that routers make of each endpoint.
+/// A health check that routers run on each endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Check {
-    /// Path of a GET that must be answered with 200 to 399; absent: a connection is enough.
+    /// Path of a GET request that must return 200 to 399. If absent, the check is a TCP connect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// Seconds from the start of one check to the start of the next, 1 to 3,600.
+    /// Seconds between the starts of two checks, 1 to 3,600.
     #[schema(minimum = 1, maximum = 3600)]
     pub interval: u32,
-    /// Seconds that one check may take, at most `interval` and 10.
+    /// Timeout of a check in seconds, at most 10 and at most `interval`.
     #[schema(minimum = 1, maximum = 10)]
     pub timeout: u32,
-    /// Failures in a row until an endpoint is left out, 1 to 100.
+    /// Consecutive failures after which an endpoint is unhealthy, 1 to 100.
     #[schema(minimum = 1, maximum = 100)]
     pub failures: u32,
 }
 
-/// What a tenant's credential is good for, within what is the tenant's. A field that is not known
-/// makes the whole unreadable: it would be a limit that is not kept.
+/// Restricts a tenant's credential to a subset of the tenant's permissions. An unknown field makes
+/// the scope invalid, because that restriction could not be enforced.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Scope {
-    /// It announces and withdraws as this instance, and puts no routes. Without it, it announces
-    /// nothing.
+    /// The instance that the credential may announce and withdraw as; it cannot then PUT routes. If
+    /// absent, it cannot announce.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 63)]
     pub instance: Option<String>,
-    /// Names that it may hold: one, or a star and what they end with, as of a zone. Every name of
-    /// the tenant's zones when there are none.
+    /// Host names or wildcards that the credential may use, in zone syntax. If empty, all hosts in
+    /// the tenant's zones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>, max_items = 32)]
     pub patterns: Vec<Pattern>,
-    /// Addresses or ranges where its endpoints may be. Every address of the tenant's zones when
-    /// there are none.
+    /// Addresses or CIDR ranges allowed for its endpoints. If empty, all addresses in the tenant's
+    /// zones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>, max_items = 256)]
     pub addresses: Vec<IpRange>,
@@ -450,8 +450,7 @@ impl From<Pattern> for String {
 }
 
 impl Check {
-    /// Seconds that one check may take at most. Routers make few checks at once: a slow one keeps
-    /// others waiting.
+    /// Timeout of a check in seconds, at most 10 and at most `interval`.
     pub const LONGEST: u32 = 10;
 }
 

@@ -94,17 +94,17 @@ fn parts() -> OpenApiRouter<Arc<Api>> {
     #[openapi(
         info(
             title = "Gatehouse route registry",
-            description = "Routes that announce themselves, and the names that are leased to tenants.",
+            description = "Manages dynamically announced routes and the host names leased to tenants.",
             license(name = "Apache-2.0")
         ),
         components(schemas(crate::problem::ProblemBody)),
         tags(
-            (name = "instances", description = "What registrars announce"),
-            (name = "routes", description = "Routes, as routers follow them"),
-            (name = "zones", description = "Names and addresses that operators lease to tenants"),
+            (name = "instances", description = "Announcements from registrars"),
+            (name = "routes", description = "Routes that the routers serve"),
+            (name = "zones", description = "Host names and addresses that operators lease to tenants"),
             (name = "limits", description = "Traffic limits that operators set for tenants"),
-            (name = "tokens", description = "What proves a tenant"),
-            (name = "about", description = "The registry itself"),
+            (name = "tokens", description = "Tenant credentials"),
+            (name = "about", description = "Registry health"),
         )
     )]
     struct Document;
@@ -113,7 +113,8 @@ fn parts() -> OpenApiRouter<Arc<Api>> {
     let bearer = HttpBuilder::new()
         .scheme(HttpAuthScheme::Bearer)
         .description(Some(
-            "`gatehouse_...` of a tenant, `gatehouse-operator_...` of an operator; a client certificate does as well",
+            "A tenant token (`gatehouse_...`) or an operator token (`gatehouse-operator_...`). A \
+             client certificate can be used instead",
         ))
         .build();
     let components = document.components.get_or_insert_default();

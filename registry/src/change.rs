@@ -108,7 +108,7 @@ async fn transact<T>(
         let longest = Duration::from_millis(4 << attempt.min(6));
         tokio::time::sleep(longest.mul_f64(fraction())).await;
     }
-    let problem = Problem::busy("too many others change the same names");
+    let problem = Problem::busy("too many concurrent changes to the same hosts");
     Err(Unmade::Refused(problem))
 }
 
@@ -124,8 +124,8 @@ fn check_origin(registry: &RouteRegistry, listing: &mut Listing) -> Result<(), P
     let found = value(STORE_ID).and_then(keys::parse_store_id);
     match registry.view().store_id() {
         Some(known) if found != Some(known) => Err(Problem::store_unreachable(
-            "another store answers than the one that the routes came from: an operator has to look \
-             at this router",
+            "the store is not the one that this router's routes came from: an operator must \
+             check this router",
         )),
         _ => Ok(()),
     }
@@ -135,8 +135,8 @@ fn check_origin(registry: &RouteRegistry, listing: &mut Listing) -> Result<(), P
 /// goes on to the next router, which may be of that version.
 fn of_newer_version() -> Problem {
     Problem::store_unreachable(
-        "a newer version keeps this, and this router would lose a part of it: ask a router of that \
-         version",
+        "a newer version wrote this data, and changing it here would lose part of it: use a \
+         router of that version",
     )
 }
 
@@ -158,8 +158,8 @@ impl From<TooLarge> for Unmade {
     fn from(error: TooLarge) -> Self {
         let TooLarge { count, what, limit } = error;
         Self::Refused(Problem::invalid(format!(
-            "this takes {count} {what} of the store at once, and {limit} may be: ask for less, or \
-             without If-Match"
+            "the change needs {count} {what} in one store transaction, and the limit is {limit}: \
+             make a smaller change, or omit If-Match"
         )))
     }
 }
@@ -189,13 +189,13 @@ impl From<StoreError> for Problem {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Unavailable(reason) => {
-                tracing::debug!(reason, "the registry's store is out of reach");
-                Self::store_unreachable("the registry cannot take changes now")
+                tracing::debug!(reason, "the registry's store is unreachable");
+                Self::store_unreachable("the registry cannot accept changes now")
             }
             // Whoever looks after etcd tells of it.
             StoreError::Full => Self::store_full(),
-            StoreError::LeaseGone => Self::busy("the lease ended meanwhile"),
-            StoreError::Compacted => Self::busy("too much changed meanwhile"),
+            StoreError::LeaseGone => Self::busy("the lease expired during the request"),
+            StoreError::Compacted => Self::busy("too many concurrent changes"),
             StoreError::Failed(reason) => {
                 tracing::error!(reason, "the registry's store failed");
                 Self::internal()
@@ -259,33 +259,33 @@ fn refused(host: &HostMatch, refusal: &Refusal, to_operator: bool) -> Problem {
     let problem = match refusal {
         Refusal::OutsideZones => Problem::forbidden(
             reason::OUTSIDE_ZONES,
-            format!("{host} lies in none of the tenant's zones"),
+            format!("{host} is outside the tenant's zones"),
         ),
         Refusal::AddressOutsideZones(endpoint) => Problem::forbidden(
             reason::ADDRESS_OUTSIDE_ZONES,
             format!(
-                "{endpoint} lies in none of the address ranges of the zones for {host}; loopback \
-                 and link-local addresses must have ranges of their own"
+                "{endpoint} is outside the address ranges of the zones for {host}; loopback and \
+                 link-local addresses need their own ranges"
             ),
         ),
         Refusal::Held { by } => Problem::conflict(
             reason::HELD_BY_ANOTHER_TENANT,
-            format!("{host} is held by {}", whom(by)),
+            format!("{host} is owned by {}", whom(by)),
         ),
         Refusal::Within { suffix, by } => Problem::conflict(
             reason::WITHIN_ANOTHER_TENANTS_SUFFIX,
             if to_operator {
-                format!("{host} lies within {suffix}, held by {}", whom(by))
+                format!("{host} falls under {suffix}, owned by {}", whom(by))
             } else {
-                format!("{host} lies within a suffix that another tenant holds")
+                format!("{host} falls under a wildcard that another tenant owns")
             },
         ),
         Refusal::Above { name, by } => Problem::conflict(
             reason::HELD_BY_ANOTHER_TENANT,
             if to_operator {
-                format!("{host} takes {name}, held by {}", whom(by))
+                format!("{host} covers {name}, owned by {}", whom(by))
             } else {
-                format!("{host} takes names that another tenant holds")
+                format!("{host} covers hosts that another tenant owns")
             },
         ),
     };
@@ -297,7 +297,8 @@ fn stands_in_a_file(host: &HostMatch, why: &str, to_operator: bool) -> Problem {
         format!("{host}: {why}")
     } else {
         format!(
-            "{host} stands in a file of the routers, or within what a file gives to another tenant"
+            "{host} is defined in a route file, or falls under another tenant's wildcard in a \
+             route file"
         )
     };
     Problem::conflict(reason::STANDS_IN_A_FILE, detail).about(host)

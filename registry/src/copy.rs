@@ -61,22 +61,24 @@ pub struct Copied {
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
     /// There is no store to read.
-    #[error("{0}: there is no embedded store")]
+    #[error("{0}: no embedded store found")]
     Missing(PathBuf),
     /// There is nothing in it.
-    #[error("there is nothing to carry over")]
+    #[error("the source has nothing to copy")]
     Empty,
     /// The target has content of its own, and nobody said that it may go.
-    #[error("the target holds {0} already")]
+    #[error("the target already contains {0}")]
     Occupied(Inventory),
     /// What there is to it this version does not know.
-    #[error("a newer version keeps one of the two stores: its `router` knows how to carry it over")]
+    #[error(
+        "one of the two stores was written by a newer version: copy with that version's `router`"
+    )]
     Newer,
     /// A store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// It failed after something had been written.
-    #[error("{written} of {all} records are carried over, and then: {error}")]
+    #[error("failed after copying {written} of {all} records: {error}")]
     Partly {
         /// Records that are there.
         written: usize,
@@ -222,7 +224,7 @@ async fn write(target: &Store, part: &Transaction) -> Result<(), StoreError> {
         match target.commit(part).await {
             Ok(Committed::Done(_)) => return Ok(()),
             Ok(Committed::Conflict) => {
-                let reason = "a change without a condition was refused by one";
+                let reason = "an unconditional change failed a precondition";
                 return Err(StoreError::Failed(reason.to_owned()));
             }
             Err(StoreError::Unavailable(_)) if attempt < ATTEMPTS => {

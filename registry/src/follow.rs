@@ -119,7 +119,7 @@ impl<P: Publish> Follower<P> {
             let changes = view.reset(listing);
             tracing::info!(
                 routes = view.len(),
-                "serving the routes that were known last until the registry's store answers"
+                "serving the last known routes until the registry's store is reachable"
             );
             changes
         };
@@ -155,8 +155,8 @@ impl<P: Publish> Follower<P> {
             let pause = match &trouble {
                 Trouble::Store(StoreError::Compacted) => {
                     tracing::info!(
-                        "the registry is listed anew: too much changed while it was not followed, or the store \
-                         was restored from a backup"
+                        "reloading all registry routes: the watch fell too far behind, or the \
+                         store was restored from a backup"
                     );
                     anew = true;
                     self.pauses.next(fraction())
@@ -201,7 +201,7 @@ impl<P: Publish> Follower<P> {
         let registry = Arc::clone(&self.registry);
         // Takes seconds for a million routes, and this thread has connections to look after.
         let relisted = tokio::task::spawn_blocking(move || relist(&registry, listing));
-        let panicked = |error| StoreError::Failed(format!("a listing was not taken in: {error}"));
+        let panicked = |error| StoreError::Failed(format!("cannot apply a listing: {error}"));
         let changes = relisted.await.map_err(panicked)??;
         self.familiar();
         self.registry.set_listed();
@@ -231,13 +231,15 @@ impl<P: Publish> Follower<P> {
                     .commit(&store_id::naming(random, since))
                     .await
             }
-            Err(_) => Err(StoreError::Failed("no random numbers".to_owned())),
+            Err(_) => Err(StoreError::Failed(
+                "cannot get random bytes from the operating system".to_owned(),
+            )),
         };
         match named {
-            Ok(Committed::Done(_)) => tracing::info!("the registry's store has a name from now on"),
+            Ok(Committed::Done(_)) => tracing::info!("assigned an ID to the registry's store"),
             Ok(Committed::Conflict) => {}
             // With the next listing, perhaps. All else works.
-            Err(error) => tracing::warn!(%error, "the registry's store has no name yet"),
+            Err(error) => tracing::warn!(%error, "the registry's store has no ID yet"),
         }
     }
 
@@ -402,14 +404,14 @@ impl<P: Publish> Follower<P> {
     /// The store that answers is the right one.
     fn familiar(&mut self) {
         if std::mem::take(&mut self.foreign) {
-            tracing::info!("the store that the known routes came from answers again");
+            tracing::info!("the store that the known routes came from is back");
             self.publish.foreign(false);
         }
     }
 
     fn reached(&mut self) {
         if self.registry.set_reachable(true) {
-            tracing::info!("following the route registry");
+            tracing::info!("watching the route registry");
             self.publish.reachable(true);
         }
     }
@@ -431,15 +433,15 @@ impl<P: Publish> Follower<P> {
                 tracing::error!(
                     %error,
                     file = %file.display(),
-                    "the store is not followed, and the routes that are known stay in force: if its \
-                     endpoints and prefix are right and it is to be followed from now on, stop the \
-                     router, remove the file and start it again"
+                    "ignoring this store and serving the last known routes: if its endpoints and \
+                     prefix are correct and you want to switch to it, stop the router, delete \
+                     the file, and start the router again"
                 );
             }
         } else if was_reachable {
-            tracing::warn!(%error, "the route registry is out of reach: the routes that are known stay in force");
+            tracing::warn!(%error, "the route registry is unreachable: serving the last known routes");
         } else {
-            tracing::debug!(%error, "the route registry is still out of reach");
+            tracing::debug!(%error, "the route registry is still unreachable");
         }
     }
 
@@ -452,7 +454,7 @@ impl<P: Publish> Follower<P> {
                 count,
                 key,
                 reason,
-                "records of the registry are left out: perhaps a newer version wrote them"
+                "skipped registry records that a newer version may have written"
             );
         }
     }

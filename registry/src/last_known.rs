@@ -84,7 +84,7 @@ impl LastKnown {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
                 let file = file.display();
-                tracing::error!(%file, %error, "the last known routes cannot be read: starting without");
+                tracing::error!(%file, %error, "cannot read the last known routes: starting without them");
                 None
             }
         }
@@ -141,7 +141,7 @@ impl Keeper {
             // A panic is an error like another: the routes in force are none the worse for it.
             if let Err(error) = written.unwrap_or_else(|error| Err(io::Error::other(error))) {
                 let folder = self.last_known.folder.display();
-                tracing::error!(%folder, %error, "the last known routes cannot be written down");
+                tracing::error!(%folder, %error, "cannot save the last known routes");
                 self.changed.notify_one();
                 // Whoever hurries cannot make it any better.
                 tokio::time::sleep(self.retry_after).await;
@@ -230,11 +230,11 @@ fn read(file: &Path) -> io::Result<Listing> {
         }
     }
     if entries.len() + left_out != head.records {
-        return Err(invalid("it is not whole"));
+        return Err(invalid("it is truncated or corrupt"));
     }
     if left_out > 0 {
         let file = file.display();
-        tracing::warn!(%file, left_out, "a newer version wrote down the last known routes: some are not understood");
+        tracing::warn!(%file, left_out, "a newer version saved the last known routes: skipping unrecognized records");
     }
     if let Some(id) = head.store {
         entries.push(KeyValue {

@@ -28,14 +28,15 @@ pub async fn look(registry: &RouteRegistry, store: &RegistryStore, state: &Path)
         RegistryStore::Etcd(_) => tracing::warn!(
             %folder,
             %there,
-            "etcd holds no zone, token or route, and the embedded store of this folder does: `router registry \
-             copy --from FOLDER --to router.yaml` carries everything over"
+            "etcd has no zones, tokens or routes, but the embedded store in this directory does: \
+             migrate them with `router registry copy --from DIRECTORY --to router.yaml`"
         ),
         RegistryStore::Embedded => tracing::warn!(
             %folder,
             %there,
-            "the embedded store holds no zone, token or route, and this router knows some of an etcd: `router \
-             registry copy --from OLD-router.yaml --to FOLDER` carries everything over"
+            "the embedded store has no zones, tokens or routes, but this router has cached some \
+             from etcd: migrate them with `router registry copy --from OLD-router.yaml --to \
+             DIRECTORY`"
         ),
     }
 }
@@ -51,7 +52,7 @@ async fn in_file(state: &Path) -> Option<Inventory> {
     match embedded::look(state).await {
         Ok(found) => found.map(|(listing, _)| inventory(listing.entries.iter().map(|it| &*it.key))),
         Err(error) => {
-            tracing::debug!(%error, "an embedded store lies beside etcd and cannot be read");
+            tracing::debug!(%error, "etcd is configured, and a leftover embedded store cannot be read");
             None
         }
     }

@@ -165,22 +165,24 @@ fn render_follow(page: &mut Page, follow: &FollowMetrics, now: SystemTime) {
     let stale = follow.stale_for(now);
     page.gauge(
         "router_registry_connected",
-        "1 while the registry's store is followed; 0: the routes known last are in force.",
+        "1 while the router is watching the registry's store; 0 while it serves the last known \
+         routes.",
         u64::from(stale.is_none()),
     );
     page.gauge(
         "router_registry_stale_seconds",
-        "For how long the registry's store has been out of reach; 0 while it is not.",
+        "Seconds for which the registry's store has been unreachable; 0 while it is reachable.",
         stale.unwrap_or(0),
     );
     page.gauge(
         "router_registry_foreign_store",
-        "1 while another store answers than the routes in force came from, which is not followed.",
+        "1 while the router ignores the store because it is not the one that the active routes \
+         came from.",
         follow.foreign.load(Relaxed),
     );
     page.gauge(
         "router_registry_revision",
-        "Revision of the registry's store up to which it was followed.",
+        "Latest revision of the registry's store that this router has applied.",
         follow.revision.load(Relaxed),
     );
 }
@@ -192,22 +194,24 @@ fn render_etcd(page: &mut Page, etcd: &EtcdMetrics) {
     }
     page.gauge(
         "router_registry_etcd_size_bytes",
-        "Size of the database of the etcd member that this router asks; its quota limits this.",
+        "Database size of the etcd member that this router uses; etcd's quota applies to this \
+         size.",
         load(&etcd.size_bytes),
     );
     page.gauge(
         "router_registry_etcd_used_bytes",
-        "Of router_registry_etcd_size_bytes, what holds something; defragmenting frees the rest.",
+        "The part of router_registry_etcd_size_bytes that is in use; defragmentation frees the \
+         rest.",
         load(&etcd.used_bytes),
     );
     page.gauge(
         "router_registry_etcd_full",
-        "1 while etcd takes no changes because it has reached its quota (alarm NOSPACE).",
+        "1 while etcd rejects writes because it has reached its quota (NOSPACE alarm).",
         load(&etcd.full),
     );
     page.counter(
         "router_registry_etcd_compactions_total",
-        "How often this router has compacted etcd; of several routers one does.",
+        "etcd compactions by this router; only one of several routers compacts.",
         load(&etcd.compactions),
     );
 }
@@ -217,7 +221,7 @@ fn render_api(page: &mut Page, api: &ApiMetrics) {
     page.family(
         "router_registry_requests_total",
         Kind::Counter,
-        "Requests that the registry's API answered, by status.",
+        "Registry API requests, by status code.",
     );
     let requests = api.requests.lock();
     for (status, count) in requests.unwrap_or_else(PoisonError::into_inner).iter() {
@@ -225,22 +229,22 @@ fn render_api(page: &mut Page, api: &ApiMetrics) {
     }
     page.gauge(
         "router_registry_connections_open",
-        "Connections to the registry's API open now.",
+        "Open connections to the registry API.",
         load(&api.connections_open),
     );
     page.counter(
         "router_registry_connections_over_limit_total",
-        "Connections to the registry's API closed because there were too many.",
+        "Registry API connections closed because of the connection limit.",
         load(&api.connections_over_limit),
     );
     page.counter(
         "router_registry_handshakes_failed_total",
-        "Connections to the registry's API that ended before there was TLS.",
+        "Registry API connections that closed before completing the TLS handshake.",
         load(&api.handshakes_failed),
     );
     page.counter(
         "router_registry_audit_failures_total",
-        "Lines that are missing in the audit log's file because it could not be written.",
+        "Audit log lines lost because the file could not be written.",
         load(&api.audit_failures),
     );
 }

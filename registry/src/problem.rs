@@ -18,30 +18,30 @@ pub struct Problem {
     pub status: StatusCode,
     /// One of [`reason`].
     pub reason: &'static str,
-    /// For people: what is wrong, and what to do about it. Names no other tenant and no secret.
+    /// Human-readable description of the error.
     pub detail: String,
-    /// The host rule that it is about, where a request holds several.
+    /// The host rule that caused the error, if the request contains several.
     pub host: Option<String>,
     /// Seconds after which it may be tried again, as `Retry-After`.
     pub retry_after: Option<u32>,
 }
 
-/// A problem as it is answered.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Problem)]
 pub struct ProblemBody {
-    /// Always `about:blank`: the status says what kind of problem it is.
+    /// Always `about:blank`; the status identifies the kind of problem.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The status in words.
+    /// The reason phrase of the HTTP status.
     pub title: String,
-    /// The status.
+    /// The HTTP status code.
     pub status: u16,
-    /// For people: what is wrong.
+    /// Human-readable description of the error.
     pub detail: String,
-    /// For programs: a stable token.
+    /// Stable, machine-readable error code.
     pub reason: String,
-    /// The host rule that it is about, where a request holds several.
+    /// The host rule that caused the error, if the request contains several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
 }
@@ -124,8 +124,8 @@ impl Problem {
     /// 503: the store has no room left. That does not mend itself within seconds.
     #[must_use]
     pub fn store_full() -> Self {
-        let detail = "the registry's store is full and takes no changes: an operator has to make \
-                      room in etcd, and disarm its alarm";
+        let detail = "the registry's store is full and rejects changes: an operator must free space in \
+             etcd and disarm its alarm";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, STORE_FULL, detail).retry_after(15)
     }
 
@@ -137,7 +137,7 @@ impl Problem {
     /// 500. What went wrong is for the log, not for the caller.
     #[must_use]
     pub fn internal() -> Self {
-        let detail = "a mistake of the registry; its log says more";
+        let detail = "internal error; see the registry's log";
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, INTERNAL, detail)
     }
 

@@ -203,7 +203,7 @@ pub fn start(
         .name("registry-api".to_owned())
         .spawn(move || run(&runtime, listeners, shared))
         .map_err(ApiStartError::Thread)?;
-    tracing::info!(?addresses, "the registry's API is served");
+    tracing::info!(?addresses, "serving the registry API");
     Ok(ApiServer { addresses, thread })
 }
 
@@ -219,7 +219,7 @@ impl ApiServer {
     /// Its thread has panicked.
     pub fn join(self) -> io::Result<()> {
         let joined = self.thread.join();
-        joined.map_err(|_| io::Error::other("the thread of the registry's API panicked"))
+        joined.map_err(|_| io::Error::other("the registry API thread panicked"))
     }
 }
 
@@ -233,14 +233,14 @@ fn run(runtime: &Runtime, listeners: Vec<StdListener>, shared: Shared) {
                 let shared = Arc::clone(&shared);
                 tokio::spawn(watcher.reload_with(move || reload(&shared)));
             }
-            Err(error) => tracing::error!(%error, "registry: files are not read again"),
+            Err(error) => tracing::error!(%error, "registry: file reloading is unavailable"),
         }
         let accepting: Vec<_> = listeners
             .into_iter()
             .filter_map(|listener| match TcpListener::from_std(listener) {
                 Ok(listener) => Some(tokio::spawn(accept(listener, Arc::clone(&shared)))),
                 Err(error) => {
-                    tracing::error!(%error, "registry: a listener does not work");
+                    tracing::error!(%error, "registry: a listener failed");
                     None
                 }
             })
@@ -282,7 +282,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         };
         if of_another {
             shared.metrics.api.connection_over_limit();
-            tracing::debug!("registry: too many connections: one without a credential is closed");
+            tracing::debug!("registry: too many connections: closing an unauthenticated one");
         }
         if tcp.set_nodelay(true).is_err() {
             continue;
@@ -339,7 +339,7 @@ async fn wind_down(shared: &Shared, deadline: Instant) {
         if Instant::now() >= deadline {
             tracing::warn!(
                 connections = open,
-                "registry: drain deadline passed: cut off"
+                "registry: drain timeout reached: closing the remaining connections"
             );
             return;
         }

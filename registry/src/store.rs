@@ -142,16 +142,16 @@ pub enum Event {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// It cannot be reached, or has no quorum: try again later.
-    #[error("the store is out of reach: {0}")]
+    #[error("the store is unreachable: {0}")]
     Unavailable(String),
     /// It has no room left, and takes nothing until somebody makes some.
     #[error("the store is full")]
     Full,
     /// The lease has ended.
-    #[error("the lease has ended")]
+    #[error("the lease has expired")]
     LeaseGone,
     /// Changes after the revision are no longer kept: list anew.
-    #[error("changes since then are no longer kept")]
+    #[error("the requested revision has been compacted")]
     Compacted,
     /// It refused or failed for good.
     #[error("{0}")]

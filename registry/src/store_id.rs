@@ -15,10 +15,10 @@ use super::view::View;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Foreign {
     /// It has another name, or none.
-    #[error("it is another store than the one that the known routes came from")]
+    #[error("it is not the store that the known routes came from")]
     Other,
     /// It holds no route, and not the name either.
-    #[error("it is empty, and does not have the name of the store that the known routes came from")]
+    #[error("it is empty and lacks the ID of the store that the known routes came from")]
     Empty,
 }
 

@@ -53,7 +53,7 @@ pub struct TenantLock {
 
 /// The line is too long, or nobody waits for the change any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("too many other changes wait to be made")]
+#[error("too many other changes are queued")]
 pub struct TooManyWait;
 
 impl Asker {

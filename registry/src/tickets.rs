@@ -51,7 +51,7 @@ pub enum TicketSecretsError {
     #[error("the ticket secret of epoch {0} is not 64 hexadecimal digits")]
     Secret(u64),
     /// The cryptographic library did not do it.
-    #[error("no keys could be derived from the ticket secrets")]
+    #[error("cannot derive keys from the ticket secrets")]
     Derivation,
 }
 

@@ -40,11 +40,11 @@ async fn compact(
         match etcd.compact(&mut history).await {
             Ok(Compacted::Here(revision)) => {
                 metrics.etcd.compacted();
-                tracing::info!(revision = revision.0, "the registry's etcd is compacted");
+                tracing::info!(revision = revision.0, "compacted the registry's etcd");
             }
             Ok(Compacted::Nothing) => {}
             // The follower tells of a store that is out of reach; this comes round again.
-            Err(error) => tracing::warn!(%error, "the registry's etcd is not compacted"),
+            Err(error) => tracing::warn!(%error, "cannot compact the registry's etcd"),
         }
         sleep(every).await;
     }
@@ -60,12 +60,12 @@ async fn look(etcd: &Etcd, metrics: &RegistryMetrics) {
             if room.is_full && !was_full {
                 tracing::error!(
                     bytes = room.size_bytes,
-                    "the registry's etcd is full (alarm NOSPACE) and takes no changes: compact and \
-                     defragment it, then disarm the alarm"
+                    "the registry's etcd is full (NOSPACE alarm) and rejects changes: compact \
+                     and defragment it, then disarm the alarm"
                 );
             }
             if was_full && !room.is_full {
-                tracing::info!("the registry's etcd takes changes again");
+                tracing::info!("the registry's etcd accepts changes again");
             }
             was_full = room.is_full;
         }

@@ -377,7 +377,7 @@ impl View {
     fn put(&mut self, entry: KeyValue, changes: &mut Changes) {
         self.unreadable.remove(&entry.key);
         let result = match Key::parse(&entry.key) {
-            None => Err("is no key of this version".to_owned()),
+            None => Err("is not a key that this version recognizes".to_owned()),
             Some(Key::Route {
                 host,
                 tenant,
@@ -424,11 +424,12 @@ impl View {
                     self.store_id = Some(id.to_owned());
                     Ok(())
                 }
-                None => Err("is no name of a store".to_owned()),
+                None => Err("is not a valid store ID".to_owned()),
             },
             Some(Key::StoreFormat) if keys::knows_format(&entry.value) => Ok(()),
             Some(Key::StoreFormat) => Err(
-                "says that a newer version keeps this store: nothing is changed here".to_owned(),
+                "marks the store as managed by a newer version: this router will not change it"
+                    .to_owned(),
             ),
         };
         if let Err(reason) = result {

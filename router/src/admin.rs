@@ -110,9 +110,9 @@ impl Admin {
                 Some(seconds) if self.metrics.registry.follow.is_foreign() => {
                     text.push_str(&format!(
                         "the registry store is not the one that the active routes came from: \
-                     ignoring it for {seconds} s so far and serving the last known routes (see \
-                     the log for how to recover)\n"
-                    ))
+                         ignoring it for {seconds} s so far and serving the last known routes \
+                         (see the log for how to recover)\n"
+                    ));
                 }
                 Some(seconds) => text.push_str(&format!(
                     "the route registry has been unreachable for {seconds} s: serving the last \
@@ -368,12 +368,15 @@ mod tests {
             (&registry["routes"], &registry["left_out"]),
             (&json!(2), &json!(1))
         );
-        let left_out = &registry["not_in_force"][0];
+        assert_eq!(registry["skipped"], registry["left_out"]);
+        assert_eq!(registry["skipped_routes"], registry["not_in_force"]);
+        let left_out = &registry["skipped_routes"][0];
         assert_eq!(left_out["host"], "www.example.org");
         assert_eq!(left_out["tenant"], "globex");
         let why = left_out["why"].as_str().unwrap();
         assert!(
-            why.starts_with("it stands in a file: ") && why.ends_with("acme.yaml:6 (tenant acme)"),
+            why.starts_with("it is already defined in a route file: ")
+                && why.ends_with("acme.yaml:6 (tenant acme)"),
             "{why}"
         );
     }
@@ -431,14 +434,13 @@ mod tests {
         assert_eq!(config["last_reload"]["outcome"], "partly");
         let error = &config["last_reload"]["errors"][0];
         assert!(error["file"].as_str().unwrap().ends_with("acme.yaml"));
-        assert_eq!(
-            config["last_reload"]["left_out"][0]["last_good_in_force"],
-            true
-        );
+        let reload = &config["last_reload"];
+        assert_eq!(reload["skipped"][0]["last_good_active"], true);
+        assert_eq!(reload["left_out"][0]["last_good_in_force"], true);
         let (status, text) = ask(&admin, "/readyz");
         assert_eq!(status, StatusCode::OK);
         assert!(
-            text.starts_with("ok\nleft out: ") && text.contains("acme.yaml:1:9: "),
+            text.starts_with("ok\nskipped: ") && text.contains("acme.yaml:1:9: "),
             "{text}"
         );
         let metrics = ask(&admin, "/metrics").1;

@@ -103,8 +103,7 @@ impl<'a> Scanner<'a> {
             let line = &rest[..length.unwrap_or(rest.len())];
             let is_comment = begins_line && line.trim_ascii_start().starts_with(b"#");
             if is_comment && find(line, BEGIN).is_some() && find(line, END).is_some() {
-                let what =
-                    "a whole block stands in a line that begins with #: give each its own line";
+                let what = "a whole block is on a line that starts with #: put the comment and the block on separate lines";
                 return Err(self.fault(self.at, what));
             }
             let begin = find(line, BEGIN).filter(|_| !is_comment);
@@ -120,7 +119,7 @@ impl<'a> Scanner<'a> {
             let label = &line[begin + BEGIN.len()..];
             let end = find(label, DASHES).filter(|&end| label[..end].iter().all(is_label));
             let Some(end) = end else {
-                return Err(self.fault(self.at, "the BEGIN line is damaged"));
+                return Err(self.fault(self.at, "the BEGIN line is malformed"));
             };
             self.at += begin + BEGIN.len() + end + DASHES.len();
             return Ok(Some(&label[..end]));
@@ -135,7 +134,7 @@ impl<'a> Scanner<'a> {
         let Some(length) = find(rest, DASHES) else {
             return Err(self.fault(
                 begin,
-                "the block that begins here is cut off: it has no END line",
+                "the block that begins here is truncated: it has no END line",
             ));
         };
         let (body, end) = rest.split_at(length);
@@ -146,7 +145,7 @@ impl<'a> Scanner<'a> {
             .strip_prefix(label)
             .is_some_and(|end| end.starts_with(DASHES));
         if !ends {
-            let what = "the END line is damaged, or of another kind than its BEGIN line";
+            let what = "the END line is malformed or does not match its BEGIN line";
             return Err(self.fault(begin + length, what));
         }
         self.at += length + END.len() + label.len() + DASHES.len();
@@ -156,7 +155,8 @@ impl<'a> Scanner<'a> {
             (None, None) => Content::Ignored,
             (Some(_), None) if body.trim_ascii_start().starts_with(b"Proc-Type:") => {
                 Content::Foreign(
-                    "is encrypted (Proc-Type: 4,ENCRYPTED): openssl pkey -in FILE -out NEW takes the passphrase off",
+                    "is encrypted (Proc-Type: 4,ENCRYPTED): remove the passphrase with openssl \
+                     pkey -in FILE -out NEW",
                 )
             }
             (Some(section), None) => {
@@ -173,7 +173,7 @@ impl<'a> Scanner<'a> {
 }
 
 pub(super) const PKCS7: &str =
-    "is PKCS#7: openssl pkcs7 -print_certs -in FILE -out NEW writes the certificates of it";
+    "is PKCS#7: extract the certificates with openssl pkcs7 -print_certs -in FILE -out NEW";
 
 /// What a label stands for, and what to do about those that nobody here reads.
 fn known(label: &[u8]) -> (Kind, Option<SectionKind>, Option<&'static str>) {
@@ -185,7 +185,8 @@ fn known(label: &[u8]) -> (Kind, Option<SectionKind>, Option<&'static str>) {
             Kind::Certificate,
             None,
             Some(
-                "is OpenSSL's own form of a certificate: openssl x509 -in FILE -out NEW writes the usual one",
+                "is in OpenSSL's trusted certificate format: convert it with openssl x509 -in \
+                 FILE -out NEW",
             ),
         ),
         b"PKCS7" | b"PKCS #7 SIGNED DATA" | b"CMS" => (Kind::Certificate, None, Some(PKCS7)),
@@ -195,17 +196,17 @@ fn known(label: &[u8]) -> (Kind, Option<SectionKind>, Option<&'static str>) {
         b"ENCRYPTED PRIVATE KEY" => (
             Kind::PrivateKey,
             None,
-            Some("is encrypted: openssl pkey -in FILE -out NEW takes the passphrase off"),
+            Some("is encrypted: remove the passphrase with openssl pkey -in FILE -out NEW"),
         ),
         b"OPENSSH PRIVATE KEY" => (
             Kind::PrivateKey,
             None,
-            Some("is a key of OpenSSH: ssh-keygen -p -m PKCS8 -f FILE writes it as TLS needs it"),
+            Some("is an OpenSSH key: convert it with ssh-keygen -p -m PKCS8 -f FILE"),
         ),
         b"DSA PRIVATE KEY" => (
             Kind::PrivateKey,
             None,
-            Some("is a DSA key, which TLS has given up"),
+            Some("is a DSA key, which TLS no longer supports"),
         ),
         b"X509 CRL" => (Kind::RevocationList, Some(SectionKind::Crl), None),
         _ => (Kind::Other, None, None),
@@ -238,11 +239,11 @@ fn decoded(body: &[u8], section: SectionKind) -> Result<Vec<u8>, &'static str> {
             // Line ends that JSON or a shell has written out.
             b'\\' if bytes.next_if(|next| matches!(next, b'n' | b'r')).is_some() => {}
             b'+' | b'/' | b'=' | b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' => clean.push(byte),
-            _ => return Err("the block that begins here holds a character that is no base64"),
+            _ => return Err("the block that begins here contains a character that is not base64"),
         }
     }
     clean.extend_from_slice(end);
-    let damaged = "the block that begins here is damaged: characters are missing or too many";
+    let damaged = "the block that begins here is corrupt: it has missing or extra characters";
     match <(SectionKind, Vec<u8>)>::from_pem_slice(&clean) {
         Ok((_, value)) if der::is_one_sequence(&value) => Ok(value),
         _ => Err(damaged),
@@ -270,7 +271,7 @@ fn piece(text: &[u8]) -> Option<&'static str> {
                 && (after.starts_with(DASHES)
                     || LABELS.iter().any(|label| after.starts_with(label)))
             {
-                return Some("a BEGIN or END line is damaged, or lacks its other half");
+                return Some("a BEGIN or END line is malformed or unmatched");
             }
             from += found + word.len();
         }
@@ -279,7 +280,7 @@ fn piece(text: &[u8]) -> Option<&'static str> {
     let headless = squeezed.len() >= 60
         && (squeezed.starts_with(b"MI") || squeezed.starts_with(b"LS0tLS1CRUdJTi"))
         && squeezed.iter().all(is_base64);
-    headless.then_some("base64 stands outside of any block: its BEGIN line is missing")
+    headless.then_some("base64 data outside of any block: its BEGIN line is missing")
 }
 
 /// Also those that word processors make of them, in UTF-8 and in Windows' own encoding.

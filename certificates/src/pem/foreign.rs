@@ -6,7 +6,8 @@ use base64::engine::general_purpose::STANDARD;
 use super::blocks::PKCS7;
 use super::der;
 
-const PKCS12: &str = "is PKCS#12 (.p12, .pfx): openssl pkcs12 -nodes -in FILE -out NEW writes PEM";
+const PKCS12: &str =
+    "is PKCS#12 (.p12, .pfx): convert it to PEM with openssl pkcs12 -nodes -in FILE -out NEW";
 
 /// The form of a text, if it is one that cannot be read. Text of any language is none.
 pub(super) fn form(text: &[u8]) -> Option<&'static str> {
@@ -17,12 +18,13 @@ pub(super) fn form(text: &[u8]) -> Option<&'static str> {
         }
         [0xfe, 0xed, 0xfe, 0xed, ..] | [0xce, 0xce, 0xce, 0xce, ..] => {
             return Some(
-                "is a key store of Java: keytool -importkeystore turns it into PKCS#12, and openssl pkcs12 that into PEM",
+                "is a Java keystore: convert it to PKCS#12 with keytool -importkeystore, then to \
+                 PEM with openssl pkcs12",
             );
         }
-        _ if text.contains(&0) => return Some("is no text: PEM is wanted"),
+        _ if text.contains(&0) => return Some("is not text: expected PEM"),
         _ if text.starts_with(b"PuTTY") => {
-            return Some("is a key of PuTTY, which TLS cannot use");
+            return Some("is a PuTTY key, which TLS cannot use");
         }
         _ => {}
     }
@@ -33,9 +35,10 @@ fn binary(text: &[u8]) -> &'static str {
     if der::is_pkcs12(text) {
         PKCS12
     } else if der::is_pkcs7(text) {
-        "is PKCS#7 in DER: openssl pkcs7 -inform der -print_certs -in FILE -out NEW writes the certificates of it"
+        "is PKCS#7 in DER: extract the certificates with openssl pkcs7 -inform der -print_certs \
+         -in FILE -out NEW"
     } else {
-        "is DER, not PEM: openssl x509, crl or pkey -inform der -in FILE -out NEW writes PEM"
+        "is DER, not PEM: convert it with openssl x509, crl or pkey -inform der -in FILE -out NEW"
     }
 }
 
@@ -51,12 +54,13 @@ fn in_base64(text: &[u8]) -> Option<&'static str> {
     let head = STANDARD.decode(&head).ok()?;
     match &*head {
         [0xef, 0xbb, 0xbf, b'-', ..] | [b'-', b'-', b'-', b'-', ..] | [b'#', b' ', ..] => {
-            Some("is still in base64, as in a Kubernetes secret: base64 -d it")
+            Some("is still base64-encoded, as in a Kubernetes Secret: decode it with base64 -d")
         }
         [0x30, 0x80..=0x84, ..] if der::is_pkcs7(&head) => Some(PKCS7),
         [0x30, 0x80..=0x84, ..] if der::is_pkcs12(&head) => Some(PKCS12),
         [0x30, 0x80..=0x84, ..] => Some(
-            "is base64 without BEGIN and END lines: add them, or base64 -d it and have openssl read it as DER",
+            "is base64 without BEGIN and END lines: add them, or decode it with base64 -d and \
+             convert the DER with openssl",
         ),
         _ => None,
     }

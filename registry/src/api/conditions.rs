@@ -25,7 +25,8 @@ impl<S: Send + Sync> FromRequestParts<S> for Unconditional {
         {
             None => Ok(Self),
             Some(name) => {
-                let detail = format!("{name}: this call takes no conditions");
+                let detail =
+                    format!("{name}: this operation does not support conditional requests");
                 Err(Problem::malformed(detail))
             }
         }
@@ -71,7 +72,7 @@ pub(super) fn expectation(headers: &HeaderMap) -> Result<Expect, Problem> {
         (_, Some(_)) => Err(Problem::new(
             StatusCode::BAD_REQUEST,
             reason::INVALID,
-            "If-None-Match: only `*` is understood, and not beside If-Match",
+            "If-None-Match: only `*` is supported, and not together with If-Match",
         )),
     }
 }

@@ -85,8 +85,8 @@ fn mark_stale(document: &mut Value) {
     for (status, answer) in answers.flatten() {
         if ["200", "304"].contains(&status.as_str()) {
             answer["headers"]["Gatehouse-Stale"] = json!({
-                "description": "Seconds for which the registry's store has been out of reach: \
-                    what is answered may be out of date. Absent while it is in reach",
+                "description": "Seconds for which the registry's store has been unreachable; the response \
+                     may be stale. Absent while the store is reachable",
                 "schema": {"type": "integer", "minimum": 0},
             });
         }

@@ -82,7 +82,9 @@ impl<S: Send + Sync> FromRequestParts<S> for NoQuery {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         match parts.uri.query() {
             None | Some("") => Ok(Self),
-            Some(_) => Err(Problem::malformed("query: this call takes no parameters")),
+            Some(_) => Err(Problem::malformed(
+                "query: this operation takes no parameters",
+            )),
         }
     }
 }
@@ -121,7 +123,7 @@ fn of_json(rejection: JsonRejection) -> Problem {
         JsonRejection::BytesRejection(BytesRejection::FailedToBufferBody(
             FailedToBufferBody::LengthLimitError(_),
         )) => too_large(),
-        _ => Problem::malformed("the body broke off"),
+        _ => Problem::malformed("the body is truncated"),
     }
 }
 

@@ -9,9 +9,9 @@ use registry_client::types::Health;
 use super::Api;
 use super::extract::{Json, NoQuery};
 
-/// Tells whether changes can be made here
+/// Checks whether this registry accepts changes
 ///
-/// 503 means: try another registry. Routers serve what they know all the same.
+/// On 503, try another registry. Routers keep serving the routes they already have.
 #[utoipa::path(get, path = "/v1/health", tag = "about", security(()),
     responses((status = 200, body = Health), (status = 503, body = Health), super::responses::ForAnybody))]
 pub(super) async fn health(State(api): State<Arc<Api>>, _: NoQuery) -> (StatusCode, Json<Health>) {

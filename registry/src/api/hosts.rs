@@ -14,12 +14,13 @@ use crate::auth::Caller;
 use crate::change::refuse_outside;
 use crate::problem::Problem;
 
-/// Tells whether a certificate covers a name
+/// Checks whether a certificate covers a host
 ///
-/// Of this router's certificates, for the name itself or for at least one that the star may stand for.
-/// Without one, visitors get an error whatever the route says. A tenant may ask for names in its zones.
+/// Checks this router's certificates for the host or, for a wildcard, for at least one name that it
+/// matches. Without a certificate, clients get a TLS error regardless of the route. A tenant can
+/// query hosts in its own zones.
 #[utoipa::path(get, path = "/v1/hosts/{host}", tag = "routes",
-    params(("host" = String, Path, description = "A name, or a star and a suffix", example = "www.acme.example.org")),
+    params(("host" = String, Path, description = "Host name or wildcard", example = "www.acme.example.org")),
     responses((status = 200, body = HostCoverage), ForNames, Always))]
 pub(super) async fn coverage(
     State(api): State<Arc<Api>>,

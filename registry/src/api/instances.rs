@@ -26,7 +26,7 @@ use crate::change::{self, Announce};
 use crate::problem::Problem;
 use crate::store::Revision;
 
-/// Lists the instances that announce
+/// Lists the instances that announce routes
 #[utoipa::path(get, path = "/v1/instances", tag = "instances", params(ListQuery),
     responses((status = 200, body = Instances), Always))]
 pub(super) async fn list(
@@ -40,7 +40,11 @@ pub(super) async fn list(
         None => None,
         Some(text) => match text.split_once('/') {
             Some(place) => Some(place),
-            None => return Err(Problem::malformed("query: after: is none that a page gave")),
+            None => {
+                return Err(Problem::malformed(
+                    "query: after: is not the `next` value of a page",
+                ));
+            }
         },
     };
     // A tenant's instances stand together.
@@ -83,10 +87,11 @@ pub(super) struct InstancesPage {
     next: Option<String>,
 }
 
-/// Announces everything that an instance offers
+/// Announces all routes of an instance
 ///
-/// The same again renews it; anything else replaces it, so that a route that is left out is
-/// withdrawn. If one route is refused, all are, and `host` says which one it was.
+/// An identical announcement renews the current one. A different one replaces it, so omitted routes
+/// are withdrawn. If any route is rejected, the whole announcement is, and `host` identifies that
+/// route.
 #[utoipa::path(put, path = "/v1/tenants/{tenant}/instances/{instance}", tag = "instances",
     params(("tenant" = String, Path, example = "acme"), ("instance" = String, Path, example = "worker-1"), DryRunQuery),
     request_body = Announcement,
@@ -141,12 +146,12 @@ pub(super) async fn put(
     Ok((Extension(change), Json(done)).into_response())
 }
 
-/// Withdraws everything that an instance announced
+/// Withdraws all routes of an instance
 ///
-/// At once, and also fine if there is nothing.
+/// Takes effect immediately. Also succeeds if the instance has no routes.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant}/instances/{instance}", tag = "instances",
     params(("tenant" = String, Path, example = "acme"), ("instance" = String, Path, example = "worker-1")),
-    responses((status = 204, description = "Nothing of it is left"), ForNames, Always))]
+    responses((status = 204, description = "Withdrawn"), ForNames, Always))]
 pub(super) async fn delete(
     State(api): State<Arc<Api>>,
     Extension(caller): Extension<Caller>,

@@ -10,12 +10,12 @@ use utoipa::IntoParams;
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ListQuery {
-    /// Only this tenant's; operators see all without it.
+    /// Filter by tenant. If omitted, operators see all tenants.
     pub tenant: Option<String>,
-    /// How many at most.
+    /// Maximum number of items per page.
     #[param(minimum = 1, maximum = 1000, default = 100)]
     pub limit: Option<u32>,
-    /// What the page before gave as `next`.
+    /// The `next` value of the previous page.
     pub after: Option<String>,
 }
 
@@ -24,7 +24,7 @@ pub(super) struct ListQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct TenantQuery {
-    /// Operators name the tenant; for a tenant it is its own.
+    /// Tenant that owns the route. Required for operators; defaults to the caller for tenants.
     #[param(example = "acme")]
     pub tenant: Option<String>,
 }
@@ -34,8 +34,8 @@ pub(super) struct TenantQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct EvictQuery {
-    /// Whether routes that no zone would allow any more may go; if there are any, the change is
-    /// refused without it.
+    /// Delete the routes that no zone allows after this change. If there are any and this is not
+    /// set, the change is rejected.
     #[param(default = false)]
     pub evict: Option<bool>,
 }
@@ -55,7 +55,7 @@ pub(super) struct DryRunQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct WithdrawQuery {
-    /// Whether everything that was announced or put with the token goes at once as well.
+    /// Also remove all routes that were announced or added with the token, immediately.
     #[param(default = false)]
     pub withdraw: Option<bool>,
 }
@@ -65,7 +65,8 @@ pub(super) struct WithdrawQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct HolderQuery {
-    /// Only if it is this tenant's; a tenant's credential sees none but its own in any case.
+    /// Match only if this tenant owns the route. A tenant's credential only ever sees its own
+    /// routes.
     #[param(example = "acme")]
     pub tenant: Option<String>,
 }
@@ -75,10 +76,10 @@ pub(super) struct HolderQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct WatchQuery {
-    /// Only this tenant's; operators see all without it.
+    /// Filter by tenant. If omitted, operators see all tenants.
     pub tenant: Option<String>,
-    /// Only what changed after this revision; everything first when absent. `Last-Event-ID` says
-    /// the same.
+    /// Send only changes after this revision; if omitted, all routes are sent first. Equivalent to
+    /// `Last-Event-ID`.
     #[param(minimum = 0)]
     pub after: Option<i64>,
 }

@@ -18,16 +18,20 @@ pub(super) struct ForConditions;
 impl utoipa::IntoResponses for Always {
     fn responses() -> BTreeMap<String, RefOr<Response>> {
         problems(&[
-            (400, "The request cannot be read"),
-            (401, "No credential, or none that is known"),
-            (403, "Not with this credential"),
-            (408, "The request was too slow"),
-            (422, "The request makes no sense: `detail` names the field"),
-            (429, "Too many requests: Retry-After says when to come back"),
-            (500, "A mistake of the registry"),
+            (400, "Malformed request"),
+            (401, "Missing or unknown credential"),
+            (403, "The credential does not permit this request"),
+            (408, "The request timed out"),
+            (422, "Invalid request; `detail` names the field"),
+            (
+                429,
+                "Too many requests; retry after the time in Retry-After",
+            ),
+            (500, "Internal registry error"),
             (
                 503,
-                "The store cannot be reached, or there is too much to do: Retry-After says when to come back",
+                "The store is unreachable or the registry is overloaded; retry after the time in \
+                 Retry-After",
             ),
         ])
     }
@@ -36,8 +40,11 @@ impl utoipa::IntoResponses for Always {
 impl utoipa::IntoResponses for ForAnybody {
     fn responses() -> BTreeMap<String, RefOr<Response>> {
         problems(&[
-            (400, "The request cannot be read"),
-            (429, "Too many requests: Retry-After says when to come back"),
+            (400, "Malformed request"),
+            (
+                429,
+                "Too many requests; retry after the time in Retry-After",
+            ),
         ])
     }
 }
@@ -45,20 +52,21 @@ impl utoipa::IntoResponses for ForAnybody {
 impl utoipa::IntoResponses for ForNames {
     fn responses() -> BTreeMap<String, RefOr<Response>> {
         problems(&[
-            (404, "There is none, or it is another tenant's"),
+            (404, "Not found, or owned by another tenant"),
             (
                 409,
-                "The name is another tenant's, or stands in a file, or is one too many; or routes would go with the zone",
+                "The host belongs to another tenant, is defined in a route file or exceeds a \
+                 quota; or the zone change would evict routes",
             ),
-            (413, "The body is too long"),
-            (415, "The body is not JSON by its Content-Type"),
+            (413, "The body is too large"),
+            (415, "The Content-Type is not JSON"),
         ])
     }
 }
 
 impl utoipa::IntoResponses for ForConditions {
     fn responses() -> BTreeMap<String, RefOr<Response>> {
-        problems(&[(412, "It is not what If-Match or If-None-Match asks for")])
+        problems(&[(412, "The If-Match or If-None-Match precondition failed")])
     }
 }
 

@@ -34,7 +34,7 @@ const MOST_AUTHORITIES: usize = 512 << 10;
 
 /// Lists routes
 ///
-/// In an order that stays the same from page to page: names of one domain stand together.
+/// The order is stable across pages and groups the hosts of a domain.
 #[utoipa::path(get, path = "/v1/routes", tag = "routes", params(ListQuery),
     responses((status = 200, body = Routes), Always))]
 pub(super) async fn list(
@@ -44,13 +44,13 @@ pub(super) async fn list(
 ) -> Result<Json<RoutesPage>, Problem> {
     let tenant = valid::limited_to(&caller, query.tenant.as_deref())?;
     let limit = valid::page(query.limit)?;
-    let mut after = match query.after.as_deref() {
-        None => None,
-        Some(text) => Some(
-            valid::host(text)
-                .map_err(|_| Problem::malformed("query: after: is none that a page gave"))?,
-        ),
-    };
+    let mut after =
+        match query.after.as_deref() {
+            None => None,
+            Some(text) => Some(valid::host(text).map_err(|_| {
+                Problem::malformed("query: after: is not the `next` value of a page")
+            })?),
+        };
     let mut page = Page::new(limit);
     // As of the first slice: what changes during the others is told again to whoever watches on.
     let revision = api.registry.view().revision().0;
@@ -109,10 +109,10 @@ fn slice(
 
 /// Shows a route
 #[utoipa::path(get, path = "/v1/routes/{host}", tag = "routes",
-    params(("host" = String, Path, description = "A name, or a star and a suffix", example = "www.acme.example.org"), HolderQuery,
-        ("If-None-Match" = Option<String>, Header, description = "The `ETag` that is known: nothing is sent while the route is still that one")),
+    params(("host" = String, Path, description = "Host name or wildcard", example = "www.acme.example.org"), HolderQuery,
+        ("If-None-Match" = Option<String>, Header, description = "A cached `ETag`; the response is 304 if the route is unchanged")),
     responses((status = 200, body = Route, headers(("ETag" = String))),
-        (status = 304, description = "Still the one that If-None-Match names", headers(("ETag" = String))),
+        (status = 304, description = "Not modified", headers(("ETag" = String))),
         ForNames, Always))]
 pub(super) async fn get(
     State(api): State<Arc<Api>>,
@@ -137,22 +137,22 @@ pub(super) async fn get(
             route.authorities = authorities(sources, &route.tenant);
             Ok(answer(StatusCode::OK, Some(&etag(sources)), route))
         }
-        None => Err(Problem::not_found(format!("there is no route {host}"))),
+        None => Err(Problem::not_found(format!("route {host} not found"))),
     }
 }
 
-/// Puts a route
+/// Creates or replaces a route
 ///
-/// It stays until it is deleted, or until its `ttl` has passed without its being put again.
-/// Endpoints that instances announce for the same name add to it.
+/// The route remains until it is deleted, or until its `ttl` expires without another PUT. Endpoints
+/// that instances announce for the same host are merged with it.
 #[utoipa::path(put, path = "/v1/routes/{host}", tag = "routes",
-    params(("host" = String, Path, description = "A name, or a star and a suffix", example = "www.acme.example.org"),
+    params(("host" = String, Path, description = "Host name or wildcard", example = "www.acme.example.org"),
         TenantQuery,
-        ("If-Match" = Option<String>, Header, description = "Only if the route is still this one, or `*`: there at all"),
-        ("If-None-Match" = Option<String>, Header, description = "`*`: only if there is no such route")),
+        ("If-Match" = Option<String>, Header, description = "Apply only if the route has this `ETag`, or with `*`, if it exists"),
+        ("If-None-Match" = Option<String>, Header, description = "`*`: apply only if the route does not exist")),
     request_body = RouteSpec,
     responses((status = 200, description = "Replaced", body = Route, headers(("ETag" = String))),
-        (status = 201, description = "New", body = Route, headers(("ETag" = String))),
+        (status = 201, description = "Created", body = Route, headers(("ETag" = String))),
         ForNames, ForConditions, Always))]
 pub(super) async fn put(
     State(api): State<Arc<Api>>,
@@ -167,7 +167,7 @@ pub(super) async fn put(
         (Some(tenant), _) => valid::acting_for(&caller, tenant)?.to_owned(),
         (None, Some(own)) => own.to_string(),
         (None, None) => {
-            let detail = "query: tenant: an operator says whose the route is to be";
+            let detail = "query: tenant: is required for operators";
             return Err(Problem::malformed(detail));
         }
     };
@@ -202,14 +202,14 @@ pub(super) async fn put(
     Ok(response)
 }
 
-/// Deletes a route that was put
+/// Deletes a route that was created with PUT
 ///
-/// What instances announce for the name stays until they withdraw it.
+/// Endpoints that instances announce for the host remain until they are withdrawn.
 #[utoipa::path(delete, path = "/v1/routes/{host}", tag = "routes",
-    params(("host" = String, Path, description = "A name, or a star and a suffix", example = "www.acme.example.org"),
+    params(("host" = String, Path, description = "Host name or wildcard", example = "www.acme.example.org"),
         HolderQuery,
-        ("If-Match" = Option<String>, Header, description = "Only if the route is still this one")),
-    responses((status = 204, description = "Gone"), ForNames, ForConditions, Always))]
+        ("If-Match" = Option<String>, Header, description = "Delete only if the route has this `ETag`")),
+    responses((status = 204, description = "Deleted"), ForNames, ForConditions, Always))]
 pub(super) async fn delete(
     State(api): State<Arc<Api>>,
     Extension(caller): Extension<Caller>,

@@ -54,9 +54,9 @@ pub(super) async fn list(
     }))
 }
 
-/// Makes a token
+/// Creates a token
 ///
-/// The answer is the only place where it ever stands: the registry keeps a digest.
+/// The token appears only in this response; the registry stores a digest.
 #[utoipa::path(post, path = "/v1/tokens", tag = "tokens", request_body = TokenSpec,
     responses((status = 201, body = NewToken), ForNames, Always))]
 pub(super) async fn create(
@@ -70,7 +70,7 @@ pub(super) async fn create(
     valid::token(&spec)?;
     let mut random = [0; TOKEN_BYTES];
     if aws_lc_rs::rand::fill(&mut random).is_err() {
-        tracing::error!("the system hands out no random numbers");
+        tracing::error!("cannot get random bytes from the operating system");
         return Err(Problem::internal());
     }
     let new = new_token(TokenKind::Tenant, &random);
@@ -96,12 +96,12 @@ pub(super) async fn create(
 
 /// Revokes a token
 ///
-/// What was announced or put with it stays until its time is up, unless `withdraw` says that it goes
-/// at once. With the token gone already, this ends what an earlier call left undone; so it does with
-/// the id of an operator's token, which is revoked in the operators' file.
+/// Routes that were announced or added with the token remain until they expire, unless `withdraw`
+/// is set. If the token is already revoked, the request completes an interrupted withdrawal. It
+/// also accepts the ID of an operator token, which is itself revoked by editing the operators file.
 #[utoipa::path(delete, path = "/v1/tokens/{id}", tag = "tokens",
     params(("id" = String, Path, example = "0123456789abcdef"), WithdrawQuery),
-    responses((status = 200, description = "It proves nothing any more", body = Revoked), ForNames, Always))]
+    responses((status = 200, description = "Revoked", body = Revoked), ForNames, Always))]
 pub(super) async fn revoke(
     State(api): State<Arc<Api>>,
     Extension(caller): Extension<Caller>,
@@ -112,7 +112,7 @@ pub(super) async fn revoke(
     valid::operator(&caller)?;
     let digits = id.len() == 16 && id.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
     if !digits {
-        return Err(Problem::not_found("there is no such token"));
+        return Err(Problem::not_found("token not found"));
     }
     let (revision, tenant) = change::revoke_token(&api.registry, &id).await?;
     let withdrawn = if query.withdraw == Some(true) {
@@ -129,7 +129,7 @@ pub(super) async fn revoke(
         Withdrawn::default()
     };
     if tenant.is_none() && withdrawn.is_empty() {
-        return Err(Problem::not_found(format!("there is no token {id}")));
+        return Err(Problem::not_found(format!("token {id} not found")));
     }
     let change = |tenant, action, object| Change {
         tenant,

@@ -52,7 +52,7 @@ pub(super) fn acting_for<'a>(caller: &'a Caller, tenant: &'a str) -> Result<&'a 
         Role::Operator(_) => label("tenant", tenant),
         Role::Tenant(own) if **own == *tenant => Ok(tenant),
         Role::Tenant(own) => {
-            let detail = format!("the credential is tenant {own}'s");
+            let detail = format!("the credential belongs to tenant {own}");
             Err(Problem::forbidden(reason::WRONG_TENANT, detail))
         }
     }
@@ -69,21 +69,23 @@ pub(super) fn in_scope(
     let problem = |detail| Problem::forbidden(reason::OUTSIDE_SCOPE, detail);
     Err(match outside {
         OutsideScope::Instance(own) => {
-            problem(format!("the credential is good for instance {own} only"))
+            problem(format!("the credential is restricted to instance {own}"))
         }
         OutsideScope::OnlyAnnounces => problem(
-            "the credential is an instance's: it announces, and neither puts nor deletes routes"
+            "the credential is restricted to an instance: it can announce, but cannot add or \
+             delete routes"
                 .to_owned(),
         ),
         OutsideScope::OnlyPuts => problem(
-            "the credential is good for no instance: it neither announces nor withdraws".to_owned(),
+            "the credential's scope has no instance: it cannot announce or withdraw".to_owned(),
         ),
         OutsideScope::Name(host) => {
-            problem(format!("{host} is none of the credential's names")).about(host)
+            problem(format!("{host} is outside the credential's allowed hosts")).about(host)
         }
-        OutsideScope::Address(host, endpoint) => {
-            problem(format!("{endpoint} is none of the credential's addresses")).about(host)
-        }
+        OutsideScope::Address(host, endpoint) => problem(format!(
+            "{endpoint} is outside the credential's allowed addresses"
+        ))
+        .about(host),
     })
 }
 
@@ -118,7 +120,7 @@ pub(super) fn page(limit: Option<u32>) -> Result<usize, Problem> {
 /// A route that is put.
 pub(super) fn route(host: &HostMatch, spec: RouteSpec) -> Result<RouteSource, Problem> {
     if spec.endpoints.is_empty() || spec.endpoints.len() > MAX_ENDPOINTS {
-        let detail = format!("endpoints: must be 1 to {MAX_ENDPOINTS}");
+        let detail = format!("endpoints: must have 1 to {MAX_ENDPOINTS} entries");
         return Err(Problem::invalid(detail));
     }
     let mut endpoints = Vec::with_capacity(spec.endpoints.len());
@@ -126,7 +128,7 @@ pub(super) fn route(host: &HostMatch, spec: RouteSpec) -> Result<RouteSource, Pr
         let field = format!("endpoints[{index}]");
         let endpoint = endpoint(&field, *given)?;
         if endpoints.contains(&endpoint) {
-            return Err(Problem::invalid(format!("{field}: stands there twice")));
+            return Err(Problem::invalid(format!("{field}: is listed twice")));
         }
         endpoints.push(endpoint);
     }
@@ -153,7 +155,7 @@ pub(super) fn route(host: &HostMatch, spec: RouteSpec) -> Result<RouteSource, Pr
 pub(super) fn announcement(given: &Announcement) -> Result<Vec<(HostMatch, RouteSource)>, Problem> {
     time_to_live(given.ttl)?;
     if given.routes.is_empty() || given.routes.len() > MOST_ROUTES {
-        let detail = format!("routes: must be 1 to {MOST_ROUTES}");
+        let detail = format!("routes: must have 1 to {MOST_ROUTES} entries");
         return Err(Problem::invalid(detail));
     }
     let mut seen = HashSet::new();
@@ -163,7 +165,7 @@ pub(super) fn announcement(given: &Announcement) -> Result<Vec<(HostMatch, Route
         let (host, source) =
             announced(&field, route, given.ttl).map_err(|problem| problem.about(&route.host))?;
         if !seen.insert((host.clone(), source.endpoints[0])) {
-            let detail = format!("{field}: this route stands there twice");
+            let detail = format!("{field}: this route is listed twice");
             return Err(Problem::invalid(detail).about(host));
         }
         // One instance may offer a name at several ports.
@@ -188,7 +190,7 @@ pub(super) fn announcement(given: &Announcement) -> Result<Vec<(HostMatch, Route
 /// A zone.
 pub(super) fn zone(given: &ZoneSpec) -> Result<Zone, Problem> {
     if given.addresses.is_empty() || given.addresses.len() > MAX_RANGES {
-        let detail = format!("addresses: must be 1 to {MAX_RANGES}");
+        let detail = format!("addresses: must have 1 to {MAX_RANGES} entries");
         return Err(Problem::invalid(detail));
     }
     let mut addresses = Vec::with_capacity(given.addresses.len());
@@ -197,11 +199,11 @@ pub(super) fn zone(given: &ZoneSpec) -> Result<Zone, Problem> {
         let range = IpRange::parse(text).map_err(|reason| wrong(&reason.message))?;
         if range.prefix() == 0 {
             return Err(wrong(
-                "is every address there is: name the tenant's own nodes",
+                "covers every address: list only the tenant's own nodes",
             ));
         }
         if addresses.contains(&range) {
-            return Err(wrong("stands there twice"));
+            return Err(wrong("is listed twice"));
         }
         addresses.push(range);
     }
@@ -215,7 +217,8 @@ pub(super) fn zone(given: &ZoneSpec) -> Result<Zone, Problem> {
 pub(super) fn token(given: &TokenSpec) -> Result<(), Problem> {
     label("tenant", &given.tenant)?;
     if given.note.chars().count() > MAX_NOTE || given.note.chars().any(char::is_control) {
-        let detail = format!("note: must be at most {MAX_NOTE} characters, none of control");
+        let detail =
+            format!("note: must be at most {MAX_NOTE} characters, with no control characters");
         return Err(Problem::invalid(detail));
     }
     if let Some(seconds) = given.expires_in
@@ -226,7 +229,8 @@ pub(super) fn token(given: &TokenSpec) -> Result<(), Problem> {
     }
     if let Some(scope) = &given.scope {
         if *scope == Scope::default() {
-            let detail = "scope: limits nothing: leave it out, or say what the token is for";
+            let detail =
+                "scope: restricts nothing: omit it, or set instance, patterns or addresses";
             return Err(Problem::invalid(detail));
         }
         if let Some(instance) = &scope.instance {
@@ -237,13 +241,13 @@ pub(super) fn token(given: &TokenSpec) -> Result<(), Problem> {
             ("addresses", scope.addresses.len(), MAX_RANGES),
         ] {
             if count > most {
-                let detail = format!("scope.{field}: must be at most {most}");
+                let detail = format!("scope.{field}: must have at most {most} entries");
                 return Err(Problem::invalid(detail));
             }
         }
         let twice = has_twice(&scope.patterns) || has_twice(&scope.addresses);
         if twice {
-            return Err(Problem::invalid("scope: something stands there twice"));
+            return Err(Problem::invalid("scope: an entry is listed twice"));
         }
     }
     Ok(())
@@ -286,7 +290,7 @@ fn endpoint(field: &str, given: SocketAddr) -> Result<SocketAddr, Problem> {
         IpAddr::V6(ip) => ip.is_multicast(),
     };
     if ip.is_unspecified() || multicast || given.port() == 0 {
-        let detail = format!("{field}: {given} is no address of an endpoint");
+        let detail = format!("{field}: {given} is not a valid endpoint address");
         return Err(Problem::invalid(detail));
     }
     Ok(SocketAddr::new(ip, given.port()))
@@ -303,7 +307,7 @@ fn time_to_live(ttl: u32) -> Result<(), Problem> {
 
 fn shared(field: &str, host: &HostMatch, shared: bool) -> Result<(), Problem> {
     if shared && matches!(host, HostMatch::Exact(_)) {
-        let detail = format!("{field}: only a suffix can be shared: nothing lies beneath a name");
+        let detail = format!("{field}: only a wildcard can be shared");
         return Err(Problem::invalid(detail));
     }
     Ok(())
@@ -333,7 +337,7 @@ fn router_check(check: &Check) -> Result<(), Problem> {
         if !right {
             return wrong(
                 "path",
-                "must begin with / and hold visible ASCII, at most 1024",
+                "must start with / and consist of at most 1024 visible ASCII characters",
             );
         }
     }
@@ -343,7 +347,7 @@ fn router_check(check: &Check) -> Result<(), Problem> {
 /// Whatever else than certificates was sent with them is not kept: older registrars may send a key.
 fn tls(field: &str, given: Tls) -> Result<Tls, Problem> {
     if ServerName::try_from(given.server_name.as_str()).is_err() {
-        let detail = format!("{field}.server_name: is neither a DNS name nor an address");
+        let detail = format!("{field}.server_name: is neither a DNS name nor an IP address");
         return Err(Problem::invalid(detail));
     }
     let Trust::CaPem(pem) = &given.trust else {

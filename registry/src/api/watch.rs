@@ -41,10 +41,11 @@ const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 /// Watches routes
 ///
-/// First everything (or what changed after `after`), then `synced`, then each change. After a break
-/// `Last-Event-ID` resumes; what is no longer remembered begins with `reset`.
+/// Sends all routes (or the changes since `after`), then `synced`, then each change. After a
+/// disconnect, resume with `Last-Event-ID`; if that revision is no longer available, the stream
+/// starts with `reset`.
 #[utoipa::path(get, path = "/v1/watch", tag = "routes",
-    params(WatchQuery, ("Last-Event-ID" = Option<String>, Header, description = "The last `id` that was seen")),
+    params(WatchQuery, ("Last-Event-ID" = Option<String>, Header, description = "The `id` of the last event received")),
     responses((status = 200, description = "Events `route`, `gone`, `reset`, `synced`, `stale` and `fresh`", body = String, content_type = "text/event-stream"), Always))]
 pub(super) async fn watch(
     State(api): State<Arc<Api>>,
@@ -57,7 +58,7 @@ pub(super) async fn watch(
         None => query.after,
         Some(id) => match id.to_str().ok().and_then(|id| id.parse().ok()) {
             Some(id) => Some(id),
-            None => return Err(Problem::malformed("Last-Event-ID: is no revision")),
+            None => return Err(Problem::malformed("Last-Event-ID: is not a revision")),
         },
     };
     if after.is_some_and(|after| after < 0) {

@@ -36,7 +36,7 @@ pub(super) struct ZonesPage {
 
 /// Lists zones
 ///
-/// In an order that stays the same from page to page: those of one tenant stand together.
+/// The order is stable across pages and groups the zones of a tenant.
 #[utoipa::path(get, path = "/v1/zones", tag = "zones", params(ListQuery),
     responses((status = 200, body = Zones), Always))]
 pub(super) async fn list(
@@ -70,9 +70,9 @@ pub(super) async fn list(
 #[utoipa::path(get, path = "/v1/zones/{tenant}/{pattern}", tag = "zones",
     params(("tenant" = String, Path, example = "acme"),
         ("pattern" = String, Path, example = "*.acme.example.org"),
-        ("If-None-Match" = Option<String>, Header, description = "What is known already: 304 if that is still so")),
+        ("If-None-Match" = Option<String>, Header, description = "A cached `ETag`; the response is 304 if the zone is unchanged")),
     responses((status = 200, body = Zone, headers(("ETag" = String))),
-        (status = 304, description = "It is still the one that If-None-Match names", headers(("ETag" = String))),
+        (status = 304, description = "Not modified", headers(("ETag" = String))),
         ForNames, Always))]
 pub(super) async fn get(
     State(api): State<Arc<Api>>,
@@ -96,19 +96,19 @@ pub(super) async fn get(
     Ok(tagged(response, zone.modified))
 }
 
-/// Leases names to a tenant
+/// Creates or replaces a zone, which leases host names to a tenant
 ///
-/// Routes of the tenant that no zone of it allows any more go at once; if there are any, `evict`
-/// has to say that they may.
+/// The tenant's routes that none of its zones allows after the change are deleted immediately. If
+/// there are any, `evict` is required.
 #[utoipa::path(put, path = "/v1/zones/{tenant}/{pattern}", tag = "zones",
     params(("tenant" = String, Path, example = "acme"),
-        ("pattern" = String, Path, description = "A name, or a star and what names end with, however many labels the star stands for", example = "*.shop.acme.example.org"),
+        ("pattern" = String, Path, description = "Host name or wildcard; the `*` matches any number of labels", example = "*.shop.acme.example.org"),
         EvictQuery,
-        ("If-Match" = Option<String>, Header, description = "Only if the zone is still this one, or `*`: there at all"),
-        ("If-None-Match" = Option<String>, Header, description = "`*`: only if there is no such zone")),
+        ("If-Match" = Option<String>, Header, description = "Apply only if the zone has this `ETag`, or with `*`, if it exists"),
+        ("If-None-Match" = Option<String>, Header, description = "`*`: apply only if the zone does not exist")),
     request_body = ZoneSpec,
     responses((status = 200, description = "Replaced", body = ZonePut, headers(("ETag" = String))),
-        (status = 201, description = "New", body = ZonePut, headers(("ETag" = String))),
+        (status = 201, description = "Created", body = ZonePut, headers(("ETag" = String))),
         ForNames, ForConditions, Always))]
 pub(super) async fn put(
     State(api): State<Arc<Api>>,
@@ -152,16 +152,17 @@ pub(super) async fn put(
     Ok(tagged(response.into_response(), done.revision))
 }
 
-/// Takes a zone back
+/// Deletes a zone
 ///
-/// Routes of the tenant that no other zone of it allows go at once; if there are any, `evict` has to
-/// say that they may. With the zone gone already, this ends what an earlier call left undone.
+/// The tenant's routes that none of its other zones allows are deleted immediately. If there are
+/// any, `evict` is required. If the zone is already deleted, the request completes an interrupted
+/// eviction.
 #[utoipa::path(delete, path = "/v1/zones/{tenant}/{pattern}", tag = "zones",
     params(("tenant" = String, Path, example = "acme"),
         ("pattern" = String, Path, example = "*.shop.acme.example.org"),
         EvictQuery,
-        ("If-Match" = Option<String>, Header, description = "Only if the zone is still this one")),
-    responses((status = 200, description = "Gone", body = ZoneTaken), ForNames, ForConditions, Always))]
+        ("If-Match" = Option<String>, Header, description = "Delete only if the zone has this `ETag`")),
+    responses((status = 200, description = "Deleted", body = ZoneTaken), ForNames, ForConditions, Always))]
 pub(super) async fn delete(
     State(api): State<Arc<Api>>,
     Extension(caller): Extension<Caller>,
@@ -193,7 +194,7 @@ pub(super) async fn delete(
 fn place(text: &str) -> Result<(&str, HostMatch), Problem> {
     let parts = text.split_once('/');
     let parts = parts.and_then(|(owner, pattern)| Some((owner, HostMatch::parse(pattern).ok()?)));
-    parts.ok_or_else(|| Problem::malformed("query: after: is none that a page gave"))
+    parts.ok_or_else(|| Problem::malformed("query: after: is not the `next` value of a page"))
 }
 
 fn shown(tenant: &str, pattern: &HostMatch, zone: &record::Zone, modified: Revision) -> Zone {

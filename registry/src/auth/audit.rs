@@ -209,7 +209,7 @@ impl AuditLog {
         match queue.write(event.line()).await {
             Ok(()) => {
                 if queue.failing.swap(false, Relaxed) {
-                    tracing::info!(file = %queue.path.display(), "the audit log is written again");
+                    tracing::info!(file = %queue.path.display(), "the audit log is writable again");
                 }
             }
             Err(error) => {
@@ -217,7 +217,7 @@ impl AuditLog {
                 if !queue.failing.swap(true, Relaxed) {
                     tracing::error!(
                         file = %queue.path.display(), %error,
-                        "the audit log cannot be written; changes go on"
+                        "cannot write the audit log; changes are still accepted"
                     );
                 }
             }
@@ -244,11 +244,11 @@ impl Queue {
         let (done, written) = oneshot::channel();
         self.lines
             .try_send((line, done))
-            .map_err(|_| io::Error::other("too many lines wait to be written"))?;
+            .map_err(|_| io::Error::other("the write queue is full"))?;
         match timeout(PATIENCE, written).await {
             Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(io::Error::other("the thread that writes it has ended")),
-            Err(_) => Err(io::Error::other("it takes longer than a second")),
+            Ok(Err(_)) => Err(io::Error::other("the writer thread exited")),
+            Err(_) => Err(io::Error::other("the write timed out after 1 s")),
         }
     }
 }
@@ -303,7 +303,7 @@ impl AuditFile {
 fn append_to(path: &Path) -> io::Result<File> {
     // Asked before opening, since opening a pipe would wait for a reader.
     if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
-        return Err(io::Error::other("it is no regular file"));
+        return Err(io::Error::other("it is not a regular file"));
     }
     OpenOptions::new()
         .append(true)

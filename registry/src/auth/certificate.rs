@@ -35,12 +35,16 @@ pub enum NoIdentity {
     #[error("the client certificate cannot be read: {0}")]
     Unreadable(String),
     /// It holds no URI, or several of them.
-    #[error("the client certificate holds {0} URIs among its names; exactly one is needed")]
+    #[error(
+        "the client certificate has {0} URIs among its subject alternative names; exactly one is \
+         required"
+    )]
     NotOneUri(usize),
     /// Its URI is not one of ours.
     #[error(
-        "the client certificate's URI is neither {TENANT_URI}NAME, perhaps with \
-         {INSTANCE}NAME, nor {OPERATOR_URI}NAME with a NAME of lower-case letters, digits and hyphens"
+        "the client certificate's URI must be {TENANT_URI}NAME, optionally followed by \
+         {INSTANCE}NAME, or {OPERATOR_URI}NAME, where NAME consists of lower-case letters, \
+         digits and hyphens"
     )]
     ForeignUri,
 }

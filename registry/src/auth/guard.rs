@@ -98,13 +98,13 @@ pub fn guard(api: Router, guard: Arc<Guard>) -> Router {
 
 /// The answer to a path that the API does not have.
 pub(crate) async fn unknown_path(uri: Uri) -> (Extension<Unchanged>, Problem) {
-    let problem = Problem::not_found(format!("there is no {}", uri.path()));
+    let problem = Problem::not_found(format!("path {} not found", uri.path()));
     (Extension(Unchanged), problem)
 }
 
 /// The answer to a method that a path does not take; axum adds `Allow`.
 pub(crate) async fn unknown_method() -> Problem {
-    let detail = "this path takes the methods in Allow";
+    let detail = "method not allowed; see the Allow header";
     Problem::new(
         StatusCode::METHOD_NOT_ALLOWED,
         reason::METHOD_NOT_ALLOWED,
@@ -136,7 +136,7 @@ impl Guard {
         next: Next,
     ) -> Result<Response, Problem> {
         let Some(peer) = request.extensions().get::<Peer>().cloned() else {
-            tracing::error!("a request without a peer");
+            tracing::error!("request has no peer address");
             return Err(Problem::internal());
         };
         let source = Source::of(peer.address);
@@ -173,7 +173,7 @@ impl Guard {
             }
             Err(NotKnown::Refused(why)) => {
                 self.limits.count_failure(source).map_err(turned_away)?;
-                tracing::info!(peer = %peer.address, reason = %why, "caller is not known");
+                tracing::info!(peer = %peer.address, reason = %why, "authentication failed");
                 return Err(Problem::unauthenticated(why));
             }
         };
@@ -212,7 +212,7 @@ impl Guard {
         let done = self.in_time(tokio::spawn(change)).await?;
         done.map_err(|error| {
             // It neither panics nor is it aborted, but for the end of the process.
-            tracing::error!(%error, "a change was cut off");
+            tracing::error!(%error, "a change was interrupted");
             Problem::internal()
         })
     }
@@ -245,7 +245,7 @@ impl Guard {
         done.map_err(|_| {
             let seconds = self.deadline.as_secs();
             Problem::busy(format!(
-                "not done within {seconds} s; a change may still be made"
+                "timed out after {seconds} s; the change may still be applied"
             ))
         })
     }
@@ -278,7 +278,7 @@ pub(super) fn authenticate(
         })?),
     };
     match (certificate, by_token) {
-        (None, None) => refused("a client certificate or a bearer token is needed"),
+        (None, None) => refused("a client certificate or a bearer token is required"),
         (Some(Err(nobody)), None) => Err(NotKnown::Refused(nobody.to_string().into())),
         (None | Some(Err(_)), Some(caller)) => Ok(caller),
         (Some(Ok(certificate)), _) if has_expired(certificate, now) => {
@@ -288,7 +288,7 @@ pub(super) fn authenticate(
             if (&caller.role, &caller.scope)
                 != (&certificate.caller.role, &certificate.caller.scope) =>
         {
-            refused("the client certificate and the token stand for different callers")
+            refused("the client certificate and the token identify different callers")
         }
         (Some(Ok(certificate)), _) => Ok(certificate.caller.clone()),
     }
@@ -305,14 +305,14 @@ fn bearer(headers: &HeaderMap) -> Option<Result<BearerToken, &'static str>> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let value = values.next()?;
     if values.next().is_some() {
-        return Some(Err("several Authorization headers"));
+        return Some(Err("multiple Authorization headers"));
     }
     let token = value.to_str().ok().and_then(|value| {
         let (scheme, token) = value.split_once(' ')?;
         let token = scheme.eq_ignore_ascii_case("bearer").then_some(token)?;
         BearerToken::parse(token.trim_matches(' ')).ok()
     });
-    Some(token.ok_or("Authorization is not Bearer with a token of this registry"))
+    Some(token.ok_or("the Authorization header is not a bearer token of this registry"))
 }
 
 fn turned_away(exceeded: Exceeded) -> Problem {

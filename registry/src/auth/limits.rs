@@ -66,7 +66,7 @@ pub enum Demand {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Exceeded {
     /// Too many in a short time.
-    #[error("at most {most} of these are taken in {seconds} s")]
+    #[error("rate limit exceeded: at most {most} such requests in {seconds} s")]
     Rate {
         /// How many are taken.
         most: u32,
@@ -74,10 +74,10 @@ pub enum Exceeded {
         seconds: u32,
     },
     /// Too many at the same time, by one credential.
-    #[error("at most {0} of these may be open at a time with one credential")]
+    #[error("at most {0} such requests may be open at a time per credential")]
     Open(u32),
     /// Too many at the same time, by all together.
-    #[error("the registry has too much to do")]
+    #[error("the registry is overloaded")]
     Busy,
 }
 

@@ -60,15 +60,15 @@ impl OperatorTokens {
             let words: Vec<&str> = line.split_ascii_whitespace().collect();
             let [name, id, digest] = words[..] else {
                 if !words.is_empty() {
-                    let reason = format!("holds {} words", words.len());
-                    let help = "a line is NAME ID SHA256HEX, and what follows # is a comment";
+                    let reason = format!("has {} fields", words.len());
+                    let help = "the format is NAME ID SHA256HEX; # starts a comment";
                     fault(1, "", InvalidValue::new(reason).help(help));
                 }
                 continue;
             };
             let column = |word: &str| word.as_ptr().addr() - line.as_ptr().addr() + 1;
             if check_label(name).is_err() {
-                let reason = InvalidValue::new("is not a name")
+                let reason = InvalidValue::new("is not a valid name")
                     .help("use up to 63 lower-case letters, digits and inner hyphens");
                 fault(column(name), "NAME", reason);
             }
@@ -76,11 +76,11 @@ impl OperatorTokens {
                 let reason = format!("is not {ID_DIGITS} lower-case hexadecimal digits");
                 fault(column(id), "ID", InvalidValue::new(reason));
             } else if tokens.contains_key(id) {
-                fault(column(id), "ID", InvalidValue::new("stands twice"));
+                fault(column(id), "ID", InvalidValue::new("is listed twice"));
             }
             let Some(parsed) = from_hex(digest) else {
                 let reason = InvalidValue::new("is not 64 lower-case hexadecimal digits")
-                    .help("the SHA-256 of the token's secret stands here, never the token");
+                    .help("use the SHA-256 of the token's secret, never the token itself");
                 fault(column(digest), "SHA256HEX", reason);
                 continue;
             };
@@ -154,11 +154,11 @@ impl OperatorsFile {
         match OperatorTokens::read(&self.file) {
             Ok(tokens) if tokens == **self.tokens.load() => {}
             Ok(tokens) => {
-                tracing::info!(file = %self.file.display(), tokens = tokens.len(), "operators' tokens read");
+                tracing::info!(file = %self.file.display(), tokens = tokens.len(), "operator tokens loaded");
                 self.tokens.store(Arc::new(tokens));
             }
             Err(errors) => {
-                tracing::error!(%errors, "operators' tokens stay as they were");
+                tracing::error!(%errors, "operator tokens not reloaded: the previous ones stay active");
             }
         }
     }
@@ -214,11 +214,11 @@ mod tests {
         );
         let errors = parse(&text).unwrap_err();
         for says in [
-            "operators:1:1: NAME: is not a name",
+            "operators:1:1: NAME: is not a valid name",
             "operators:3:5: ID: is not 16 ",
             "operators:4:22: SHA256HEX: is not 64 ",
-            "operators:5:5: ID: stands twice",
-            "operators:6:1: holds 2 words",
+            "operators:5:5: ID: is listed twice",
+            "operators:6:1: has 2 fields",
             "5 errors",
         ] {
             assert!(errors.contains(says), "{says}: {errors}");

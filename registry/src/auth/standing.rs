@@ -51,7 +51,7 @@ impl Standing {
                     caller = %admitted.caller.id,
                     peer = %admitted.peer.address,
                     reason = %why,
-                    "a watch ends: its caller is no longer known"
+                    "closing a watch: its credential is no longer valid"
                 );
                 false
             }

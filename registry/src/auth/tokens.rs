@@ -40,7 +40,7 @@ pub struct Tokens {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenRefused {
     /// No such token, or another secret: which of both is not told.
-    #[error("the token is not known")]
+    #[error("unknown token")]
     Unknown,
     /// The right secret, too late.
     #[error("the token has expired")]
@@ -100,7 +100,7 @@ impl Tokens {
         let Some(digest) = from_hex(&record.sha256) else {
             tracing::error!(
                 id,
-                "a token's record in the store holds no digest: it is not valid"
+                "ignoring a token whose record in the store has no digest"
             );
             return None;
         };

@@ -117,7 +117,7 @@ pub(crate) async fn evict_strays(
         for Evicted { host, source } in &evicted {
             tracing::info!(
                 tenant, %host, %source, revision = revision.0,
-                "a route outside of its tenant's zones is gone"
+                "evicted a route outside its tenant's zones"
             );
         }
         gone.extend(evicted);
@@ -136,7 +136,7 @@ pub(super) async fn follow_to(registry: &RouteRegistry, revision: Revision) -> R
     if registry.has_followed(revision, PATIENCE).await {
         return Ok(());
     }
-    let detail = "which routes lose their zone cannot be seen yet: ask again";
+    let detail = "cannot determine yet which routes would be evicted: retry the request";
     Err(Problem::store_unreachable(detail))
 }
 

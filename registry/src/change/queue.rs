@@ -84,7 +84,8 @@ impl Queue {
 impl Place<'_> {
     /// Waits until somebody has made the announcement.
     pub(super) async fn answer(&mut self) -> Result<Announced, Problem> {
-        let lost = || Problem::busy("whoever made this together with others was cut off");
+        let lost =
+            || Problem::busy("the request that this change was batched with was interrupted");
         (&mut self.answer).await.unwrap_or_else(|_| Err(lost()))
     }
 

@@ -99,17 +99,21 @@ fn check(quota: Quota, has: Usage, added: Usage) -> Result<(), Problem> {
     let is_too_much = |has: usize, added: usize, most: usize| added > 0 && has + added > most;
     if is_too_much(has.routes, added.routes, quota.routes) {
         let most = quota.routes;
-        let detail = format!("the tenant has {} routes and may hold {most}", has.routes);
+        let detail = format!(
+            "the tenant has {} routes, and the limit is {most}",
+            has.routes
+        );
         return Err(Problem::conflict(reason::TOO_MANY_ROUTES, detail));
     }
     if is_too_much(has.instances, added.instances, quota.instances) {
         let (has, most) = (has.instances, quota.instances);
-        let detail = format!("{has} instances of the tenant announce, and {most} may");
+        let detail = format!("the tenant has {has} announcing instances, and the limit is {most}");
         return Err(Problem::conflict(reason::TOO_MANY_INSTANCES, detail));
     }
     if is_too_much(has.bytes, added.bytes, quota.bytes) {
         let (has, most) = (has.bytes, quota.bytes);
-        let detail = format!("the tenant's routes and instances take {has} bytes, and may {most}");
+        let detail =
+            format!("the tenant's routes and instances use {has} bytes, and the limit is {most}");
         return Err(Problem::conflict(reason::TOO_MUCH_DATA, detail));
     }
     Ok(())
@@ -191,7 +195,7 @@ fn check_endpoints(
         return Ok(());
     }
     let detail = format!(
-        "{host} would have {} endpoints of all instances together, and may have \
+        "{host} would have {} endpoints across all instances, and the limit is \
          {MAX_ENDPOINTS_TOGETHER}",
         after.len()
     );

@@ -155,9 +155,10 @@ pub async fn delete_route(
         let found: Vec<_> = all.iter().filter(theirs).collect();
         let Some(put) = found.iter().find(|it| *it.name == *API_SOURCE) else {
             return Err(match found.first() {
-                None => Problem::not_found(format!("there is no route {host}")),
+                None => Problem::not_found(format!("route {host} not found")),
                 Some(announced) => Problem::not_found(format!(
-                    "{host} is announced by instance {}: it goes when that withdraws it",
+                    "{host} is announced by instance {}: withdraw it from that instance to \
+                     remove it",
                     announced.name
                 )),
             });
@@ -204,9 +205,9 @@ impl Expect {
         };
         if !met {
             return Err(Problem::changed(match self {
-                Self::Nothing => "the route is there already",
-                _ if sources.is_empty() => "there is no such route",
-                _ => "the route is no longer the one that If-Match names",
+                Self::Nothing => "the route already exists",
+                _ if sources.is_empty() => "the route does not exist",
+                _ => "the route has changed: If-Match does not match",
             }));
         }
         let resting_on = match self {

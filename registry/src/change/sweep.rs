@@ -49,13 +49,13 @@ pub(crate) async fn sweep_tenants(
             Ok(evicted) => tracing::warn!(
                 tenant = &*tenant,
                 routes = evicted.len(),
-                "a change of the tenant's zones had left routes behind that no zone allows: they are gone now"
+                "evicted routes that an earlier zone change had left outside the tenant's zones"
             ),
             Err(problem) => {
                 tracing::warn!(
                     tenant = &*tenant,
                     reason = problem.reason,
-                    "routes that no zone of their tenant allows cannot be taken away yet"
+                    "cannot yet evict routes that are outside their tenant's zones"
                 );
                 failed.insert(tenant);
             }

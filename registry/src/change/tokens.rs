@@ -44,7 +44,7 @@ pub async fn create_token(
     let (revision, ()) = transact(registry, &[Range::key(&key)], |listing| {
         if !listing.entries.is_empty() {
             // 64 random bits met twice: very likely they are not random.
-            tracing::error!(id, "a new token has the id of another one");
+            tracing::error!(id, "the ID of a new token collides with an existing one");
             return Err(Problem::internal());
         }
         let put = Put {

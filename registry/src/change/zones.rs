@@ -74,7 +74,8 @@ pub async fn put_zone(
             let shared = serde_json::from_slice::<Zone>(&entry.value).is_ok_and(|it| it.shared);
             if other != tenant && zones_overlap(pattern, &theirs) && !(shared && zone.shared) {
                 let detail = format!(
-                    "{pattern} overlaps with {theirs} of tenant {other}, and not both are shared"
+                    "{pattern} overlaps {theirs} of tenant {other}; zones may overlap only if \
+                     both are shared"
                 );
                 return Err(Problem::conflict(reason::ZONES_OVERLAP, detail));
             }
@@ -213,7 +214,8 @@ fn would_evict(tenant: &str, losers: &[Evicted]) -> Problem {
     }
     let count = losers.len();
     let detail = format!(
-        "evicted: {count} routes of tenant {tenant} would go at once ({names}): ask with evict=true if they are to"
+        "the change would evict {count} routes of tenant {tenant} ({names}): confirm with \
+         evict=true (--evict)"
     );
     Problem::conflict(reason::WOULD_EVICT, detail)
 }
@@ -235,8 +237,8 @@ fn check(expect: &Expect, known: Option<&KeyValue>) -> Result<(), Problem> {
         return Ok(());
     }
     Err(Problem::changed(match (expect, known) {
-        (Expect::Nothing, _) => "the zone is there already",
-        (_, None) => "there is no such zone",
-        _ => "the zone is no longer the one that If-Match names",
+        (Expect::Nothing, _) => "the zone already exists",
+        (_, None) => "the zone does not exist",
+        _ => "the zone has changed: If-Match does not match",
     }))
 }

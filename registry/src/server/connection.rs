@@ -247,8 +247,8 @@ fn refused(shared: &Shared, peer: SocketAddr, error: &std::io::Error) {
         .and_then(|error| error.downcast_ref())
         .is_some_and(|error| matches!(error, InvalidCertificate(_)));
     if certificate && shared.guard.may_complain(peer) {
-        tracing::info!(%peer, %error, "registry: client certificate refused");
+        tracing::info!(%peer, %error, "registry: client certificate rejected");
     } else {
-        tracing::debug!(%peer, %error, "registry: no TLS connection");
+        tracing::debug!(%peer, %error, "registry: TLS connection not established");
     }
 }

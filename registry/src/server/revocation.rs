@@ -71,7 +71,8 @@ impl Unrevoked {
                 .peekable();
             // An authority in between is known by what clients show.
             if named.peek().is_some() && !named.any(|it| list.is_signed_by(&spki_for_anchor(it))) {
-                let reason = "has the name of an authority of client_ca, and was signed with another key than it has";
+                let reason =
+                    "names a CA in client_ca as its issuer, but was signed with a different key";
                 return Err(UselessList { at, reason });
             }
             Ok(list)
@@ -123,24 +124,26 @@ impl List {
     /// Who issued a list, and what stands in it.
     fn parse(der: &[u8]) -> Result<(Box<[u8]>, Serials), &'static str> {
         let (_, list) = CertificateRevocationList::from_der(der)
-            .map_err(|_| "is damaged, or no revocation list")?;
+            .map_err(|_| "is corrupt or not a revocation list")?;
         for extension in list.extensions() {
             match extension.parsed_extension() {
                 ParsedExtension::IssuingDistributionPoint(part) if part.indirect_crl => {
                     return Err(
-                        "names certificates of other issuers (an indirect list), which are not looked up",
+                        "is an indirect list, with certificates of other issuers, which is not \
+                         supported",
                     );
                 }
                 ParsedExtension::IssuingDistributionPoint(part)
                     if part.only_contains_attribute_certs =>
                 {
-                    return Err("is for attribute certificates only, which no client shows");
+                    return Err("covers only attribute certificates, which clients do not present");
                 }
                 ParsedExtension::IssuingDistributionPoint(_) => {}
                 // RFC 5280, section 5.2.4: 2.5.29.27.
                 _ if extension.oid.as_bytes() == [0x55, 0x1d, 0x1b] => {
                     return Err(
-                        "holds changes to another list only (a delta list): give the whole one",
+                        "is a delta list, with only the changes to another list: use the \
+                         complete list",
                     );
                 }
                 // RFC 5280, section 5.2: such a list must not be used.
@@ -148,7 +151,7 @@ impl List {
                 | ParsedExtension::ParseError { .. }
                     if extension.critical =>
                 {
-                    return Err("has a critical extension that is not understood");
+                    return Err("has an unsupported critical extension");
                 }
                 _ => {}
             }
@@ -425,12 +428,12 @@ mod tests {
         let lists = vec![new.revokes(&[], None), old.revokes(&[1], None)];
         let error = verifier(&[&new], lists).unwrap_err().to_string();
         assert!(
-            error.starts_with("list 2: ") && error.contains("another key"),
+            error.starts_with("list 2: ") && error.contains("a different key"),
             "{error}"
         );
         let broken = CertificateRevocationListDer::from(vec![0x30, 0]);
         let error = verifier(&[&new], vec![broken]).unwrap_err().to_string();
-        assert!(error.contains("damaged"), "{error}");
+        assert!(error.contains("corrupt"), "{error}");
         // Others' authorities may stand between ours and a client.
         verifier(&[&new], vec![Ca::new("other", None).revokes(&[1], None)]).unwrap();
     }

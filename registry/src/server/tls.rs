@@ -110,14 +110,16 @@ impl ApiTls {
         match attempt() {
             Ok(None) => {}
             Ok(Some(new)) => {
-                tracing::info!(file = %self.files.certificate.display(), "registry: TLS files read");
+                tracing::info!(file = %self.files.certificate.display(), "registry: TLS files loaded");
                 let other_authorities = new.client_ca != before.client_ca;
                 self.current.store(Arc::new(new));
                 if other_authorities {
                     self.authorities.send_modify(|count| *count += 1);
                 }
             }
-            Err(error) => tracing::error!(%error, "registry: TLS stays as it was"),
+            Err(error) => {
+                tracing::error!(%error, "registry: TLS files not reloaded: the previous ones stay active")
+            }
         }
     }
 

@@ -149,5 +149,5 @@ async fn blocking<T: Send + 'static>(
 
 /// The writer panicked: a fault of ours or of redb, which is in the log.
 fn ended() -> StoreError {
-    StoreError::Failed("the store's writer has ended".into())
+    StoreError::Failed("the store's writer has stopped".into())
 }

@@ -133,7 +133,7 @@ impl Etcd {
                     let smaller = size
                         .halved()
                         .ok_or(StoreError::Unavailable(reason.clone()))?;
-                    debug!(reason, keys = size.keys(), "a smaller page is asked for");
+                    debug!(reason, keys = size.keys(), "retrying with a smaller page");
                     size = smaller;
                     continue;
                 }
@@ -397,7 +397,7 @@ fn entry_of(prefix: &Prefix, entry: api::KeyValue) -> Option<KeyValue> {
     let Some(key) = key else {
         warn!(
             prefix = &*prefix.0,
-            "etcd has a key there that is none of ours"
+            "etcd returned a key that is not UTF-8 or is outside the prefix"
         );
         return None;
     };
@@ -411,6 +411,6 @@ fn entry_of(prefix: &Prefix, entry: api::KeyValue) -> Option<KeyValue> {
 }
 
 fn revision_of(header: Option<i64>) -> Result<Revision, StoreError> {
-    let missing = || StoreError::Failed("etcd: an answer without a header".into());
+    let missing = || StoreError::Failed("etcd: response without a header".into());
     header.map(Revision).ok_or_else(missing)
 }

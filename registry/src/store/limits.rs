@@ -15,7 +15,7 @@ pub const LARGEST_TRANSACTION_BYTES: usize = 1024 * 1024;
 
 /// A transaction that no store takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the transaction has {count} {what}, and {limit} may be")]
+#[error("the transaction has {count} {what}, and the limit is {limit}")]
 pub struct TooLarge {
     /// How many of them it has.
     pub count: usize,
@@ -94,7 +94,7 @@ pub(super) fn ranges(ranges: &[Range]) -> Vec<Range> {
 /// Whether so many ranges may be read at once.
 pub(super) fn check_ranges(count: usize) -> Result<(), StoreError> {
     if count > MOST_CONDITIONS {
-        let text = format!("{count} ranges at once, and {MOST_CONDITIONS} may be");
+        let text = format!("{count} ranges in one request, and the limit is {MOST_CONDITIONS}");
         return Err(StoreError::Failed(text));
     }
     Ok(())

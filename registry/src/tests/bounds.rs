@@ -92,7 +92,7 @@ async fn no_zone_leases_every_address() {
         assert_eq!((answer.status, answer.reason()), (422, "invalid"));
         let detail = answer.body["detail"].as_str().unwrap();
         assert!(
-            detail.starts_with("addresses[1]: is every address"),
+            detail.starts_with("addresses[1]: covers every address"),
             "{detail}"
         );
     }

@@ -214,7 +214,10 @@ async fn routes_do_not_go_by_mistake() {
     let put = lab.lease("", &[], &other).await;
     assert_eq!((put.status, put.reason()), (409, "would-evict"));
     let detail = put.body["detail"].as_str().unwrap();
-    assert!(detail.starts_with("evicted: 5 routes"), "{detail}");
+    assert!(
+        detail.starts_with("the change would evict 5 routes"),
+        "{detail}"
+    );
     assert!(detail.contains("four.a.example.org"), "{detail}");
     assert!(detail.contains("and 2 more"), "{detail}");
     for query in ["", "?evict=false"] {

@@ -49,7 +49,7 @@ pub enum RotationError {
     #[error("the ticket secrets in the store cannot be read: {0}")]
     Unreadable(String),
     /// The system hands out no random numbers.
-    #[error("no random numbers")]
+    #[error("cannot get random bytes from the operating system")]
     Random,
 }
 
@@ -85,16 +85,16 @@ impl Rotation {
         loop {
             match rotate(&registry.store, self.period).await {
                 Ok(Rotated::Here(epoch)) => {
-                    return tracing::info!(epoch, "secrets of session tickets rotated");
+                    return tracing::info!(epoch, "session ticket secrets rotated");
                 }
                 Ok(Rotated::Young | Rotated::Elsewhere) => return,
                 Err(error) => {
                     // The follower tells of a store that is out of reach.
                     match &error {
                         RotationError::Store(StoreError::Unavailable(_)) => {
-                            tracing::debug!(%error, "secrets of session tickets are not rotated");
+                            tracing::debug!(%error, "cannot rotate the session ticket secrets");
                         }
-                        _ => tracing::error!(%error, "secrets of session tickets are not rotated"),
+                        _ => tracing::error!(%error, "cannot rotate the session ticket secrets"),
                     }
                     tokio::time::sleep(pauses.next(fraction())).await;
                     registry.wait_until_reachable().await;
@@ -142,7 +142,7 @@ impl TicketState {
         let entry = |key| listing.entries.iter().find(|entry| entry.key == key);
         let format = entry(STORE_FORMAT);
         if format.is_some_and(|it| !keys::knows_format(&it.value)) {
-            let reason = "a newer version keeps this store";
+            let reason = "a newer version manages this store";
             return Err(RotationError::Unreadable(reason.to_owned()));
         }
         let secrets = match entry(TICKET_SECRETS) {

@@ -194,7 +194,7 @@ a.example.org  10.0.7.21:443  yes      yes
 b.example.org  10.0.7.21:443  no       no         closed
 c.example.org  10.0.7.21:443  yes      no         not yours (outside-zones)
 failed: https://edge-1:443: closed
-announced as w1 of acme by https://edge-2:443, for 60 s
+announced instance w1 of tenant acme to https://edge-2:443, TTL 60 s
 ";
         assert_eq!(told(&report), expected);
     }
@@ -225,9 +225,9 @@ a.example.org  10.0.7.21:443  yes
 REGISTRY             READY  REASON
 https://edge-1:8444  no     closed
 
-warning: no certificate of the routers covers a.example.org: its visitors get an error; `router init 'a.example.org'` there makes one to try with
+warning: no router certificate covers a.example.org: clients get a TLS error; run `router init 'a.example.org'` on the router to create a test certificate
 
-nothing was announced; it would be as w1 of acme
+dry run: nothing was announced for instance w1 of tenant acme
 ";
         assert_eq!(found(&trial), expected);
     }

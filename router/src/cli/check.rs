@@ -137,6 +137,16 @@ mod tests {
     }
 
     #[test]
+    fn skipped_files_are_listed_under_both_keys() {
+        let files = Files::new();
+        files.write("routes.d/broken.yaml", "tenant: [\n");
+        let json = as_json(&build_once(&files.config(), SystemTime::now()));
+        let file = json["skipped"][0].as_str().unwrap();
+        assert!(file.ends_with("broken.yaml"), "{json}");
+        assert_eq!(json["left_out"], json["skipped"]);
+    }
+
+    #[test]
     fn errors_show_the_line_and_are_counted() {
         let files = Files::new();
         files.router("workers: many\n");

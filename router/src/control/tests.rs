@@ -185,7 +185,7 @@ fn upstreams_without_routes_and_certificates_that_end_soon_are_warnings() {
     let built = build_once(&files.config(), end - Duration::from_secs(3600)).unwrap();
     let warnings = built.warnings.join("\n");
     assert!(
-        warnings.contains("upstreams.spare: no route leads to it"),
+        warnings.contains("upstreams.spare: not used by any route"),
         "{warnings}"
     );
     assert!(warnings.contains("site.crt: expires on"), "{warnings}");

@@ -53,7 +53,7 @@ fn the_longest_match_wins_and_the_others_are_named() {
     let upstream = answer.upstream.as_ref().unwrap();
     assert_eq!(upstream.endpoints, ["127.0.0.1:31380".parse().unwrap()]);
     let text = answer.to_string();
-    assert!(text.contains("first match, so it wins") && text.contains("shorter, so it loses"));
+    assert!(text.contains("first match, selected") && text.contains("less specific, not selected"));
 }
 
 #[test]

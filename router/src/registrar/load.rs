@@ -286,7 +286,7 @@ routes:
         fs::write(path("both.pem"), "nothing").unwrap();
         let errors = load(&path("registrar.yaml")).unwrap_err().to_string();
         assert!(
-            errors.contains("both.pem:1:1: holds no certificate"),
+            errors.contains("both.pem:1:1: contains no certificate"),
             "{errors}"
         );
         assert!(
@@ -311,7 +311,7 @@ routes:
         };
         refused("token:1:1: cannot be read");
         write_token(&path("token"), 0o640);
-        refused("token:1:1: can be used by others than its owner (mode 0640)");
+        refused("token:1:1: is accessible to group or others (mode 0640)");
         write_token(&path("token"), 0o600);
         let loaded = load(&path("registrar.yaml")).unwrap();
         assert_eq!(loaded, load(&path("registrar.yaml")).unwrap());
@@ -326,7 +326,7 @@ routes:
         fs::write(path("registrar.yaml"), by_certificate).unwrap();
         let errors = load(&path("registrar.yaml")).unwrap_err().to_string();
         assert!(
-            errors.contains("own.key:1:1: is not the key of"),
+            errors.contains("own.key:1:1: does not match the certificate"),
             "{errors}"
         );
     }

@@ -78,7 +78,7 @@ pub enum WarningKind {
     /// here.
     #[error(
         "contains only the leaf certificate, issued by {0}: clients that do not trust this \
-         issuer directly will reject it; append the intermediate certificate (with certbot, use \
+         issuer directly will reject it; append the issuer's certificate (with certbot, use \
          fullchain.pem)"
     )]
     NoIntermediate(String),

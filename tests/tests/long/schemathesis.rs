@@ -158,7 +158,7 @@ fn it_keeps_what_its_document_promises() {
         assert!(done.contains_key(action), "{action}: {done:?}");
     }
     let log = router.log();
-    for word in ["panicked", "a mistake", "ERROR"] {
+    for word in ["panicked", "internal error", "ERROR"] {
         assert!(!log.contains(word), "{log}");
     }
     assert!(!log.contains(token), "no token in the log");

@@ -119,11 +119,11 @@ impl Drill {
             let (status, text) = door.readiness().unwrap();
             assert_eq!(status, 200, "{text}");
             let rest = text
-                .strip_prefix("ok\nthe route registry has been out of reach for ")
+                .strip_prefix("ok\nthe route registry has been unreachable for ")
                 .unwrap_or_else(|| panic!("{text}"));
             let (seconds, rest) = rest.split_once(' ').unwrap();
             assert!(seconds.parse::<u64>().is_ok(), "{text}");
-            assert_eq!(rest, "s: the routes known last are in force\n");
+            assert_eq!(rest, "s: serving the last known routes\n");
         }
     }
 

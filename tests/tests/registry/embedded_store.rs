@@ -212,7 +212,7 @@ async fn a_file_of_another_kind_or_version_is_refused_and_left_alone() {
     begun.commit().unwrap();
     drop(database);
     let text = refused(&foreign).await;
-    assert!(text.contains("no registry store"), "{text}");
+    assert!(text.contains("not a registry store"), "{text}");
 
     // Nothing in it: whoever made it meant one of ours.
     let empty = folder.path().join("empty");
@@ -225,7 +225,10 @@ async fn a_file_of_another_kind_or_version_is_refused_and_left_alone() {
     let content = "routes: [routes.d]\n".repeat(100);
     fs::write(text_file.join(FILE_NAME), &content).unwrap();
     let text = refused(&text_file).await;
-    assert!(text.contains("no registry store, or damaged"), "{text}");
+    assert!(
+        text.contains("is corrupt or not a registry store"),
+        "{text}"
+    );
     assert_eq!(
         fs::read_to_string(text_file.join(FILE_NAME)).unwrap(),
         content
@@ -324,7 +327,7 @@ async fn damage_is_found_when_the_file_is_opened() {
                 found += 1;
                 let text = error.to_string();
                 assert!(
-                    text.contains(FILE_NAME) && text.contains("damaged"),
+                    text.contains(FILE_NAME) && text.contains("corrupt"),
                     "{text}"
                 );
             }
@@ -333,7 +336,7 @@ async fn damage_is_found_when_the_file_is_opened() {
     assert!(found > 3, "{found}");
     fs::write(&file, &sound[..sound.len() / 2]).unwrap();
     let text = refused(folder.path()).await;
-    assert!(text.contains("damaged"), "{text}");
+    assert!(text.contains("corrupt"), "{text}");
     fs::write(&file, &sound).unwrap();
     let listing = open(folder.path()).await.list().await.unwrap();
     assert_eq!(listing.entries.len(), 2_000);

@@ -381,7 +381,10 @@ fn a_member_that_falls_silent_is_left_for_another(etcd: Release) {
         // Sent to the halted one: whether it was made nobody knows, so it is not made again.
         let change = puts(&[("b", "2")]);
         let reason = unavailable(CALL, other.commit(&change)).await;
-        assert!(reason.contains("it may have been made"), "{reason}");
+        assert!(
+            reason.contains("the change may have been applied"),
+            "{reason}"
+        );
         done(&other, &change).await;
         // Never sent: made at another member.
         let began = Stopwatch::start();

@@ -82,7 +82,7 @@ fn every_metric_of_the_registry_can_move() {
     );
     edge.routes("platform", &file).unwrap();
     let router = edge.start().unwrap();
-    cross_off(&router, "left_out");
+    cross_off(&router, "routes_skipped");
     cross_off(&router, "etcd_compactions_total");
 
     let large = "x".repeat(100_000);

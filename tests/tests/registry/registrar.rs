@@ -178,10 +178,7 @@ fn a_route_comes_with_health_and_goes_without_and_with_sigterm() {
     scene.write_plain();
     let mut registrar = scene.start();
     // Its web server is not there yet.
-    wait::until_true("the first check", || {
-        registrar.log().contains("not healthy")
-    })
-    .unwrap();
+    wait::until_true("the first check", || registrar.log().contains("unhealthy")).unwrap();
     assert_eq!(scene.status(), 404);
     let backend = Backend::answering(web, OK).unwrap();
     scene.wait_until_announced(true);
@@ -237,7 +234,7 @@ fn the_file_is_followed_and_a_bad_one_changes_nothing() {
     folder::write(&scene.file("registrar.yaml"), "tenant: acme\n").unwrap();
     registrar.signal(Signal::SIGHUP);
     wait::until_true("the refusal", || {
-        registrar.log().contains("the configuration is refused")
+        registrar.log().contains("configuration rejected")
     })
     .unwrap();
     assert!(scene.is_announced());
@@ -375,7 +372,7 @@ fn the_service_manager_is_told() {
     let mut registrar = Process::start("registrar", command, None, scene.edge.folder()).unwrap();
     assert_eq!(next(), "READY=1");
     let announced = format!(
-        "STATUS=1 of 1 routes announced by https://{}",
+        "STATUS=1 of 1 routes announced to https://{}",
         scene.edge.port(API)
     );
     while next() != announced {}
@@ -432,7 +429,7 @@ fn a_watch_tells_of_each_change_in_a_line() {
     wait::until_true("the new route", || seen("route", HOST)).unwrap();
     // A version that is not the route's any more deletes nothing.
     let changed = scene.succeed(&[&add[..], &["--check"]].concat());
-    assert!(changed.contains("is replaced, version "), "{changed}");
+    assert!(changed.contains(" replaced, version "), "{changed}");
     let version = added["version"].as_str().unwrap();
     let stale = scene.ask(&["route", "delete", HOST, "--if-match", version]);
     assert_eq!(stale.status.code(), Some(1));

@@ -139,7 +139,10 @@ fn an_empty_store_takes_no_route_away_until_an_operator_says_so() {
     for router in 0..3 {
         let said = scene.ready(router);
         let file = scene.fleet.routers[router].last_known();
-        assert!(said.contains("another store"), "{said}");
+        assert!(
+            said.contains("is not the one that the active routes came from"),
+            "{said}"
+        );
         assert!(fs::read_to_string(file).unwrap().contains("acme"), "kept");
     }
     let keys = scene

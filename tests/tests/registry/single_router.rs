@@ -141,11 +141,9 @@ fn endpoints_that_fail_their_checks_are_passed_over_while_there_are_others() {
     wait_for_unhealthy(&router, 1);
     assert_eq!(answering(&edge), ["one"]);
     router
-        .wait_for_log(&["endpoint fails its checks", "answered with 503"])
+        .wait_for_log(&["endpoint is unhealthy", "responded with 503"])
         .unwrap();
-    router
-        .wait_for_log(&["endpoint passes its check again"])
-        .unwrap();
+    router.wait_for_log(&["endpoint is healthy again"]).unwrap();
 }
 
 /// A client that keeps sessions, and how its handshake went.

@@ -110,8 +110,8 @@ fn check_names_what_is_not_read_and_routes_without_a_certificate() {
         "{output:?}"
     );
     for words in [
-        ["third.yaml.txt", "is not read"],
-        ["site.p12", "is not read"],
+        ["third.yaml.txt", "ignored: "],
+        ["site.p12", "is ignored"],
         ["globex.yml:7", "no certificate covers *.globex.example.net"],
     ] {
         let line =
@@ -128,7 +128,7 @@ fn check_ends_with_1_beside_a_broken_file_and_others_go_on() {
     let output = on(&edge, "check", &[]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(
-        output.stderr.contains("left out: ") && output.stderr.contains("broken.yaml"),
+        output.stderr.contains("skipped: ") && output.stderr.contains("broken.yaml"),
         "{output:?}"
     );
     let output = on(&edge, "check", &["--json"]);

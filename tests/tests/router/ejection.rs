@@ -13,7 +13,7 @@ use harness::servers::http2::Http2Backend;
 use harness::wait;
 
 const UNAVAILABLE: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n";
-const EJECTIONS: &str = "router_upstream_endpoint_rests_total ";
+const EJECTIONS: &str = "router_upstream_endpoint_ejections_total ";
 
 /// An edge whose upstream has the ports 9001 and 9002.
 fn edge(protocol: &'static str, timeouts: &str) -> Edge {

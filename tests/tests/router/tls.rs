@@ -231,13 +231,13 @@ fn a_refused_name_is_logged_once_and_a_crowd_of_them_is_not() {
         assert!(edge.connect("www.globex.example.net").is_err());
     }
     router
-        .wait_for_log(&["handshake refused", "www.globex.example.net", "globex"])
+        .wait_for_log(&["handshake rejected", "www.globex.example.net", "globex"])
         .unwrap();
     let log = router.log();
     let told = |word: &str| {
         let lines = log
             .lines()
-            .filter(|line| line.contains("handshake refused"));
+            .filter(|line| line.contains("handshake rejected"));
         lines.filter(|line| line.contains(word)).count()
     };
     assert_eq!(told("www.globex.example.net"), 1, "{log}");

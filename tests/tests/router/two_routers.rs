@@ -68,7 +68,8 @@ fn a_router_takes_the_place_of_another() {
     command.arg("--take-over");
     let new = Process::start("successor", command, None, edge.folder()).unwrap();
     wait::until_true("the successor to be ready", || {
-        new.log().contains("waits for the predecessor")
+        new.log()
+            .contains("will start when the previous router exits")
     })
     .unwrap();
     old.terminate();

@@ -488,7 +488,7 @@ async fn no_secret_reaches_the_log() {
         lines.contains("router::audit") && lines.contains("*.example.org"),
         "{lines}"
     );
-    assert!(lines.contains("caller is not known"), "{lines}");
+    assert!(lines.contains("authentication failed"), "{lines}");
     for token in [setup.token, wrong] {
         assert!(!lines.contains(&token[30..]), "{lines}");
     }

@@ -47,9 +47,9 @@ async fn a_certificate_that_names_nobody_needs_a_token_beside_it() {
     let token = setup.store.issue("acme", 1, None).token.reveal();
     let other = "spiffe://gatehouse/tenant/other";
     for (uris, says) in [
-        (&[][..], "holds 0 URIs"),
-        (&[ACME, other], "holds 2 URIs"),
-        (&["https://example.org/acme"], "neither spiffe://"),
+        (&[][..], "has 0 URIs"),
+        (&[ACME, other], "has 2 URIs"),
+        (&["https://example.org/acme"], "must be spiffe://"),
     ] {
         let pair = setup.clients.client(uris);
         let answer = setup.who(Some(&pair), Http::Two, None).await.unwrap();
@@ -80,9 +80,9 @@ async fn tokens_count_while_they_are_right_known_and_young() {
     for http in BOTH {
         for (token, status, says) in [
             (Some(right_text.clone()), 200, "tenant acme"),
-            (Some(wrong.reveal()), 401, "not known"),
+            (Some(wrong.reveal()), 401, "unknown token"),
             (Some(late.token.reveal()), 401, "expired"),
-            (None, 401, "is needed"),
+            (None, 401, "is required"),
         ] {
             let answer = setup.who(None, http, token.as_deref()).await.unwrap();
             assert_eq!(answer.status, status);

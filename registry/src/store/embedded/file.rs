@@ -42,7 +42,7 @@ pub(super) const REVISION: &str = "revision";
 /// The highest number of a stored lease.
 pub(super) const LAST_LEASE: &str = "last-lease";
 
-const IN_USE: &str = "is in use by another process, another router perhaps";
+const IN_USE: &str = "is in use by another process, possibly another router";
 
 /// redb's cache; the system caches the file as well.
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
@@ -89,10 +89,13 @@ impl RecordFile {
                 %file,
                 format,
                 known = FORMAT_VERSION,
-                "a newer version has made the registry's store: its routes are served, and nothing is changed \
+                "a newer version created the registry's store: serving its routes read-only \
                  until that version runs again"
             );
-            format!("{file}: has format {format}, and this router changes {FORMAT_VERSION} alone")
+            format!(
+                "{file}: has format {format}, and this router can write only format \
+                 {FORMAT_VERSION}"
+            )
         });
         let file = Self {
             path,
@@ -177,7 +180,7 @@ impl RecordFile {
         match &*self.database() {
             Some(database) => action(database).map_err(|error| self.trouble(error)),
             None => {
-                let text = format!("{}: the disk failed", self.path.display());
+                let text = format!("{}: disk I/O failed", self.path.display());
                 Err(StoreError::Unavailable(text))
             }
         }
@@ -262,10 +265,10 @@ fn open(path: &Path) -> Result<(Database, Contents), StoreError> {
     let database = open_database(path).map_err(|error| match error {
         DatabaseError::DatabaseAlreadyOpen => failed(path, &IN_USE),
         DatabaseError::Storage(StorageError::Io(error)) if is_damage(&error) => {
-            failed(path, &"is no registry store, or damaged")
+            failed(path, &"is corrupt or not a registry store")
         }
         DatabaseError::Storage(StorageError::Corrupted(what)) => {
-            failed(path, &format!("is damaged: {what}"))
+            failed(path, &format!("is corrupt: {what}"))
         }
         other => failed(path, &other),
     })?;
@@ -273,10 +276,11 @@ fn open(path: &Path) -> Result<(Database, Contents), StoreError> {
         Problem::Version(found) => failed(
             path,
             &format!(
-                "has format {found}, which this router cannot read: it knows {FORMAT_VERSION}"
+                "has format {found}, which this router cannot read: it supports format \
+                 {FORMAT_VERSION}"
             ),
         ),
-        Problem::Foreign => failed(path, &"is a redb database, but no registry store"),
+        Problem::Foreign => failed(path, &"is a redb database, but not a registry store"),
         Problem::Redb(error) => failed(path, &error),
     })?;
     Ok((database, contents))

@@ -68,7 +68,9 @@ impl Writer {
         let thread = std::thread::Builder::new()
             .name("registry-store".into())
             .spawn(move || rounds.run(&received))
-            .map_err(|error| StoreError::Failed(format!("no thread for the store: {error}")))?;
+            .map_err(|error| {
+                StoreError::Failed(format!("cannot start the store's thread: {error}"))
+            })?;
         Ok(Self {
             requests: Some(requests),
             thread: Some(thread),
@@ -137,7 +139,7 @@ impl Rounds {
             let now = Instant::now();
             // The last round may have taken longer than until then: that is no sleep.
             if wake.is_some_and(|wake| is_late(wake.max(rested), now)) {
-                warn!("the store was halted: every lease gets its full time again");
+                warn!("the store was stalled: resetting every lease to its full TTL");
                 self.leases.restart(now);
             }
             if self.broken_until.is_some_and(|until| until <= now) {
@@ -196,7 +198,7 @@ impl Rounds {
     fn write(&mut self, round: &mut Round) -> Result<(), StoreError> {
         self.file.takes_changes()?;
         if self.broken_until.is_some() {
-            return Err(StoreError::Unavailable("the disk failed".into()));
+            return Err(StoreError::Unavailable("disk I/O failed".into()));
         }
         let begun = self.file.begin();
         let written = begun.and_then(|begun| {
@@ -205,7 +207,7 @@ impl Rounds {
                 .map_err(|error| self.file.trouble(error))
         });
         if let Err(error) = &written {
-            error!(%error, "the registry's store cannot be written");
+            error!(%error, "cannot write the registry's store");
             self.broken_until = Some(Instant::now() + AFTER_FAILURE);
             return written;
         }
@@ -244,7 +246,7 @@ impl Rounds {
     fn mend(&mut self) {
         match self.file.reopen() {
             Ok(contents) => {
-                info!("the registry's store can be used again");
+                info!("the registry's store is available again");
                 // What was being written may be in the file or not, and nobody was told of it.
                 self.feed.skip_to(contents.revision);
                 self.leases
@@ -254,7 +256,7 @@ impl Rounds {
                 self.broken_until = None;
             }
             Err(error) => {
-                error!(%error, "the registry's store cannot be opened again");
+                error!(%error, "cannot reopen the registry's store");
                 self.broken_until = Some(Instant::now() + AFTER_FAILURE);
             }
         }

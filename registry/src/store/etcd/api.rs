@@ -111,7 +111,7 @@ impl Api {
         match answers.message().await? {
             Some(answer) if answer.ttl > 0 => Ok(()),
             Some(_) => Err(Status::not_found(LEASE_NOT_FOUND)),
-            None => Err(Status::unknown("a renewal was not answered")),
+            None => Err(Status::unknown("no response to a lease renewal")),
         }
     }
 

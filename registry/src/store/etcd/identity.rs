@@ -50,12 +50,12 @@ impl Files {
         let private = aws_lc_rs::default_provider()
             .key_provider
             .load_private_key(key.clone_key())
-            .map_err(|error| failed(key_file)(format!("holds a key of no use: {error}")))?;
+            .map_err(|error| failed(key_file)(format!("contains an unusable key: {error}")))?;
         match CertifiedKey::new(chain.clone(), private).keys_match() {
             // Not every kind of key says what its public half is.
             Ok(()) | Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => {}
             Err(error) => {
-                let text = format!("does not fit {}: {error}", chain_file.display());
+                let text = format!("does not match {}: {error}", chain_file.display());
                 return Err(failed(key_file)(text));
             }
         }
@@ -110,7 +110,7 @@ mod tests {
             (
                 ["ca", "certificate", "open-key"],
                 "open-key",
-                "every user of this machine can read (mode 0644)",
+                "world-readable private key (mode 0644)",
             ),
             (["ca", "key", "key"], "key", "no certificate"),
             (["ca", "certificate", "empty"], "empty", "no private key"),
@@ -122,7 +122,7 @@ mod tests {
             (
                 ["ca", "certificate", "other-key"],
                 "other-key",
-                "does not fit",
+                "does not match",
             ),
         ] {
             let error = load(files[0], files[1], files[2]).unwrap_err().to_string();

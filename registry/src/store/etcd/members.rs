@@ -166,7 +166,7 @@ impl Members {
                     continue;
                 }
                 Err(_) => {
-                    troubles.add(address, "no connection in time");
+                    troubles.add(address, "connection timed out");
                     continue;
                 }
             };
@@ -185,12 +185,12 @@ impl Members {
                     Failure::Answer(answer) => return Err(answer),
                     Failure::Member { reason, undone } => (reason, undone),
                 },
-                Err(_) => ("no answer in time".to_owned(), false),
+                Err(_) => ("request timed out".to_owned(), false),
             };
             troubles.add(address, &reason);
             self.suspect(place).await;
             if repeat == Repeat::IfUndone && !undone {
-                troubles.0.push_str("; it may have been made");
+                troubles.0.push_str("; the change may have been applied");
                 break;
             }
             if Instant::now() >= deadline {
@@ -233,7 +233,7 @@ impl Members {
             (Ok(tls), _) => tls,
             (Err(error), Some(link)) => {
                 // Half replaced, perhaps; what there is still works.
-                warn!(%error, "certificates for etcd cannot be read");
+                warn!(%error, "cannot read the certificates for etcd");
                 return Ok(link.clone());
             }
             (Err(error), None) => return Err(error.to_string()),
@@ -277,7 +277,7 @@ fn endpoint(address: &str, with_tls: bool) -> Result<Endpoint, StoreError> {
     let uri: http::Uri = address.parse().map_err(|error| failed(&error))?;
     let scheme = if with_tls { "https" } else { "http" };
     if uri.scheme_str() != Some(scheme) || uri.host().is_none_or(str::is_empty) {
-        return Err(failed(&format!("is no {scheme}:// address")));
+        return Err(failed(&format!("does not start with {scheme}://")));
     }
     // No pings of HTTP/2: etcd ends connections that ping more often than every 5 s
     // (`--grpc-keepalive-min-time`). Calls have deadlines, and a watch asks for itself.

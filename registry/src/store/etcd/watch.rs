@@ -74,7 +74,7 @@ pub(super) async fn open(link: Link, prefix: &Prefix, after: Revision) -> Result
                 ..RangeRequest::default()
             };
             let answer = link.api.range(name).await?;
-            let missing = || Status::unknown("an answer without a header");
+            let missing = || Status::unknown("response without a header");
             let entry = answer.kvs.into_iter().next();
             Ok(Opened {
                 place: link.place,
@@ -84,7 +84,9 @@ pub(super) async fn open(link: Link, prefix: &Prefix, after: Revision) -> Result
                 store_id: entry.and_then(|it| String::from_utf8(it.value).ok()),
             })
         }
-        None => Err(Status::unknown("it ended before it began")),
+        None => Err(Status::unknown(
+            "the watch closed before it was established",
+        )),
     }
 }
 
@@ -139,17 +141,19 @@ impl Watch {
                         Err(ended) => break ended,
                     }
                 }
-                Ok(Ok(None)) => break self.unavailable("the watch was ended"),
+                Ok(Ok(None)) => break self.unavailable("the watch was closed"),
                 Ok(Err(error)) => match Failure::from(error) {
                     Failure::Answer(answer) => break answer,
                     Failure::Member { reason, .. } => break self.unavailable(&reason),
                 },
-                Err(_) if self.asked.is_some() => break self.unavailable("it has fallen silent"),
+                Err(_) if self.asked.is_some() => {
+                    break self.unavailable("the watch stopped responding");
+                }
                 // A ping of HTTP/2 would tell no more, and etcd allows too few of them.
                 Err(_) if self.stream.request_progress().await => {
                     self.asked = Some(Instant::now());
                 }
-                Err(_) => break self.unavailable("the watch was ended"),
+                Err(_) => break self.unavailable("the watch was closed"),
             }
         };
         if let StoreError::Unavailable(_) = ended {

@@ -86,7 +86,7 @@ fn only_what_was_made_here_is_ever_replaced() {
     let error = complete(&file, None, now, &mut Vec::new()).err();
     let error = error.unwrap().to_string();
     assert!(
-        error.contains("shop.localhost.crt: there should be"),
+        error.contains("shop.localhost.crt: cannot create the certificate"),
         "{error}"
     );
     assert_eq!(fs::read_to_string(chain).unwrap(), made.cert.pem());

@@ -127,3 +127,23 @@ fn for_people(copied: &Copied, args: &CopyArgs) -> String {
     }
     text
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use registry::copy::Inventory;
+
+    use super::*;
+
+    #[test]
+    fn the_earliest_expiry_is_reported_under_both_keys() {
+        let json = told(&Copied {
+            inventory: Inventory::default(),
+            removed: 0,
+            soonest_end: Some(Duration::from_secs(60)),
+        });
+        assert_eq!(json["expires_in"], 60);
+        assert_eq!(json["soonest_end"], 60);
+    }
+}

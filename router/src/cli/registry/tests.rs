@@ -174,11 +174,11 @@ fn whom_to_ask_and_as_whom_must_be_said() {
     };
     let registry = ["--registry", "https://a.example,https://b.example"];
     for (words, what) in [
-        (&[][..], "which registry?"),
-        (&registry, "who asks?"),
+        (&[][..], "no registry specified"),
+        (&registry, "no credential specified"),
         (
             &[&registry[..], &["--key", "k"]].concat(),
-            "belong together",
+            "must be used together",
         ),
     ] {
         let error = session(words).unwrap_err();

@@ -185,7 +185,7 @@ fn a_new_suffix_does_not_take_what_others_have_in_force() {
     write(&files, "a", "a", &["*.example.org"]);
     let text = errors_of(&control.reload().unwrap().refused).to_string();
     assert!(
-        text.contains("*.example.org takes www.example.org, owned by tenant acme"),
+        text.contains("*.example.org covers www.example.org, owned by tenant acme"),
         "{text}"
     );
     assert_eq!(tenant(&control, "x.example.org"), None);

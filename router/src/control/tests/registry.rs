@@ -283,7 +283,7 @@ fn an_endpoint_whose_authorities_cannot_be_read_is_left_out_and_told_of() {
     };
     assert_eq!(unusable[0].address, bad.address);
     assert!(
-        unusable[0].reason.contains("holds no certificate"),
+        unusable[0].reason.contains("contains no certificate"),
         "{unusable:?}"
     );
 
@@ -296,7 +296,7 @@ fn an_endpoint_whose_authorities_cannot_be_read_is_left_out_and_told_of() {
     assert_eq!(counts(&control), (0, 1));
     let text = control.registry_status(10).shown[0].why.to_string();
     assert!(
-        text.starts_with("no endpoint can be used: 10.0.0.1:443: certificate authorities"),
+        text.starts_with("no usable endpoint: 10.0.0.1:443: CA bundle"),
         "{text}"
     );
     let mut mended = mixed;

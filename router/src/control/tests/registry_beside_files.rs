@@ -48,7 +48,9 @@ fn a_name_that_stands_in_a_file_is_left_out_whoever_announces_it() {
         let conflict = why(&control, "www.example.org").unwrap();
         assert!(matches!(&conflict, FileConflict::Same(rule) if rule.line == 6));
         assert!(
-            conflict.to_string().starts_with("it stands in a file: "),
+            conflict
+                .to_string()
+                .starts_with("it is already defined in a route file: "),
             "{conflict}"
         );
         let asked = control.file_conflict(&host("www.example.org"), tenant, false);
@@ -173,7 +175,7 @@ fn a_reload_that_brings_a_name_of_the_registry_is_refused_at_its_line() {
     let error = &errors.errors()[0];
     assert_eq!(
         error.message,
-        "shop.example.org stands in the registry, announced by tenant globex"
+        "shop.example.org is already in the registry, announced by tenant globex"
     );
     assert!(error.file.ends_with("routes.d/acme.yaml"));
     assert_eq!(error.position.line, 8);

@@ -95,7 +95,7 @@ async fn statuses_from_200_to_399_are_healthy() {
         assert_eq!(result.is_ok(), healthy, "{answer}: {result:?}");
         if answer.contains("503") {
             let error = result.unwrap_err().to_string();
-            assert_eq!(error, "answered with 503 Service Unavailable");
+            assert_eq!(error, "responded with 503 Service Unavailable");
         }
     }
 }
@@ -107,7 +107,7 @@ async fn a_server_that_does_not_answer_is_not_healthy() {
     let error = once(Probe::Http { url }, anywhere(), limit)
         .await
         .unwrap_err();
-    assert_eq!(error.to_string(), "no result within 200ms");
+    assert_eq!(error.to_string(), "timed out after 200ms");
 }
 
 #[tokio::test]
@@ -134,7 +134,7 @@ async fn an_own_certificate_need_not_be_trusted() {
 async fn a_script_is_healthy_by_its_status() {
     run("exit 0", LONG).await.unwrap();
     let error = run("echo why; exit 3", LONG).await.unwrap_err();
-    assert_eq!(error.to_string(), "ended with exit status: 3");
+    assert_eq!(error.to_string(), "failed with exit status: 3");
     let command = vec!["/nowhere/at/all".to_owned()];
     let error = once(Probe::Script { command }, anywhere(), LONG)
         .await

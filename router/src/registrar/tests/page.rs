@@ -57,6 +57,6 @@ async fn a_page_tells_what_is_announced_and_what_is_refused() {
     assert!(get(address, "/healthz").await.starts_with("HTTP/1.1 200 "));
     let ready = get(address, "/readyz").await;
     assert!(ready.starts_with("HTTP/1.1 503 "), "{ready}");
-    assert!(ready.contains("1 healthy and not announced"), "{ready}");
+    assert!(ready.contains("1 healthy but not announced"), "{ready}");
     running.stop().await;
 }

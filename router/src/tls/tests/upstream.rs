@@ -106,7 +106,7 @@ fn what_cannot_be_used_is_named() {
     let text = refused("not a name", Trust::System);
     assert!(text.contains("\"not a name\""), "{text}");
     for (content, reason) in [
-        ("", "holds no certificate"),
+        ("", "contains no certificate"),
         (
             "-----BEGIN CERTIFICATE-----\nMAA=\n-----END CERTIFICATE-----\n",
             "certificate 1:",
@@ -114,7 +114,7 @@ fn what_cannot_be_used_is_named() {
         ("-----BEGIN CERTIFICATE-----\n???\n", "not valid PEM"),
     ] {
         let text = refused("x.test", Trust::Authorities(content.as_bytes()));
-        assert!(text.starts_with("certificate authorities: "), "{text}");
+        assert!(text.starts_with("CA bundle: "), "{text}");
         assert!(text.contains(reason), "{text}");
     }
 }

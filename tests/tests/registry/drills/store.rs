@@ -154,8 +154,7 @@ fn a_router_that_has_never_reached_etcd_is_not_ready() {
         door.readiness().unwrap(),
         (
             503,
-            "the route registry has not been reached yet, and no routes are known from before\n"
-                .into()
+            "the route registry has not been reached yet, and there are no cached routes\n".into()
         )
     );
     assert!(door.table().unwrap().is_empty());
