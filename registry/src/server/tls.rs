@@ -118,7 +118,7 @@ impl ApiTls {
                 }
             }
             Err(error) => {
-                tracing::error!(%error, "registry: TLS files not reloaded: the previous ones stay active")
+                tracing::error!(%error, "registry: TLS files not reloaded: the previous ones stay active");
             }
         }
     }
