@@ -92,8 +92,8 @@ impl Agent {
         while let Ok(incoming) = self.incoming.recv() {
             let request = match incoming {
                 Incoming::Request(request) => request,
-                Incoming::Bytes(_) => bail!("bytes that belong to nothing"),
-                Incoming::Broken(error) => bail!("no request: {error}"),
+                Incoming::Bytes(_) => bail!("received data without a request"),
+                Incoming::Broken(error) => bail!("invalid request: {error}"),
             };
             let told = match self.answer(request) {
                 Ok(answer) => Told::Done(answer),
@@ -135,7 +135,10 @@ impl Agent {
                         let _ = self.output.tell(&Told::Waiting {
                             what: "the lock".to_owned(),
                             seconds: passed.as_secs(),
-                            error: format!("{holder} has gone, but not what was begun"),
+                            error: format!(
+                                "{holder} has disconnected, but its last operation is still \
+                                 running"
+                            ),
                         });
                     }
                 };
@@ -224,7 +227,7 @@ impl Agent {
     fn may_change(&self) -> Result<()> {
         match &self.lock {
             Some(lock) => lock.check(),
-            None => bail!("nothing is changed without the lock"),
+            None => bail!("cannot change the host without the lock"),
         }
     }
 
@@ -302,7 +305,7 @@ mod tests {
         let Told::Failed { error, .. } = line.ask(&put, &vec![b'\n'; 1_000_000]) else {
             panic!("put without the lock");
         };
-        assert_eq!(error, "nothing is changed without the lock");
+        assert_eq!(error, "cannot change the host without the lock");
         let run = Request::Run(Command {
             line: vec!["echo".into(), "a".into()],
             seconds: 10,

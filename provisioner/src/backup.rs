@@ -37,7 +37,7 @@ const COUNT: [&str; 7] = [
 fn counted(fields: &str) -> Result<u64> {
     let count = fields.lines().find_map(|it| it.strip_prefix("\"Count\" :"));
     let count = count.and_then(|it| it.trim().parse().ok());
-    count.with_context(|| format!("etcdctl does not say how many keys there are: {fields}"))
+    count.with_context(|| format!("etcdctl did not report the number of keys: {fields}"))
 }
 
 /// The path of the binary that inspects and restores snapshots on a master. Only etcd 3.6 and newer come with `etcdutl` there.

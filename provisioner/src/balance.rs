@@ -40,14 +40,14 @@ const PROBE: Duration = Duration::from_secs(5);
 /// What `provisioner balance` is told.
 #[derive(Clone, Debug, Args)]
 pub struct BalanceArgs {
-    /// Where clients connect
+    /// Address to listen on
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8443")]
     pub listen: SocketAddr,
-    /// File with the masters' addresses, one a line; followed when it changes. Their port is that of --listen
+    /// File with the masters' addresses, one per line; reloaded when it changes. Their port is that of --listen
     #[arg(long, value_name = "FILE")]
     pub masters: PathBuf,
-    /// PEM file of the authority that signs the API servers' certificates. They are asked whether they are ready;
-    /// without it, masters that take connections are preferred
+    /// PEM file of the CA that signs the API servers' certificates. With it, they are probed for readiness;
+    /// without it, masters that accept connections are preferred
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
 }
@@ -117,7 +117,7 @@ async fn serve(listener: TcpListener, args: &BalanceArgs) -> Result<()> {
             _ = watcher.changed() => {
                 match reload(args, &masters) {
                     Ok(read) => trust = read,
-                    Err(error) => tracing::error!(error = format!("{error:#}"), "what was in force stays"),
+                    Err(error) => tracing::error!(error = format!("{error:#}"), "reload failed; keeping the last good configuration"),
                 }
                 watcher.loaded(sources());
             }
@@ -131,7 +131,7 @@ fn reload(args: &BalanceArgs, masters: &Masters) -> Result<Option<Trust>> {
     let trust = args.ca.as_deref().map(|it| Trust::read(it, None));
     let trust = trust.transpose()?;
     masters.set(&addresses);
-    tracing::info!(?addresses, "these are the masters");
+    tracing::info!(?addresses, "loaded the list of masters");
     Ok(trust)
 }
 
@@ -190,7 +190,7 @@ async fn pass_on(mut client: TcpStream, masters: Arc<Masters>, is_checked: bool)
         }
         return;
     }
-    tracing::warn!("no master can be reached");
+    tracing::warn!("no master is reachable");
 }
 
 fn prepare(server: &TcpStream) -> io::Result<()> {

@@ -71,7 +71,7 @@ impl fmt::Display for Problem {
         match self {
             Self::Damaged { item, reason } => write!(f, "{item} {reason}"),
             Self::Unlisted(name) => write!(f, "{name} is not in the manifest"),
-            Self::Broken(reason) => write!(f, "the tar cannot be read to its end: {reason}"),
+            Self::Broken(reason) => write!(f, "the tar archive is truncated or corrupt: {reason}"),
         }
     }
 }
@@ -88,7 +88,8 @@ impl Bundle {
         };
         let place = Place::open(path).map_err(refuse)?;
         if place.held(MANIFEST).is_none() && place.broken().is_none() {
-            let reason = format!("holds no {MANIFEST}: `provisioner bundle create` makes a bundle");
+            let reason =
+                format!("contains no {MANIFEST}: create a bundle with `provisioner bundle create`");
             return Err(refuse(reason));
         }
         let text = place.read_small(MANIFEST).map_err(refuse)?;

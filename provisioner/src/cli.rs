@@ -39,7 +39,7 @@ const FAILED: u8 = 1;
 const CHANGES: u8 = 2;
 
 const ABOUT: &str = "\
-Makes Kubernetes clusters on Debian hosts that are reached by SSH, and keeps them as cluster.yaml says.
+Creates and manages Kubernetes clusters on Debian hosts over SSH, as described in cluster.yaml.
 
     # cluster.yaml
     name: acme-7
@@ -51,28 +51,29 @@ Makes Kubernetes clusters on Debian hosts that are reached by SSH, and keeps the
     routers: [{name: edge-1, addresses: [10.0.0.11]}]
     bundle: bundle.tar
 
-Hosts need SSH, systemd and nothing else; they download nothing. What they say of themselves decides what is done, and \
-every command can be repeated wherever it was cut off.";
+Hosts need systemd, SSH access as root or with passwordless sudo, and a few packages such as iptables; `provisioner plan` \
+runs the preflight checks and reports what is missing. The cluster's binaries and images come from the bundle, so hosts \
+download none of them. Every plan is computed from the hosts' current state, and an interrupted command can be run again.";
 
 const EXAMPLES: &str = "\
 Examples:
   provisioner plan
-      What would be done, why, and what it interrupts. Changes nothing.
+      Show each step, its reason and what it interrupts. Changes nothing.
   provisioner apply --yes
-      Do it. A second time there is nothing to do.
+      Run the steps. A second run has nothing to do.
   provisioner verify
-      Prove that the cluster works, from the router to a pod.
+      Test the cluster end to end, from the router to a pod.
   provisioner kubeconfig > acme-7.kubeconfig
-      The way in for kubectl, through the router.
+      Write a kubeconfig that reaches the API through the router.
 
-Exit codes: 0 well (plan: nothing to do), 1 refused or failed, 2 wrong usage (plan: there is something to do).";
+Exit codes: 0 success (plan: no changes), 1 failure, 2 invalid usage (plan: changes are pending).";
 
 /// The command line.
 #[derive(Debug, Parser)]
 #[command(
     name = "provisioner",
     version,
-    about = "Makes Kubernetes clusters on hosts that are reached by SSH"
+    about = "Create and manage Kubernetes clusters over SSH"
 )]
 #[command(long_about = ABOUT, after_help = EXAMPLES, max_term_width = 100)]
 struct Cli {
@@ -86,58 +87,58 @@ enum Command {
     Init(init::InitArgs),
     /// Validate cluster.yaml, without hosts or a bundle
     Check(init::CheckArgs),
-    /// Tell what has to be done so that the hosts are as the file says
+    /// Show the steps that would make the hosts match cluster.yaml (dry run)
     Plan(plan::PlanArgs),
-    /// Do it, after showing it
+    /// Create or update the cluster: show the plan, then run it
     ///
-    /// Steps on different hosts run at the same time where they may. Ctrl-C ends it after the steps that are under way; the
-    /// next `apply` goes on from there.
+    /// Steps on different hosts run in parallel where that is safe. Ctrl-C stops after the running steps and cuts their
+    /// waits for pods short; the next `apply` resumes from there.
     Apply(apply::ApplyArgs),
-    /// Tell how the cluster is: hosts, components, etcd, backups, certificates
+    /// Show the health of hosts, components, etcd, backups and certificates
     Status(status::StatusArgs),
-    /// Prove that the cluster works, with a test application
+    /// Test the cluster end to end with a test application
     ///
     /// Checks the pod network, DNS, exec and logs through the router, the ingress, a volume, the mesh and the node guards, and
-    /// names the likely cause of each failure. It needs no image registry, takes about a minute, and removes what it made.
+    /// reports the likely cause of each failure. It needs no image registry, takes about a minute, and removes what it created.
     Verify(verify::VerifyArgs),
-    /// Remove everything of the cluster from one host
+    /// Remove the cluster from one host
     ///
-    /// By the host's own receipt: every file, unit, device and rule that was made, and nothing else. Take the host out of the
-    /// file and `apply` instead, if the cluster is to go on without it: its pods then leave first.
+    /// Removes every file, unit, network device and firewall rule that the provisioner recorded on the host, and nothing
+    /// else. The node is not drained: to scale down a running cluster, remove the host from cluster.yaml and run `apply`.
     Reset(reset::ResetArgs),
     /// Remove the cluster from all its hosts
     ///
-    /// Needs no API server and no etcd that answers.
+    /// Works even if the API servers and etcd are down.
     Destroy(reset::DestroyArgs),
-    /// Save what a cluster consists of, encrypted, and try whether that would do
+    /// Create and verify encrypted backups of etcd and the cluster's keys
     Backup(backup::BackupArgs),
-    /// Bring a cluster back to what a backup holds
+    /// Restore a cluster from a backup
     ///
-    /// On the same hosts or on new ones. The backup, the bundle and the masters are checked first. Then masters stop, get
-    /// etcd's data and the keys, and start again; what they had stays in /var/lib/etcd/data.before-TIME. Can be repeated
-    /// wherever it was cut off.
+    /// Restores to the same hosts or to new ones. The backup, the bundle and the masters are checked first. Then the
+    /// masters stop, receive the etcd data and the keys, and restart; their previous data is kept in
+    /// /var/lib/etcd/data.before-TIME. An interrupted restore can be run again.
     Restore(restore::RestoreArgs),
     /// Maintain the cluster's etcd
     Etcd(etcd::EtcdArgs),
-    /// Tell how long certificates last, and replace them, their authorities and the key for secrets
+    /// Show certificate expiry, renew certificates, and rotate the CAs or the encryption key for secrets
     Certs(certs::CertsArgs),
-    /// Write a kubeconfig with which an administrator reaches the cluster through the router
+    /// Write an administrator's kubeconfig that reaches the API through the router
     Kubeconfig(WithCluster<kubeconfig::KubeconfigArgs>),
-    /// Hand out, list and end credentials that expire
+    /// Create, list and revoke expiring credentials
     Credentials(WithCluster<credentials::CredentialsArgs>),
-    /// Pack what is installed, and look whether it is whole
+    /// Create and verify bundles of the binaries and images to install
     Bundle(bundle::BundleArgs),
-    /// Show who is changing hosts, or take their locks away
+    /// Show or break the locks on the hosts
     Lock(lock::LockArgs),
-    /// Write a script that completes commands and options in a shell
+    /// Print a shell completion script
     Completions(CompletionsArgs),
-    /// Write man pages into a folder
+    /// Write man pages to a directory
     #[command(hide = true)]
     ManPages(ManPagesArgs),
-    /// The host's side: started by the others through SSH
+    /// Run the agent on a host; started over SSH by the other commands
     #[command(hide = true)]
     Agent,
-    /// What nodes of the cluster reach its masters by: started on workers
+    /// Run the load balancer through which a worker reaches the masters
     #[command(hide = true)]
     Balance(BalanceArgs),
 }
@@ -171,10 +172,10 @@ impl<T: Args> WithCluster<T> {
 /// Which cluster.
 #[derive(Clone, Debug, Args)]
 struct SpecArgs {
-    /// The cluster's file; relative paths in it start at its folder
+    /// Cluster file; relative paths in it are resolved against its directory
     #[arg(long, short, value_name = "FILE", default_value = "cluster.yaml")]
     file: PathBuf,
-    /// A configuration for ssh in place of your own, as for `ssh -F`
+    /// SSH configuration file to use instead of your own, as with `ssh -F`
     #[arg(long, value_name = "FILE", env = "GATEHOUSE_SSH_CONFIG")]
     ssh_config: Option<PathBuf>,
 }
@@ -182,8 +183,8 @@ struct SpecArgs {
 impl SpecArgs {
     /// How hosts are reached.
     fn client(&self) -> anyhow::Result<Client> {
-        let executable =
-            Executable::own().context("read this program, which runs on hosts, too")?;
+        let executable = Executable::own()
+            .context("read the provisioner's own binary, which is uploaded to the hosts")?;
         Ok(Client {
             executable: Arc::new(executable),
             ssh_config: self.ssh_config.clone(),
@@ -196,7 +197,7 @@ impl SpecArgs {
         let (site, unreachable) = Site::reach(spec, None, display, self.client()?)?;
         if unreachable.len() == spec.masters.len() {
             let reasons: Vec<String> = unreachable.into_values().collect();
-            anyhow::bail!("no master can be reached: {}", reasons.join("; "));
+            anyhow::bail!("no master is reachable: {}", reasons.join("; "));
         }
         Ok(site)
     }
@@ -207,7 +208,7 @@ impl SpecArgs {
 struct ClusterArgs {
     #[command(flatten)]
     spec: SpecArgs,
-    /// Folder or tar with everything that is installed; default: what the file names
+    /// Bundle to install from, a directory or a tar archive; default: `bundle` in the cluster file
     #[arg(long, value_name = "BUNDLE", env = "GATEHOUSE_BUNDLE")]
     bundle: Option<PathBuf>,
 }
@@ -242,6 +243,29 @@ pub fn main() -> ExitCode {
         Err(error) => {
             output::fail("provisioner", &format!("{error:#}"));
             ExitCode::from(FAILED)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(line: &str) -> String {
+        let words = ["provisioner"].into_iter().chain(line.split(' '));
+        format!("{:?}", Cli::try_parse_from(words).unwrap())
+    }
+
+    #[test]
+    fn old_flags_mean_the_same_as_their_standard_names() {
+        for (command, old, new) in [
+            ("apply", "--accept-answers", "--accept-response-changes"),
+            ("backup create -r a", "--kept", "--pre-change"),
+            ("backup create -r a", "--folder b", "--directory b"),
+        ] {
+            let with = |flag| parsed(&format!("{command} {flag}"));
+            assert_eq!(with(old), with(new));
+            assert_ne!(with(new), parsed(command));
         }
     }
 }

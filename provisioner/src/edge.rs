@@ -31,7 +31,7 @@ impl Edge {
             .iter()
             .map(|address| Ok(Client::new(address.parse()?, credentials.clone())))
             .collect::<Result<_>>()?;
-        let runtime = ClientRuntime::new().context("start a client of the registry")?;
+        let runtime = ClientRuntime::new().context("create the route registry client")?;
         Ok(Self {
             runtime: Mutex::new(runtime),
             clients,

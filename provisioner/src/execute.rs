@@ -16,7 +16,7 @@ use crate::component::{Component, Content, File};
 use crate::layout;
 use crate::phases::{addons, etcd, ingress, mesh, nodes, registry, sizes};
 use crate::plan::difference::unfinished;
-use crate::plan::{Action, Change, Plan, Step};
+use crate::plan::{Action, Change, Plan, Step, names};
 use crate::protocol::{NewFile, Request, Source, UnitAction};
 use journal::Journal;
 
@@ -113,12 +113,8 @@ fn advise(site: &Site<'_>, step: &Step, error: anyhow::Error) -> anyhow::Error {
     let Some((unit, host)) = component.unit.zip(site.host(&step.host).ok()) else {
         return error;
     };
-    let address = host.ssh.address.clone();
-    let address = address.unwrap_or_else(|| host.address.to_string());
-    let user = host.ssh.user.as_deref().unwrap_or("root");
-    let mut advice = format!(
-        "  more of it: ssh {user}@{address} journalctl --unit {unit}\n  then go on: provisioner apply"
-    );
+    let log = site.ssh_line(host, &format!("journalctl --unit {unit}"));
+    let mut advice = format!("  full log: {log}\n  to resume: provisioner apply");
     if !change.replaced.is_empty() {
         let links = change.replaced.iter();
         let links: Vec<String> = links
@@ -126,7 +122,7 @@ fn advise(site: &Site<'_>, step: &Step, error: anyhow::Error) -> anyhow::Error {
             .collect();
         let links = links.join(" && ");
         advice += &format!(
-            "\n  or go back, as root on {}: {links} && systemctl restart {unit}",
+            "\n  to roll back, run as root on {}: {links} && systemctl restart {unit}",
             host.name
         );
     }
@@ -199,7 +195,7 @@ fn install(site: &Site<'_>, host: &str, component: &Component, change: &Change) 
     }
     if let Some(probe) = &component.ready {
         let wait = Request::Wait {
-            what: format!("{} to work", component.name),
+            what: format!("{} to be healthy", names::standard(component.name)),
             probe: probe.clone(),
             unit: component.unit.map(str::to_owned),
             seconds: START_SECONDS,

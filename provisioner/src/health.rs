@@ -13,21 +13,9 @@ use anyhow::Result;
 use crate::execute::Site;
 use crate::render::admin::kubectl;
 
-/// The longest text from a cluster that a message quotes.
-const LONGEST_QUOTE: usize = 300;
-
 /// `kubectl get` on one master, without waiting for an API server.
 fn get(site: &Site<'_>, master: &str, arguments: &[&str]) -> Result<String> {
     let line = kubectl(&[&["get", "--request-timeout=10s"], arguments].concat());
     let line: Vec<&str> = line.iter().map(String::as_str).collect();
     site.run(master, &line, "")
-}
-
-/// A tenant's text, made safe for a terminal: one short line without control characters.
-#[must_use]
-pub fn printable(text: &str) -> String {
-    let characters = text.trim().chars().take(LONGEST_QUOTE);
-    characters
-        .map(|it| if it.is_control() { ' ' } else { it })
-        .collect()
 }

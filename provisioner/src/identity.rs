@@ -33,7 +33,7 @@ impl Identity {
     /// If the system has no random numbers.
     pub fn generate(spec: &ClusterSpec) -> Result<Self> {
         let mut id = [0; ID_LENGTH / 2];
-        aws_lc_rs::rand::fill(&mut id).map_err(|_| anyhow!("the system has no random numbers"))?;
+        aws_lc_rs::rand::fill(&mut id).map_err(|_| anyhow!("cannot generate random numbers"))?;
         Ok(Self {
             name: spec.name.clone(),
             zone: spec.dns.zone.to_string(),

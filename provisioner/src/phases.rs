@@ -25,7 +25,7 @@ use crate::render::{self, Context};
 /// One phase.
 #[derive(Debug)]
 pub struct Phase {
-    /// Its name in plans.
+    /// Its name in `plan --json`. Users see [`names::standard`](crate::plan::names::standard) of it.
     pub name: &'static str,
     /// What it is for.
     pub about: &'static str,
@@ -44,20 +44,20 @@ pub const NEED_THE_API: [&str; 6] = ["workers", "add-ons", "mesh", "sizes", "dep
 /// All of them, in their order.
 #[rustfmt::skip]
 pub const ALL: &[Phase] = &[
-    Phase { name: "record", about: "hosts store the cluster's identity, and masters list the hosts", parts: &[], plan: record::plan_arrivals },
-    Phase { name: "bundle", about: "programs and images go into the hosts' stores", parts: &[], plan: bundle::plan },
-    Phase { name: "guard", about: "every guard lets newcomers in, then newcomers get theirs", parts: &["nodeguard"], plan: guard::plan_arrivals },
-    Phase { name: "authorities", about: "masters share authorities and keys", parts: &[], plan: authorities::plan },
-    Phase { name: "etcd", about: "members join, one at a time", parts: &["etcd"], plan: etcd::plan },
-    Phase { name: "network", about: "flannel spans the pods' network", parts: &["masters-etcd", "flannel"], plan: network::plan },
-    Phase { name: "control plane", about: "API server, controllers and scheduler, master by master", parts: &["kube-apiserver", "admin", "kube-controller-manager", "kube-scheduler", "backup"], plan: control_plane::plan },
+    Phase { name: "record", about: "record the cluster's identity on each host, and the host list on the masters", parts: &[], plan: record::plan_arrivals },
+    Phase { name: "bundle", about: "upload binaries and images to the hosts", parts: &[], plan: bundle::plan },
+    Phase { name: "guard", about: "allow new hosts in the existing node guards, then install theirs", parts: &["nodeguard"], plan: guard::plan_arrivals },
+    Phase { name: "authorities", about: "distribute the CAs and keys to the masters", parts: &[], plan: authorities::plan },
+    Phase { name: "etcd", about: "add and update members, one at a time", parts: &["etcd"], plan: etcd::plan },
+    Phase { name: "network", about: "set up the pod network with flannel", parts: &["masters-etcd", "flannel"], plan: network::plan },
+    Phase { name: "control plane", about: "API server, controller manager and scheduler, one master at a time", parts: &["kube-apiserver", "admin", "kube-controller-manager", "kube-scheduler", "backup"], plan: control_plane::plan },
     Phase { name: "workers", about: "container runtime, kubelet and kube-proxy", parts: &["containerd", "docker", "images", "volumes", "masters", "kubelet", "kube-proxy"], plan: workers::plan },
-    Phase { name: "add-ons", about: "cluster DNS and the ingress", parts: &[], plan: addons::plan },
-    Phase { name: "mesh", about: "Linkerd, if the file asks for it, and then the ingress", parts: &["linkerd"], plan: mesh::plan },
-    Phase { name: "registry", about: "names are leased, and hosts announce their routes", parts: &["registrar"], plan: registry::plan },
-    Phase { name: "sizes", about: "hosts get another size, one by one", parts: &[], plan: sizes::plan },
-    Phase { name: "departures", about: "hosts that are in the file no more are drained, taken out and reset", parts: &[], plan: nodes::plan_departures },
-    Phase { name: CLOSING, about: "guards, registry and masters forget who has gone", parts: &["nodeguard"], plan: guard::plan_departures },
+    Phase { name: "add-ons", about: "cluster DNS and the ingress controller", parts: &[], plan: addons::plan },
+    Phase { name: "mesh", about: "Linkerd, if enabled, and then the ingress controller", parts: &["linkerd"], plan: mesh::plan },
+    Phase { name: "registry", about: "lease the cluster's names and announce its routes", parts: &["registrar"], plan: registry::plan },
+    Phase { name: "sizes", about: "resize hosts, one at a time", parts: &[], plan: sizes::plan },
+    Phase { name: "departures", about: "drain, remove and reset hosts that are no longer in the cluster file", parts: &[], plan: nodes::plan_departures },
+    Phase { name: CLOSING, about: "delete removed hosts from the node guards, the route registry and the host list", parts: &["nodeguard"], plan: guard::plan_departures },
 ];
 
 impl Phase {

@@ -2,6 +2,7 @@
 
 mod approval;
 pub mod difference;
+pub mod names;
 pub mod view;
 
 #[cfg(test)]
@@ -36,6 +37,7 @@ pub struct Plan {
 #[derive(Clone, Debug, Serialize)]
 pub struct Step {
     /// The phase that it belongs to.
+    #[serde(flatten, serialize_with = "names::phase_keys")]
     pub phase: &'static str,
     /// The host that it changes.
     pub host: String,
@@ -179,7 +181,7 @@ impl Plan {
         self.steps.push(Step {
             phase: phase.name,
             host: seen.host.name.clone(),
-            what: format!("{verb} {}", component.name),
+            what: format!("{verb} {}", names::standard(component.name)),
             reasons: change.reasons.clone(),
             interrupts: interrupts.map(str::to_owned),
             alone: false,
@@ -257,7 +259,7 @@ pub fn of(view: &View<'_>) -> Plan {
     };
     for phase in phases::ALL {
         if is_api_unknown && phases::NEED_THE_API.contains(&phase.name) {
-            plan.defer("an API server answers", |plan| {
+            plan.defer("an API server responds", |plan| {
                 (phase.plan)(phase, view, plan)
             });
             continue;

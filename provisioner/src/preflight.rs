@@ -48,8 +48,9 @@ pub fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
     for (host, was) in phases::record::confused(view.spec, &view.hosts) {
         let (name, role, address) = (&was.name, was.role.as_str(), was.address);
         let what = format!(
-            "the cluster knows the {role} {name} at {address}: a host cannot change its name or role, or get another one's \
-             address. Take it out of the file, apply, and put it in anew"
+            "the cluster has the {role} {name} at {address}: a host cannot change its name or \
+             role, or take another host's address. Remove it from the cluster file, apply, and \
+             add it again"
         );
         let fatal = true;
         problems.push(Problem { host, what, fatal });
@@ -58,8 +59,8 @@ pub fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
         problems.push(Problem {
             host: record.name.clone(),
             what: format!(
-                "it still has {}, from where it goes on to speak to the others: take that address away once nothing else has to \
-                 be done, and apply again",
+                "it still has its old address {}, and uses it to reach the other hosts: once no \
+                 steps are left, remove that address and apply again",
                 record.address
             ),
             fatal: false,
@@ -68,7 +69,10 @@ pub fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
     for phases::record::Changed { field, was, is } in phases::record::changed(view) {
         problems.push(Problem {
             host: "cluster.yaml".to_owned(),
-            what: format!("`{field}` is {is}, and this cluster runs with {was}, which cannot be changed: put it back"),
+            what: format!(
+                "`{field}` is {is}, but the cluster was created with {was}, and it cannot be \
+                 changed: restore the old value"
+            ),
             fatal: true,
         });
     }
@@ -78,8 +82,9 @@ pub fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
         problems.push(Problem {
             host: "Linkerd".to_owned(),
             what: format!(
-                "{} is an edge release: there has been no open stable one since February 2024. Releases go with some versions of Kubernetes only; of \
-                 this one it is 1.31 and newer",
+                "{} is an edge release: there has been no open-source stable release since \
+                 February 2024. Each release supports only some Kubernetes versions; this one \
+                 needs 1.31 or newer",
                 version.map_or("it", String::as_str)
             ),
             fatal: false,
@@ -98,7 +103,8 @@ fn switched_off(view: &View<'_>, seen: &Seen<'_>, wrong: &mut impl FnMut(bool, S
         let mut parts = view.stack.parts(view.spec, seen.role);
         if !parts.any(|it| it.name == name) && seen.facts.runs_own(unit) {
             let what = format!(
-                "the file asks for no {name} here, but {unit} goes on with what it was told last, and learns of no new host"
+                "the cluster file disables {name} here, but {unit} still runs with its last \
+                 configuration and does not learn of new hosts"
             );
             wrong(false, what);
         }

@@ -59,6 +59,16 @@ impl Display {
         })
     }
 
+    /// One that handles no signals, and is interrupted or not from the start.
+    #[cfg(test)]
+    pub(crate) fn fixed(interrupted: bool) -> Self {
+        Self {
+            live: None,
+            busy: Mutex::default(),
+            interrupted: Arc::new(AtomicBool::new(interrupted)),
+        }
+    }
+
     /// Whether somebody wants us to end.
     #[must_use]
     pub fn is_interrupted(&self) -> bool {

@@ -51,6 +51,13 @@ pub struct Client {
     pub is_here: bool,
 }
 
+impl Client {
+    /// What an operator types to run a command on a host as root.
+    pub(crate) fn ssh_line(&self, host: &Host, command: &str) -> String {
+        ssh::Route::new(host, self.ssh_config.as_deref()).typed_as_root(command)
+    }
+}
+
 /// A host with an agent on it. Dropping it ends both connection and agent.
 #[derive(Debug)]
 pub struct Remote {
@@ -231,7 +238,7 @@ impl Remote {
                 // The agent waits for the rest, which nobody has.
                 input.take();
                 let why = match error.kind() {
-                    std::io::ErrorKind::UnexpectedEof => "it is too short".to_owned(),
+                    std::io::ErrorKind::UnexpectedEof => "it is truncated".to_owned(),
                     _ => error.to_string(),
                 };
                 return Err(anyhow::anyhow!("read {name}: {why}").into());
@@ -255,7 +262,7 @@ impl Remote {
             let (_running, ended) = channel::<()>();
             scope.spawn(move || {
                 if ended.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
-                    self.abort(format!("did not answer within {} s", timeout.as_secs()));
+                    self.abort(format!("did not respond within {} s", timeout.as_secs()));
                 }
             });
             action()
@@ -288,7 +295,7 @@ impl Remote {
             };
             let said = answers::parse(&line).map_err(|why| {
                 // Later lines could not be matched with their requests.
-                self.abort(format!("sent something that is no answer ({why})"));
+                self.abort(format!("sent an invalid response ({why})"));
                 self.lost()
             })?;
             let is_progress = matches!(said, Told::Waiting { .. });
@@ -313,11 +320,11 @@ impl Remote {
         // Of a host that says nothing any more, ssh does not know yet.
         if !self.peer.is_gone() && self.peer.silence() >= MOST_SILENCE {
             let silence = self.peer.silence().as_secs();
-            let error = format!("{} has said nothing for {silence} s", self.name);
+            let error = format!("{} has not responded for {silence} s", self.name);
             return anyhow::anyhow!(error).into();
         }
         Failure {
-            error: format!("the connection to {} is lost", self.name),
+            error: format!("the connection to {} was lost", self.name),
             log: self.last_words(),
         }
     }
@@ -339,7 +346,7 @@ impl Remote {
             let line = String::from_utf8_lossy(&line).into_owned();
             if line == ssh::LACKS {
                 if said.contains(&line) {
-                    self.abort("asked for the agent twice".to_owned());
+                    self.abort("requested the agent twice".to_owned());
                     return Err(said);
                 }
                 let size = executable.bytes.len() as u64;

@@ -73,8 +73,8 @@ impl Wanted {
         let pull_ca = spec.image_pulls.ca.as_deref().map(pki::read_ca);
         let pull_ca = pull_ca.transpose()?.unwrap_or_default();
         let place = bundle.map(Path::to_owned).or(spec.bundle.clone()).context(
-            "there is no bundle, from which everything is installed: name one by --bundle or by `bundle:` in the file \
-             (`provisioner bundle --help` says how it is made)",
+            "no bundle is specified: use --bundle, or set `bundle:` in the cluster file \
+             (`provisioner bundle create --help` explains how to create one)",
         )?;
         let bundle = Bundle::open(&place)?;
         let versions = bundle.items().iter();
@@ -82,7 +82,7 @@ impl Wanted {
         let stack = Stack::choose(&spec, &versions.collect()).map_err(|reasons| {
             let place = place.display();
             anyhow::anyhow!(
-                "{place} does not do for this cluster:\n  {}",
+                "{place} cannot be used for this cluster:\n  {}",
                 reasons.join("\n  ")
             )
         })?;
@@ -209,7 +209,7 @@ impl Wanted {
         let missing = self.missing_items(&stack);
         if !missing.is_empty() {
             let missing = missing.join(", ");
-            bail!("the bundle lacks {missing}, the ingress controller that the cluster has");
+            bail!("the bundle lacks {missing}, the cluster's current ingress controller");
         }
         Ok(Found {
             stack,

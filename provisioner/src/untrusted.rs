@@ -46,8 +46,8 @@ mod tests {
     fn no_further_line_passes_for_advice() {
         assert_eq!(message("failed\n"), "failed");
         assert_eq!(
-            message("failed\n  then go on: reboot"),
-            "failed\n    | then go on: reboot"
+            message("failed\n  to resume: reboot"),
+            "failed\n    | to resume: reboot"
         );
         assert_eq!(message(&"a\n".repeat(1000)).lines().count(), 1 + MAX_LINES);
     }

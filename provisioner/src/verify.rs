@@ -18,8 +18,8 @@ use serde::Serialize;
 use self::fixture::Fixture;
 pub use self::router::Router;
 use crate::execute::{self, Site};
-use crate::health::printable;
 use crate::stack::Stack;
+use crate::untrusted;
 
 /// How long a check is repeated: Services, DNS and the ingress learn of new pods a moment later.
 const SETTLE: Duration = Duration::from_secs(15);
@@ -149,7 +149,7 @@ impl Check {
             Ok(shown) => (Outcome::Passed, shown),
             Err(error) => (Outcome::Failed, format!("{error:#}")),
         };
-        let lines: Vec<String> = text.lines().map(printable).collect();
+        let lines: Vec<String> = text.lines().map(untrusted::line).collect();
         Self {
             name,
             result,

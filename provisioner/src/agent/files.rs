@@ -56,7 +56,7 @@ pub(crate) fn write(tree: &Tree, files: &[NewFile]) -> Result<Vec<String>> {
     }
     for (file, nature) in &due {
         if receipt.file(&file.path) == Some(true) {
-            save(&tree.at(&file.path)?).with_context(|| format!("keep {}", file.path))?;
+            save(&tree.at(&file.path)?).with_context(|| format!("back up {}", file.path))?;
         }
         match &file.source {
             Source::Text(text) => tree.write(&file.path, text.as_bytes(), *nature)?,
@@ -74,7 +74,7 @@ pub(crate) fn remove(tree: &Tree, paths: &[String]) -> Result<Vec<String>> {
         if let Some(saved) = receipt.file(path) {
             removed.extend(undo(tree, path, saved)?.then(|| path.clone()));
         } else if look(tree, path)?.is_some() {
-            bail!("{path} was not made by the provisioner, so it stays");
+            bail!("{path} was not created by the provisioner, so it is not removed");
         }
     }
     for made in receipt.made.iter().rev() {
@@ -101,7 +101,7 @@ pub(crate) fn undo(tree: &Tree, path: &str, saved: bool) -> Result<bool> {
         // Without it, ours never came into its place.
         let is_there = former.symlink_metadata().is_ok();
         if is_there {
-            tree::replace(&former, &place).with_context(|| format!("bring back {path}"))?;
+            tree::replace(&former, &place).with_context(|| format!("restore {path}"))?;
         }
         return Ok(is_there);
     }
@@ -144,10 +144,10 @@ pub(crate) fn piece(tree: &Tree, path: &str, offset: u64) -> Result<String> {
 
 fn look(tree: &Tree, path: &str) -> Result<Option<Metadata>> {
     match tree.at(path)?.symlink_metadata() {
-        Ok(found) if found.is_dir() => bail!("{path} is a folder"),
+        Ok(found) if found.is_dir() => bail!("{path} is a directory"),
         Ok(found) => Ok(Some(found)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("look at {path}")),
+        Err(error) => Err(error).with_context(|| format!("inspect {path}")),
     }
 }
 

@@ -66,7 +66,7 @@ pub(crate) fn get(url: &str, trust: Option<&Trust>, patience: Duration) -> Resul
             let body = answer.split_once("\r\n\r\n").map_or("", |it| it.1);
             bail!("status {status}: {}", last_words(body))
         }
-        None => bail!("no answer of HTTP: `{line}`"),
+        None => bail!("invalid HTTP response: `{line}`"),
     }
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn status(url: &str, host: &str, patience: Duration) -> Result<String
     let answer = exchange(url, Some(host), None, patience)?;
     let mut lines = answer.split("\r\n");
     let line = lines.next().unwrap_or_default();
-    let status = line.split(' ').nth(1).context("no answer of HTTP")?;
+    let status = line.split(' ').nth(1).context("invalid HTTP response")?;
     let mut fields = lines.take_while(|it| !it.is_empty());
     let place = fields.find_map(|it| {
         let (name, value) = it.split_once(':')?;
@@ -102,7 +102,7 @@ fn exchange(
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     let address: SocketAddr = authority
         .parse()
-        .with_context(|| format!("`{authority}` is no address with a port"))?;
+        .with_context(|| format!("`{authority}` is not an address with a port"))?;
     let deadline = Instant::now() + patience;
     let stream = TcpStream::connect_timeout(&address, patience.min(CONNECT))
         .with_context(|| format!("connect to {address}"))?;
@@ -117,7 +117,7 @@ fn exchange(
             let session = ClientConnection::new(Arc::clone(&trust.0), name)?;
             ask(StreamOwned::new(session, stream), &request, deadline)
         }
-        ("https", None) => bail!("{url}: an authority to trust is missing"),
+        ("https", None) => bail!("{url}: no CA certificate is configured"),
         _ => bail!("{url} is neither http nor https"),
     }
 }
@@ -136,7 +136,7 @@ fn ask(mut stream: impl Read + Write, request: &str, deadline: Instant) -> Resul
             Err(error) => return Err(in_words(error)),
         }
         if Instant::now() > deadline {
-            bail!("the answer does not come to its end");
+            bail!("the response is incomplete");
         }
     }
     Ok(String::from_utf8_lossy(&answer).into_owned())
@@ -145,8 +145,8 @@ fn ask(mut stream: impl Read + Write, request: &str, deadline: Instant) -> Resul
 /// A socket whose time is up says that a resource is unavailable.
 fn in_words(error: io::Error) -> anyhow::Error {
     match error.kind() {
-        ErrorKind::WouldBlock | ErrorKind::TimedOut => anyhow!("no answer in time"),
-        _ => anyhow::Error::new(error).context("no answer"),
+        ErrorKind::WouldBlock | ErrorKind::TimedOut => anyhow!("timed out waiting for a response"),
+        _ => anyhow::Error::new(error).context("no response"),
     }
 }
 

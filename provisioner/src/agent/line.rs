@@ -94,7 +94,7 @@ impl Output {
         if line.len() >= MAX_ANSWER_BYTES {
             // The other side would end the connection.
             line = serde_json::to_vec(&Told::Failed {
-                error: format!("the answer is larger than {} MiB", MAX_ANSWER_BYTES >> 20),
+                error: format!("the response is larger than {} MiB", MAX_ANSWER_BYTES >> 20),
                 log: String::new(),
             })?;
         }

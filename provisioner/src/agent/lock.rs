@@ -95,7 +95,7 @@ impl Lock {
             if !other.leaves {
                 let fact = fact(&other);
                 bail!(
-                    "{} holds the lock for `{}` since {} s, and was heard of {} s ago",
+                    "{} holds the lock for `{}` (acquired {} s ago, last heartbeat {} s ago)",
                     fact.holder,
                     fact.command,
                     fact.age_seconds,
@@ -147,8 +147,8 @@ impl Lock {
             return Ok(());
         }
         self.lost.store(true, Ordering::Relaxed);
-        let by = found.map_or_else(|| "it was broken".to_owned(), |it| it.holder);
-        bail!("the lock was lost ({by}): nothing more is changed");
+        let by = found.map_or_else(|| "released by force".to_owned(), |it| it.holder);
+        bail!("the lock was lost ({by}): no further changes are made");
     }
 }
 
@@ -189,9 +189,9 @@ fn guard(tree: &Tree) -> Result<File> {
         tree.make_above(&path())?;
         let folder = match File::open(&place) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            result => result.context("open the lock's folder")?,
+            result => result.context("open the lock directory")?,
         };
-        folder.lock().context("wait for the lock's folder")?;
+        folder.lock().context("lock the lock directory")?;
         // Whoever held it before may have removed it.
         let is_there = fs::metadata(&place).map(|it| it.ino());
         if is_there.is_ok_and(|it| folder.metadata().is_ok_and(|own| own.ino() == it)) {

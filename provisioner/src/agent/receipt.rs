@@ -88,7 +88,7 @@ impl Receipt {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
             Err(error) => return Err(error).context(format!("read {path}")),
         };
-        serde_json::from_slice(&text).with_context(|| format!("{path} is damaged"))
+        serde_json::from_slice(&text).with_context(|| format!("{path} is corrupt"))
     }
 
     /// Puts it onto the disk.

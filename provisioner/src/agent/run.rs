@@ -57,9 +57,9 @@ pub(crate) fn run(command: &protocol::Command, mut stop: impl FnMut() -> bool) -
     let mut cut = None;
     while end.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
         if begun.elapsed() >= limit {
-            cut = Some(format!("took longer than {} s", command.seconds));
+            cut = Some(format!("timed out after {} s", command.seconds));
         } else if stop() {
-            cut = Some("was stopped: the provisioner that asked for it is gone".to_owned());
+            cut = Some("was stopped because the provisioner disconnected".to_owned());
         }
         if cut.is_some() {
             break;
@@ -100,14 +100,14 @@ pub(crate) fn complaint(fact: &CommandFact) -> String {
     let said = said.iter().map(|it| it.trim()).find(|it| !it.is_empty());
     match (said, fact.status) {
         (Some(said), _) => said.to_owned(),
-        (None, Some(status)) => format!("ended with status {status}"),
+        (None, Some(status)) => format!("exited with status {status}"),
         (None, None) => "was killed".to_owned(),
     }
 }
 
 fn start(command: &protocol::Command) -> std::io::Result<Child> {
     let Some((program, arguments)) = command.line.split_first() else {
-        return Err(std::io::Error::other("there is no program"));
+        return Err(std::io::Error::other("the command line is empty"));
     };
     let path = format!("{}:{SYSTEM_PATH}", layout::BIN);
     Command::new(program)
@@ -212,7 +212,7 @@ mod tests {
         );
         assert!(begun.elapsed() < Duration::from_secs(20));
         assert_eq!((fact.status, fact.stdout.as_str()), (None, "a\n"));
-        assert!(fact.stderr.contains("longer than 1 s"), "{fact:?}");
+        assert!(fact.stderr.contains("timed out after 1 s"), "{fact:?}");
         let fact = run(&command(&["sleep", "60"], 60), || true);
         assert!(fact.status.is_none() && fact.stderr.contains("was stopped"));
     }

@@ -70,7 +70,7 @@ pub(crate) fn put(
             None => ("SHA-256", sha256, sum.finish()),
         };
         if found != wanted {
-            bail!("what arrived has the {kind} {found}, not {wanted}");
+            bail!("the upload has the {kind} {found}, not {wanted}");
         }
         let mode = if program { 0o755 } else { 0o644 };
         file.set_permissions(Permissions::from_mode(mode))?;
@@ -140,7 +140,7 @@ fn note(tree: &Tree) -> Result<()> {
 fn place(tree: &Tree, sha256: &str) -> Result<std::path::PathBuf> {
     let is_digit = |it: u8| matches!(it, b'0'..=b'9' | b'a'..=b'f');
     if sha256.len() != 64 || !sha256.bytes().all(is_digit) {
-        bail!("`{sha256}` is no SHA-256");
+        bail!("`{sha256}` is not a SHA-256 digest");
     }
     tree.at(&layout::item(sha256))
 }

@@ -30,7 +30,8 @@ pub(crate) fn note(tree: &Tree, traces: Vec<Trace>) -> Result<()> {
             Trace::Folder(path) => {
                 if let Some(full) = foreign(tree, path)? {
                     bail!(
-                        "{} is there already, and a reset would remove it: move it away, or let what made it remove it",
+                        "{} already exists, and a reset would delete it: move it away, or \
+                         uninstall the software that created it",
                         full.display()
                     );
                 }
@@ -128,7 +129,7 @@ mod tests {
         assert!(
             refused
                 .to_string()
-                .contains("var/lib/docker/images is there already")
+                .contains("var/lib/docker/images already exists")
         );
         // Noted is noted, whatever has come into it since.
         fs::write(root.path().join("var/lib/etcd/member"), "").unwrap();

@@ -34,7 +34,7 @@ impl Tree {
         let parts = path.strip_prefix('/').unwrap_or_default();
         let plain = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');
         if !parts.split('/').all(plain) {
-            bail!("`{path}` is no plain absolute path");
+            bail!("`{path}` is not a normalized absolute path");
         }
         Ok(self.0.join(parts))
     }
@@ -60,7 +60,7 @@ impl Tree {
     pub(crate) fn make_above(&self, path: &str) -> Result<()> {
         for folder in self.missing_above(path)? {
             let place = self.at(&folder)?;
-            fs::create_dir(&place).with_context(|| format!("make {folder}"))?;
+            fs::create_dir(&place).with_context(|| format!("create {folder}"))?;
             fs::set_permissions(&place, Permissions::from_mode(0o755))?;
         }
         Ok(())
@@ -116,7 +116,7 @@ pub(crate) fn remove_file(place: &Path) -> io::Result<()> {
 
 /// The user of this name, and the group of the same name.
 pub(crate) fn owner(name: &str) -> Result<(Uid, Gid)> {
-    let user = User::from_name(name)?.with_context(|| format!("there is no user `{name}`"))?;
+    let user = User::from_name(name)?.with_context(|| format!("user `{name}` does not exist"))?;
     let group = Group::from_name(name)?.map_or(user.gid, |it| it.gid);
     Ok((user.uid, group))
 }

@@ -96,7 +96,7 @@ pub(crate) fn act(
         return Ok(());
     }
     Err(Failure {
-        error: format!("{name} does not {verb}: {}", run::complaint(&fact)),
+        error: format!("{name} failed to {verb}: {}", run::complaint(&fact)),
         log: last_lines(name),
     })
 }

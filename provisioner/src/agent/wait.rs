@@ -41,8 +41,8 @@ pub(crate) fn wait(
         if passed >= limit {
             return Err(Failure {
                 error: match limit.as_secs() {
-                    0 => format!("{what} does not work: {error}"),
-                    seconds => format!("{what} did not work within {seconds} s: {error}"),
+                    0 => format!("{what} is not ready: {error}"),
+                    seconds => format!("timed out after {seconds} s waiting for {what}: {error}"),
                 },
                 log: unit.map(unit::last_lines).unwrap_or_default(),
             });
@@ -52,7 +52,7 @@ pub(crate) fn wait(
             word = passed + WORD;
         }
         if !told(due.then_some((passed.as_secs(), &error))) {
-            return Err(anyhow!("nobody waits for {what} any more").into());
+            return Err(anyhow!("stopped waiting for {what}: the provisioner disconnected").into());
         }
         let pause = (passed / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
         thread::sleep(pause.min(limit - passed));
@@ -111,9 +111,9 @@ mod tests {
             wait(&tree, "a file", &probe, None, limit, |_| told())
         };
         let late = wait(0, &|| true).unwrap_err();
-        assert!(late.error.starts_with("a file does not work: "), "{late}");
+        assert!(late.error.starts_with("a file is not ready: "), "{late}");
         let left = wait(60, &|| false).unwrap_err();
-        assert!(left.error.contains("nobody waits"), "{left}");
+        assert!(left.error.contains("stopped waiting"), "{left}");
         let probes = Cell::new(0);
         let appears = || {
             probes.set(probes.get() + 1);
@@ -131,7 +131,7 @@ mod tests {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/", silent.local_addr().unwrap());
         let error = get::get(&url, None, Duration::from_millis(50)).unwrap_err();
-        assert_eq!(format!("{error:#}"), "no answer in time");
+        assert_eq!(format!("{error:#}"), "timed out waiting for a response");
     }
 
     #[test]

@@ -26,6 +26,8 @@ use crate::survey::read_as;
 pub(super) const FORMAT: u32 = 1;
 /// Longest file beside the snapshot.
 const MOST_TEXT: u64 = 16 << 20;
+/// How a key from `age-keygen` without `-pq` starts.
+const CLASSIC_KEY: &str = "AGE-SECRET-KEY-1";
 const MANIFEST: &str = "backup.json";
 const CLUSTER: &str = "cluster.yaml";
 const SNAPSHOT: &str = "etcd.db";
@@ -144,17 +146,26 @@ pub fn read<T>(
 ) -> Result<T> {
     let name = || file.display().to_string();
     let text = read_as(identity, |text, _| Ok(Zeroizing::new(text.to_owned())))?;
-    let identities = IdentityFile::from_buffer(text.trim_start_matches('\u{feff}').as_bytes())
+    let text = text.trim_start_matches('\u{feff}');
+    if let Some(index) = text.lines().position(|it| it.starts_with(CLASSIC_KEY)) {
+        bail!(
+            "{}:{}: classic (X25519) age keys are not supported: use the post-quantum key that \
+             `provisioner backup key` or `age-keygen -pq` wrote",
+            identity.display(),
+            index + 1
+        );
+    }
+    let identities = IdentityFile::from_buffer(text.as_bytes())
         .with_context(|| identity.display().to_string())?
         .into_identities()
-        .with_context(|| format!("{} holds no key of age", identity.display()))?;
+        .with_context(|| format!("{} contains no usable age identity", identity.display()))?;
     let input = BufReader::new(File::open(file).with_context(name)?);
     let decryptor = Decryptor::new_buffered(input);
-    let decryptor = decryptor.with_context(|| format!("{} is no backup", name()))?;
+    let decryptor = decryptor.with_context(|| format!("{} is not a backup", name()))?;
     let keys = identities.iter().map(|it| &**it as &dyn age::Identity);
     let plain = decryptor
         .decrypt(keys)
-        .with_context(|| format!("{} cannot be read with {}", name(), identity.display()))?;
+        .with_context(|| format!("{} cannot be decrypted with {}", name(), identity.display()))?;
     within(plain, then).with_context(name)
 }
 
@@ -175,23 +186,23 @@ fn within<T>(
         }
         let backup = understand(texts)?;
         if entry.size() != backup.manifest.bytes {
-            bail!("its snapshot has another size than it says");
+            bail!("the snapshot's size does not match the manifest");
         }
         return then(&backup, &mut entry);
     }
-    bail!("it holds no {SNAPSHOT}")
+    bail!("the backup contains no {SNAPSHOT}")
 }
 
 fn understand(mut texts: BTreeMap<String, Zeroizing<String>>) -> Result<Backup> {
     let mut text = |name: &str| {
         let text = texts.remove(name);
-        text.with_context(|| format!("it holds no {name}"))
+        text.with_context(|| format!("the backup contains no {name}"))
     };
     let manifest = text(MANIFEST)?;
     // Of a newer one perhaps nothing else can be read.
     let format = serde_json::from_str::<serde_json::Value>(&manifest)?["format"].as_u64();
     if format.is_none_or(|it| it > FORMAT.into()) {
-        bail!("it was made by a newer version of this program");
+        bail!("the backup was created by a newer provisioner: upgrade this one");
     }
     let manifest = serde_json::from_str(&manifest).context(MANIFEST)?;
     let keys = Shared::ALL.map(|it| Ok((it, text(&place(it))?)));
@@ -279,7 +290,7 @@ mod tests {
         let (_, other) = written(elsewhere.path(), b"");
         let refused = read(&file, &other, |_, _| Ok(())).unwrap_err();
         assert!(
-            format!("{refused:#}").contains("cannot be read with"),
+            format!("{refused:#}").contains("cannot be decrypted with"),
             "{refused:#}"
         );
     }
@@ -307,5 +318,15 @@ mod tests {
         let recipients: [Box<dyn Recipient + Send>; 1] = [Box::new(key.to_public())];
         let error = write(Vec::new(), &recipients, &backup(&[7; 10]), &[7; 9][..]).unwrap_err();
         assert!(error.to_string().contains("1 bytes too short"), "{error}");
+    }
+
+    #[test]
+    fn a_classic_age_key_is_rejected_with_the_cause_and_not_quoted() {
+        let folder = tempfile::tempdir().unwrap();
+        let (file, identity) = written(folder.path(), b"");
+        fs::write(&identity, format!("# mine\n{CLASSIC_KEY}QQQQQQQQ\n")).unwrap();
+        let error = format!("{:#}", read(&file, &identity, |_, _| Ok(())).unwrap_err());
+        assert!(error.contains("key:2: classic (X25519) age"), "{error}");
+        assert!(!error.contains("QQQQQQQQ"), "{error}");
     }
 }

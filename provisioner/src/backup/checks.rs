@@ -35,7 +35,8 @@ pub fn mismatches(manifest: &Manifest, saved: &str, spec: &ClusterSpec) -> Vec<P
         for ((field, was), (_, is)) in fixed(&saved).into_iter().zip(fixed(spec)) {
             if was != is {
                 found.push(format!(
-                    "`{field}` is {is}, but the objects in the backup use {was}: set it to that"
+                    "`{field}` is {is}, but the objects in the backup use {was}: set it to that \
+                     value"
                 ));
             }
         }

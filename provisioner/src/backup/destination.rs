@@ -57,15 +57,13 @@ pub fn program<T>(
     spool: &Path,
     take: impl FnOnce(&mut dyn Write) -> Result<T>,
 ) -> Result<T> {
-    let (program, arguments) = command
-        .split_first()
-        .context("`backup.command` names no program")?;
+    let (program, arguments) = command.split_first().context("`backup.command` is empty")?;
     let mut file = tempfile::tempfile_in(spool).with_context(|| spool.display().to_string())?;
     let taken = take(&mut file)?;
     file.rewind()?;
     let status = Command::new(program).args(arguments).stdin(file).status();
-    let status = status.with_context(|| format!("run {program}, which `backup.command` names"))?;
-    ensure!(status.success(), "{program} ended with {status}");
+    let status = status.with_context(|| format!("run {program} (`backup.command`)"))?;
+    ensure!(status.success(), "{program} failed with {status}");
     Ok(taken)
 }
 

@@ -98,21 +98,23 @@ pub fn take(
         match describe(site, master) {
             Ok(description) => kept.extend(description.map(|it| (it, master))),
             Err(error) => warn(format!(
-                "it is unknown whether {master} has kept a snapshot: {error:#}"
+                "cannot check whether {master} has a pre-change snapshot: {error:#}"
             )),
         }
     }
     kept.sort_by(|a, b| a.0.manifest.taken.cmp(&b.0.manifest.taken));
     let Some((description, master)) = kept.pop() else {
         bail!(
-            "no master that answers has kept a snapshot: one is kept before etcd's members or a version change"
+            "no reachable master has a pre-change snapshot: `apply` saves one only before an \
+             upgrade or a change of etcd's members"
         );
     };
     let keys = match description.keys() {
         Some(keys) => keys,
         None => {
             warn(format!(
-                "the snapshot on {master} was kept without its keys, so today's are packed: check it with `provisioner backup verify`"
+                "the pre-change snapshot on {master} was saved without its keys, so the current \
+                 keys are used: check the backup with `provisioner backup verify`"
             ));
             read_keys(site, master)?
         }

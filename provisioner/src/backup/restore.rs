@@ -36,12 +36,12 @@ pub fn check(file: &Path, identity: &Path, name: &str) -> Result<Backup> {
         let manifest = &backup.manifest;
         if manifest.cluster != name {
             bail!(
-                "it is of the cluster {}, and not of {name}",
+                "the backup is of the cluster {}, not of {name}",
                 manifest.cluster
             );
         }
         if sha256::of_all(snapshot)? != manifest.sha256 {
-            bail!("its snapshot is damaged");
+            bail!("the backup's snapshot is corrupt");
         }
         Ok(backup.clone())
     })
@@ -149,14 +149,14 @@ impl Restore<'_> {
         let help = [&self.tool()?, "snapshot", "restore", "--help"];
         ensure!(
             site.run(master, &help, "")?.contains("--bump-revision"),
-            "the bundle's etcd cannot raise revisions at a restore: use 3.5.26 or newer"
+            "the bundle's etcd cannot bump the revision during a restore: use 3.5.26 or newer"
         );
         Ok(())
     }
 
     fn unpack(&self, master: &str, flags: &[String]) -> Result<()> {
         let (site, manifest) = (self.site, &self.backup.manifest);
-        site.say(master, "gets what the backup holds");
+        site.say(master, "restoring the backup");
         // Read for each, so that nothing of it lies here unencrypted.
         archive::read(self.file, self.identity, |_, snapshot: &mut dyn Read| {
             site.put(master, &manifest.sha256, manifest.bytes, snapshot)

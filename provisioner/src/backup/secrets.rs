@@ -11,7 +11,7 @@ use salsa20::cipher::{KeyIvInit as _, StreamCipher as _};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use crate::health::printable;
+use crate::untrusted;
 
 /// Where API servers store secrets: `NAMESPACE/NAME` follows.
 pub(super) const PREFIX: &str = "/registry/secrets/";
@@ -36,7 +36,7 @@ pub(super) struct Checker {
 impl Checker {
     pub(super) fn new(configuration: &str) -> Result<Self> {
         let root = config::document::parse(configuration).root;
-        let root = root.context("cannot parse its encryption configuration")?;
+        let root = root.context("cannot parse the backup's encryption configuration")?;
         let root = root.to_json();
         let covers = |it: &Value| matches!(it.as_str(), Some("secrets" | "*." | "*.*"));
         let rules = list(&root["resources"]).iter();
@@ -52,7 +52,7 @@ impl Checker {
     pub(super) fn check(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.open(value).with_context(|| {
             let key = String::from_utf8_lossy(key);
-            let name = printable(key.trim_start_matches(PREFIX));
+            let name = untrusted::line(key.trim_start_matches(PREFIX));
             format!("the secret {name} cannot be decrypted")
         })
     }
@@ -77,7 +77,7 @@ impl Checker {
         // KMS providers have a name of their own in place of keys.
         let keys = settings.flat_map(|it| list(&it["keys"]).iter().chain([it]));
         let keys: Vec<&Value> = keys.filter(|it| it["name"] == *name).collect();
-        let label = printable(&format!("{provider} key {name}"));
+        let label = untrusted::line(&format!("{provider} key {name}"));
         if keys.is_empty() {
             bail!("the backup does not have the {label}");
         }

@@ -64,7 +64,7 @@ fn on_some_master<T>(site: &Site<'_>, action: impl Fn(&str) -> Result<T>) -> Res
         }
     }
     bail!(
-        "no master gives a snapshot of etcd:\n  {}",
+        "cannot take an etcd snapshot on any master:\n  {}",
         reasons.join("\n  ")
     )
 }
@@ -92,7 +92,8 @@ pub(super) fn save(site: &Site<'_>, master: &str, snapshot: &str) -> Result<(Man
     let tool = snapshot_tool(site, master)?;
     let status = [&tool, "snapshot", "status", snapshot, "-w", "json"];
     let status = site.run(master, &status, "")?;
-    let Status { revision } = serde_json::from_str(&status).context("the snapshot's status")?;
+    let Status { revision } =
+        serde_json::from_str(&status).context("read the snapshot's status")?;
     let at = format!("--rev={revision}");
     let count = counted(&site.etcdctl(master, &[&COUNT[..], &[&at]].concat())?)?;
     let sum = site.run(master, &["sha256sum", snapshot], "")?;
@@ -104,7 +105,7 @@ pub(super) fn save(site: &Site<'_>, master: &str, snapshot: &str) -> Result<(Man
         kubernetes: running_version(site, master).to_string(),
         revision,
         keys: count,
-        bytes: size.trim().parse().context("the snapshot's size")?,
+        bytes: size.trim().parse().context("read the snapshot's size")?,
         sha256: sum.split(' ').next().unwrap_or_default().to_owned(),
     };
     Ok((manifest, keys))
@@ -129,7 +130,7 @@ pub(super) fn read_keys(site: &Site<'_>, master: &str) -> Result<Keys> {
     for shared in Shared::ALL {
         let path = layout::shared(shared).to_owned();
         let Answer::Text(text) = site.call(master, Request::Read(path))? else {
-            bail!("{master} does not say what its keys are");
+            bail!("{master} did not report its keys");
         };
         keys.insert(shared, Zeroizing::new(text));
     }
@@ -171,7 +172,11 @@ impl Pieces<'_> {
             offset: self.offset,
         };
         let Answer::Text(text) = self.site.call(self.master, piece)? else {
-            bail!("{} does not say what {} holds", self.master, self.path);
+            bail!(
+                "{} did not return the contents of {}",
+                self.master,
+                self.path
+            );
         };
         let piece = STANDARD.decode(text)?;
         self.offset += piece.len() as u64;

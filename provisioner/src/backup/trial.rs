@@ -37,7 +37,7 @@ pub fn verify(file: &Path, identity: &Path, bundle: &Bundle) -> Result<(Manifest
     archive::read(file, identity, |backup, snapshot| {
         // Everything in here is as secret as the backup; the folder has mode 0700.
         let kept = folder.path().join("etcd.db");
-        io::copy(snapshot, &mut fs::File::create(&kept)?).context("its snapshot")?;
+        io::copy(snapshot, &mut fs::File::create(&kept)?).context("extract the snapshot")?;
         let etcd = bundle.item("etcd");
         let restorer = match etcd.is_some_and(|it| stack::needs_etcdutl(&it.version)) {
             true => "etcdutl",
@@ -88,7 +88,7 @@ fn read_back(folder: &Path, backup: &Backup, restorer: &str) -> Result<Tally> {
     )?;
     if !restored.status.success() {
         bail!(
-            "etcd restores nothing from it: {}",
+            "etcd cannot restore the snapshot: {}",
             last_words(&restored.stderr)
         );
     }
@@ -129,19 +129,22 @@ fn read_back(folder: &Path, backup: &Backup, restorer: &str) -> Result<Tally> {
             let mut log = Vec::new();
             fs::File::open(folder.join("log"))?.read_to_end(&mut log)?;
             let words = if ended { &log } else { &answer.stderr };
-            bail!("the restored etcd does not answer: {}", last_words(words));
+            bail!("the restored etcd does not respond: {}", last_words(words));
         }
         sleep(Duration::from_millis(100));
     };
     let count = counted(&String::from_utf8_lossy(&answer))?;
     let expected = backup.manifest.keys;
     if count != expected {
-        bail!("the restored etcd has {count} keys, and not {expected}");
+        bail!("the restored etcd has {count} keys, not {expected}");
     }
     check_secrets(keys.text(Shared::Encryption), |arguments| {
         let output = run("etcdctl", &[arguments, &access, &[&endpoint]].concat())?;
         if !output.status.success() {
-            bail!("cannot read its secrets: {}", last_words(&output.stderr));
+            bail!(
+                "cannot read the backup's secrets: {}",
+                last_words(&output.stderr)
+            );
         }
         Ok(output.stdout)
     })
@@ -174,7 +177,8 @@ fn check_secrets(
     loop {
         let get = ["get", &start, &end, "--limit=200", "-w", "json"];
         let output = etcdctl(&[&get[..], &["--command-timeout=120s"]].concat())?;
-        let page: Page = serde_json::from_slice(&output).context("cannot parse its secrets")?;
+        let page: Page =
+            serde_json::from_slice(&output).context("cannot parse the backup's secrets")?;
         for entry in &page.kvs {
             let key = STANDARD.decode(&entry.key)?;
             checker.check(&key, &STANDARD.decode(&entry.value)?)?;
@@ -200,5 +204,5 @@ impl Drop for Running {
 fn last_words(output: &[u8]) -> String {
     let text = String::from_utf8_lossy(output);
     let last = text.lines().rev().find(|it| !it.trim().is_empty());
-    last.unwrap_or("it says nothing").to_owned()
+    last.unwrap_or("no output").to_owned()
 }

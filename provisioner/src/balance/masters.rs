@@ -103,7 +103,7 @@ impl Masters {
         let has_failed = held(&master.state).failures >= MOST_FAILURES;
         let has_users = master.cuts.receiver_count() > 0;
         if has_failed && has_users && held(&self.all).iter().any(|it| held(&it.state).is_ready) {
-            tracing::warn!(master = %address, "its connections are ended");
+            tracing::warn!(master = %address, "closing the connections to an unhealthy master");
             master.cuts.send_replace(());
         }
     }

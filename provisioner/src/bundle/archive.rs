@@ -27,7 +27,7 @@ pub(super) fn contents(file: &File) -> Contents {
         contents.broken = Some(match error.kind() {
             // The tar crate quotes what it could not read, which may be anything.
             io::ErrorKind::Other | io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => {
-                "a header is damaged".to_owned()
+                "a header is corrupt".to_owned()
             }
             _ => error.to_string(),
         });
@@ -54,18 +54,18 @@ fn gather(mut file: &File, contents: &mut Contents) -> io::Result<()> {
         let held = match kind {
             EntryType::Regular | EntryType::Continuous => Held::File { offset, bytes },
             EntryType::Symlink | EntryType::Link => Held::Odd("a link"),
-            EntryType::GNUSparse => Held::Odd("stored sparsely; make the tar without --sparse"),
-            _ => Held::Odd("no regular file"),
+            EntryType::GNUSparse => Held::Odd("a sparse file: create the archive without --sparse"),
+            _ => Held::Odd("not a regular file"),
         };
         let end = offset.checked_add(bytes);
         if matches!(held, Held::File { .. }) && end.is_none_or(|end| end > length) {
-            let reason = format!("it ends in the middle of {name}");
+            let reason = format!("it is truncated in the middle of {name}");
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, reason));
         }
         // Some programs unpack the last one and some the first: neither is right.
         let doubled = contents.held.contains_key(&name);
         let held = if doubled {
-            Held::Odd("there twice")
+            Held::Odd("in the archive twice")
         } else {
             held
         };
@@ -84,7 +84,7 @@ impl Read for Headers<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read(buffer)?;
         self.left = self.left.checked_sub(read as u64).ok_or_else(|| {
-            let reason = "it holds too many files or too long names (16 MiB of headers)";
+            let reason = "its headers exceed 16 MiB: too many files, or names that are too long";
             io::Error::new(io::ErrorKind::FileTooLarge, reason)
         })?;
         Ok(read)

@@ -9,7 +9,7 @@ use daemon::files::Replacement;
 
 use super::layers;
 use super::manifest::{self, Item, MANIFEST};
-use super::releases::{Found, LeftOut, Source};
+use super::releases::{Found, LeftOut, ORDINARY, Source};
 use crate::sha256::Sum;
 
 /// What was made.
@@ -46,6 +46,8 @@ pub fn create(folder: &Path, output: &Path) -> Result<Created, CreateError> {
     refuse_inside(folder, output)?;
     let mut found = Found::default();
     found.components(folder)?;
+    // Only the first few are shown, and a compressed image must be among them.
+    found.left_out.sort_by_key(|it| it.reason == ORDINARY);
     found
         .sources
         .sort_by(|one, other| one.item.name.cmp(&other.item.name));
@@ -54,9 +56,12 @@ pub fn create(folder: &Path, output: &Path) -> Result<Created, CreateError> {
     found.faults.extend(foreign_images(&found.sources));
     if items.is_empty() && found.faults.is_empty() {
         found.faults.push(format!(
-            "{} holds no programs and no images below COMPONENT/VERSION",
+            "{} contains no binaries or images under COMPONENT/VERSION",
             folder.display()
         ));
+        let first = found.left_out.first();
+        let cause = first.map(|it| format!("{} {}", it.path, it.reason));
+        found.faults.extend(cause);
     }
     if !found.faults.is_empty() {
         return Err(CreateError::Refused(found.faults));
@@ -104,7 +109,7 @@ fn refuse_inside(folder: &Path, output: &Path) -> Result<(), CreateError> {
         .map_err(|error| io_error(above, error))?;
     if above.starts_with(&folder) {
         let reason = format!(
-            "{} lies in the folder of releases: choose another place",
+            "{} is inside the releases directory: choose another output path",
             output.display()
         );
         return Err(CreateError::Refused(vec![reason]));
@@ -144,7 +149,7 @@ pub(crate) fn header(mode: u32, bytes: u64) -> tar::Header {
 fn write_folder(output: &Path, manifest: &str, sources: &[Source]) -> Result<(), CreateError> {
     let here = |error| io_error(output, error);
     if fs::read_dir(output).is_ok_and(|mut entries| entries.next().is_some()) {
-        let reason = format!("{} is there already and not empty", output.display());
+        let reason = format!("{} already exists and is not empty", output.display());
         return Err(CreateError::Refused(vec![reason]));
     }
     let beside = tempfile::Builder::new()
@@ -181,7 +186,7 @@ impl Source {
         if reader.sum.finish() == self.item.sha256 {
             Ok(())
         } else {
-            Err(here(io::Error::other("was changed while it was packed")))
+            Err(here(io::Error::other("changed while it was being packed")))
         }
     }
 }

@@ -67,7 +67,8 @@ async fn patch(downloads: &Downloads, kubernetes: Kubernetes) -> Result<Version>
     };
     let text = downloads.text(&address).await?;
     let newest = text.trim();
-    Version::parse(newest).map_err(|_| anyhow!("{address}: says {newest:?}, which is no version"))
+    Version::parse(newest)
+        .map_err(|_| anyhow!("{address}: returned {newest:?}, which is not a version"))
 }
 
 /// A release, as a folder that bundles are made of.
@@ -130,8 +131,8 @@ async fn checked(downloads: &Downloads, file: &Download) -> Result<PathBuf> {
         sums => sums?,
     };
     let name = file.address.rsplit('/').next().unwrap_or_default();
-    let sha256 =
-        sum_of(&sums, name).with_context(|| format!("{}: has no SHA-256 of {name}", file.sums))?;
+    let sha256 = sum_of(&sums, name)
+        .with_context(|| format!("{}: lists no SHA-256 for {name}", file.sums))?;
     downloads.file(&file.address, &sha256).await
 }
 
@@ -199,7 +200,8 @@ fn own_programs(folder: &Path) -> Result<()> {
         let beside = own.with_file_name(name);
         if !beside.is_file() {
             bail!(
-                "{} is not there: install Gatehouse's {name} beside the provisioner",
+                "{} is missing: install Gatehouse's {name} in the same directory as the \
+                 provisioner",
                 beside.display()
             );
         }

@@ -64,7 +64,7 @@ pub(super) fn reference(file: File) -> Result<Option<String>, String> {
         [one] => Ok(Some(one.clone())),
         [] => Err("is an image without a name: save it by name and tag, not by its ID".to_owned()),
         several => Err(format!(
-            "holds several images ({}): save each into a file of its own",
+            "contains several images ({}): save each to its own file",
             several.join(", ")
         )),
     }
@@ -72,5 +72,5 @@ pub(super) fn reference(file: File) -> Result<Option<String>, String> {
 
 fn json<T: for<'de> Deserialize<'de>>(place: &Place, name: &str) -> Result<T, String> {
     let bytes = place.read_small(name)?;
-    serde_json::from_slice(&bytes).map_err(|error| format!("{name} in it: {error}"))
+    serde_json::from_slice(&bytes).map_err(|error| format!("has an invalid {name}: {error}"))
 }

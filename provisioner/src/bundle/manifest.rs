@@ -74,7 +74,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Vec<Item>, String> {
     let Format { format } = serde_json::from_str(text).map_err(of_json)?;
     if format != FORMAT {
         return Err(format!(
-            "{MANIFEST} has format {format}; this program reads format {FORMAT}"
+            "{MANIFEST} has format {format}; this provisioner reads format {FORMAT}"
         ));
     }
     let Manifest { mut items, .. } =
@@ -104,7 +104,7 @@ pub(super) fn faults(items: &[Item]) -> Vec<String> {
         }
         if !licence::is_expression(&item.licence) {
             faults.push(format!(
-                "{name:?}: the licence {:?} is no SPDX expression",
+                "{name:?}: the licence {:?} is not an SPDX expression",
                 item.licence
             ));
         }
@@ -117,7 +117,8 @@ pub(super) fn faults(items: &[Item]) -> Vec<String> {
         let version = versions.entry(&item.component).or_insert(&item.version);
         if *version != &item.version {
             faults.push(format!(
-                "{} is there in two versions, {version} and {}; a bundle holds one of each component",
+                "{} has two versions, {version} and {}; a bundle contains one version of each \
+                 component",
                 item.component, item.version
             ));
         }
@@ -129,7 +130,7 @@ pub(super) fn faults(items: &[Item]) -> Vec<String> {
             && (one.component != other.component || one.version == other.version)
         {
             faults.push(format!(
-                "{:?} is there twice, in {} and {}",
+                "{:?} appears twice, in {} and {}",
                 one.name, one.component, other.component
             ));
         }
@@ -148,7 +149,7 @@ fn folders_that_are_items(items: &[Item]) -> impl Iterator<Item = String> + '_ {
             let found = items.binary_search_by(|other| other.name.as_str().cmp(folder));
             if found.is_ok() {
                 return Some(format!(
-                    "{folder:?} cannot be an item and the folder of {:?}",
+                    "{folder:?} cannot be both an item and the directory of {:?}",
                     item.name
                 ));
             }
@@ -160,7 +161,7 @@ fn folders_that_are_items(items: &[Item]) -> impl Iterator<Item = String> + '_ {
 /// A relative path that leads nowhere else, whatever it is appended to.
 pub(super) fn check_name(name: &str) -> Result<(), &'static str> {
     if name == MANIFEST {
-        return Err("is the manifest's own");
+        return Err("is reserved for the manifest");
     }
     if name.len() > LONGEST_NAME {
         return Err("is longer than 200 bytes");
@@ -180,11 +181,11 @@ pub(super) fn check_word(word: &str) -> Result<(), &'static str> {
     if word.is_empty() {
         Err("is empty or has an empty part")
     } else if word == ".." || word == "." {
-        Err("leads out of its place")
+        Err("contains `.` or `..` as a path component")
     } else if !word.as_bytes()[0].is_ascii_alphanumeric() {
         Err("has a part that does not begin with a letter or digit")
     } else if !word.bytes().all(plain) {
-        Err("has other characters than letters, digits and . _ + - ~")
+        Err("contains characters other than letters, digits and . _ + - ~")
     } else {
         Ok(())
     }

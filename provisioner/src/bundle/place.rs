@@ -55,7 +55,7 @@ impl Place {
             });
         }
         if !metadata.is_file() {
-            return Err("is neither a folder nor a tar".to_owned());
+            return Err("is neither a directory nor a tar archive".to_owned());
         }
         Self::of_tar(File::open(path).map_err(unreadable)?)
     }
@@ -69,7 +69,9 @@ impl Place {
         }
         let contents = archive::contents(&file);
         match &contents.broken {
-            Some(reason) if contents.held.is_empty() => Err(format!("is no tar: {reason}")),
+            Some(reason) if contents.held.is_empty() => {
+                Err(format!("is not a tar archive: {reason}"))
+            }
             _ => Ok(Self {
                 root: Root::Tar(Arc::new(file)),
                 contents,
@@ -112,7 +114,7 @@ impl Place {
         match self.held(name) {
             None => {
                 let why = self.broken().map(|why| format!(": {why}"));
-                return Err(format!("holds no {name}{}", why.unwrap_or_default()));
+                return Err(format!("contains no {name}{}", why.unwrap_or_default()));
             }
             Some(Held::Odd(what)) => return Err(format!("{name} is {what}")),
             Some(Held::File { bytes, .. }) if *bytes > LONGEST_MANIFEST => {
@@ -145,7 +147,7 @@ impl Read for ItemReader {
         }
         let read = self.file.read_at(&mut buffer[..wanted], self.offset)?;
         if read == 0 {
-            let reason = "ends before its time";
+            let reason = "is truncated";
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, reason));
         }
         self.offset += read as u64;
@@ -174,7 +176,7 @@ fn walk(
     held: &mut BTreeMap<String, Held>,
 ) -> io::Result<()> {
     if depth > DEEPEST {
-        return Err(io::Error::other(format!("{prefix} is nested too deep")));
+        return Err(io::Error::other(format!("{prefix} is nested too deeply")));
     }
     for entry in fs::read_dir(folder)? {
         let entry = entry?;

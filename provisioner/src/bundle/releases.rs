@@ -14,6 +14,8 @@ use crate::sha256;
 const LONGEST_LICENCE: u64 = 256 * 1024;
 /// Deepest folder of a release that is looked into.
 const DEEPEST: usize = 16;
+/// Why most files of a release, such as its documentation, are left out.
+pub(super) const ORDINARY: &str = "is neither a binary nor an image";
 
 /// Something that is not in the bundle.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,8 +67,8 @@ impl Found {
                 self.items(&path, &format!("{place}/"), "", &release)?;
                 if licence.is_none() && self.sources.len() > before {
                     self.faults.push(format!(
-                        "{place} has no file LICENSE whose licence is known; write its SPDX identifier into one: \
-                         echo Apache-2.0 > {}",
+                        "{place} has no LICENSE file with a recognized licence; write its SPDX \
+                         identifier to one: echo Apache-2.0 > {}",
                         path.join("LICENSE").display()
                     ));
                 }
@@ -88,7 +90,7 @@ impl Found {
             } else if !is_licence(&name) {
                 self.leave_out(
                     format!("{place}{name}"),
-                    "is no folder of COMPONENT/VERSION",
+                    "is not a COMPONENT/VERSION directory",
                 );
             }
         }
@@ -104,7 +106,7 @@ impl Found {
         release: &Release<'_>,
     ) -> Result<(), CreateError> {
         if prefix.matches('/').count() > DEEPEST {
-            self.leave_out(format!("{place}{prefix}"), "is nested too deep");
+            self.leave_out(format!("{place}{prefix}"), "is nested too deeply");
             return Ok(());
         }
         for (file, path) in entries(folder)? {
@@ -191,11 +193,11 @@ impl Content {
             return Ok(Self::Other(format!("is compressed with {with}: unpack it")));
         }
         if start.get(257..262) != Some(b"ustar") {
-            return Ok(Self::Other("is neither a program nor an image".to_owned()));
+            return Ok(Self::Other(ORDINARY.to_owned()));
         }
         Ok(match image::reference(file) {
             Ok(Some(reference)) => Self::Image(reference),
-            Ok(None) => Self::Other("is a tar, but no image: unpack it".to_owned()),
+            Ok(None) => Self::Other("is a tar archive, but not an image: unpack it".to_owned()),
             Err(reason) => Self::Refused(reason),
         })
     }

@@ -222,7 +222,7 @@ fn a_tar_that_was_cut_off_names_what_it_lacks() {
     assert_eq!(found[0], "etcd is missing");
     assert_eq!(found[1], "images/pause.tar is missing");
     assert!(
-        found[2].ends_with("it ends in the middle of etcd"),
+        found[2].ends_with("it is truncated in the middle of etcd"),
         "{found:?}"
     );
 }
@@ -233,12 +233,12 @@ fn what_is_no_tar_is_not_quoted() {
     let text = folder.write("notes", "root:x:0:0:\n".repeat(100));
     let error = Bundle::open(&text).unwrap_err().to_string();
     assert!(
-        error.ends_with("notes: is no tar: a header is damaged"),
+        error.ends_with("notes: is not a tar archive: a header is corrupt"),
         "{error}"
     );
     let empty = folder.write("empty", "");
     let error = Bundle::open(&empty).unwrap_err().to_string();
-    assert!(error.contains("holds no bundle.json"), "{error}");
+    assert!(error.contains("contains no bundle.json"), "{error}");
 }
 
 #[test]
@@ -253,7 +253,7 @@ fn a_tar_cannot_make_us_read_more_headers_than_we_want() {
         .unwrap();
     let path = folder.write("long.tar", tar.into_inner().unwrap());
     let error = Bundle::open(&path).unwrap_err().to_string();
-    assert!(error.contains("too long names"), "{error}");
+    assert!(error.contains("names that are too long"), "{error}");
 }
 
 #[test]
@@ -303,7 +303,7 @@ fn a_tar_with_two_files_of_one_name_is_damaged() {
     );
     assert_eq!(
         problems(&folder.write("two.tar", tar_of(&files))),
-        ["etcd is there twice"]
+        ["etcd is in the archive twice"]
     );
 }
 
@@ -344,12 +344,12 @@ fn everything_wrong_with_a_manifest_is_told_at_once() {
     ];
     let error = manifest::read(manifest_of(&items.join(",")).as_bytes()).unwrap_err();
     for expected in [
-        r#"the name "../etcd" leads out of its place"#,
-        "etcd is there in two versions, 3.5.30 and 3.5.29",
+        r#"the name "../etcd" contains `.` or `..` as a path component"#,
+        "etcd has two versions, 3.5.30 and 3.5.29",
         r#""etcdctl": sha256 is not 64 hexadecimal digits"#,
-        r#""tc": the licence "the usual" is no SPDX expression"#,
-        r#""tc" is there twice"#,
-        r#""cni" cannot be an item and the folder of "cni/bridge""#,
+        r#""tc": the licence "the usual" is not an SPDX expression"#,
+        r#""tc" appears twice"#,
+        r#""cni" cannot be both an item and the directory of "cni/bridge""#,
     ] {
         assert!(error.contains(expected), "{expected}: {error}");
     }
@@ -391,7 +391,7 @@ fn what_is_no_manifest_is_refused_and_says_where() {
     fs::remove_file(folder.at("bundle/bundle.json")).unwrap();
     let error = Bundle::open(&folder.at("bundle")).unwrap_err().to_string();
     assert!(
-        error.contains("bundle: holds no bundle.json: `provisioner"),
+        error.contains("bundle: contains no bundle.json: `provisioner"),
         "{error}"
     );
 }

@@ -25,16 +25,16 @@ const MOST_ROUNDS: usize = 6;
 pub(super) struct ApplyArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Take over the lock of somebody who is still heard of
+    /// Take over the hosts' locks even if their holder is still active
     #[arg(long)]
     force_lock: bool,
     #[command(flatten)]
     departures: DepartureArgs,
-    /// Let another ingress controller take over although it answers otherwise than the one before
-    #[arg(long)]
+    /// Switch to another ingress controller even if its responses differ from the current one's
+    #[arg(long = "accept-response-changes", alias = "accept-answers")]
     accept_answers: bool,
     #[arg(skip)]
     anew: Anew,
@@ -93,8 +93,15 @@ pub(super) fn run(args: &ApplyArgs) -> Result<u8> {
     let display = Display::new(io::stderr().is_terminal())?;
     let place = state_home::journal(&wanted.spec.name);
     if let Some(left) = Journal::left_at(&place) {
-        let (state, host, what) = (&left.state, &left.host, &left.what);
-        display.line(&format!("The last run ended early. Its last step was: {host}: {what} ({state}). This one goes on."));
+        let (host, what) = (&left.host, &left.what);
+        let state = match left.state.as_str() {
+            "begins" => "started",
+            other => other,
+        };
+        display.line(&format!(
+            "The previous run did not finish. Its last step was: {host}: {what} ({state}). \
+             Resuming."
+        ));
     }
     let client = args.cluster.spec.client()?;
     let mut site =
@@ -172,7 +179,7 @@ fn converge(
         if assessment.is_blocked() {
             site.display.line(match journal {
                 None => "Nothing was changed.",
-                Some(_) => "The remaining steps were not taken.",
+                Some(_) => "The remaining steps were not run.",
             });
             return Ok(FAILED);
         }
@@ -208,7 +215,10 @@ fn converge(
         site.known = view.known.clone();
         site.add(&view.hosts_to_reset())
             .and_then(|()| site.lock("apply", args.force_lock))
-            .context("a host that leaves cannot be reset; `--abandon HOST` forgets it and leaves it as it is")?;
+            .context(
+                "cannot reset a removed host (if it is gone for good, use `--abandon HOST` to \
+                 remove it without a reset)",
+            )?;
         let journal = match &mut journal {
             Some(journal) => journal,
             None => journal.insert(Journal::begin(&state_home::journal(&wanted.spec.name))?),
@@ -218,12 +228,15 @@ fn converge(
             renew_before = None;
         }
     }
-    bail!("the hosts are still not as the file says: `provisioner plan` tells what is left")
+    bail!(
+        "the hosts still do not match the cluster file: run `provisioner plan` to see the \
+         remaining steps"
+    )
 }
 
 fn make_anew(anew: Anew, site: &Site<'_>, view: &mut View<'_>) -> Result<()> {
     if !matches!(anew, Anew::Nothing) && view.known.shared.is_empty() {
-        bail!("no master has the cluster's authorities and keys: `provisioner apply` comes first");
+        bail!("no master has the cluster's CAs and keys: run `provisioner apply` first");
     }
     let name = &site.spec.name;
     match anew {
@@ -241,9 +254,9 @@ fn make_anew(anew: Anew, site: &Site<'_>, view: &mut View<'_>) -> Result<()> {
 /// Whether somebody at the terminal agrees.
 pub(super) fn agreed(what: &str) -> Result<bool> {
     if !io::stdin().is_terminal() {
-        bail!("nobody is there to agree to this: give --yes");
+        bail!("cannot ask for confirmation, because standard input is not a terminal: use --yes");
     }
-    output::complain(&format!("{what} Do this? [y/N] "));
+    output::complain(&format!("{what} Continue? [y/N] "));
     io::stderr().flush()?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;

@@ -25,15 +25,15 @@ use crate::survey::{read_as, read_spec};
 const EXAMPLES: &str = "\
 Examples:
   provisioner backup key --output backup.key >backup.pub
-      Once: who has backup.key reads the backups, so keep it elsewhere. backup.pub only makes them.
+      Generate a key pair, once. backup.key decrypts the backups: store it separately.
   provisioner backup create --recipients backup.pub --output acme-7.backup
-      A snapshot of etcd, the keys that masters share, and cluster.yaml.
+      Back up etcd, the masters' CAs and keys, and cluster.yaml.
   provisioner backup create --recipients backup.pub | restic backup --stdin
-      The same to another program.
+      Pipe the backup to another command.
   provisioner backup verify acme-7.backup --identity backup.key
-      Restores it into an etcd of its own on this machine, and decrypts its secrets.
+      Restore it to a temporary etcd on this machine, and decrypt its secrets.
   provisioner restore acme-7.backup --identity backup.key
-      Puts it on all masters.";
+      Restore it on all masters.";
 
 /// `provisioner backup`.
 #[derive(Debug, Args)]
@@ -45,13 +45,13 @@ pub(super) struct BackupArgs {
 
 #[derive(Debug, Subcommand)]
 enum BackupCommand {
-    /// Take a backup, encrypted for whoever has a recipient's key
+    /// Create a backup, encrypted to the recipients' public keys
     Create(CreateArgs),
-    /// Restore a backup into an etcd of its own on this machine, and decrypt its secrets
+    /// Test a backup: restore it to a temporary etcd on this machine, and decrypt its secrets
     Verify(BackupFile),
-    /// Make a key that reads backups, and print its public half
+    /// Generate a private key for backups, and print its public key
     Key {
-        /// Where to write it
+        /// File for the private key
         #[arg(long, short, value_name = "FILE")]
         output: PathBuf,
     },
@@ -61,32 +61,37 @@ enum BackupCommand {
 struct CreateArgs {
     #[command(flatten)]
     cluster: super::SpecArgs,
-    /// Who may read it: a file with what `backup key` or `age-keygen -pq` prints, a line for each
+    /// File of public keys, one per line, from `backup key` or `age-keygen -pq`
     #[arg(long, short, value_name = "FILE")]
     recipients: PathBuf,
-    /// Where to write it; standard output when absent
+    /// Output file; default: standard output
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// A folder for it, in which the last seven are kept
-    #[arg(long, value_name = "DIR", conflicts_with = "output")]
+    /// Write the backup to this directory, and keep only the newest seven there
+    #[arg(
+        long = "directory",
+        alias = "folder",
+        value_name = "DIR",
+        conflicts_with = "output"
+    )]
     folder: Option<PathBuf>,
-    /// On the master of this name: takes it there, if that one leads etcd, and else does nothing
+    /// Run locally on this master; does nothing unless it is the etcd leader
     #[arg(long, value_name = "HOST", hide = true)]
     here: Option<String>,
-    /// There: hands it to the program that `backup.command` names
+    /// With --here: pipe the backup to `backup.command`
     #[arg(long, requires = "here", conflicts_with_all = ["output", "folder"], hide = true)]
     to_command: bool,
-    /// Not of how everything is, but of how it was before etcd's members or a version changed last
-    #[arg(long)]
+    /// Use the snapshot that `apply` saved before the last upgrade or etcd membership change, not the current state
+    #[arg(long = "pre-change", alias = "kept")]
     kept: bool,
 }
 
 /// A backup, how to read it, and the cluster that it is of.
 #[derive(Debug, Args)]
 pub(super) struct BackupFile {
-    /// The backup
+    /// Backup file
     pub(super) backup: PathBuf,
-    /// A file with a key that reads it
+    /// File with a private key that decrypts the backup
     #[arg(long, short, value_name = "FILE")]
     pub(super) identity: PathBuf,
     #[command(flatten)]
@@ -99,11 +104,14 @@ pub(super) fn run(args: &BackupArgs) -> Result<u8> {
         BackupCommand::Verify(args) => {
             let spec = read_spec(&args.cluster.spec.file)?;
             let bundle = args.cluster.bundle.clone().or(spec.bundle);
-            let bundle = bundle.context("etcd comes from a bundle: name one by --bundle")?;
+            let bundle =
+                bundle.context("verification needs the etcd from a bundle: use --bundle")?;
             let (manifest, secrets) =
                 trial::verify(&args.backup, &args.identity, &Bundle::open(&bundle)?)?;
             let (described, count) = (told(&manifest), secrets.readable);
-            output::print(&format!("whole: {described}; {count} secrets decrypt\n"))?;
+            output::print(&format!(
+                "verified: {described}; {count} secrets decrypted\n"
+            ))?;
             if secrets.unproven > 0 {
                 output::complain(&format!(
                     "warning: {} secrets use a provider other than secretbox: only the names of their keys were checked\n",
@@ -116,7 +124,11 @@ pub(super) fn run(args: &BackupArgs) -> Result<u8> {
             let key = pq::Identity::generate();
             let name = || output.display().to_string();
             if output.symlink_metadata().is_ok() {
-                bail!("{} is there already, and backups may need it", name());
+                bail!(
+                    "{} already exists, and existing backups may need that key: choose another \
+                     path",
+                    name()
+                );
             }
             let text = format!(
                 "# {}\n{}\n",
@@ -139,7 +151,9 @@ fn create(args: &CreateArgs) -> Result<u8> {
     let recipients = recipients(&args.recipients)?;
     let has_destination = args.output.is_some() || args.folder.is_some() || args.to_command;
     if !has_destination && io::stdout().is_terminal() {
-        bail!("a backup is nothing to look at: give --output FILE, or pipe it to a program");
+        bail!(
+            "refusing to write a backup to a terminal: use --output FILE, or pipe it to a command"
+        );
     }
     let display = Display::new(false)?;
     spec.workers.clear();
@@ -151,7 +165,9 @@ fn create(args: &CreateArgs) -> Result<u8> {
             client.is_here = true;
             let site = Site::connect(&spec, None, &display, client)?;
             if !etcd::is_led_by(&site, host)? {
-                output::complain("another master leads etcd, and takes the backup\n");
+                output::complain(
+                    "skipped: another master is the etcd leader and takes the backup\n",
+                );
                 return Ok(OK);
             }
             site
@@ -189,17 +205,27 @@ fn recipients(file: &Path) -> Result<Vec<Box<dyn Recipient + Send>>> {
         }
         match line.parse::<pq::Recipient>() {
             Ok(recipient) => found.push(Box::new(recipient)),
+            Err(_) if is_classic(line) => bail!(
+                "{name}:{}: classic (X25519) age recipients are not supported: create a post-quantum key with \
+                 `provisioner backup key` or `age-keygen -pq`",
+                number + 1
+            ),
             // It may be the key, which nobody is to read in a log.
             Err(_) => bail!(
-                "{name}:{}: is no recipient: `provisioner backup key` prints one",
+                "{name}:{}: not an age recipient: `provisioner backup key` prints one",
                 number + 1
             ),
         }
     }
     if found.is_empty() {
-        bail!("{name} names nobody who could read the backup");
+        bail!("{name} contains no recipients: `provisioner backup key` prints one");
     }
     Ok(found)
+}
+
+/// Whether it has the form of what `age-keygen` prints without `-pq`.
+fn is_classic(recipient: &str) -> bool {
+    recipient.starts_with("age1") && recipient.len() == 62
 }
 
 fn told(manifest: &Manifest) -> String {
@@ -212,4 +238,22 @@ fn told(manifest: &Manifest) -> String {
         ..
     } = manifest;
     format!("{cluster} as of {taken}: {keys} keys at revision {revision}, {bytes} bytes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_classic_age_recipient_is_rejected_with_the_cause() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let error = |line: &str| {
+            std::fs::write(file.path(), format!("# mine\n{line}\n")).unwrap();
+            recipients(file.path()).map(drop).unwrap_err().to_string()
+        };
+        let classic = error("age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p");
+        assert!(classic.contains(":2: classic (X25519) age"), "{classic}");
+        let other = error("age1pq1truncated");
+        assert!(other.contains(":2: not an age recipient"), "{other}");
+    }
 }

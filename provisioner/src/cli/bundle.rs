@@ -17,26 +17,25 @@ use crate::stack::official::{self, Kubernetes, Place, Release};
 const NAMED: usize = 10;
 
 const CREATE: &str = "\
-Packs all that a cluster is made of into one bundle. Its hosts download nothing.
+Packs every binary and image of a cluster into one bundle, so that its hosts download none of them.
 
-With --kubernetes it takes official releases from their makers, and checks each file against its published SHA-256. \
-Images are resolved by tag the first time. Downloads are retried and resumed, and stay in --downloads for the next run. \
-HTTPS_PROXY, NO_PROXY and \
-SSL_CERT_FILE are honoured.
+With --kubernetes, it downloads the upstream releases and checks each file against its published SHA-256. Images are \
+resolved by tag on the first download. Downloads are retried and resumed, and are cached in --downloads for the next run. \
+HTTPS_PROXY, NO_PROXY and SSL_CERT_FILE are honoured.
 
-Or it takes releases of your own. Put every one into a folder COMPONENT/VERSION and unpack it there, so that programs lie \
-where the bundle is to have them; programs and images are found by their content, the rest stays out. A file LICENSE in \
-COMPONENT/VERSION or in COMPONENT says the licence: the release's own, or one with the SPDX identifier. The same releases \
-always give the same bytes.";
+With a directory, it packs your own releases. Unpack each one into COMPONENT/VERSION, with its binaries at the paths that \
+they should have in the bundle. Binaries and images are detected by content; other files, including compressed ones, are \
+skipped. A LICENSE file in COMPONENT/VERSION or in COMPONENT gives the licence: either the release's own file, or one that \
+contains the SPDX identifier. The same releases always produce the same bytes.";
 
 const CREATE_EXAMPLES: &str = "\
 Examples:
-  provisioner bundle create --kubernetes 1.37 --output bundle.tar
-      The newest patch of 1.37, and what goes with it.
-  provisioner bundle create --kubernetes 1.37.2 --from /media/releases --output bundle.tar
-      The same without the internet: /media/releases was another machine's --downloads.
+  provisioner bundle create --kubernetes 1.34.3 --output bundle.tar
+      Download Kubernetes 1.34.3 and the matching components.
+  provisioner bundle create --kubernetes 1.34.3 --from /media/releases --output bundle.tar
+      The same, air-gapped: /media/releases is a copy of another machine's --downloads.
 
-Releases of your own:
+Your own releases:
   mkdir -p releases/etcd/3.5.30 releases/cni/1.7.1/cni releases/pause/3.10/images
   tar xf etcd-v3.5.30-linux-amd64.tar.gz -C releases/etcd/3.5.30 --strip-components=1
   tar xf cni-plugins-linux-amd64-v1.7.1.tgz -C releases/cni/1.7.1/cni
@@ -44,7 +43,7 @@ Releases of your own:
   for it in etcd cni pause; do echo Apache-2.0 > releases/$it/LICENSE; done
   provisioner bundle create releases --output bundle.tar
 
-The bundle then holds etcd, etcdctl, etcdutl, cni/bridge and the other plugins, images/pause.tar.";
+That bundle contains etcd, etcdctl, etcdutl, cni/bridge and the other plugins, and images/pause.tar.";
 
 /// `provisioner bundle`.
 #[derive(Debug, Args)]
@@ -55,68 +54,68 @@ pub(super) struct BundleArgs {
 
 #[derive(Debug, Subcommand)]
 enum BundleCommand {
-    /// Pack releases into one bundle: official ones, or your own
+    /// Create a bundle from upstream releases or from your own
     #[command(long_about = CREATE, after_long_help = CREATE_EXAMPLES)]
     Create(CreateArgs),
-    /// Show which official releases go with a Kubernetes, and where they come from
+    /// List the upstream releases for a Kubernetes version, and their sources
     ///
     /// TESTED is the newest version that has run in a cluster; `-` means that only a test double has.
     List(ListArgs),
-    /// Show what a bundle holds, and hold every item against its checksum
+    /// List a bundle's contents, and check every item against its checksum
     ///
-    /// Ends with 1 if anything is damaged, missing or not in the manifest.
+    /// Exits with 1 if an item is corrupt, missing or not in the manifest.
     Verify(VerifyArgs),
 }
 
 #[derive(Debug, Args)]
 struct CreateArgs {
-    /// Releases of your own, as COMPONENT/VERSION/items
+    /// Directory of your own releases, unpacked into COMPONENT/VERSION
     #[arg(
-        value_name = "FOLDER",
+        value_name = "DIR",
         required_unless_present = "kubernetes",
         conflicts_with = "kubernetes"
     )]
     releases: Option<PathBuf>,
-    /// Official releases for this Kubernetes: 1.37.2, or 1.37 for its newest patch
+    /// Download the upstream releases for this Kubernetes version: 1.34.3, or 1.34 for its newest patch
     #[arg(long, value_name = "VERSION")]
     kubernetes: Option<Kubernetes>,
-    /// Another version of a component than `bundle list` shows: etcd=3.6.18; can be repeated
+    /// Override the version that `bundle list` shows for a component, such as etcd=3.6.18. May be repeated
     #[arg(long = "with", value_name = "COMPONENT=VERSION", requires = "kubernetes", value_parser = pair)]
     versions: Vec<(String, String)>,
-    /// Take everything from this folder, and nothing from the internet
-    #[arg(long, value_name = "FOLDER", requires = "kubernetes")]
+    /// Read all releases from this directory, without network access
+    #[arg(long, value_name = "DIR", requires = "kubernetes")]
     from: Option<PathBuf>,
-    /// Ask a mirror instead of a host: registry.k8s.io=https://mirror.example.org/k8s; can be repeated
+    /// Use a mirror for a host, such as registry.k8s.io=https://mirror.example.org/k8s. May be repeated
     #[arg(long = "mirror", value_name = "HOST=URL", requires = "kubernetes", conflicts_with = "from", value_parser = mirror)]
     mirrors: Vec<(String, Url)>,
-    /// Where downloads are kept; default: gatehouse/releases in your cache (XDG_CACHE_HOME)
+    /// Download cache; default: gatehouse/releases in $XDG_CACHE_HOME or ~/.cache
     #[arg(
         long,
-        value_name = "FOLDER",
+        value_name = "DIR",
         requires = "kubernetes",
         conflicts_with = "from"
     )]
     downloads: Option<PathBuf>,
-    /// The bundle: a tar if it ends in .tar, else a new folder
-    #[arg(long, short, value_name = "FILE|FOLDER")]
+    /// Output path: a tar archive if it ends in .tar, otherwise a new directory
+    #[arg(long, short, value_name = "FILE|DIR")]
     output: PathBuf,
 }
 
 #[derive(Debug, Args)]
 struct ListArgs {
-    /// The Kubernetes: 1.37.2, or 1.37 with an x for its newest patch, which `bundle create` looks up
-    #[arg(value_name = "VERSION", default_value = "1.37")]
+    /// Kubernetes version: 1.34.3, or 1.34, whose patch is shown as x; `bundle create` looks up the newest one
+    #[arg(value_name = "VERSION", default_value = "1.34.3")]
     kubernetes: Kubernetes,
-    /// Write JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 struct VerifyArgs {
-    /// The bundle, a folder or a tar
+    /// The bundle: a directory or a tar archive
     bundle: PathBuf,
-    /// Write JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -135,7 +134,7 @@ fn create(args: &CreateArgs) -> anyhow::Result<u8> {
         (Some(releases), _) => bundle::create(releases, &args.output)?,
         (None, kubernetes) => {
             let order = Order {
-                kubernetes: kubernetes.context("name a folder of releases, or --kubernetes")?,
+                kubernetes: kubernetes.context("specify a releases directory or --kubernetes")?,
                 versions: args.versions.iter().cloned().collect(),
             };
             bundle::fetch(&order, &downloads(args)?, &args.output)?
@@ -158,7 +157,8 @@ fn downloads(args: &CreateArgs) -> anyhow::Result<Downloads> {
             .map(|it| it.join("gatehouse/releases"))
     };
     let folder = args.downloads.clone().or_else(cache);
-    let folder = folder.context("there is no home folder: say where to keep --downloads")?;
+    let folder = folder
+        .context("cannot find the home directory: use --downloads to set the download cache")?;
     Downloads::online(folder, args.mirrors.iter().cloned().collect())
 }
 
@@ -167,7 +167,7 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
         Some((name, value)) if !name.is_empty() && !value.is_empty() => {
             Ok((name.to_owned(), value.to_owned()))
         }
-        _ => Err("write it as NAME=VALUE"),
+        _ => Err("expected NAME=VALUE"),
     }
 }
 
@@ -177,7 +177,7 @@ fn mirror(text: &str) -> Result<(String, Url), String> {
     if matches!(url.scheme(), "https" | "http") {
         Ok((host, url))
     } else {
-        Err("the mirror's address begins with https:// or http://".to_owned())
+        Err("the mirror's URL must start with https:// or http://".to_owned())
     }
 }
 
@@ -228,17 +228,17 @@ fn verify(args: &VerifyArgs) -> anyhow::Result<u8> {
 fn left_out(left_out: &[LeftOut]) -> String {
     let mut text = String::new();
     for LeftOut { path, reason } in left_out.iter().take(NAMED) {
-        text += &format!("left out: {path} {reason}\n");
+        text += &format!("skipped: {path} {reason}\n");
     }
     match left_out.len().saturating_sub(NAMED) {
         0 => text,
-        more => text + &format!("left out: {more} more\n"),
+        more => text + &format!("skipped: {more} more\n"),
     }
 }
 
 fn told(problems: &[Problem], items: usize) -> String {
     if problems.is_empty() {
-        return format!("{items} items, each as the manifest says\n");
+        return format!("{items} items verified against the manifest\n");
     }
     problems.iter().map(|it| format!("{it}\n")).collect()
 }

@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use daemon::files::Replacement;
 use daemon::timestamp::rfc3339;
 use daemon::{output, table};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::apply::{self, Anew, ApplyArgs, agreed};
 use super::{ClusterArgs, FAILED, OK};
@@ -27,16 +27,28 @@ const DAY: i64 = 24 * 60 * 60;
 /// Authorities are replaced by somebody who has to plan it.
 const AUTHORITY_SOON: i64 = 180 * DAY;
 
+/// Name and help text of the expiry metric, and of its name in earlier releases.
+const METRICS: [(&str, &str); 2] = [
+    (
+        "gatehouse_certificate_expiry_timestamp_seconds",
+        "Expiry of a cluster's certificate as a Unix timestamp; 0 if it is missing or unusable.",
+    ),
+    (
+        "gatehouse_certificate_end_timestamp_seconds",
+        "Deprecated: use gatehouse_certificate_expiry_timestamp_seconds.",
+    ),
+];
+
 const EXAMPLES: &str = "\
 Examples:
   provisioner certs status --metrics /var/lib/prometheus/node-exporter/acme-7.prom
-      For an alarm; the exit code is 1 if something has to be done.
+      Export expiry times for alerts. Exits with 1 if a certificate needs attention.
   provisioner certs renew
-      Also when every certificate has ended and nothing answers any more.
+      Renew all certificates. Works even after they have expired and the cluster is down.
   provisioner certs rotate-ca
-      Everything trusts new authorities beside the old ones. Then restart the pods that talk to the API, and
+      Step 1: trust new CAs as well as the old ones. Then restart the pods that use the API.
   provisioner certs rotate-ca --finish
-      has the new ones sign, and forgets the old ones.";
+      Step 2: sign with the new CAs, and remove the old ones.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -47,19 +59,19 @@ pub(super) struct CertsArgs {
 
 #[derive(Debug, Subcommand)]
 enum CertsCommand {
-    /// Tell when certificates end, and what is wrong with them
+    /// Show when each certificate expires, and any problem with it
     Status(StatusArgs),
-    /// Make every certificate anew, with a key of its own
+    /// Renew every certificate, each with a new key
     Renew(ChangeArgs),
-    /// Replace the authorities, in two steps between which pods begin anew
+    /// Rotate the CAs in two steps; restart pods between them
     RotateCa {
-        /// The second step: the new ones sign, and the old ones are forgotten
+        /// Run the second step: sign with the new CAs, and remove the old ones
         #[arg(long)]
         finish: bool,
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Replace the key that encrypts secrets in etcd, and encrypt them anew
+    /// Rotate the key that encrypts secrets in etcd, and re-encrypt them
     RotateEncryption(ChangeArgs),
 }
 
@@ -70,7 +82,7 @@ struct StatusArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Write when each ends into this file, for the textfile collector of Prometheus' node exporter
+    /// Write the expiry times to this file, for the textfile collector of the Prometheus node exporter
     #[arg(long, value_name = "FILE")]
     metrics: Option<PathBuf>,
 }
@@ -79,7 +91,7 @@ struct StatusArgs {
 struct ChangeArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -92,6 +104,7 @@ struct Held {
     common_name: Option<String>,
     names: Vec<String>,
     /// Seconds since 1970; absent where there is none that could be used.
+    #[serde(flatten, serialize_with = "expiry_keys")]
     ends: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
@@ -101,15 +114,15 @@ pub(super) fn run(args: &CertsArgs) -> Result<u8> {
     match &args.command {
         CertsCommand::Status(args) => status(args),
         CertsCommand::Renew(change) => {
-            let question = "Every component restarts, master by master.";
+            let question = "Every component restarts, one master at a time.";
             change.steps(question, &[Anew::Certificates])
         }
         CertsCommand::RotateCa {
             finish: false,
             change,
         } => {
-            let question =
-                "Every component restarts, master by master, to trust new authorities, too.";
+            let question = "Every component restarts, one master at a time, to trust the new CAs as well as \
+                 the old ones.";
             let end = change.steps(question, &[Anew::Authorities(Step::Trust)])?;
             if end == OK {
                 change.on_masters(|site, view| {
@@ -117,8 +130,8 @@ pub(super) fn run(args: &CertsArgs) -> Result<u8> {
                     addons::restart(site, &render::manifests(view.spec, view.stack, view.images))
                 })?;
                 output::complain(
-                    "The new authorities are trusted, and sign nothing yet. Restart the pods that talk to the API, then:\n  \
-                     provisioner certs rotate-ca --finish\n",
+                    "The new CAs are trusted, but sign nothing yet. Restart the pods that use \
+                     the Kubernetes API, then run:\n  provisioner certs rotate-ca --finish\n",
                 );
             }
             Ok(end)
@@ -128,10 +141,11 @@ pub(super) fn run(args: &CertsArgs) -> Result<u8> {
             change,
         } => {
             if !change.is_replacing()? {
-                bail!("no new authority is trusted yet: `provisioner certs rotate-ca` comes first");
+                bail!("no CA rotation is in progress: run `provisioner certs rotate-ca` first");
             }
             let steps = [Step::Use, Step::Forget].map(Anew::Authorities);
-            let question = "Pods that began before the new authorities were trusted will not reach the API any more.";
+            let question = "Pods that started before the new CAs were trusted will lose access to the \
+                 Kubernetes API.";
             let end = change.steps(question, &steps)?;
             if end == OK {
                 change.on_masters(|site, view| {
@@ -142,7 +156,7 @@ pub(super) fn run(args: &CertsArgs) -> Result<u8> {
             Ok(end)
         }
         CertsCommand::RotateEncryption(change) => {
-            let question = "API servers restart three times, master by master.";
+            let question = "The API servers restart three times, one master at a time.";
             let steps = [Step::Trust, Step::Use].map(Anew::Encryption);
             let end = change.steps(question, &steps)?;
             if end != OK {
@@ -251,10 +265,10 @@ fn certificates(view: &View<'_>) -> Vec<Held> {
 fn of_authority(host: &str, authority: Authority, ends: &[i64], now: i64) -> Held {
     let first = ends.first().copied();
     let problem = match first {
-        _ if ends.len() > 1 => Some("is being replaced: `provisioner certs rotate-ca --finish`"),
-        Some(end) if end <= now => Some("has ended"),
+        _ if ends.len() > 1 => Some("is being rotated: run `provisioner certs rotate-ca --finish`"),
+        Some(end) if end <= now => Some("has expired"),
         Some(end) if end - now <= AUTHORITY_SOON => {
-            Some("ends soon: `provisioner certs rotate-ca` replaces it")
+            Some("expires soon: run `provisioner certs rotate-ca`")
         }
         _ => None,
     };
@@ -282,31 +296,55 @@ fn shown(held: &[Held]) -> String {
             it.problem.clone().unwrap_or_else(|| "ok".to_owned()),
         ]
     });
-    table::table(["HOST", "CERTIFICATE", "ENDS", "STATE"], rows)
+    table::table(["HOST", "CERTIFICATE", "EXPIRES", "STATE"], rows)
 }
 
 /// Names of hosts and clusters hold nothing that would have to be escaped.
 fn metrics(cluster: &str, held: &[Held]) -> String {
-    const NAME: &str = "gatehouse_certificate_end_timestamp_seconds";
-    let mut text = format!(
-        "# HELP {NAME} When a certificate of a cluster ends, in seconds since 1970; 0 if it is of no use.\n# TYPE {NAME} gauge\n"
-    );
-    for Held {
-        host, path, ends, ..
-    } in held
-    {
-        let ends = ends.unwrap_or_default();
+    let mut text = String::new();
+    for (name, help) in METRICS {
         // Writing to a String cannot fail.
-        let _ = writeln!(
-            text,
-            "{NAME}{{cluster=\"{cluster}\",host=\"{host}\",path=\"{path}\"}} {ends}"
-        );
+        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} gauge");
+        for certificate in held {
+            let (host, path) = (&certificate.host, &certificate.path);
+            let expires = certificate.ends.unwrap_or_default();
+            let _ = writeln!(
+                text,
+                "{name}{{cluster=\"{cluster}\",host=\"{host}\",path=\"{path}\"}} {expires}"
+            );
+        }
     }
     text
+}
+
+/// `ends` is the key of earlier releases.
+fn expiry_keys<S: Serializer>(seconds: &Option<i64>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map([("expires", seconds), ("ends", seconds)])
 }
 
 fn write(file: &Path, text: &str) -> Result<()> {
     let mut new = Replacement::begin(file, 0o644)?;
     new.write_all(text.as_bytes())?;
     Ok(new.finish()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_expiry_is_reported_under_its_standard_and_its_old_name() {
+        let held = [of_authority("m1", Authority::Cluster, &[1234], 0)];
+        let json = serde_json::to_value(&held[0]).unwrap();
+        assert_eq!(json["expires"], 1234);
+        assert_eq!(json["ends"], 1234);
+        let (text, path) = (metrics("acme", &held), &held[0].path);
+        for word in ["expiry", "end"] {
+            let name = format!("gatehouse_certificate_{word}_timestamp_seconds");
+            let lines = format!(
+                "# TYPE {name} gauge\n{name}{{cluster=\"acme\",host=\"m1\",path=\"{path}\"}} 1234\n"
+            );
+            assert!(text.contains(&lines), "{text}");
+        }
+    }
 }

@@ -32,9 +32,9 @@ const LONGEST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const EXAMPLES: &str = "\
 Examples:
   provisioner credentials create jane --expires 30d --output jane.kubeconfig
-      Jane may look at everything but secrets for 30 days.
+      Read-only access to everything except secrets, for 30 days.
   provisioner credentials create ci --expires 90d --role edit --namespace shop --output ci.kubeconfig
-      A pipeline may change what is in one namespace.
+      Write access to one namespace, for a CI pipeline.
   provisioner credentials revoke jane";
 
 /// `provisioner credentials`.
@@ -47,13 +47,13 @@ pub(super) struct CredentialsArgs {
 
 #[derive(Debug, Subcommand)]
 enum CredentialsCommand {
-    /// Make a kubeconfig for somebody, which ends by itself
+    /// Create a credential that expires, and write its kubeconfig
     Create(CreateArgs),
-    /// Show who has access, as what, and until when
+    /// List credentials with their role, namespace and expiry
     List,
-    /// End somebody's access; API servers forget a token within 10 s
+    /// Revoke a credential; API servers reject its token within 10 s
     Revoke {
-        /// As `list` shows it
+        /// Name of the credential, as `list` shows it
         #[arg(value_parser = name)]
         name: String,
     },
@@ -61,16 +61,16 @@ enum CredentialsCommand {
 
 #[derive(Debug, Args)]
 struct CreateArgs {
-    /// Whom it is for: small letters, digits and dashes
+    /// Name of the credential: lower-case letters, digits and dashes
     #[arg(value_parser = name)]
     name: String,
-    /// How long it is to work: 10m to 365d
+    /// Lifetime of the credential: 10m to 365d
     #[arg(long, value_name = "DURATION", value_parser = expiry)]
     expires: Duration,
-    /// What it allows
+    /// RBAC role to grant
     #[arg(long, value_enum, default_value_t)]
     role: Role,
-    /// In this namespace only; in all when absent
+    /// Limit the role to this namespace; default: all namespaces
     #[arg(long, short, value_parser = label)]
     namespace: Option<String>,
     #[command(flatten)]
@@ -80,12 +80,12 @@ struct CreateArgs {
 /// What somebody may do: ClusterRoles that every cluster has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(super) enum Role {
-    /// Look at everything but secrets
+    /// Read everything except secrets
     #[default]
     View,
-    /// Change what runs, and read secrets; in all namespaces this is nearly as much as cluster-admin
+    /// Change workloads and read secrets; across all namespaces this is close to cluster-admin
     Edit,
-    /// Everything
+    /// Full access
     ClusterAdmin,
 }
 
@@ -135,7 +135,7 @@ pub(super) fn run(
                     cluster.name
                 );
             }
-            output::complain(&format!("{name} has no access any more\n"));
+            output::complain(&format!("revoked the credential {name}\n"));
             Ok(0)
         }
     }
@@ -158,7 +158,8 @@ pub(super) fn hand_out(
         |namespace| format!("namespace {namespace}"),
     );
     output::complain(&format!(
-        "{} is {} in {place} of {} until {}\nTo end it before: provisioner credentials revoke {0}\n",
+        "{} has the role {} in {place} of {} until {}\nTo revoke it earlier: provisioner \
+         credentials revoke {0}\n",
         access.name,
         access.role.name(),
         cluster.name,
@@ -176,7 +177,7 @@ fn table(credentials: &[Held], now: &str) -> String {
         let ended = if held.expires.as_str() > now {
             ""
         } else {
-            " (ended)"
+            " (expired)"
         };
         [
             held.name.clone(),
@@ -192,7 +193,7 @@ fn table(credentials: &[Held], now: &str) -> String {
 /// A name for an administrator's own, short-lived access; another one every time, since each has one token.
 pub(super) fn own_name() -> anyhow::Result<String> {
     let mut random = [0_u8; 4];
-    aws_lc_rs::rand::fill(&mut random).context("the system gives no random numbers")?;
+    aws_lc_rs::rand::fill(&mut random).context("cannot generate random numbers")?;
     let user = std::env::var("USER")
         .unwrap_or_default()
         .to_ascii_lowercase();
@@ -210,13 +211,13 @@ pub(super) fn expiry(text: &str) -> Result<Duration, String> {
     if (SHORTEST..=LONGEST).contains(&expires) {
         Ok(expires)
     } else {
-        Err("it has to be between 10m and 365d".to_owned())
+        Err("must be between 10m and 365d".to_owned())
     }
 }
 
 fn name(text: &str) -> Result<String, String> {
     match text {
-        "default" => Err("every namespace has an account of that name".to_owned()),
+        "default" => Err("reserved: every namespace has a ServiceAccount of that name".to_owned()),
         _ => label(text),
     }
 }

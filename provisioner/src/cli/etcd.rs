@@ -24,7 +24,7 @@ enum EtcdCommand {
     Defragment {
         #[command(flatten)]
         cluster: ClusterArgs,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
     },
@@ -40,7 +40,8 @@ pub(super) fn run(args: &EtcdArgs) -> Result<u8> {
     site.lock("etcd defragment", false)?;
     let found = wanted.look(&site)?;
     let defragmentation = Defragmentation::plan(&wanted.view(&found))?;
-    if !yes && !agreed("Each member of etcd pauses in turn, with the API server on its host.")? {
+    if !yes && !agreed("Each etcd member pauses in turn, and so does the API server on its host.")?
+    {
         return Ok(FAILED);
     }
     defragmentation.run(&site, |line| display.line(line))?;

@@ -24,7 +24,7 @@ const LONGEST_CA: u64 = 1024 * 1024;
 /// `provisioner kubeconfig`.
 #[derive(Debug, Args)]
 pub(super) struct KubeconfigArgs {
-    /// How long it is to work: 10m to 365d
+    /// Lifetime of the credential: 10m to 365d
     #[arg(long, value_name = "DURATION", default_value = "12h", value_parser = credentials::expiry)]
     expires: Duration,
     #[command(flatten)]
@@ -34,16 +34,16 @@ pub(super) struct KubeconfigArgs {
 /// Where a kubeconfig goes, and whom it trusts.
 #[derive(Debug, Args)]
 pub(super) struct FileArgs {
-    /// Write it into this file, for its owner alone; to standard output when absent
+    /// Write the kubeconfig to this file, with mode 0600; default: standard output
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Replace the file if it is there already
+    /// Overwrite the file if it exists
     #[arg(long, requires = "output")]
     force: bool,
     /// Add it to your kubeconfig (--output, $KUBECONFIG or ~/.kube/config) and make it the current context
     #[arg(long, conflicts_with = "force")]
     merge: bool,
-    /// PEM file of the authorities that sign the router's certificate; the system's when absent
+    /// PEM file of the CAs that sign the router's certificate; default: the system's CAs
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
 }
@@ -83,7 +83,10 @@ impl FileArgs {
         }
         let begin = |place: &PathBuf| {
             if !self.force && place.symlink_metadata().is_ok() {
-                bail!("{} is there already: --force replaces it", place.display());
+                bail!(
+                    "{} already exists: use --force to overwrite it",
+                    place.display()
+                );
             }
             Replacement::begin(place, 0o600).with_context(|| place.display().to_string())
         };
@@ -124,7 +127,10 @@ fn authorities(file: &Path) -> anyhow::Result<String> {
     let text = files::read_bounded(file, LONGEST_CA)?;
     // Whoever gets the kubeconfig would get the key as well.
     if String::from_utf8_lossy(&text).contains("PRIVATE KEY-----") {
-        bail!("{} holds a private key: give the certificate alone", name());
+        bail!(
+            "{} contains a private key: pass a file with only the certificate",
+            name()
+        );
     }
     Ok(pem::authorities(&text).with_context(name)?.to_pem())
 }

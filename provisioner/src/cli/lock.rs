@@ -20,13 +20,13 @@ pub(super) struct LockArgs {
 
 #[derive(Debug, Subcommand)]
 enum LockCommand {
-    /// Show who holds the lock of which host, since when, and when they were heard of last
+    /// Show each lock's holder, age and last heartbeat
     ///
-    /// Ends with 1 if somebody does.
+    /// Exits with 1 if a host is locked.
     Show(SpecArgs),
-    /// Take the locks away from whoever holds them
+    /// Release the locks by force
     ///
-    /// For somebody who is still heard of and must not go on. Nobody has to do this for one who has gone: their locks can be
+    /// Use this to stop a holder that is still active. It is not needed for one that has died: its locks can be
     /// taken over after 30 s.
     Break(SpecArgs),
 }
@@ -46,12 +46,12 @@ pub(super) fn run(args: &LockArgs) -> Result<u8> {
         held = true;
         let state = if lock.expired { ", expired" } else { "" };
         output::print(&format!(
-            "{host:16} {}: {} for {} s, heard of {} s ago{state}\n",
+            "{host:16} {}: {} for {} s, last heartbeat {} s ago{state}\n",
             lock.holder, lock.command, lock.age_seconds, lock.silent_seconds
         ))?;
     }
     if !held {
-        output::print("Nobody changes these hosts.\n")?;
+        output::print("No host is locked.\n")?;
         return Ok(OK);
     }
     if matches!(args.command, LockCommand::Show(_)) {
@@ -59,6 +59,6 @@ pub(super) fn run(args: &LockArgs) -> Result<u8> {
     }
     // Given back when the connections end, which is now.
     site.lock("lock break", true)?;
-    output::print("The locks are free.\n")?;
+    output::print("The locks are released.\n")?;
     Ok(OK)
 }

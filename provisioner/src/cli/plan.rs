@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{CHANGES, ClusterArgs, FAILED, OK};
 use crate::execute::Site;
-use crate::plan::Plan;
+use crate::plan::{Plan, names};
 use crate::preflight::Problem;
 use crate::progress::Display;
 use crate::survey::{Assessment, Wanted};
@@ -30,7 +30,7 @@ pub(super) struct PlanArgs {
 /// What happens to hosts that were taken out of the file.
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct DepartureArgs {
-    /// A host that was taken out of the file and is unreachable: forget it without resetting it. May be repeated
+    /// Remove this host without resetting it, if it is no longer in the cluster file and is unreachable. May be repeated
     #[arg(long, value_name = "HOST")]
     pub(super) abandon: Vec<String>,
     /// An earlier cluster.yaml that has the hosts to remove. Needed if it was never applied from this machine
@@ -106,14 +106,14 @@ pub(super) fn told(problems: &[Problem]) -> String {
 /// A plan for people.
 pub(super) fn shown(plan: &Plan) -> String {
     if plan.is_empty() {
-        return "Nothing to do: every host is as the file says.\n".to_owned();
+        return "Nothing to do: every host matches the cluster file.\n".to_owned();
     }
     let mut text = String::new();
     let mut phase = "";
     for step in &plan.steps {
         if step.phase != phase {
             phase = step.phase;
-            let _ = writeln!(text, "{phase}");
+            let _ = writeln!(text, "{}", names::standard(phase));
         }
         let _ = writeln!(text, "  {:16} {}", line(&step.host), line(&step.what));
         for reason in &step.reasons {

@@ -15,11 +15,11 @@ use crate::survey::read_spec;
 
 #[derive(Debug, Args)]
 pub(super) struct ResetArgs {
-    /// The host's name in the file
+    /// Name of the host in the cluster file
     host: String,
     #[command(flatten)]
     cluster: SpecArgs,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -28,10 +28,10 @@ pub(super) struct ResetArgs {
 pub(super) struct DestroyArgs {
     #[command(flatten)]
     cluster: SpecArgs,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Leave hosts out that cannot be reached: what is on them stays there
+    /// Skip unreachable hosts; the cluster's files and data stay on them
     #[arg(long)]
     skip_unreachable: bool,
 }
@@ -43,13 +43,13 @@ pub(super) fn reset(args: &ResetArgs) -> Result<u8> {
     spec.workers.retain(|host| host.name == args.host);
     if spec.hosts().next().is_none() {
         bail!(
-            "{} names no host {}",
+            "{} has no host named {}",
             args.cluster.file.display(),
             args.host
         );
     }
     let question = format!(
-        "Everything of the cluster is removed from {}, its pods' data and its part of etcd included.",
+        "This removes the cluster from {}, including its pod data and its etcd data.",
         args.host
     );
     if !args.yes && !agreed(&question)? {
@@ -65,7 +65,7 @@ pub(super) fn reset(args: &ResetArgs) -> Result<u8> {
 pub(super) fn destroy(args: &DestroyArgs) -> Result<u8> {
     let spec = read_spec(&args.cluster.file)?;
     let question = format!(
-        "The cluster {} is destroyed on {} hosts, with everything that is in it.",
+        "This destroys the cluster {} and all its data on {} hosts.",
         spec.name,
         spec.hosts().count()
     );
@@ -78,7 +78,10 @@ pub(super) fn destroy(args: &DestroyArgs) -> Result<u8> {
         display.line(&format!("{host}: {reason}"));
     }
     if !unreachable.is_empty() && !args.skip_unreachable {
-        bail!("nothing was changed; --skip-unreachable leaves these hosts as they are");
+        bail!(
+            "some hosts are unreachable, so nothing was changed: use --skip-unreachable to \
+             destroy the cluster on the others"
+        );
     }
     site.lock("destroy", false)?;
     let hosts: Vec<String> = spec
@@ -89,7 +92,7 @@ pub(super) fn destroy(args: &DestroyArgs) -> Result<u8> {
     let code = clear(&site, &hosts)?;
     if let Some(edge) = &site.edge {
         registry::forget_everything(edge, &spec.name)?;
-        display.line("The registry has forgotten the cluster's names and tokens.");
+        display.line("Removed the cluster's names and tokens from the route registry.");
     }
     Ok(code)
 }
@@ -101,13 +104,10 @@ fn clear(site: &Site<'_>, hosts: &[String]) -> Result<u8> {
         match end {
             Ok(Answer::Removed(removed)) => {
                 let count = removed.len();
-                site.display.line(&format!(
-                    "  {host:16} is what it was: {count} things removed"
-                ));
+                site.display
+                    .line(&format!("  {host:16} reset: {count} items removed"));
             }
-            Ok(_) => site
-                .display
-                .line(&format!("  {host:16} had nothing of a cluster")),
+            Ok(_) => site.display.line(&format!("  {host:16} nothing to remove")),
             Err(error) => {
                 code = FAILED;
                 site.display.line(&format!("  {host:16} FAILED: {error:#}"));

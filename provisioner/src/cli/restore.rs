@@ -25,7 +25,7 @@ use crate::survey::{Found, Wanted};
 pub(super) struct RestoreArgs {
     #[command(flatten)]
     from: BackupFile,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
@@ -50,7 +50,8 @@ pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
     masters.workers.clear();
     let client = cluster.spec.client()?;
     let mut site = Site::connect(&masters, Some(&wanted.bundle), &display, client).context(
-        "a restore needs every master of the file; remove a dead one from it and name it with --abandon",
+        "a restore needs every master in the cluster file; remove a dead master from the file \
+         and pass it to --abandon",
     )?;
     site.lock("restore", false)?;
     let found = wanted.look(&site)?;
@@ -62,15 +63,14 @@ pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
         display.line("Nothing was changed.");
         return Ok(FAILED);
     }
-    site.add(&view.hosts_to_reset()).context(
-        "a host that is no longer in the file cannot be reached; --abandon HOST goes on without it",
-    )?;
+    site.add(&view.hosts_to_reset())
+        .context("a removed host is unreachable; use --abandon HOST to continue without it")?;
     if !args.skip_verify {
         trial::verify(file, identity, &wanted.bundle)
-            .context("the backup fails verification, and nothing was changed")?;
+            .context("the backup failed verification, and nothing was changed")?;
     }
     let question = format!(
-        "Everything that has changed in {} since {} is lost. Its API does not answer meanwhile.",
+        "All changes to {} since {} will be lost. Its API is unavailable during the restore.",
         wanted.spec.name, backup.manifest.taken
     );
     if !args.yes && !agreed(&question)? {
@@ -95,7 +95,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
         .context("the restore is incomplete: run it again")?;
     // With it goes the lock, which the next one takes.
     drop(site);
-    display.line("The masters have what the backup holds. Now everything is started:");
+    display.line("The backup is restored on the masters. Starting the cluster:");
     let apply = ApplyArgs::agreed(cluster.clone(), Anew::Nothing, args.yes);
     let end = apply::run(&apply.with(args.departures.clone()));
     // API servers of a newer release would rewrite the restored data.
@@ -104,7 +104,9 @@ pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
         if !rolls_back {
             start(args, &masters, &display);
         }
-        display.line("The backup is restored. Fix what is reported, then run `provisioner apply`.");
+        display.line(
+            "The backup is restored. Fix the reported problems, then run `provisioner apply`.",
+        );
     }
     end
 }

@@ -6,13 +6,13 @@ use std::fmt::Write as _;
 use anyhow::{Context as _, Result};
 use clap::Args;
 use daemon::output;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::{ClusterArgs, FAILED, OK};
 use crate::execute::Site;
 use crate::phases;
 use crate::phases::nodes::{self, Node};
-use crate::plan::{Seen, View};
+use crate::plan::{Seen, View, names};
 use crate::progress::Display;
 use crate::survey::Wanted;
 use crate::{health, render, untrusted};
@@ -31,6 +31,7 @@ pub(super) struct StatusArgs {
 
 #[derive(Debug, Serialize)]
 struct Status {
+    #[serde(flatten, serialize_with = "health_keys")]
     well: bool,
     etcd: health::etcd::Report,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -44,6 +45,11 @@ struct Status {
     ingress: Option<Checked>,
     #[serde(skip_serializing_if = "Option::is_none")]
     linkerd: Option<Mesh>,
+}
+
+/// `well` is the key of earlier releases.
+fn health_keys<S: Serializer>(healthy: &bool, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map([("healthy", healthy), ("well", healthy)])
 }
 
 #[derive(Debug, Serialize)]
@@ -129,7 +135,7 @@ pub(super) fn run(args: &StatusArgs) -> Result<u8> {
         .edge
         .as_ref()
         .filter(|_| view.spec.components.registrar);
-    let routes = edge.map(|edge| Checked::of(health::routes::problems(edge, view.spec)));
+    let routes = edge.map(|edge| Checked::of(health::routes::problems(&display, edge, view.spec)));
     let linkerd = view.spec.components.linkerd.then(|| mesh(&site, &view));
     let status = Status {
         well: hosts.iter().all(|host| host.problems.is_empty())
@@ -165,21 +171,24 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>, nodes: &BTreeMap<String, Node>) -> 
         let state = seen.facts.units.get(unit);
         let state = state.map_or("missing", |unit| unit.state.as_str());
         if state != "active" {
-            problems.push(format!("{} is {state}", component.name));
+            problems.push(format!("{} is {state}", names::standard(component.name)));
         }
         components.insert(component.name, state.to_owned());
     }
     if seen.role.is_worker() {
         match nodes.get(&seen.host.name) {
             Some(node) if node.vacated => {
-                problems.push("takes no pods until `provisioner apply` has gone on".to_owned());
+                problems.push(
+                    "the node is cordoned by an unfinished drain: run `provisioner apply`"
+                        .to_owned(),
+                );
             }
             Some(node) if node.ready => {}
-            Some(_) => problems.push("Kubernetes does not take the node for ready".to_owned()),
+            Some(_) => problems.push("the node is NotReady".to_owned()),
             None if !nodes::are_known(view) => {
-                problems.push("the state of its node is unknown: no API server answers".to_owned());
+                problems.push("the node's state is unknown: no API server responds".to_owned());
             }
-            None => problems.push("Kubernetes does not know the node".to_owned()),
+            None => problems.push("the node is not registered in Kubernetes".to_owned()),
         }
     }
     let ends = seen.facts.certificates.values().map(|it| it.not_after);
@@ -188,7 +197,7 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>, nodes: &BTreeMap<String, Node>) -> 
         && days < SOON_DAYS
     {
         problems.push(format!(
-            "a certificate ends in {days} days: `provisioner apply` makes it anew"
+            "a certificate expires in {days} days: run `provisioner apply` to renew it"
         ));
     }
     let machine = &seen.facts.machine;
@@ -207,7 +216,7 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>, nodes: &BTreeMap<String, Node>) -> 
 /// Runs a check on a master whose API server answers. A check that cannot run has not passed.
 fn check(view: &View<'_>, problems: impl FnOnce(&str) -> Result<Vec<String>>) -> Checked {
     let master = view.masters().find(|it| it.facts.answer("nodes").is_some());
-    let master = master.context("no API server answers");
+    let master = master.context("no API server responds");
     Checked::of(master.and_then(|it| problems(&it.host.name)))
 }
 
@@ -223,13 +232,13 @@ fn mesh(site: &Site<'_>, view: &View<'_>) -> Mesh {
             )
             .chain(check(view, |master| health::mesh::problems(site, master)).problems)
             .collect(),
-        None => vec!["no API server tells how it is".to_owned()],
+        None => vec!["state unknown: no API server responds".to_owned()],
     };
     let end = phases::mesh::issuer_end(view);
     let issuer_days = end.map(|end| (end - view.known.now) / 86_400);
     if issuer_days.is_some_and(|days| days < SOON_DAYS) {
         problems.push(
-            "its issuer's certificate ends soon: `provisioner apply` makes it anew".to_owned(),
+            "the issuer certificate expires soon: run `provisioner apply` to renew it".to_owned(),
         );
     }
     Mesh {
@@ -316,5 +325,37 @@ fn section(text: &mut String, name: &str, summary: &str, details: &[String]) {
 fn indented(text: &mut String, lines: &[String]) {
     for line in lines {
         let _ = writeln!(text, "{:16}   {}", "", untrusted::line(line));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_has_the_standard_and_the_old_keys() {
+        let status = Status {
+            well: true,
+            etcd: health::etcd::Report {
+                voters: 3,
+                answering: 2,
+                tolerates: 0,
+                alarms: None,
+                databases: Vec::new(),
+                problems: Vec::new(),
+            },
+            backups: None,
+            hosts: Vec::new(),
+            network: Checked::of(Ok(Vec::new())),
+            addons: Checked::of(Ok(Vec::new())),
+            routes: None,
+            ingress: None,
+            linkerd: None,
+        };
+        let json = serde_json::to_value(status).unwrap();
+        assert_eq!(json["healthy"], true);
+        assert_eq!(json["well"], true);
+        assert_eq!(json["etcd"]["responding"], 2);
+        assert_eq!(json["etcd"]["answering"], 2);
     }
 }

@@ -18,7 +18,7 @@ use crate::verify::{self, Check, Outcome, Router};
 pub(super) struct VerifyArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// The router to use; default: what the API's name resolves to, or else the routers in the cluster's file
+    /// Router to test through; default: the address that the API's name resolves to, or else the routers in the cluster file
     #[arg(long, value_name = "ADDRESS[:PORT]", value_parser = address)]
     router: Option<SocketAddr>,
     /// PEM file of the CA of the router's certificate, trusted in addition to the system's; default: `registry.ca`
@@ -60,5 +60,5 @@ fn row(check: &Check) -> [String; 3] {
 fn address(text: &str) -> Result<SocketAddr, &'static str> {
     let without_port = |_| text.parse::<IpAddr>().map(|it| SocketAddr::new(it, 443));
     let address = text.parse().or_else(without_port);
-    address.map_err(|_| "write an IP address, such as 10.0.0.11 or 10.0.0.11:8443")
+    address.map_err(|_| "expected an IP address, such as 10.0.0.11 or 10.0.0.11:8443")
 }

@@ -106,7 +106,7 @@ impl Journal {
             host: step.map_or_else(String::new, |step| step.host.clone()),
             what: step.map_or_else(String::new, |step| step.what.clone()),
         };
-        let mut line = serde_json::to_string(&entry).context("a journal's entry")?;
+        let mut line = serde_json::to_string(&entry).context("encode a journal entry")?;
         line.push('\n');
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         file.write_all(line.as_bytes())

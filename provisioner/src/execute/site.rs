@@ -166,7 +166,7 @@ impl<'a> Site<'a> {
     pub fn machine(&self, host: &str) -> Result<Machine> {
         match self.call(host, Request::Facts(Query::default()))? {
             Answer::Facts(facts) => Ok(facts.machine),
-            _ => bail!("{host} answered with something other than its facts"),
+            _ => bail!("{host} sent an unexpected response to a request for its facts"),
         }
     }
 
@@ -187,12 +187,12 @@ impl<'a> Site<'a> {
 
     fn connected(&self, name: &str) -> Result<&Connected> {
         let found = self.hosts.get(name);
-        found.with_context(|| format!("there is no host {name}"))
+        found.with_context(|| format!("unknown host {name}"))
     }
 
     fn remote(&self, name: &str) -> Result<Arc<Remote>> {
         let remote = held(&self.connected(name)?.remote).clone();
-        remote.with_context(|| format!("{name} is off"))
+        remote.with_context(|| format!("{name} is disconnected"))
     }
 
     /// Does something on hosts at the same time; results in their order.
@@ -209,7 +209,7 @@ impl<'a> Site<'a> {
         let answers = all(&asked, |(host, query)| {
             match self.call(host, Request::Facts((*query).clone()))? {
                 Answer::Facts(facts) => Ok(*facts),
-                _ => bail!("it answered with something other than its facts"),
+                _ => bail!("the host sent an unexpected response to a request for its facts"),
             }
         });
         let mut facts = BTreeMap::new();
@@ -257,7 +257,7 @@ impl<'a> Site<'a> {
             if began.elapsed() > API_PATIENCE {
                 return Err(error.context("no API server is ready"));
             }
-            self.say(master, &format!("waits for an API server: {error:#}"));
+            self.say(master, &format!("waiting for an API server: {error:#}"));
             thread::sleep(Duration::from_secs(1));
         }
     }
@@ -275,7 +275,7 @@ impl<'a> Site<'a> {
                 error,
             } = told
             {
-                self.say(host, &format!("waits for {what} for {seconds} s: {error}"));
+                self.say(host, &format!("waiting for {what} ({seconds} s): {error}"));
             }
         });
         answer.map_err(|Failure { error, log }| anyhow!(error + &untrusted::quoted(&log)))
@@ -316,8 +316,8 @@ impl<'a> Site<'a> {
         let said = untrusted::message(&said.collect::<Vec<_>>().join("\n"));
         match end.status {
             Some(0) => Ok(end.stdout),
-            Some(status) => bail!("{program} ended with {status}: {said}"),
-            None => bail!("{program} did not end in time: {said}"),
+            Some(status) => bail!("{program} exited with status {status}: {said}"),
+            None => bail!("{program} timed out: {said}"),
         }
     }
 
@@ -340,7 +340,7 @@ impl<'a> Site<'a> {
         };
         match self.call(host, Request::Run(command))? {
             Answer::Ended(end) => Ok(end),
-            _ => bail!("a command on {host} has no end"),
+            _ => bail!("{host} did not report the result of a command"),
         }
     }
 
@@ -421,7 +421,7 @@ impl<'a> Site<'a> {
         let wanted = items.iter().filter_map(|item| bundle.item(item));
         let hashes = wanted.map(|item| item.sha256.clone()).collect();
         let Answer::Lacks(lacking) = self.call(host, Request::Lacks(hashes))? else {
-            bail!("{host} does not say what its store lacks");
+            bail!("{host} did not report which items its store lacks");
         };
         let checked = Checked::at(state_home::checked());
         for (index, name) in items.iter().enumerate() {
@@ -494,11 +494,11 @@ impl<'a> Site<'a> {
                     _ => continue 'masters,
                 }
             }
-            return Keyring::read(&parts).map(Some).with_context(|| {
-                format!("the cluster's authorities and keys on {master} are damaged")
-            });
+            return Keyring::read(&parts)
+                .map(Some)
+                .with_context(|| format!("the cluster's CAs and keys on {master} are invalid"));
         }
-        bail!("the masters' authorities and keys cannot be read")
+        bail!("cannot read the CAs and keys from the masters")
     }
 }
 

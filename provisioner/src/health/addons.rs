@@ -8,7 +8,7 @@ use crate::render;
 #[must_use]
 pub fn problems(view: &View<'_>) -> Vec<String> {
     let Some(live) = view.items(drift::QUESTION) else {
-        return vec!["unknown: no API server lists their objects".to_owned()];
+        return vec!["unknown: no API server responds".to_owned()];
     };
     let mut problems = Vec::new();
     for manifest in render::manifests(view.spec, view.stack, view.images) {

@@ -93,7 +93,7 @@ fn judge(answers: &[(&str, Option<Ages>)], every: Duration) -> Report {
     let problem = match (age_seconds, scheduled) {
         (Some(age), _) if age <= limit => None,
         _ if !silent.is_empty() => Some(format!(
-            "the age of the last backup is unknown: no answer from {}",
+            "the age of the last backup is unknown: no response from {}",
             silent.join(", ")
         )),
         (Some(_), _) => Some(format!(

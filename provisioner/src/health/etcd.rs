@@ -1,11 +1,11 @@
 //! etcd's quorum, alarms and database sizes. Pure.
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
-use super::printable;
 use crate::phases::etcd::defragment::is_nearly_full;
 use crate::phases::etcd::{self, Alarm};
 use crate::plan::{Seen, View};
+use crate::untrusted;
 
 /// The state of etcd.
 #[derive(Debug, Serialize)]
@@ -13,6 +13,7 @@ pub struct Report {
     /// Members with a vote; 0 if no master gives the member list.
     pub voters: usize,
     /// How many of them answer.
+    #[serde(flatten, serialize_with = "responding_keys")]
     pub answering: usize,
     /// How many more may be lost.
     pub tolerates: usize,
@@ -22,6 +23,11 @@ pub struct Report {
     pub databases: Vec<Database>,
     /// Empty if it is healthy.
     pub problems: Vec<String>,
+}
+
+/// `answering` is the key of earlier releases.
+fn responding_keys<S: Serializer>(count: &usize, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map([("responding", count), ("answering", count)])
 }
 
 /// A member's database. `None`: unknown.
@@ -89,9 +95,9 @@ impl Report {
         let mut problems = Vec::new();
         problems.extend(etcd::conflict(view).map(|it| format!("{}: {}", it.host, it.what)));
         if voters == 0 {
-            problems.push("no master gives the member list: run `provisioner apply`".to_owned());
+            problems.push("no master returns the member list: run `provisioner apply`".to_owned());
         } else if answering < voters {
-            problems.push("not every member answers: run `provisioner apply`".to_owned());
+            problems.push("not every member responds: run `provisioner apply`".to_owned());
         }
         problems.extend(alarms.iter().map(Alarm::advice));
         problems.extend(databases.iter().filter_map(Database::problem));
@@ -99,7 +105,7 @@ impl Report {
             voters,
             answering,
             tolerates: answering.saturating_sub(voters / 2 + 1),
-            alarms: has_status.then(|| alarms.iter().map(|it| printable(&it.kind)).collect()),
+            alarms: has_status.then(|| alarms.iter().map(|it| untrusted::line(&it.kind)).collect()),
             databases,
             problems,
         }
@@ -111,7 +117,7 @@ impl Report {
         match (self.answering, self.voters, self.tolerates) {
             (_, 0, _) => "members unknown".to_owned(),
             (answering, voters, tolerates) => {
-                format!("{answering} of {voters} members answer; {tolerates} more may be lost")
+                format!("{answering} of {voters} members respond; failure tolerance: {tolerates}")
             }
         }
     }

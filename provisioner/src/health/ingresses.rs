@@ -7,11 +7,11 @@ use anyhow::{Context as _, Result};
 use daemon::timestamp::rfc3339;
 use serde_json::Value;
 
-use super::printable;
 use crate::execute::Site;
 use crate::phases::addons;
 use crate::plan::View;
 use crate::render::ingress::CLASS;
+use crate::untrusted;
 
 /// How long a controller may take to give an accepted Ingress its address.
 const GRACE_SECONDS: i64 = 120;
@@ -61,7 +61,7 @@ fn rejected(ingresses: &Value, events: &Value, old: Option<&str>) -> Vec<String>
             it["type"] == "Warning" && it["reason"] != "AddedOrUpdatedWithWarning"
         });
         let reason = match refusal {
-            Some(event) => printable(event["message"].as_str()?),
+            Some(event) => untrusted::line(event["message"].as_str()?),
             None if has_address || metadata["creationTimestamp"].as_str()? > old? => return None,
             None if class.is_none() => format!("it has no class: set `ingressClassName: {CLASS}`"),
             None => "it has no address: check whether another Ingress has its host".to_owned(),
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(
             rejected(&ingresses, &events, Some("2026-02-01")),
             [
-                "Ingress shop/second is rejected: hosts are taken",
+                r"Ingress shop/second is rejected: hosts\u001bare taken",
                 "Ingress shop/expired is rejected: it has no address: check whether another Ingress has its host",
                 "Ingress shop/classless is rejected: it has no class: set `ingressClassName: nginx`",
             ]

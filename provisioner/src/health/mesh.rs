@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 
 use crate::execute::Site;
+use crate::untrusted;
 
 /// One message for each such pod.
 ///
@@ -46,7 +47,7 @@ fn unmeshed(namespaces: &str, pods: &str) -> Vec<String> {
         };
         let has_proxy = containers.split(' ').any(|it| it == "linkerd-proxy");
         (matches!(inject, "enabled" | "ingress") && !has_proxy)
-            .then(|| super::printable(&format!("{namespace}/{name}")))
+            .then(|| untrusted::line(&format!("{namespace}/{name}")))
     };
     pods.lines().filter_map(lacks_proxy).collect()
 }

@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use config::cluster::{ClusterSpec, NetworkBackend};
 use config::net::IpRange;
 
 use crate::execute::Site;
+use crate::phases::poll;
 use crate::protocol::{Answer, Reach, Request};
 use crate::render::ingress;
+use crate::untrusted;
 
 /// How long flannel and pods may take to settle after a change.
 const SETTLE: Duration = Duration::from_secs(20);
@@ -70,7 +71,7 @@ pub fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
             Ok(paths) => broken.extend(paths),
             Err(error) => problems.push(format!(
                 "{host} cannot ping pods: {}",
-                super::printable(&format!("{error:#}"))
+                untrusted::line(&format!("{error:#}"))
             )),
         }
     }
@@ -83,17 +84,13 @@ pub fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
 /// # Errors
 /// With the likely cause, if it does not work in time.
 pub fn wait(site: &Site<'_>) -> Result<()> {
-    let began = Instant::now();
-    loop {
-        let problems = problems(site, &site.master()?)?;
-        if problems.is_empty() {
-            return Ok(());
-        }
-        if began.elapsed() > SETTLE || site.display.is_interrupted() {
-            bail!("the pod network is broken: {}", problems.join("; "));
-        }
-        thread::sleep(Duration::from_secs(1));
-    }
+    let mut last = Vec::new();
+    let works = poll::until(site.display, SETTLE, || {
+        last = problems(site, &site.master()?)?;
+        Ok(last.is_empty())
+    })?;
+    ensure!(works, "the pod network is broken: {}", last.join("; "));
+    Ok(())
 }
 
 /// Addresses of ready pods, by worker. Tenants can edit a pod's status, so addresses outside the pod network are ignored.

@@ -8,6 +8,7 @@ use registry_client::types::Instance;
 
 use crate::edge::Edge;
 use crate::phases::{poll, registry};
+use crate::progress::Display;
 use crate::render::registrar;
 
 /// How long a registrar that has just started may take to check its endpoint and announce it.
@@ -17,9 +18,9 @@ const GRACE: Duration = Duration::from_secs(12);
 ///
 /// # Errors
 /// If the registry does not answer.
-pub fn problems(edge: &Edge, spec: &ClusterSpec) -> Result<Vec<String>> {
+pub fn problems(display: &Display, edge: &Edge, spec: &ClusterSpec) -> Result<Vec<String>> {
     let mut problems = Vec::new();
-    poll::until(GRACE, || {
+    poll::until(display, GRACE, || {
         problems = missing(spec, &registry::instances(edge, &spec.name)?);
         Ok(problems.is_empty())
     })?;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{Phase, ingress, rollout};
 use crate::bundle::Bundle;
 use crate::execute::Site;
-use crate::plan::{Action, Plan, Step, View};
+use crate::plan::{Action, Plan, Step, View, names};
 use crate::render::admin::kubectl;
 use crate::render::ingress::template;
 use crate::{render, sha256, stack};
@@ -78,20 +78,21 @@ fn plan_manifests(phase: &Phase, view: &View<'_>, plan: &mut Plan, is_due: fn(&M
         let is_current = noted == Some(&sha256::of(text(&manifest)));
         let drift = live.as_ref().map(|it| drift::of(&manifest, is_current, it));
         let reason = match (noted, drift.as_ref().and_then(drift::Drift::damage)) {
-            (None, _) => "the cluster does not have it".to_owned(),
-            _ if !is_current => "the cluster has another version of it".to_owned(),
+            (None, _) => "it is not installed".to_owned(),
+            _ if !is_current => "the installed version differs".to_owned(),
             (_, Some(damage)) => damage,
             (_, None) => continue,
         };
         let overwrites = match &drift {
             Some(drift) => drift.overwrites(),
-            None => noted
-                .map(|_| "any changes to its objects, which no API server has listed".to_owned()),
+            None => noted.map(|_| {
+                "any changes to its objects (cannot list them: no API server responds)".to_owned()
+            }),
         };
         if manifest.name == render::ingress::NODE_PORTS {
             plan.steps.extend(ingress::comparison(phase, view, host));
         }
-        let what = format!("apply {}", manifest.name);
+        let what = format!("apply {}", names::standard(manifest.name));
         let action = Action::Manifest(manifest);
         plan.steps.push(Step {
             interrupts: overwrites,

@@ -35,7 +35,7 @@ pub fn encrypt_anew(site: &Site<'_>) -> Result<()> {
             .collect();
         site.run_for(&master, &line, "", seconds)
     };
-    site.say(&master, "writes every secret anew");
+    site.say(&master, "re-encrypting all secrets");
     // Whoever changes or deletes one meanwhile has done so with the new key. What is left is counted.
     let written = sh(WRITE, &[], &kubectl(&[]), WRITING_SECONDS);
     let values = etcdctl(&[
@@ -52,7 +52,10 @@ pub fn encrypt_anew(site: &Site<'_>) -> Result<()> {
                 .err()
                 .map(|it| format!(": {it:#}"))
                 .unwrap_or_default();
-            bail!("{left} secrets are still encrypted by an older key, which stays{reason}")
+            bail!(
+                "{left} secrets are still encrypted with an older key, so that key is \
+                 kept{reason}"
+            )
         }
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         if missing.is_empty() {
             continue;
         }
-        let what = format!("send {} items of the bundle", missing.len());
+        let what = format!("upload {} bundle items", missing.len());
         let reason = "they are not in the host's store";
         let action = Action::Send(missing.into_iter().map(str::to_owned).collect());
         let host = &seen.host.name;

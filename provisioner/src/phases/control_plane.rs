@@ -9,8 +9,8 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in view.masters() {
         plan.components(phase, view, seen);
         if view.spec.backup.is_none() && seen.facts.runs_own(TIMER) {
-            let (host, what) = (&seen.host.name, "stop taking backups");
-            let reason = "the file asks for none; those that were taken stay";
+            let (host, what) = (&seen.host.name, "disable scheduled backups");
+            let reason = "the cluster file has no `backup` section; existing backups are kept";
             let step = Step::new(phase.name, host, what, reason, Action::Stop(TIMER));
             plan.steps.push(step);
         }

@@ -135,7 +135,7 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         && value(view, "etcd-accounts") != Some(ACCOUNTS)
     {
         let reason = "its users and their permissions are missing or out of date";
-        let what = "give etcd accounts";
+        let what = "configure etcd users and roles";
         plan.steps.push(step(
             phase,
             &first.host.name,
@@ -151,8 +151,8 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 }
 
 fn seal(phase: &Phase, seen: &Seen<'_>) -> Step {
-    let what = "seal its etcd member";
-    let reason = "without its data it must not found or join a cluster by itself";
+    let what = "disable etcd bootstrap";
+    let reason = "a member that loses its data must not create or join a cluster by itself";
     step(phase, &seen.host.name, what, reason, Change::Seal)
 }
 
@@ -193,8 +193,9 @@ fn prune(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 fn wake(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     for record in &view.leaving {
         if record.role.is_master() && !view.abandoned.contains(&record.name) {
-            let reason = "it leaves, and the others may need its vote until then";
-            let what = "start its etcd";
+            let reason =
+                "it is being removed, but the other members may need it for quorum until then";
+            let what = "start etcd";
             plan.steps
                 .push(step(phase, &record.name, what, reason, Change::Start));
         }
@@ -209,14 +210,14 @@ fn wake(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     if let Some(needy) = plan.steps[start..].iter().find(needs_keys) {
         let (what, reason) = (
             "read the cluster's keys",
-            "its member may need them to start",
+            "its etcd member may need them to start",
         );
         let read = step(phase, &needy.host, what, reason, Change::ReadKeys);
         plan.steps.insert(start, read);
     }
     if let Some(first) = there.first() {
-        let reason = "its members do not answer; what else has to be done shows when they do";
-        let what = "wait until etcd answers";
+        let reason = "no member responds; the remaining steps are planned once etcd is up";
+        let what = "wait until etcd responds";
         plan.steps
             .push(step(phase, &first.host.name, what, reason, Change::Wake));
     }
@@ -229,8 +230,8 @@ fn begin(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             join_and_promote(phase, view, plan, seen);
             continue;
         }
-        let reason = "no master has one";
-        let what = "begin a new etcd";
+        let reason = "no master has etcd data";
+        let what = "bootstrap a new etcd cluster";
         plan.steps
             .push(step(phase, &seen.host.name, what, reason, Change::Begin));
         plan.components(phase, view, seen);
@@ -261,7 +262,7 @@ fn change_members(phase: &Phase, view: &View<'_>, plan: &mut Plan, members: &[Me
         if let Some(own) = own(members, seen.host) {
             let reason = match own.name.as_str() {
                 "" => "it was added and has never started",
-                _ => "it is a member whose data are lost",
+                _ => "the member has lost its data",
             };
             plan.steps
                 .push(forget(phase, &seen.host.name, own.id, reason));
@@ -269,7 +270,7 @@ fn change_members(phase: &Phase, view: &View<'_>, plan: &mut Plan, members: &[Me
     }
     for record in &view.leaving {
         if let Some(own) = entry(members, record.address).filter(|it| is_lost(view, record, it)) {
-            let reason = "it is not in the file, and does not take part";
+            let reason = "it is not in the cluster file and is not a healthy voting member";
             plan.steps.push(forget(phase, &record.name, own.id, reason));
         }
     }
@@ -282,7 +283,10 @@ fn change_members(phase: &Phase, view: &View<'_>, plan: &mut Plan, members: &[Me
     for seen in well {
         let restarts = update(phase, view, plan, members, seen);
         if restarts && members.len() > 1 {
-            let (what, reason) = ("wait until all members are well", "it has begun anew");
+            let (what, reason) = (
+                "wait until all members are healthy",
+                "its member was restarted",
+            );
             plan.steps
                 .push(step(phase, &seen.host.name, what, reason, Change::Settle));
         }
@@ -301,7 +305,10 @@ fn update(
     seen: &Seen<'_>,
 ) -> bool {
     if let Some(own) = own(members, seen.host).filter(|it| moves(it, seen)) {
-        let (what, reason) = ("tell etcd its new address", "the file has another one");
+        let (what, reason) = (
+            "update its etcd peer address",
+            "its address changed in the cluster file",
+        );
         let change = Change::Move { id: own.id };
         plan.steps
             .push(step(phase, &seen.host.name, what, reason, change));
@@ -345,17 +352,17 @@ pub(super) fn departure(phase: &Phase, view: &View<'_>, record: &Record) -> Opti
         id: own.id,
         lost: false,
     };
-    let (what, reason) = ("take it out of etcd", "it is not in the file");
+    let (what, reason) = ("remove its etcd member", "it is not in the cluster file");
     Some(step(phase, &record.name, what, reason, change))
 }
 
 fn forget(phase: &Phase, host: &str, id: u64, reason: &str) -> Step {
-    let what = "take its lost member out of etcd";
+    let what = "remove its failed etcd member";
     step(phase, host, what, reason, Change::Leave { id, lost: true })
 }
 
 fn join_and_promote(phase: &Phase, view: &View<'_>, plan: &mut Plan, seen: &Seen<'_>) {
-    let reason = "it is no member";
+    let reason = "it is not a member";
     plan.steps.push(step(
         phase,
         &seen.host.name,
@@ -369,7 +376,7 @@ fn join_and_promote(phase: &Phase, view: &View<'_>, plan: &mut Plan, seen: &Seen
 }
 
 fn promotion(phase: &Phase, seen: &Seen<'_>) -> Step {
-    let (what, reason) = ("promote it to a voter", "it has no vote yet");
+    let (what, reason) = ("promote it to a voter", "it joins as a learner");
     step(phase, &seen.host.name, what, reason, Change::Promote)
 }
 

@@ -95,8 +95,8 @@ pub(super) fn comparison(phase: &Phase, view: &View<'_>, host: &str) -> Option<S
     if !may_change || view.accepts_answers {
         return None;
     }
-    let what = format!("compare answers of {}", name(to));
-    let reason = "requests come to it only if it answers like the one before";
+    let what = format!("compare the responses of {}", name(to));
+    let reason = "traffic switches to it only if it responds like the current controller";
     let action = Action::Ingress(Change::Compare(to));
     Some(Step::new(phase.name, host, what, reason, action).alone())
 }
@@ -114,7 +114,16 @@ pub(super) fn removals(phase: &Phase, view: &View<'_>, host: &str) -> Vec<Step> 
         }
         let what = format!("remove {}", name(it));
         let action = Action::Ingress(Change::Remove(manifest));
-        Some(Step::new(phase.name, host, what, "the file names another one", action).alone())
+        Some(
+            Step::new(
+                phase.name,
+                host,
+                what,
+                "the cluster file selects another ingress controller",
+                action,
+            )
+            .alone(),
+        )
     };
     ALL.into_iter().filter_map(removal).collect()
 }
@@ -151,7 +160,7 @@ fn compare(
             if let [old, new] = &answers
                 && old != new
             {
-                differences.push(format!("{name}{path}: {old}, and now {new}"));
+                differences.push(format!("{name}{path}: was {old}, now {new}"));
             }
         }
         if differences.is_empty() {
@@ -161,9 +170,10 @@ fn compare(
             let count = differences.len();
             differences.truncate(20);
             bail!(
-                "{} answers otherwise than {} {count} times, so requests still come to the latter:\n    {}\n  \
-                 Annotations of the one mean nothing to the other. Change the Ingress objects, or take the answers as they are: \
-                 provisioner apply --accept-answers",
+                "{} responds differently from {} to {count} requests, so traffic was not \
+                 switched:\n    {}\n  The controllers ignore each other's annotations. Update \
+                 the Ingress objects, or accept the differences: provisioner apply \
+                 --accept-response-changes",
                 name(to),
                 name(from),
                 differences.join("\n    ")

@@ -128,18 +128,18 @@ fn plan_control_plane(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         let version = version.map_or("", String::as_str);
         let sum = sha256::of(format!("{version} {}", arguments.join(" ")));
         let reason = match noted {
-            None => "the cluster does not have it",
-            Some(noted) if noted != sum => "the cluster has another version of it",
+            None => "it is not installed",
+            Some(noted) if noted != sum => "the installed version or settings differ",
             Some(_) if issuer_end(view).is_some_and(|end| end - view.known.now < SOON) => {
-                "the certificate of its issuer ends soon"
+                "its issuer certificate expires soon"
             }
-            Some(_) if !missing(view).is_empty() => "a part of it was deleted",
+            Some(_) if !missing(view).is_empty() => "some of its objects were deleted",
             Some(_) => return,
         };
         let change = Change::Install(arguments, sum);
         (format!("apply Linkerd {version}"), reason, change)
     } else if noted.is_some() {
-        let reason = "the file does not ask for it";
+        let reason = "it is not enabled in the cluster file";
         ("remove Linkerd".to_owned(), reason, Change::Remove)
     } else {
         return;
@@ -217,7 +217,7 @@ pub fn rotate(site: &Site<'_>, view: &View<'_>, step: Rotation) -> Result<()> {
         return Ok(());
     }
     let next = anchors(site)?.after(step, &site.spec.name);
-    let next = next.map_err(|error| anyhow!("the anchor of the service mesh {error}"))?;
+    let next = next.map_err(|error| anyhow!("Linkerd's trust anchor {error}"))?;
     keep(site, &next)?;
     install(site, &arguments(view), &next)
 }
@@ -236,7 +236,7 @@ fn anchors(site: &Site<'_>) -> Result<Anchors> {
     let found = site.kubectl(&get, "")?;
     if found.trim().is_empty() {
         let made = Anchors::make(&site.spec.name);
-        let made = made.map_err(|error| anyhow!("make the anchor of the service mesh: {error}"))?;
+        let made = made.map_err(|error| anyhow!("create Linkerd's trust anchor: {error}"))?;
         keep(site, &made)?;
         return Ok(made);
     }
@@ -246,7 +246,7 @@ fn anchors(site: &Site<'_>) -> Result<Anchors> {
         String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
     });
     Anchors::read(&certificates, &keys)
-        .with_context(|| format!("the Secret {ANCHORS} in kube-system holds no anchors"))
+        .with_context(|| format!("the Secret {ANCHORS} in kube-system contains no trust anchors"))
 }
 
 fn keep(site: &Site<'_>, anchors: &Anchors) -> Result<()> {
@@ -264,7 +264,7 @@ fn keep(site: &Site<'_>, anchors: &Anchors) -> Result<()> {
 
 fn install(site: &Site<'_>, arguments: &[String], anchors: &Anchors) -> Result<()> {
     let issuer = anchors.issuer();
-    let issuer = issuer.map_err(|error| anyhow!("the anchor of the service mesh {error}"))?;
+    let issuer = issuer.map_err(|error| anyhow!("Linkerd's trust anchor {error}"))?;
     let [trusted, _] = anchors.texts();
     let master = site.master()?;
     let file = |name: &str, text: &str| NewFile {
@@ -318,7 +318,7 @@ fn install(site: &Site<'_>, arguments: &[String], anchors: &Anchors) -> Result<(
     ];
     site.wait(
         &master,
-        "Linkerd's injector to answer",
+        "Linkerd's proxy injector to respond",
         kubectl(&admitted),
         60,
     )
@@ -366,8 +366,8 @@ fn remove(site: &Site<'_>) -> Result<()> {
         .collect();
     if !pods.is_empty() {
         bail!(
-            "these pods still have Linkerd's proxy, and would reach nobody without it: take `linkerd.io/inject` away from them \
-             and their namespaces, and have them begin anew\n    {}",
+            "these pods still have the Linkerd proxy and would lose connectivity: remove \
+             `linkerd.io/inject` from them and their namespaces, and restart them\n    {}",
             pods.join("\n    ")
         );
     }

@@ -19,8 +19,8 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             key: flannel::NETWORK_KEY,
             value: wanted,
         };
-        let reason = "flannel finds another description, or none";
-        let what = "describe the pods' network";
+        let reason = "flannel's configuration in etcd is missing or differs";
+        let what = "configure the pod network";
         plan.steps
             .push(etcd::step(phase, &first.host.name, what, reason, change));
     }
@@ -36,8 +36,8 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         let change = etcd::Change::Subnet {
             old: record.address,
         };
-        let reason = "by its new address flannel would take it for another host";
-        let what = "let it keep its pods' subnet";
+        let reason = "flannel would treat its new address as a new host";
+        let what = "move its pod subnet to the new address";
         plan.steps
             .push(etcd::step(phase, &record.name, what, reason, change));
     }

@@ -140,7 +140,10 @@ pub fn blocking_budgets<'a>(view: &'a View<'_>) -> impl Iterator<Item = &'a str>
 fn lost_with(view: &View<'_>, node: &str) -> String {
     let pods = losses::of_drain(view.answer("pods"), node);
     let Some(claims) = view.answer("claims") else {
-        return format!("{pods}, and FOR GOOD what its volumes hold, of which no API server tells");
+        return format!(
+            "{pods}. DATA LOSS: its local volumes are deleted (cannot list the claims: no API \
+             server responds)"
+        );
     };
     let claims = claims.lines().filter_map(|line| line.split_once(' '));
     let claims: Vec<&str> = claims
@@ -149,7 +152,10 @@ fn lost_with(view: &View<'_>, node: &str) -> String {
         .collect();
     match claims.as_slice() {
         [] => pods,
-        claims => format!("{pods}, and FOR GOOD the data of {}", claims.join(", ")),
+        claims => format!(
+            "{pods}. DATA LOSS: the local volumes of {} are deleted",
+            claims.join(", ")
+        ),
     }
 }
 
@@ -160,10 +166,10 @@ pub(super) fn plan_ready(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         let name = &seen.host.name;
         let reason = match nodes.get(name) {
             Some(node) if node.ready || node.vacated => continue,
-            Some(_) => "Kubernetes does not take it for ready",
+            Some(_) => "the node is NotReady",
             None => {
                 plan.steps.extend(registration(phase, seen, plan));
-                "Kubernetes does not know it"
+                "the node is not registered"
             }
         };
         let what = "wait until the node is ready";
@@ -188,19 +194,19 @@ fn registration(phase: &Phase, seen: &Seen<'_>, plan: &Plan) -> Option<Step> {
 
 /// Its pods go elsewhere for a while, if there is an elsewhere.
 pub(super) fn leaving_step(phase: &Phase, view: &View<'_>, host: &str, reason: &str) -> Step {
-    let what = "send its pods to other workers";
+    let what = "cordon and drain the node";
     Step::new(phase.name, host, what, reason, Action::Node(Change::Vacate))
         .interrupting(&losses::of_drain(view.answer("pods"), host))
 }
 
 /// It takes pods again.
 pub(super) fn return_step(phase: &Phase, host: &str) -> Step {
-    let (what, reason) = ("let it take pods again", "they were sent elsewhere");
+    let (what, reason) = ("uncordon the node", "it was drained");
     Step::new(phase.name, host, what, reason, Action::Node(Change::Return))
 }
 
 pub(super) fn plan_departures(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
-    let reason = "it is not in the file";
+    let reason = "it is not in the cluster file";
     for record in &view.leaving {
         let name = &record.name;
         let step = |what: &str, action| Step::new(phase.name, name, what, reason, action).alone();
@@ -208,7 +214,7 @@ pub(super) fn plan_departures(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         if record.role.is_worker() {
             plan.steps.push(if abandoned {
                 step("delete the node", Action::Node(Change::Delete))
-                    .interrupting("its pods, should they still run")
+                    .interrupting("its pods, if they are still running")
             } else {
                 step("drain and delete the node", Action::Node(Change::Drain))
                     .interrupting(&lost_with(view, name))
@@ -218,7 +224,7 @@ pub(super) fn plan_departures(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         if !abandoned {
             let reset = step("reset the host", Action::Reset);
             plan.steps
-                .push(reset.interrupting("everything of the cluster on it"));
+                .push(reset.interrupting("all cluster components on it, and deletes their data"));
         }
     }
 }
@@ -286,7 +292,7 @@ pub(super) fn capacity(site: &Site<'_>, host: &str) -> Result<(u32, u64)> {
         let kibibytes: u64 = memory.strip_suffix("Ki")?.parse().ok()?;
         Some((cpus.parse().ok()?, kibibytes << 10))
     };
-    capacity().with_context(|| format!("Kubernetes tells another capacity than a number: {told}"))
+    capacity().with_context(|| format!("cannot parse the node's capacity: {told}"))
 }
 
 /// Until the API has heard from the kubelet that runs now: before that, it tells how everything was.
@@ -296,8 +302,11 @@ fn hear(site: &Site<'_>, host: &str) -> Result<()> {
     const HEARD: &str = r#"jsonpath={.status.conditions[?(@.type=="Ready")].lastHeartbeatTime}"#;
     let began = site.run(host, &["sh", "-c", BEGAN], "")?;
     let heard = || site.kubectl(&["get", "node", host, "-o", HEARD], "");
-    if !poll::until(SETTLE, || Ok(heard()?.trim() >= began.trim()))? {
-        site.say(host, "goes on, although kubelet has told nothing yet");
+    if !poll::until(site.display, SETTLE, || Ok(heard()?.trim() >= began.trim()))? {
+        site.say(
+            host,
+            "continuing, although kubelet has not sent a heartbeat yet",
+        );
     }
     Ok(())
 }
@@ -315,7 +324,7 @@ fn settle(site: &Site<'_>, host: &str) -> Result<()> {
     let line = kubectl(&[&pods[..], &[&here, "--timeout=3s"]].concat());
     let what = format!("the pods of {host} to be ready");
     if let Err(error) = site.wait(&site.master()?, &what, line, SETTLE.as_secs()) {
-        site.say(host, &format!("goes on: {error:#}"));
+        site.say(host, &format!("continuing: {error:#}"));
     }
     Ok(())
 }
@@ -328,8 +337,11 @@ pub(super) fn ingress_leaves(site: &Site<'_>, host: &str) -> Result<()> {
     let namespace = format!("--namespace={}", ingress::NAME);
     let pods = ["get", "pods", &namespace, &here, "-o", "name"];
     let have_left = || Ok(site.kubectl(&pods, "")?.trim().is_empty());
-    if !poll::until(SETTLE, have_left)? {
-        site.say(host, "goes on, although its ingress still answers somebody");
+    if !poll::until(site.display, SETTLE, have_left)? {
+        site.say(
+            host,
+            "continuing, although its ingress pod has not terminated yet",
+        );
     }
     Ok(())
 }
@@ -344,7 +356,7 @@ fn ingress_serves(site: &Site<'_>, host: &str) -> Result<()> {
     let here = format!("--field-selector=spec.nodeName={host}");
     let pods = ["get", "pods", "--namespace", ingress::NAME, &here, READY];
     let is_ready = || Ok(site.kubectl(&pods, "")?.lines().any(|it| it == "True"));
-    if !poll::until(START, is_ready)? {
+    if !poll::until(site.display, START, is_ready)? {
         site.say(
             host,
             "its ingress pod is not ready; routers skip it until it is",
@@ -362,10 +374,12 @@ fn replicas_return(site: &Site<'_>, host: &str) -> Result<()> {
     ];
     for selector in ours {
         let list = ["get", "deployments", "--all-namespaces", selector, COUNTS];
-        if !poll::until(START, || Ok(site.kubectl(&list, "")?.is_empty()))? {
+        if !poll::until(site.display, START, || {
+            Ok(site.kubectl(&list, "")?.is_empty())
+        })? {
             site.say(
                 host,
-                "continues while a replica of DNS or Linkerd is not ready",
+                "continuing, although a DNS or Linkerd replica is not ready",
             );
         }
     }

@@ -83,12 +83,12 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in &view.hosts {
         let due = tokens::due(held, seen, &view.known);
         if let Some(reason) = due {
-            let what = "make its token for the registry";
+            let what = "issue its route registry token";
             plan.steps
                 .push(step(phase, &seen.host.name, what, reason, Change::Token));
         }
         if let Some(reason) = authorities_due(held, seen) {
-            let what = "hand it the registry's authorities";
+            let what = "install the route registry's CA bundle";
             let host = &seen.host.name;
             plan.steps
                 .push(step(phase, host, what, reason, Change::Authorities));
@@ -126,8 +126,8 @@ pub(super) fn plan_departures(phase: &Phase, view: &View<'_>, after: &View<'_>, 
     lease(phase, after, held, plan);
     for record in &view.leaving {
         if tokens::of(held, &record.name).next().is_some() {
-            let reason = "the host has gone";
-            let what = "end its tokens";
+            let reason = "the host was removed";
+            let what = "revoke its tokens";
             plan.steps
                 .push(step(phase, &record.name, what, reason, Change::Forget));
         }
@@ -176,8 +176,8 @@ fn authorities_due(held: &Held, seen: &Seen<'_>) -> Option<&'static str> {
     let wanted = sha256::of(held.authorities.as_ref()?);
     match seen.facts.files.get(registrar::REGISTRY_CA) {
         Some(FileFact::File { sha256, .. }) if *sha256 == wanted => None,
-        Some(_) => Some("it has other ones"),
-        None => Some("it has none"),
+        Some(_) => Some("its CA bundle differs"),
+        None => Some("it has no CA bundle"),
     }
 }
 
@@ -193,7 +193,7 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
     let edge = site
         .edge
         .as_ref()
-        .context("cluster.yaml names no registry")?;
+        .context("cluster.yaml has no `registry` section")?;
     let tenant = &site.spec.name;
     match change {
         Change::Lease { pattern, addresses } => {

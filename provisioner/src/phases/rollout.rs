@@ -24,7 +24,7 @@ pub(super) fn wait(site: &Site<'_>, workload: &str, namespace: &str) -> Result<(
         }
         if lacks_a_worker(site, workload, namespace).unwrap_or(false) {
             let warning =
-                "runs with fewer replicas until a cordoned or tainted worker takes pods again";
+                "runs with fewer replicas until a cordoned or tainted worker is schedulable again";
             site.say(&master, &format!("{workload} {warning}"));
             return Ok(());
         }

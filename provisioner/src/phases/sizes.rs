@@ -44,17 +44,17 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             if seen.role.is_worker() && view.workers().count() < view.spec.workers.len() {
                 continue;
             }
-            let (size, reason) = (seen.host.size, "the file gives it another size");
+            let (size, reason) = (seen.host.size, "its size changed in the cluster file");
             let vacates = seen.role.is_worker() && others;
             let first = plan.steps.len();
             if vacates {
                 plan.steps
                     .push(nodes::leaving_step(phase, view, name, reason));
             }
-            let what = format!("make it {size}");
+            let what = format!("resize to {size}");
             plan.steps.push(
                 Step::new(phase.name, name, what, reason, Action::Resize)
-                    .interrupting("everything on it, while it is off"),
+                    .interrupting("everything on the host while it is powered off"),
             );
             if vacates {
                 plan.steps.push(nodes::return_step(phase, name));
@@ -98,7 +98,10 @@ pub fn run(site: &Site<'_>, host: &str) -> Result<()> {
     let size = own.size;
     match site.spec.resize.command.split_first() {
         Some((program, arguments)) => ask_platform(own, program, arguments)?,
-        None => site.say(host, &format!("has to be made {size} now; waits for it")),
+        None => site.say(
+            host,
+            &format!("resize the host to {size} now; waiting for it"),
+        ),
     }
     wait_until_back(site, host)?;
     if is_master {
@@ -107,14 +110,14 @@ pub fn run(site: &Site<'_>, host: &str) -> Result<()> {
             site.start(host, unit)?;
         }
         let health = etcdctl(&["endpoint", "health"]);
-        site.wait(host, "its etcd to be well", health, START_SECONDS)?;
+        site.wait(host, "its etcd member to be healthy", health, START_SECONDS)?;
         let ready = kubectl(&["get", "--raw", "/readyz"]);
         return site.wait(host, "its API server to be ready", ready, START_SECONDS);
     }
     let (cpus, memory) = nodes::capacity(site, host)?;
     match &lacks_for(size, cpus, memory)[..] {
         [] => Ok(()),
-        lacks => bail!("Kubernetes says that {}", lacks.join(", and ")),
+        lacks => bail!("according to Kubernetes, {}", lacks.join(", and ")),
     }
 }
 
@@ -132,10 +135,10 @@ fn ask_platform(host: &Host, program: &str, arguments: &[String]) -> Result<()> 
         )
         .stdin(Stdio::null())
         .output()
-        .with_context(|| format!("run {program}, which `resize.command` names"))?;
+        .with_context(|| format!("run {program} (`resize.command`)"))?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
-        bail!("{program} ended with {}: {}", output.status, said.trim());
+        bail!("{program} failed with {}: {}", output.status, said.trim());
     }
     Ok(())
 }
@@ -154,12 +157,15 @@ fn wait_until_back(site: &Site<'_>, host: &str) -> Result<()> {
         }
         let lacks = lacks.join(", and ");
         if began.elapsed() > limit {
-            bail!("it did not become {size} in {} s: {lacks}", limit.as_secs());
+            bail!(
+                "the host was not resized to {size} within {} s: {lacks}",
+                limit.as_secs()
+            );
         }
         if site.display.is_interrupted() {
-            bail!("interrupted while waiting for its new size: {lacks}");
+            bail!("interrupted while waiting for the resize: {lacks}");
         }
-        site.say(host, &format!("waits for its new size: {lacks}"));
+        site.say(host, &format!("waiting for the resize: {lacks}"));
         thread::sleep(Duration::from_secs(2));
     }
 }

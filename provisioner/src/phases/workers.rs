@@ -48,7 +48,10 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         if reason.is_some() || node.vacated {
             plan.steps.push(nodes::return_step(phase, host));
         } else {
-            let (what, reason) = ("wait until its pods are ready", "kubelet judges them anew");
+            let (what, reason) = (
+                "wait until its pods are ready",
+                "a restarted kubelet probes them again",
+            );
             let action = Action::Node(nodes::Change::Settle);
             plan.steps
                 .push(Step::new(phase.name, host, what, reason, action));
@@ -91,9 +94,9 @@ fn reason_to_leave(view: &View<'_>, seen: &Seen<'_>, node: &Node) -> Option<&'st
         .is_some_and(|it| (it.major, it.minor) != (to.major, to.minor));
     let moves = view.moving.iter().any(|it| it.name == seen.host.name);
     if is_older {
-        Some("kubelet becomes another release")
+        Some("kubelet changes to another minor version")
     } else {
-        moves.then_some("it gets another address")
+        moves.then_some("its address changes")
     }
 }
 

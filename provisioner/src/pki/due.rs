@@ -20,25 +20,25 @@ pub fn due(found: Option<&CertificateFact>, wanted: &Certificate, now: i64) -> O
         return Some("is missing".to_owned());
     };
     if found.signed_by != Some(wanted.authority) {
-        return Some("is signed by another authority".to_owned());
+        return Some("is signed by a different CA".to_owned());
     }
     if found.common_name != wanted.common_name {
         let (has, needs) = (&found.common_name, &wanted.common_name);
         return Some(format!("is for {has}, not {needs}"));
     }
     if found.organization != wanted.organization {
-        return Some("is for another group".to_owned());
+        return Some("is for a different organization".to_owned());
     }
     let (has, needs) = (plain(&found.names), plain(&wanted.names));
     if has != needs {
         return Some(difference(&has, &needs));
     }
     if found.server != wanted.server {
-        return Some("is for another use".to_owned());
+        return Some("has the wrong key usage".to_owned());
     }
     match found.not_after - now {
-        left if left <= 0 => Some("has ended".to_owned()),
-        left if left <= RENEWED_BEFORE => Some(format!("ends within {} days", left / DAY + 1)),
+        left if left <= 0 => Some("has expired".to_owned()),
+        left if left <= RENEWED_BEFORE => Some(format!("expires within {} days", left / DAY + 1)),
         _ => None,
     }
 }

@@ -62,10 +62,10 @@ pub(super) fn check(text: &str) -> Result<(), &'static str> {
     let parsed = config::document::parse(text);
     let value = match parsed.root {
         Some(root) if parsed.faults.is_empty() => root.to_json(),
-        _ => return Err("is no YAML"),
+        _ => return Err("is not valid YAML"),
     };
     if value["kind"] != "EncryptionConfiguration" {
-        return Err("is no EncryptionConfiguration");
+        return Err("is not an EncryptionConfiguration");
     }
     let encrypts = |rule: &Value| {
         let first = rule["providers"][0].as_object();
@@ -75,6 +75,6 @@ pub(super) fn check(text: &str) -> Result<(), &'static str> {
     if rules.is_some_and(|rules| rules.iter().any(encrypts)) {
         Ok(())
     } else {
-        Err("encrypts nothing: its first provider has to be one with a key")
+        Err("encrypts nothing: its first provider must have a key")
     }
 }

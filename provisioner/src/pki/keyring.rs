@@ -34,11 +34,11 @@ pub enum KeyringError {
     #[error("{}", .0.join("; "))]
     Unusable(Vec<String>),
     /// The authority for extension API servers signs no servers: whoever trusts it would take them for clients.
-    #[error("{0}: the front proxy's authority signs clients only")]
+    #[error("{0}: the front proxy CA signs only client certificates")]
     NotItsPurpose(String),
     /// The encryption of secrets is not as it was made here.
     #[error(
-        "{} was changed by somebody: give it the next key by hand",
+        "{} was edited outside the provisioner: rotate its key manually",
         layout::shared(Shared::Encryption)
     )]
     NotOurs,
@@ -138,7 +138,7 @@ impl Keyring {
             && !is_public_half(key, public)
         {
             faults.push(format!(
-                "{} is not the public half of {}",
+                "{} is not the public key of {}",
                 layout::shared(Shared::ServiceAccountPublic),
                 layout::shared(Shared::ServiceAccountKey)
             ));

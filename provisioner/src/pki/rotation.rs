@@ -113,7 +113,7 @@ pub fn encryption(keyring: &Keyring, step: Step) -> Result<Keyring, KeyringError
     let next = numbers.iter().max().map_or(1, |it| it + 1);
     let keys = after(step, keys, numbers.is_sorted_by(|a, b| a > b), || {
         Key::make(next).map_err(|error| KeyringError::Make {
-            what: "a key for secrets".to_owned(),
+            what: "an encryption key for secrets".to_owned(),
             error,
         })
     })?;
@@ -196,6 +196,9 @@ mod tests {
         let by_hand = text.replace("\"secrets\"", "\"secrets\", \"configmaps\"");
         let keyring = keyring.with([(Shared::Encryption, by_hand.into())].into());
         let refused = encryption(&keyring.unwrap(), Step::Trust).unwrap_err();
-        assert!(refused.to_string().contains("by hand"), "{refused}");
+        assert!(
+            refused.to_string().contains("rotate its key manually"),
+            "{refused}"
+        );
     }
 }

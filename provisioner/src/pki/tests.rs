@@ -95,9 +95,9 @@ fn what_was_issued_is_due_for_nothing_for_two_thirds_of_its_lifetime() {
     };
     assert_eq!(due_after(0), None);
     assert_eq!(due_after(243), None);
-    assert_eq!(due_after(244), Some("ends within 122 days".to_owned()));
+    assert_eq!(due_after(244), Some("expires within 122 days".to_owned()));
     assert_eq!(found.not_after, now.unix_timestamp() + super::LIFETIME);
-    assert_eq!(due_after(365), Some("has ended".to_owned()));
+    assert_eq!(due_after(365), Some("has expired".to_owned()));
 }
 
 #[test]
@@ -129,13 +129,13 @@ fn a_certificate_is_due_when_the_cluster_wants_another_one() {
     );
     assert_eq!(
         with(|it| it.organization = Some("system:masters".to_owned())),
-        "is for another group"
+        "is for a different organization"
     );
     assert_eq!(
         with(|it| it.authority = Authority::Etcd),
-        "is signed by another authority"
+        "is signed by a different CA"
     );
-    assert_eq!(with(|it| it.server = false), "is for another use");
+    assert_eq!(with(|it| it.server = false), "has the wrong key usage");
     assert_eq!(due(None, &apiserver(), now).unwrap(), "is missing");
 }
 
@@ -238,9 +238,9 @@ fn everything_wrong_with_a_keyring_is_named_by_its_path() {
     let error = Keyring::read(&parts).unwrap_err().to_string();
     for expected in [
         "/etc/kubernetes/pki/ca.key is missing",
-        "/etc/etcd/pki/ca.crt has another key than the one beside it",
-        "/etc/kubernetes/pki/front-proxy-ca.crt is no authority",
-        "/etc/kubernetes/pki/service-accounts.pub is not the public half of /etc/kubernetes/pki/service-accounts.key",
+        "/etc/etcd/pki/ca.crt does not match its private key",
+        "/etc/kubernetes/pki/front-proxy-ca.crt is not a CA certificate",
+        "/etc/kubernetes/pki/service-accounts.pub is not the public key of /etc/kubernetes/pki/service-accounts.key",
         "/etc/kubernetes/pki/encryption.yaml encrypts nothing",
     ] {
         assert!(error.contains(expected), "{expected}: {error}");
@@ -261,16 +261,13 @@ fn authorities_last_ten_years_and_nothing_outlives_them() {
         .unwrap_err()
         .to_string();
     assert!(
-        ended.contains("/etc/kubernetes/pki/ca.crt has ended on "),
+        ended.contains("/etc/kubernetes/pki/ca.crt expired on "),
         "{ended}"
     );
     let future = Keyring::read(&parts(&at(-2).unwrap()))
         .unwrap_err()
         .to_string();
-    assert!(
-        future.contains("is this machine's clock right?"),
-        "{future}"
-    );
+    assert!(future.contains("check this machine's clock"), "{future}");
 }
 
 #[test]
@@ -301,7 +298,7 @@ resources:
     assert_eq!(encryption::check(rotated), Ok(()));
     assert_eq!(
         encryption::check("kind: Secret"),
-        Err("is no EncryptionConfiguration")
+        Err("is not an EncryptionConfiguration")
     );
-    assert_eq!(encryption::check("{"), Err("is no YAML"));
+    assert_eq!(encryption::check("{"), Err("is not valid YAML"));
 }

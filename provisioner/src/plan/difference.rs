@@ -106,7 +106,7 @@ pub fn of(component: &Component, facts: &Facts, known: &Known) -> Option<Change>
         if let Some(value) = facts.sysctls.get(name).filter(|it| *it != wanted) {
             change
                 .reasons
-                .push(format!("the kernel's {name} is {value}, not {wanted}"));
+                .push(format!("the sysctl {name} is {value}, not {wanted}"));
             change.restart = true;
         }
     }
@@ -125,9 +125,7 @@ pub fn of(component: &Component, facts: &Facts, known: &Known) -> Option<Change>
             change.reasons.push(format!("{unit} is {state}"));
             change.restart = true;
         } else if active && state.is_some_and(|it| !it.enabled) {
-            change
-                .reasons
-                .push(format!("{unit} does not start at boot"));
+            change.reasons.push(format!("{unit} is not enabled"));
         }
     }
     if change.reasons.is_empty() {
@@ -135,7 +133,7 @@ pub fn of(component: &Component, facts: &Facts, known: &Known) -> Option<Change>
     }
     if !found {
         change.installs = true;
-        change.reasons = vec!["is not there".to_owned()];
+        change.reasons = vec!["it is not installed".to_owned()];
     }
     Some(change)
 }
@@ -199,7 +197,7 @@ fn replaced(authority: Authority, facts: &Facts, known: &Known) -> Option<String
         return None;
     };
     let is_same = sha256 == known.shared.get(&shared)?;
-    (!is_same).then(|| "is signed by an authority that is replaced".to_owned())
+    (!is_same).then(|| "is signed by a CA that is being rotated".to_owned())
 }
 
 /// What is wrong with a file, in words.
@@ -212,12 +210,12 @@ fn wrong(file: &File, fact: Option<&FileFact>, known: &Known) -> Option<String> 
         Content::Item(item) => {
             let target = known.items.get(item).map(|sha256| layout::item(sha256))?;
             let right = matches!(fact, FileFact::Link(found) if *found == target);
-            return (!right).then(|| format!("{path} is another version"));
+            return (!right).then(|| format!("{path} is a different version"));
         }
         Content::Text(text) => sha256::of(text),
         Content::Shared(shared) => match known.shared.get(shared) {
             Some(sha256) => sha256.clone(),
-            None => return Some(format!("{path} is to be made")),
+            None => return Some(format!("{path} will be generated")),
         },
     };
     let FileFact::File {
@@ -226,7 +224,7 @@ fn wrong(file: &File, fact: Option<&FileFact>, known: &Known) -> Option<String> 
         owner,
     } = fact
     else {
-        return Some(format!("{path} is no file"));
+        return Some(format!("{path} is not a regular file"));
     };
     let owned = file.owner.unwrap_or("root");
     if *sha256 != wanted {
@@ -234,7 +232,7 @@ fn wrong(file: &File, fact: Option<&FileFact>, known: &Known) -> Option<String> 
     } else if *mode != file.mode {
         Some(format!("{path} has mode {mode:o}, not {:o}", file.mode))
     } else if owner != owned {
-        Some(format!("{path} belongs to {owner}, not to {owned}"))
+        Some(format!("{path} is owned by {owner}, not {owned}"))
     } else {
         None
     }

@@ -55,8 +55,8 @@ fn lost_keys(view: &View<'_>) -> Option<Problem> {
     Some(Problem {
         host: seen.host.name.clone(),
         what: format!(
-            "it has etcd's data, and no master has all of the cluster's keys; here these are missing: {}. \
-             Bring them back from a backup, or reset the host if the data are of no use",
+            "it has etcd data, but no master has all of the cluster's keys; missing on this \
+             host: {}. Restore them from a backup, or reset the host if the data is not needed",
             missing.join(", ")
         ),
         fatal: true,
@@ -71,8 +71,10 @@ fn lost_etcd(view: &View<'_>) -> Option<Problem> {
     };
     (!view.masters().any(there)).then(|| Problem {
         host: old.name.clone(),
-        what: "it is in the file no more, and no other master has etcd's data: name it again until others have joined"
-            .to_owned(),
+        what:
+            "it was removed from the cluster file, but no other master has the etcd data: add it \
+             back until the new masters have joined"
+                .to_owned(),
         fatal: true,
     })
 }

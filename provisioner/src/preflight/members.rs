@@ -12,9 +12,10 @@ pub(crate) fn problems(view: &View<'_>) -> Vec<Problem> {
         .map(|it| Problem {
             host: "cluster.yaml".to_owned(),
             what: format!(
-                "the masters list a {} {:.63} at {}, which is neither in this file nor in one that was applied from this machine. \
-                 To drain and reset it, give the file that had it with `--previous FILE`; to forget it without connecting to \
-                 it, use `--abandon HOST`",
+                "the masters list a {} {:.63} at {}, which is neither in this file nor in one \
+                 that was applied from this machine. To drain and reset it, pass the file that \
+                 had it with `--previous FILE`; to remove it without connecting to it, use \
+                 `--abandon HOST`",
                 it.role.as_str(),
                 it.name,
                 it.address

@@ -65,7 +65,7 @@ fn decide(view: &View<'_>, seen: &Seen<'_>) -> Result<Size, String> {
     let fits = |it: Resources| it.cpu_millis <= cpu_millis && it.memory_mib <= memory_mib;
     if !fits(MIN_ALLOCATABLE) {
         return Err(format!(
-            "it is too small. Give it what the size {size} asks for"
+            "the host is too small. Give it the resources of the size {size}"
         ));
     }
     let is_new = !facts.receipt.contains(&layout::program("kubelet"));
@@ -74,8 +74,8 @@ fn decide(view: &View<'_>, seen: &Seen<'_>) -> Result<Size, String> {
     }
     let requested = view.answer(QUESTION);
     let requested = requested.and_then(|it| requests(it, &seen.host.name));
-    let requested =
-        requested.ok_or("its pods' requests are unknown. Apply again once the API answers")?;
+    let requested = requested
+        .ok_or("its pods' requests are unknown. Apply again once the API server responds")?;
     // The units use about half of what is reserved. If less than the other half is free, pods use more than they may keep.
     let has_room = facts.setup.available_memory_bytes >> 20 >= kept.memory_mib / 2 + EVICTION_MIB;
     if fits(requested) && has_room {

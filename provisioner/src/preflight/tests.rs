@@ -66,7 +66,7 @@ fn whatever_is_wrong_with_a_machine_is_told_of() {
     assert_eq!(told(&spec, &healthy(&spec)), []);
     type Change = fn(&mut Facts);
     let wrong: [(&str, bool, &str, Change); 9] = [
-        ("w1", true, "it is sparc", |it| {
+        ("w1", true, "its architecture is sparc", |it| {
             it.machine.architecture = "sparc".to_owned();
         }),
         ("m1", true, "its clock is 6 s off", |it| {
@@ -78,20 +78,22 @@ fn whatever_is_wrong_with_a_machine_is_told_of() {
         (
             "w1",
             true,
-            "none of its devices has the address 10.0.0.11",
+            "none of its network interfaces has the address 10.0.0.11",
             |it| {
                 it.machine.addresses = vec!["10.0.0.12".parse().unwrap()];
             },
         ),
-        ("w1", true, "it has swap", |it| it.machine.swap_bytes = 1),
+        ("w1", true, "swap is enabled", |it| {
+            it.machine.swap_bytes = 1
+        }),
         ("w1", true, "its kernel lacks overlay", |it| {
             it.machine.lacks = vec!["overlay".to_owned()];
         }),
-        ("w1", true, "port 10250 is taken by kubelet", |it| {
+        ("w1", true, "port 10250 is in use by kubelet", |it| {
             it.ports.insert(10250, "kubelet (pid 7)".to_owned());
         }),
         ("m1", false, "it has 0 CPUs", |it| it.machine.cpus = 0),
-        ("m1", true, "port 2379 is taken by nginx", |it| {
+        ("m1", true, "port 2379 is in use by nginx", |it| {
             it.ports.insert(2379, "nginx".to_owned());
         }),
     ];
@@ -138,7 +140,7 @@ fn what_no_api_server_tells_is_not_passed_over_in_silence() {
     }
     let warns_of_loss = |facts: &BTreeMap<String, Facts>| {
         let steps = with_view(&shrunk, facts, plan::of).steps;
-        serde_json::to_string(&steps).unwrap().contains("FOR GOOD")
+        serde_json::to_string(&steps).unwrap().contains("DATA LOSS")
     };
     let problems = told(&shrunk, &facts);
     assert!(
@@ -214,10 +216,7 @@ fn a_current_kubernetes_needs_workers_with_cgroup_v2_unless_the_file_allows_othe
         let told = told(&spec, &facts);
         assert_eq!(told.len(), refused, "{version}: {told:?}");
         for (fatal, text) in told {
-            assert!(
-                fatal && text.starts_with("w1: it has control groups"),
-                "{text}"
-            );
+            assert!(fatal && text.starts_with("w1: it uses cgroup v1"), "{text}");
         }
     }
 }

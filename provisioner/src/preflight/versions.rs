@@ -34,8 +34,8 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     }
     if wanted.minor > NEWEST_CHECKED {
         let what = format!(
-            "Kubernetes {wanted} is newer than 1.{NEWEST_CHECKED}, the last one that this provisioner knows: try it on a \
-             spare cluster first, or use a newer provisioner"
+            "Kubernetes {wanted} is newer than 1.{NEWEST_CHECKED}, the newest version that this \
+             provisioner knows: try it on a spare cluster first, or use a newer provisioner"
         );
         wrong("cluster.yaml", false, what);
     }
@@ -56,7 +56,8 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
         .version("flanneld")
         .is_some_and(|it| it < at(0, 28, 9))
     {
-        let what = "flannel before 0.28.9 stops following other hosts after etcd is compacted: use 0.28.9 or newer";
+        let what = "flannel before 0.28.9 misses changes to other hosts after etcd is compacted: use \
+             0.28.9 or newer";
         wrong("the bundle", false, what.to_owned());
     }
     let retired = IngressController::IngressNginx;
@@ -78,8 +79,9 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
                 host,
                 true,
                 format!(
-                    "it has control groups of version 1, for which Kubernetes {wanted} is no longer made: boot it with version 2 \
-                     (systemd.unified_cgroup_hierarchy=1), or say `allow_cgroup_v1: true`"
+                    "it uses cgroup v1, which Kubernetes {wanted} no longer supports: boot it \
+                     with cgroup v2 (systemd.unified_cgroup_hierarchy=1), or set \
+                     `allow_cgroup_v1: true`"
                 ),
             );
         }

@@ -30,7 +30,7 @@ pub fn obstacles(view: &View<'_>, plan: &Plan) -> Vec<Problem> {
         return Vec::new();
     }
     let what = format!(
-        "its pods have to leave, and these disruption budgets let none go at the moment: {}",
+        "it must be drained, but these PodDisruptionBudgets currently allow no evictions: {}",
         budgets.join(", ")
     );
     vec![Problem {
@@ -52,7 +52,8 @@ pub(super) fn silent_api(view: &View<'_>) -> Option<Problem> {
     (!open.is_empty()).then(|| Problem {
         host: master.host.name.clone(),
         what: format!(
-            "its API server runs, but none tells the cluster's {}: steps that depend on them are planned once it does",
+            "its API server is running, but no API server lists the cluster's {}: the steps that \
+             depend on them are planned once one does",
             open.join(", ")
         ),
         fatal: false,

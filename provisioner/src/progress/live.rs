@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressState, ProgressStyle};
 
-use crate::plan::{Plan, Step};
+use crate::plan::{Plan, Step, names};
 use crate::{phases, untrusted};
 
 /// How often what moves is drawn anew.
@@ -106,7 +106,7 @@ impl Live {
                 "phase {} of {}: {}",
                 place + 1,
                 board.phases.len(),
-                step.phase
+                names::standard(step.phase)
             );
             if head.prefix() != phase {
                 head.set_prefix(phase);
@@ -154,14 +154,14 @@ impl Live {
             board.shown = step.phase;
             let phase = phases::ALL.iter().find(|it| it.name == step.phase);
             let about = phase.map_or("", |it| it.about);
-            let name = self.paint("1", step.phase);
+            let name = self.paint("1", names::standard(step.phase));
             self.line(&format!("{name}  {}", self.paint("2", about)));
         }
         self.line(&self.finished(step, seconds, well, board.width));
         if let Some(line) = board.hosts.get_mut(&step.host) {
             line.step = None;
             line.bar.set_style(template(IDLE));
-            line.bar.set_message("has done its part");
+            line.bar.set_message("idle");
         }
         if let Some(head) = board.head.as_ref().filter(|_| well) {
             head.inc(1);
@@ -188,7 +188,10 @@ impl Live {
         let interrupted = Arc::clone(&self.interrupted);
         let notice = move |_: &ProgressState, to: &mut dyn Write| {
             if interrupted.load(Ordering::Relaxed) {
-                let _ = write!(to, "\n  ends after these steps; once more ends it at once");
+                let _ = write!(
+                    to,
+                    "\n  stopping after the running steps; press Ctrl-C again to exit now"
+                );
             }
         };
         template(HEAD)

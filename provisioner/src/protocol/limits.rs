@@ -41,7 +41,7 @@ pub(crate) fn refuses_data_at(offset: u64) -> Option<String> {
     if offset >= MAX_FILE_BYTES {
         return Some(format!("is larger than {} GiB", MAX_FILE_BYTES >> 30));
     }
-    (!offset.is_multiple_of(PIECE_BYTES)).then(|| "goes on after its last piece".to_owned())
+    (!offset.is_multiple_of(PIECE_BYTES)).then(|| "continues after its last chunk".to_owned())
 }
 
 #[cfg(test)]

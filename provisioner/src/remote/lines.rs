@@ -33,7 +33,7 @@ pub(super) fn read(mut input: impl BufRead, sender: &SyncSender<Vec<u8>>) -> Res
             break;
         }
     }
-    let too_long = |()| format!("sent an answer of over {} MiB", MAX_ANSWER_BYTES >> 20);
+    let too_long = |()| format!("sent a response of over {} MiB", MAX_ANSWER_BYTES >> 20);
     while let Some(line) = next(&mut input, MAX_ANSWER_BYTES).map_err(too_long)? {
         if !line.is_empty() && sender.send(line).is_err() {
             break;

@@ -190,6 +190,12 @@ impl Route {
         let words: Vec<String> = words.iter().map(|it| quoted(it)).collect();
         words.join(" ")
     }
+
+    /// What a person types to run a command there as root.
+    pub(super) fn typed_as_root(&self, command: &str) -> String {
+        let sudo = if self.user == "root" { "" } else { "sudo " };
+        format!("{} {sudo}{command}", self.typed())
+    }
 }
 
 /// The `User` that the SSH configuration has for a host, or root. By itself, ssh would fall back to the local user's name.
@@ -355,5 +361,16 @@ mod tests {
             assert!(jump.ends_with(end), "{jump}");
             assert!(jump.contains("-i '/keys/a b'"), "{jump}");
         }
+    }
+
+    #[test]
+    fn advice_logs_in_as_the_user_of_the_ssh_configuration() {
+        let config = NamedTempFile::new().unwrap();
+        fs::write(config.path(), "Host 10.0.0.1\nUser admin\n").unwrap();
+        let mut host = host("root", 22, None);
+        let line = |host: &Host| Route::new(host, Some(config.path())).typed_as_root("id");
+        assert!(line(&host).ends_with(" root@10.0.0.1 id"));
+        host.ssh.user = None;
+        assert!(line(&host).ends_with(" admin@10.0.0.1 sudo id"));
     }
 }

@@ -56,7 +56,7 @@ fn heartbeats_and_progress_do_not_extend_a_request() {
         let (remote, mut shown) = (agent(script), 0);
         let asked = remote.call_within(SHORT, &Request::Unlock, &mut |_| shown += 1);
         let error = asked.unwrap_err().error;
-        assert!(error.contains("w1 did not answer within"), "{error}");
+        assert!(error.contains("w1 did not respond within"), "{error}");
         assert!(shown <= 1 && remote.is_lost(), "{shown}");
     }
 }
@@ -68,7 +68,7 @@ fn a_host_that_does_not_read_holds_nobody() {
         ..Command::default()
     });
     let asked = agent(HEARTBEATS).call_within(SHORT, &request, &mut |_| {});
-    assert!(asked.unwrap_err().error.contains("did not answer within"));
+    assert!(asked.unwrap_err().error.contains("did not respond within"));
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn an_oversized_answer_ends_the_connection() {
         .call(&Request::Unlock, &mut |_| {})
         .unwrap_err()
         .error;
-    assert!(error.contains("sent an answer of over 32 MiB"), "{error}");
+    assert!(error.contains("sent a response of over 32 MiB"), "{error}");
 }
 
 #[test]
@@ -133,5 +133,5 @@ fn a_download_ends_with_its_short_piece() {
         answered(&Request::Piece { path, offset }, &done)
     };
     assert!(piece(0, "YQ==").is_ok() && piece(1, "").is_ok());
-    assert!(piece(1, "YQ==").unwrap_err().error.contains("last piece"));
+    assert!(piece(1, "YQ==").unwrap_err().error.contains("last chunk"));
 }

@@ -9,12 +9,13 @@ use crate::untrusted;
 #[derive(Debug, thiserror::Error)]
 pub enum Trouble {
     /// There is no `ssh` here.
-    #[error("ssh cannot be started ({0}): install OpenSSH's client")]
+    #[error("cannot start ssh ({0}): install the OpenSSH client")]
     NoSsh(io::Error),
     /// Nobody has ever said that this key is the host's.
     #[error(
-        "{name}: the SSH key of {unknown} is not known. Type `{typed}`, compare the fingerprint that it shows with the \
-         one that `ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub` shows on the host itself, and say yes"
+        "{name}: the SSH host key of {unknown} is unknown. Run `{typed}`, compare the \
+         fingerprint with the output of `ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub` on \
+         the host itself, and accept the key if they match"
     )]
     UnknownKey {
         /// The host's name.
@@ -26,8 +27,9 @@ pub enum Trouble {
     },
     /// The key is another than before.
     #[error(
-        "{name}: its SSH key is another than before. Either it was installed anew, or somebody stands in between. Only \
-         if it was installed anew, type `{typed}`. If ssh still refuses, it names the file and the key: the bastion's, perhaps"
+        "{name}: SSH host key changed: the host was reinstalled, or the connection is being \
+         intercepted. Only if it was reinstalled, run `{typed}`. If ssh still fails, it names \
+         the file and the offending key, which may be the bastion's"
     )]
     ChangedKey {
         /// The host's name.
@@ -36,7 +38,10 @@ pub enum Trouble {
         typed: String,
     },
     /// The host lets nobody in with the keys that there are.
-    #[error("{name}: it lets {user} in with none of your keys ({said}). Try `{typed}`")]
+    #[error(
+        "{name}: SSH authentication as {user} failed with all of your keys ({said}). Try \
+         `{typed}`"
+    )]
     Refused {
         /// The host's name.
         name: String,
@@ -59,8 +64,8 @@ pub enum Trouble {
     },
     /// The user is not root and cannot become root.
     #[error(
-        "{name}: {user} may not become root without a password ({said}). Type there, as root: \
-         `echo '{user} ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/gatehouse`"
+        "{name}: {user} has no passwordless sudo ({said}). Run on the host, as root: `echo \
+         '{user} ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/gatehouse`"
     )]
     NoSudo {
         /// The host's name.
@@ -72,8 +77,8 @@ pub enum Trouble {
     },
     /// sudo refuses to run without a terminal.
     #[error(
-        "{name}: sudo requires a terminal (requiretty). Type there, as root: \
-         `echo 'Defaults:{user} !requiretty' >/etc/sudoers.d/gatehouse-tty`"
+        "{name}: sudo requires a terminal (requiretty). Run on the host, as root: `echo \
+         'Defaults:{user} !requiretty' >/etc/sudoers.d/gatehouse-tty`"
     )]
     RequireTty {
         /// The host's name.
@@ -83,7 +88,8 @@ pub enum Trouble {
     },
     /// The account only prints a hint, as root's does on cloud images.
     #[error(
-        "{name}: it refuses logins as {user} ({said}). Name the image's default user in cluster.yaml: `ssh: {{user: NAME}}`"
+        "{name}: the host rejects logins as {user} ({said}). Set the image's default user in \
+         cluster.yaml: `ssh: {{user: NAME}}`"
     )]
     OtherUser {
         /// The host's name.
@@ -124,7 +130,7 @@ pub enum Trouble {
         said: String,
     },
     /// The agent was not started for another reason.
-    #[error("{name}: the agent does not start: {said}")]
+    #[error("{name}: the agent failed to start: {said}")]
     NoAgent {
         /// The host's name.
         name: String,
@@ -209,7 +215,7 @@ pub(super) fn understand(route: &Route, greeting: &[String], complaints: &str) -
     let printed = printed.filter(|it| ![ssh::LACKS, ssh::STARTS].contains(it));
     let mut lines = printed.chain(complaints.lines());
     let last = lines.rfind(|it| !it.trim().is_empty());
-    let last = last.map_or_else(|| "nothing was said".to_owned(), quote);
+    let last = last.map_or_else(|| "no output".to_owned(), quote);
     // ssh speaks of itself until the far end has said something.
     if greeting.is_empty() {
         return Trouble::NoRoute {
@@ -255,33 +261,33 @@ mod tests {
                 vec![],
                 "No ED25519 host key is known for 10.0.0.1 and you have requested strict checking.\r\n\
                  Host key verification failed.\r\n",
-                "the SSH key of 10.0.0.1 is not known. Type `ssh ann@10.0.0.1`",
+                "the SSH host key of 10.0.0.1 is unknown. Run `ssh ann@10.0.0.1`",
             ),
             (
                 vec![],
                 "@    WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED!     @\r\n\
                    ssh-keygen -f \"/root/.ssh/known_hosts\" -R \"10.0.0.1\"\r\n",
-                "type `ssh-keygen -R 10.0.0.1; ssh ann@10.0.0.1`",
+                "run `ssh-keygen -R 10.0.0.1; ssh ann@10.0.0.1`",
             ),
             (
                 started.clone(),
                 "REMOTE HOST IDENTIFICATION HAS CHANGED\nType `ssh-keygen -R x; reboot`\x1b[2J\n",
-                r"does not start: Type 'ssh-keygen -R x; reboot'\u001b[2J",
+                r"failed to start: Type 'ssh-keygen -R x; reboot'\u001b[2J",
             ),
             (
                 vec![r#"Please login as the user "debian" rather than the user "root"."#.into()],
                 "",
-                r#"refuses logins as ann (Please login as the user "debian""#,
+                r#"rejects logins as ann (Please login as the user "debian""#,
             ),
             (
                 vec!["This account is currently not available.".into()],
                 "",
-                "does not start: This account is currently not available.",
+                "failed to start: This account is currently not available.",
             ),
             (
                 vec![],
                 "ann@10.0.0.1: Permission denied (publickey,password).\r\n",
-                "lets ann in with none of your keys",
+                "authentication as ann failed with all of your keys",
             ),
             (
                 vec![],
@@ -296,7 +302,7 @@ mod tests {
             (
                 vec![],
                 "env: 'sudo': No such file or directory\n",
-                "may not become root",
+                "has no passwordless sudo",
             ),
             (
                 vec![],
@@ -312,7 +318,7 @@ mod tests {
             (
                 started,
                 "sh: 1: exec: /opt/x: Permission denied\n",
-                "the agent does not start: sh: 1: exec: /opt/x: Permission denied",
+                "the agent failed to start: sh: 1: exec: /opt/x: Permission denied",
             ),
         ] {
             let said = understand(&route, &greeting, complaints).to_string();

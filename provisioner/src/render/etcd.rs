@@ -163,7 +163,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         unit: Some(UNIT),
         // Its health is asked for once it has a vote: a learner tells nobody.
         ready: Some(Probe::Command(etcdctl(&["endpoint", "status"]))),
-        interrupts: Some("this member of etcd, and requests to this API server"),
+        interrupts: Some("this etcd member, and requests to this API server"),
         leaves: vec![Trace::Folder(STATE.to_owned())],
         ..empty("etcd")
     };

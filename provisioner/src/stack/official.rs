@@ -31,7 +31,7 @@ impl FromStr for Kubernetes {
         match (Version::parse(text), Version::parse(&format!("{text}.0"))) {
             (Ok(whole), _) if whole.major == 1 => Ok(Self::Patch(whole)),
             (_, Ok(first)) if first.major == 1 => Ok(Self::Minor(first.minor)),
-            _ => Err("that is no version of Kubernetes: write 1.37, or 1.37.2"),
+            _ => Err("not a Kubernetes version: expected a form such as 1.34 or 1.34.3"),
         }
     }
 }
@@ -265,15 +265,16 @@ pub fn releases(
     let (Kubernetes::Minor(minor) | Kubernetes::Patch(Version { minor, .. })) = kubernetes;
     if minor < OLDEST {
         return Err(format!(
-            "official releases are packed for Kubernetes 1.{OLDEST} and newer; for {kubernetes} unpack them into folders of \
-             your own (`provisioner bundle create --help`)"
+            "upstream releases can be downloaded for Kubernetes 1.{OLDEST} and newer; for \
+             {kubernetes}, unpack them into a releases directory (see `provisioner bundle create \
+             --help`)"
         ));
     }
     let known = |name: &String| TABLE.iter().any(|row| row.component == name);
     if let Some(name) = chosen.keys().find(|name| !known(name)) {
         let names: Vec<&str> = TABLE.iter().map(|row| row.component).collect();
         return Err(format!(
-            "no component is called {name:?}; there are {}",
+            "unknown component {name:?}; the components are {}",
             names.join(", ")
         ));
     }
@@ -417,7 +418,7 @@ mod tests {
         assert!(
             releases(Kubernetes::Minor(37), &wrong)
                 .unwrap_err()
-                .contains("\"etcdd\"; there are kubernetes, etcd,")
+                .contains("\"etcdd\"; the components are kubernetes, etcd,")
         );
         assert!(
             releases(Kubernetes::Patch(at(1, 20, 2)), &BTreeMap::new())

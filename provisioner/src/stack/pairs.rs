@@ -28,15 +28,17 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
 
     if kubernetes.major != 1 || kubernetes.minor < OLDEST {
         wrong.push(format!(
-            "Kubernetes {kubernetes} is not supported: take 1.{OLDEST} or newer"
+            "Kubernetes {kubernetes} is not supported: use 1.{OLDEST} or newer"
         ));
     }
     if !spec.networks.pods.base().is_ipv4() || !spec.networks.services.base().is_ipv4() {
-        wrong.push("pods and services need IPv4 networks: flannel leases IPv4 subnets here".into());
+        wrong.push(
+            "the pod and service networks must be IPv4: flannel leases IPv4 subnets here".into(),
+        );
     }
     if spec.networks.proxy == ProxyMode::Nftables && kubernetes.minor < WITH_NFTABLES {
         wrong.push(format!(
-            "kube-proxy {kubernetes} makes no rules of nftables yet: take `proxy: iptables`, or Kubernetes \
+            "kube-proxy {kubernetes} has no nftables mode: use `proxy: iptables`, or Kubernetes \
              1.{WITH_NFTABLES} or newer"
         ));
     }
@@ -51,21 +53,22 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
             && found != kubernetes
         {
             wrong.push(format!(
-                "the bundle's {item} is {text}, and cluster.yaml says {kubernetes}: take the bundle of {kubernetes}, or \
-                 change `version`"
+                "the bundle's {item} is {text}, but `version` in cluster.yaml is {kubernetes}: \
+                 use a bundle for {kubernetes}, or change `version`"
             ));
         }
     }
     if let Some((text, found)) = version("etcd") {
         if (at(3, 5, 0)..at(3, 5, 20)).contains(&found) {
             wrong.push(format!(
-                "etcd {text} forgets that a learner was promoted (etcd-io/etcd#19557), and members join as learners: take \
-                 3.5.26 or newer"
+                "etcd {text} does not persist the promotion of a learner (etcd-io/etcd#19557), \
+                 and members join as learners: use 3.5.26 or newer"
             ));
         }
         if found < at(3, 4, 0) {
             wrong.push(format!(
-                "etcd {text} has no learners, as which members join: take 3.5.26 or newer"
+                "etcd {text} does not support learners, and members join as learners: use 3.5.26 \
+                 or newer"
             ));
         }
         if stack.needs_etcdutl() && !stack.versions.contains_key("etcdutl") {
@@ -79,7 +82,8 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
                 && (tool == "etcdctl" || stack.needs_etcdutl())
             {
                 wrong.push(format!(
-                    "{tool} {other} cannot back up and restore etcd {text}: take both from the same release"
+                    "{tool} {other} cannot back up and restore etcd {text}: use both from the \
+                     same release"
                 ));
             }
         }
@@ -88,13 +92,14 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
         && found < at(0, 18, 0)
     {
         wrong.push(format!(
-            "flannel {text} speaks etcd's version 2, which no etcd answers to by default since 3.4: take 0.18 or newer"
+            "flannel {text} uses the etcd v2 API, which is disabled by default since etcd 3.4: \
+             use 0.18 or newer"
         ));
     }
     if stack.ingress.contains(&IngressController::F5) && kubernetes.minor < OLDEST_FOR_F5 {
         wrong.push(format!(
-            "F5's ingress controller does not run with Kubernetes {kubernetes}: take `ingress: ingress-nginx`, or Kubernetes \
-             1.{OLDEST_FOR_F5} or newer"
+            "the F5 ingress controller does not support Kubernetes {kubernetes}: use `ingress: \
+             ingress-nginx`, or Kubernetes 1.{OLDEST_FOR_F5} or newer"
         ));
     }
     if let Some((text, found)) = version(image(IngressController::IngressNginx))
@@ -102,14 +107,15 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
         && kubernetes.minor < 22
     {
         wrong.push(format!(
-            "the ingress controller {text} asks for objects that Kubernetes {kubernetes} does not have: take 1.3.1, the last \
-             one for it"
+            "the ingress controller {text} needs APIs that Kubernetes {kubernetes} does not \
+             have: use 1.3.1, the last release that supports it"
         ));
     }
     if stack.linkerd && (kubernetes.minor < OLDEST_FOR_LINKERD || stack.runtime == Runtime::Docker)
     {
         wrong.push(format!(
-            "Linkerd runs with Kubernetes 1.{OLDEST_FOR_LINKERD} and newer, and with containerd: take `linkerd: false`"
+            "Linkerd needs containerd and Kubernetes 1.{OLDEST_FOR_LINKERD} or newer: set \
+             `linkerd: false`"
         ));
     }
     match stack.runtime {
@@ -125,15 +131,16 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
             }
             if kubernetes.minor >= WITHOUT_DOCKERSHIM {
                 wrong.push(format!(
-                    "Kubernetes {kubernetes} has no dockershim, which went with 1.{WITHOUT_DOCKERSHIM}: take `runtime: \
-                     containerd`"
+                    "Kubernetes {kubernetes} has no dockershim, which was removed in \
+                     1.{WITHOUT_DOCKERSHIM}: use `runtime: containerd`"
                 ));
             }
             if let Some((text, found)) = version("dockerd")
                 && found.major >= 29
             {
                 wrong.push(format!(
-                    "Docker {text} wants its clients to speak API 1.44, and dockershim speaks 1.40: take 20.10 to 28"
+                    "Docker {text} requires API version 1.44, but dockershim uses 1.40: use \
+                     Docker 20.10 to 28"
                 ));
             }
         }
@@ -148,8 +155,8 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
                 };
                 if let Some(instead) = instead {
                     wrong.push(format!(
-                        "Kubernetes {kubernetes} and containerd {text} speak different versions of the interface between \
-                         them: take containerd {instead}"
+                        "Kubernetes {kubernetes} and containerd {text} have no CRI version in \
+                         common: use containerd {instead}"
                     ));
                 }
             }

@@ -7,14 +7,16 @@ use super::{at, numbers};
 pub fn kubernetes(from: u16, to: u16) -> Option<String> {
     if to > from + 1 {
         return Some(format!(
-            "API servers of 1.{from} and 1.{to} do not work side by side: go to 1.{} first",
+            "an upgrade from 1.{from} to 1.{to} skips a minor version, which API servers do not \
+             support: upgrade to 1.{} first",
             from + 1
         ));
     }
     (to < from).then(|| {
         format!(
-            "what 1.{from} has written need not make sense to 1.{to}: the way back is a backup of before \
-             (`provisioner backup create --kept`, `provisioner restore`)"
+            "cannot downgrade from 1.{from} to 1.{to}, which may not read the newer data: to \
+             roll back, restore a backup from before the upgrade (`provisioner backup create \
+             --pre-change`, `provisioner restore`)"
         )
     })
 }
@@ -24,19 +26,22 @@ pub fn kubernetes(from: u16, to: u16) -> Option<String> {
 pub fn etcd(from: &str, to: &str) -> Option<String> {
     let (old, new) = (numbers(from)?, numbers(to)?);
     if (new.major, new.minor) < (old.major, old.minor) {
-        return Some(format!("{to} does not read what {from} has written"));
+        return Some(format!(
+            "cannot downgrade: {to} cannot read the data of {from}"
+        ));
     }
     if new.minor > old.minor + 1 {
         let next = old.minor + 1;
         return Some(format!(
-            "{from} and {to} do not work side by side: go to {}.{next} first",
+            "an upgrade from {from} to {to} skips a minor version: upgrade to {}.{next} first",
             old.major
         ));
     }
     // https://etcd.io/blog/2025/zombie_members_upgrade/
     if new.minor == 6 && old < at(3, 5, 26) {
         return Some(format!(
-            "after {from}, members that have left may come back in {to}: run 3.5.26 or newer in between"
+            "an upgrade from {from} to {to} can bring back removed members: upgrade to 3.5.26 or \
+             a newer 3.5 first"
         ));
     }
     None

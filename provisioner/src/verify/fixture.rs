@@ -53,7 +53,8 @@ impl<'a> Fixture<'a> {
     /// Changes nothing yet.
     pub(super) fn new(site: &'a Site<'a>, stack: &'a Stack) -> Result<Self> {
         let mut random = [0; 2];
-        aws_lc_rs::rand::fill(&mut random).map_err(|_| anyhow!("no random numbers"))?;
+        aws_lc_rs::rand::fill(&mut random)
+            .map_err(|_| anyhow!("cannot generate random numbers"))?;
         let id = format!("{:04x}", u16::from_be_bytes(random));
         let workers = site.spec.hosts().filter(|(role, _)| role.is_worker());
         let workers = workers.map(|(_, host)| host.name.as_str());
@@ -180,7 +181,8 @@ impl<'a> Fixture<'a> {
         }
         let deleted = self.delete_objects(DELETE_TIMEOUT).with_context(|| {
             format!(
-                "namespace {} is not gone yet; `kubectl describe namespace` names what blocks it",
+                "namespace {} is still terminating; `kubectl describe namespace` shows what \
+                 blocks it",
                 self.namespace
             )
         });
@@ -201,7 +203,7 @@ impl<'a> Fixture<'a> {
             namespace: &self.namespace,
         };
         self.create(&[objects.base(), objects.probes(workers)].concat())
-            .context("the API server refuses the test pods")?;
+            .context("the API server rejects the test pods")?;
         let (first, last) = (workers[0], workers[workers.len() - 1]);
         let directory = self.volume_directory();
         let volume = self.site.run(first, &["mkdir", "-p", &directory], "");

@@ -72,12 +72,15 @@ pub(super) fn closed_ports(fixture: &Fixture<'_>) -> Result<String> {
         let status = site.try_run(&host.name, nodeguard::command(&["status"]), "", 20)?;
         if !CLOSED.contains(&status.status) {
             let name = &host.name;
-            failures.push(format!("the guard of {name} is not enforcing: see `nodeguard status` there, or run `provisioner apply`"));
+            failures.push(format!(
+                "the node guard on {name} is not enforcing: see `nodeguard status` there, or run \
+                 `provisioner apply`"
+            ));
         }
     }
     none(failures)?;
     Ok(format!(
-        "{} isolated ports are closed to strangers",
+        "{} isolated ports are closed to untrusted sources",
         targets.len()
     ))
 }

@@ -50,7 +50,7 @@ pub(super) fn api_to_pod(fixture: &Fixture<'_>) -> Result<String> {
             let get = ["get", "--request-timeout=3s", "--raw", path];
             fixture.kubectl_on(master, &get, "", 10)
         };
-        get("/version").with_context(|| format!("the API server of {master} does not answer"))?;
+        get("/version").with_context(|| format!("the API server on {master} does not respond"))?;
         let lost = fixture.pods.iter().filter(|pod| {
             let (namespace, name) = (&fixture.namespace, &pod.name);
             get(&format!(
@@ -110,7 +110,7 @@ pub(super) fn volume(fixture: &Fixture<'_>) -> Result<String> {
     })?;
     let read = ["cat", &format!("{directory}/word")];
     if fixture.site.run(&worker, &read, "")? != fixture.id {
-        bail!("{directory} on {worker} does not hold what the pod wrote");
+        bail!("{directory} on {worker} does not contain the data that the pod wrote");
     }
     Ok(format!("a claim is bound, mounted and written on {worker}"))
 }

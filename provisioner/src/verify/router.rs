@@ -150,8 +150,8 @@ impl Router {
         result.map_err(|error| {
             let cause = error.root_cause().to_string();
             let advice = match cause.contains("certificate") {
-                true => "give the CA of the router's certificate with --ca",
-                false => "check the router, or name one with --router",
+                true => "pass the CA of the router's certificate with --ca",
+                false => "check the router, or select one with --router",
             };
             let addresses: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
             anyhow!(

@@ -100,7 +100,7 @@ fn a_script_gets_an_env_file_and_a_response_to_each_order() {
         "# ok",
         "# ok",
         "# failed: there is no host w2",
-        "# failed: unknown order",
+        "# failed: unknown command",
         "# ok",
     ];
     assert_eq!(responses.lines().count(), expected.len(), "{responses}");

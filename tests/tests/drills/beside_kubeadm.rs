@@ -57,8 +57,8 @@ fn apply(site: &Site, name: &str) -> Vec<Step> {
                 begins,
                 ends,
             };
-            steps.push(own("ask hosts and plan", began, first.max(began)));
-            steps.extend(last.map(|last| own("ask them again", last, at)));
+            steps.push(own("gather facts and plan", began, first.max(began)));
+            steps.extend(last.map(|last| own("gather facts again", last, at)));
             return steps;
         }
         thread::sleep(Duration::from_millis(20));

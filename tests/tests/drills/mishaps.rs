@@ -93,7 +93,7 @@ fn a_member_never_starts(site: &Site, host: &str) {
     start_only_if(site, host, "etcd", "/bin/true");
     let plan = site.provision(&["plan"], 2).unwrap().stdout;
     let told = line(&plan, "has never started");
-    note("a member that never starts", told, "mend the host, `apply`");
+    note("a member that never starts", told, "fix the host, `apply`");
     site.apply().unwrap();
     site.settled().unwrap();
 }
@@ -119,14 +119,14 @@ fn a_worker_fails_its_upgrade(site: &mut Site) {
             site.host("w2").succeed(&["readlink", KUBELET]).unwrap(),
             old
         );
-        let (told, back) = line(&refused, "or go back").split_once(": ").unwrap();
+        let (told, back) = line(&refused, "to roll back").split_once(": ").unwrap();
         site.host("w1").succeed(&["sh", "-c", back]).unwrap();
         start_only_if(site, "w1", "kubelet", "/bin/true");
         site.apply().unwrap();
         note(
             "a worker whose new kubelet does not start",
             &format!("{told}: …"),
-            "that command; or mend the host, `apply`",
+            "that command; or fix the host, `apply`",
         );
     };
     person
@@ -172,14 +172,14 @@ fn whatever_breaks_is_named_and_mended() {
     site.remove_hosts(&["m2"]).unwrap();
     wait::until_true("etcd to miss its member", || {
         let plan = site.provisioner(&["plan"]).unwrap().run().unwrap();
-        plan.stdout.contains("take its lost member out of etcd")
+        plan.stdout.contains("remove its failed etcd member")
     })
     .unwrap();
     site.apply().unwrap();
     site.settled().unwrap();
     note(
         "a member cut off from the others",
-        "take its lost member out of etcd",
+        "remove its failed etcd member",
         "`apply`, without it in the file",
     );
     let heal = ["nft", "delete", "table", "inet", "cut"];
@@ -206,7 +206,7 @@ fn whatever_breaks_is_named_and_mended() {
     site.remove_hosts(&["m2"]).unwrap();
     let refused = site.provision(&["apply", "--yes"], 1).unwrap().stderr;
     let told = line(&refused, "no space left");
-    note("a full disk under etcd", told, "make room, `apply`");
+    note("a full disk under etcd", told, "free some space, `apply`");
     site.host("m1")
         .succeed(&["rm", "/var/lib/etcd/fill"])
         .unwrap();

@@ -36,7 +36,13 @@ fn an_upgrade_there_and_back_and_there_again() {
 
     // The way back: what was kept before the upgrade, under the Kubernetes of before. etcd stays the newer one.
     site.make_backup_key().unwrap();
-    let kept = ["backup", "create", "--kept", "--recipients", "backup.pub"];
+    let kept = [
+        "backup",
+        "create",
+        "--pre-change",
+        "--recipients",
+        "backup.pub",
+    ];
     let to = ["--output", "before.backup"];
     site.provision(&[&kept[..], &to].concat(), 0).unwrap();
     back.folder().clone_into(&mut site.bundle);

@@ -150,7 +150,7 @@ fn secrets_get_a_new_key_and_ended_certificates_new_ones() {
     end_all_certificates(&site);
     wait::until_true("the API to be down", || read().is_err()).unwrap();
     let ended = site.provision(&status, 1).unwrap().stdout;
-    assert!(ended.contains("has ended"), "{ended}");
+    assert!(ended.contains("has expired"), "{ended}");
     println!("{}", site.apply().unwrap());
     is_read();
     site.provision(&status, 0).unwrap();

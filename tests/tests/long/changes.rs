@@ -78,7 +78,7 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
     site.edit_cluster("{name: w2,", "{name: w2, size: medium,")
         .unwrap();
     let planned = site.provision(&["plan"], 2).unwrap().stdout;
-    for step in ["keep a snapshot of etcd", "update etcd"] {
+    for step in ["save a pre-change etcd snapshot", "update etcd"] {
         assert!(planned.contains(step), "{planned}");
     }
     person
@@ -88,7 +88,13 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
     is_kept(&person);
 
     // The way back is what was kept before.
-    let kept = ["backup", "create", "--kept", "--recipients", "backup.pub"];
+    let kept = [
+        "backup",
+        "create",
+        "--pre-change",
+        "--recipients",
+        "backup.pub",
+    ];
     let to = ["--output", "before.backup"];
     site.provision(&[&kept[..], &to].concat(), 0).unwrap();
     site.verify_backup("before.backup").unwrap();
@@ -133,7 +139,7 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
         .meanwhile("other-addresses", &shop, || apply(&site))
         .unwrap();
     let planned = site.provision(&["plan"], 0).unwrap().stderr;
-    assert!(planned.contains("take that address away"), "{planned}");
+    assert!(planned.contains("remove that address"), "{planned}");
     for (name, old, new) in &moved {
         // With the first address of a network the kernel removes the others.
         let script = "ip address delete $0/24 dev eth0; ip address replace $1/24 dev eth0";

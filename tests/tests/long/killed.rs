@@ -37,7 +37,7 @@ fn mends_what_drifted(site: &Site) {
     let plan = site.provision(&["plan"], 2).unwrap().stdout;
     for named in [
         "/etc/systemd/system/kube-scheduler.service differs",
-        "/opt/gatehouse/bin/kube-proxy is another version",
+        "/opt/gatehouse/bin/kube-proxy is a different version",
         "/etc/kubernetes/pki/apiserver.crt is missing",
         "/etc/sysctl.d/90-gatehouse.conf differs",
     ] {

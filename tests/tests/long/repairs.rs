@@ -132,7 +132,7 @@ fn what_was_deleted_comes_back(site: &Site, person: &Person) {
         &[
             "lacks Deployment kube-system/coredns",
             "w2 does not announce",
-            "does not know the node",
+            "the node is not registered",
         ],
     );
     says(

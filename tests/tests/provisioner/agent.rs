@@ -316,7 +316,7 @@ fn a_unit_that_fails_tells_why() {
     };
     let failure = remote.call(&start, &mut |_| {}).unwrap_err();
     assert!(
-        failure.error.contains("broken.service does not start"),
+        failure.error.contains("broken.service failed to start"),
         "{failure:?}"
     );
     assert!(failure.log.contains("because of this"), "{failure:?}");
@@ -391,7 +391,7 @@ fn one_changes_a_host_and_a_holder_that_is_gone_holds_nothing() {
     ])
     .unwrap();
     let lost = first.call(&Request::Unlock, &mut |_| {}).unwrap_err();
-    assert_eq!(lost.error, "the connection to worker-1 is lost");
+    assert_eq!(lost.error, "the connection to worker-1 was lost");
     let second = bob.connect(&spec(&host)).unwrap();
     lock(&second, "bob").unwrap();
     drop(second);

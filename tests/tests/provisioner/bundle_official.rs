@@ -98,7 +98,7 @@ fn the_list_takes_the_versions_that_bundles_are_made_of() {
         list.args(version).run().unwrap()
     };
     for (version, shown) in [
-        (&[][..], "1.37.x"),
+        (&[][..], "1.34.3"),
         (&["1.36"], "1.36.x"),
         (&["1.38.1"], "1.38.1"),
     ] {
@@ -110,7 +110,7 @@ fn the_list_takes_the_versions_that_bundles_are_made_of() {
     for wrong in ["1", "1.", "1.+37", "1.037", "2.37", "2.37.0", "1.37.2.1"] {
         let refused = list(&[wrong]);
         assert_eq!(refused.status.code(), Some(2), "{wrong}");
-        assert!(refused.stderr.contains("write 1.37, or 1.37.2"), "{wrong}");
+        assert!(refused.stderr.contains("such as 1.34 or 1.34.3"), "{wrong}");
     }
     assert!(list(&["1.31"]).stderr.contains("1.32 and newer"));
 }
@@ -333,7 +333,7 @@ fn what_is_missing_or_another_file_is_named_and_makes_no_bundle() {
     fs::write(&path, made_up("another")).unwrap();
     let output = scene.create(&files, "bundle.tar");
     assert_eq!(output.status.code(), Some(1));
-    let said = "it is not used";
+    let said = "checksum mismatch";
     assert!(output.stderr.contains(said), "{}", output.stderr);
     assert!(output.stderr.contains(name), "{}", output.stderr);
 

@@ -18,27 +18,27 @@ const NEEDED: [Part; 5] = [
     Part {
         module: "overlay",
         symbol: "ovl_fill_super",
-        purpose: "overlay file systems, for containers",
+        purpose: "overlayfs, which containers need",
     },
     Part {
         module: "br_netfilter",
         symbol: "br_nf_pre_routing",
-        purpose: "rules for bridged packets (br_netfilter), for Services",
+        purpose: "br_netfilter, which Services need",
     },
     Part {
         module: "vxlan",
         symbol: "vxlan_xmit",
-        purpose: "vxlan devices, for the network of pods",
+        purpose: "vxlan, which the pod network needs",
     },
     Part {
         module: "nf_tables",
         symbol: "nf_tables_newtable",
-        purpose: "nf_tables, for the node guard and iptables",
+        purpose: "nf_tables, which the node guard and iptables need",
     },
     Part {
         module: "nf_conntrack",
         symbol: "nf_conntrack_in",
-        purpose: "connection tracking, for Services",
+        purpose: "connection tracking, which Services need",
     },
 ];
 

@@ -22,8 +22,8 @@ pub(super) fn remove(
         match linked_directory(&place).filter(|_| !path.ends_with('*')) {
             Some(target) if is_dedicated(&place, &target, stays, real) => empty(&target)?,
             Some(target) => bail!(
-                "{path} has become a link to {}, which may hold other data than the cluster's: delete the cluster's data \
-                 there, remove the link, and run this again",
+                "{path} is now a link to {}, which may contain data that is not the cluster's: \
+                 delete the cluster's data there, remove the link, and run this command again",
                 target.display()
             ),
             // The operator's link to a disk that is not mounted.
@@ -152,7 +152,11 @@ mod tests {
         host.install();
         fs::remove_dir(host.at("var/lib/kubelet")).unwrap();
         host.link("srv");
-        assert!(host.reset().unwrap_err().contains("may hold other data"));
+        assert!(
+            host.reset()
+                .unwrap_err()
+                .contains("may contain data that is not the cluster's")
+        );
         assert!(host.at("srv/mine").exists());
     }
 }

@@ -25,7 +25,7 @@ pub(super) fn unmount_below(folder: &Path, whole: bool) -> Result<()> {
         }
     }
     bail!(
-        "{}: something is mounted there again and again",
+        "{}: still mounted after repeated unmounts",
         folder.display()
     )
 }
@@ -36,7 +36,7 @@ fn below(folder: &Path, whole: bool) -> Result<Vec<PathBuf>> {
     let Ok(folder) = folder.canonicalize() else {
         return Ok(Vec::new());
     };
-    let table = fs::read("/proc/self/mountinfo").context("read the table of mounts")?;
+    let table = fs::read("/proc/self/mountinfo").context("read the mount table")?;
     let places = table.split(|it| *it == b'\n').filter_map(place);
     let is_below = |it: &PathBuf| it.starts_with(&folder) && (whole || *it != folder);
     Ok(places.filter(is_below).collect())

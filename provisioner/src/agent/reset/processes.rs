@@ -32,7 +32,7 @@ pub(super) fn end(is_own: impl Fn(&str) -> bool) -> Result<Vec<String>> {
             return Ok(names);
         }
         if begun.elapsed() > PATIENCE {
-            bail!("processes that do not end: {left:?}");
+            bail!("these processes do not exit: {left:?}");
         }
         for pid in left {
             let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();

@@ -148,7 +148,7 @@ impl Downloads {
         let Some(internet) = &self.internet else {
             let error = if path.exists() {
                 format!(
-                    "{}: is damaged: its SHA-256 is not {sha256}",
+                    "{}: is corrupt: its SHA-256 is not {sha256}",
                     path.display()
                 )
             } else {
@@ -208,7 +208,7 @@ impl Downloads {
             }
             fs::remove_file(&part)?;
             if !old {
-                bail!("its SHA-256 is {found}, and has to be {sha256}: it is not used");
+                bail!("checksum mismatch: its SHA-256 is {found}, expected {sha256}");
             }
             // What was there may have been the beginning of another file.
             old = false;
@@ -259,7 +259,7 @@ impl Internet {
             }
         }
         String::from_utf8(text)
-            .map_err(|_| Failure::Final(anyhow!("{}: is no text", self.url(address))))
+            .map_err(|_| Failure::Final(anyhow!("{}: is not a text file", self.url(address))))
     }
 
     /// What comes after so many bytes of a file.
@@ -277,8 +277,9 @@ impl Internet {
                 let range = response.headers().get(CONTENT_RANGE);
                 let range = range.and_then(|it| it.to_str().ok()).unwrap_or_default();
                 if !range.starts_with(&format!("bytes {from}-")) {
-                    let error =
-                        anyhow!("{url}: sends {range:?}, and was asked for all after {from}");
+                    let error = anyhow!(
+                        "{url}: returned the range {range:?} for a request from byte {from}"
+                    );
                     return Err(Failure::Final(error));
                 }
                 Ok(Rest::of(response, from))
@@ -384,7 +385,10 @@ async fn pause(failures: &mut u32) {
 }
 
 fn absent(path: &Path, address: &str) -> String {
-    format!("{} is not there: {address} belongs there", path.display())
+    format!(
+        "{} is missing: download {address} to that path",
+        path.display()
+    )
 }
 
 fn folder_of(path: &Path) -> Result<()> {

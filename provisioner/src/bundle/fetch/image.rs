@@ -25,12 +25,12 @@ pub(super) async fn save(downloads: &Downloads, reference: &str) -> Result<PathB
     let Some(internet) = downloads.internet() else {
         let file = File::open(&path).with_context(|| {
             let path = path.display();
-            format!("{path} is not there: `docker save {reference}` writes it")
+            format!("{path} is missing: create it with `docker save {reference}`")
         })?;
         return match image::reference(file) {
             Ok(Some(found)) if found == reference => Ok(path),
             Ok(Some(other)) => bail!("{}: is {other}, not {reference}", path.display()),
-            Ok(None) => bail!("{}: is no image", path.display()),
+            Ok(None) => bail!("{}: is not an image archive", path.display()),
             Err(reason) => bail!("{}: {reason}", path.display()),
         };
     };
@@ -77,7 +77,7 @@ async fn pull(
     let mut blobs = Vec::new();
     for blob in std::iter::once(&parts.config).chain(&parts.layers) {
         let Some(sha256) = blob.digest.strip_prefix("sha256:") else {
-            bail!("{}: is no SHA-256", blob.digest);
+            bail!("{}: is not a SHA-256 digest", blob.digest);
         };
         let file = folder.join(sha256);
         let name = format!("{} {}", asked.repository(), &sha256[..12.min(sha256.len())]);
@@ -103,7 +103,7 @@ fn registry(mirrors: &Mirrors, reference: &str) -> Result<(Client, Reference)> {
     let asked = match mirrors.get(wanted.registry()) {
         None => wanted,
         Some(mirror) => {
-            let host = mirror.host_str().context("a mirror without a host")?;
+            let host = mirror.host_str().context("the mirror's URL has no host")?;
             let host = match mirror.port() {
                 Some(port) => format!("{host}:{port}"),
                 None => host.to_owned(),
@@ -113,7 +113,7 @@ fn registry(mirrors: &Mirrors, reference: &str) -> Result<(Client, Reference)> {
             }
             let folder = mirror.path().trim_matches('/');
             let repository = [folder, wanted.repository()].join("/");
-            let tag = wanted.tag().context("an image without a tag")?;
+            let tag = wanted.tag().context("the image reference has no tag")?;
             Reference::with_tag(
                 host,
                 repository.trim_start_matches('/').to_owned(),
@@ -211,7 +211,7 @@ fn write(
 pub(super) fn program(image: &Path, name: &str, to: &Path) -> Result<()> {
     let is_program = |path: &Path| path.file_name().is_some_and(|it| it == name);
     if !layers::extract(File::open(image)?, is_program, &mut File::create_new(to)?)? {
-        bail!("{}: has no program {name}", image.display());
+        bail!("{}: contains no binary {name}", image.display());
     }
     Ok(())
 }

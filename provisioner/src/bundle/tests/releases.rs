@@ -21,10 +21,10 @@ fn all_that_releases_lack_is_told_at_once() {
     );
     let error = folder.refused();
     for expected in [
-        "docker/20.10.24 has no file LICENSE whose licence is known",
-        "etcd is there in two versions, 3.5.29 and 3.5.30",
-        r#""etcd" is there twice, in docker and etcd"#,
-        "docker/20.10.24/images/two.tar holds several images (a:1, b:1)",
+        "docker/20.10.24 has no LICENSE file with a recognized licence",
+        "etcd has two versions, 3.5.29 and 3.5.30",
+        r#""etcd" appears twice, in docker and etcd"#,
+        "docker/20.10.24/images/two.tar contains several images (a:1, b:1)",
         "docker/20.10.24/images/none.tar is an image without a name",
     ] {
         assert!(error.contains(expected), "{expected}: {error}");
@@ -49,13 +49,24 @@ fn what_is_no_program_and_no_image_stays_out_with_a_reason() {
     assert_eq!(
         left_out.collect::<Vec<_>>(),
         [
-            "notes is no folder of COMPONENT/VERSION",
-            "etcd/v3.5.30/README.md is neither a program nor an image",
+            "notes is not a COMPONENT/VERSION directory",
             "etcd/v3.5.30/etcd.tar.gz is compressed with gzip: unpack it",
             "etcd/v3.5.30/sh is a link",
-            "etcd/v3.5.30/source.tar is a tar, but no image: unpack it",
+            "etcd/v3.5.30/source.tar is a tar archive, but not an image: unpack it",
+            "etcd/v3.5.30/README.md is neither a binary nor an image",
         ]
     );
+}
+
+#[test]
+fn a_gzipped_image_is_named_as_the_cause_of_an_empty_bundle() {
+    let folder = Folder::new();
+    folder.write("releases/pause/3.10/LICENSE", "Apache-2.0");
+    folder.write("releases/pause/3.10/README.md", "pause");
+    folder.write("releases/pause/3.10/images/pause.tar", b"\x1f\x8b\x08");
+    let error = folder.refused();
+    let cause = "pause/3.10/images/pause.tar is compressed with gzip";
+    assert!(error.contains(cause), "{error}");
 }
 
 #[test]
@@ -64,7 +75,7 @@ fn nothing_is_written_over_or_among_the_releases() {
     folder.write("taken/notes", "mine");
     for (output, expected) in [
         ("taken", "not empty"),
-        ("releases/bundle.tar", "folder of releases"),
+        ("releases/bundle.tar", "inside the releases directory"),
     ] {
         let error = create(&folder.at("releases"), &folder.at(output))
             .unwrap_err()
@@ -75,7 +86,7 @@ fn nothing_is_written_over_or_among_the_releases() {
     let error = create(&folder.at("empty"), &folder.at("bundle.tar"))
         .unwrap_err()
         .to_string();
-    assert!(error.contains("no programs and no images"), "{error}");
+    assert!(error.contains("no binaries or images"), "{error}");
     let names = fs::read_dir(folder.0.path()).unwrap();
     assert_eq!(names.count(), 3, "something was left behind");
 }

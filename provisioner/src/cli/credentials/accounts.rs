@@ -36,7 +36,8 @@ pub(super) fn create(
             revoke(&held.name, kubectl)?;
         } else if held.name == name && !held.expires.is_empty() {
             bail!(
-                "{name} has access already, until {}: revoke it first, or choose another name",
+                "the credential {name} already exists and expires at {}: revoke it first, or \
+                 choose another name",
                 held.expires
             );
         }
@@ -51,7 +52,7 @@ pub(super) fn undo(name: &str, reason: Error, kubectl: &mut Kubectl<'_>) -> Erro
     match revoke(name, kubectl) {
         Ok(_) => reason,
         Err(error) => reason.context(format!(
-            "{name} could not be removed again ({error:#}): try `credentials revoke {name}`"
+            "cannot clean up the credential {name} ({error:#}): run `credentials revoke {name}`"
         )),
     }
 }
@@ -172,7 +173,7 @@ fn issued(answer: &str) -> anyhow::Result<Issued> {
     }
     // The answer holds the token: no word of it may get into the message.
     let Ok(Answer { status }) = serde_json::from_str(answer) else {
-        bail!("the API server answered a TokenRequest with something else");
+        bail!("the API server returned an unexpected response to a TokenRequest");
     };
     Ok(Issued {
         token: status.token,

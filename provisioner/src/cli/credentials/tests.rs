@@ -176,7 +176,7 @@ fn rights_are_bound_where_they_were_asked_for_and_go_with_the_credential() {
     assert_eq!(api.of("ClusterRoleBinding").count(), 0);
     let error = create_jane(" --force", &folder, &mut api).unwrap_err();
     assert!(
-        error.contains("jane has access already, until 2999-01-01T00:00:00Z"),
+        error.contains("jane already exists and expires at 2999-01-01T00:00:00Z"),
         "{error}"
     );
     credentials("revoke jane", &mut api).unwrap();
@@ -232,7 +232,7 @@ fn a_file_that_is_there_or_holds_a_key_stops_it_before_anything_is_made() {
     fs::write(&file, "-----BEGIN PRIVATE KEY-----\n").unwrap();
     let error = create_jane("", &folder, &mut api).unwrap_err();
     assert!(
-        error.ends_with("is there already: --force replaces it"),
+        error.ends_with("already exists: use --force to overwrite it"),
         "{error}"
     );
     let error = create_jane(
@@ -241,7 +241,7 @@ fn a_file_that_is_there_or_holds_a_key_stops_it_before_anything_is_made() {
         &mut api,
     )
     .unwrap_err();
-    assert!(error.contains("holds a private key"), "{error}");
+    assert!(error.contains("contains a private key"), "{error}");
     assert!(api.objects.is_empty());
     assert_eq!(fs::read(&file).unwrap(), b"-----BEGIN PRIVATE KEY-----\n");
     create_jane(" --force", &folder, &mut api).unwrap();
@@ -292,7 +292,7 @@ fn the_list_says_what_has_ended() {
     assert_eq!(lines[1], ["jane", "view", "(all)", "2026-12-23T04:26:41Z"]);
     assert_eq!(
         lines[2],
-        ["ci", "view", "shop", "2026-12-23T04:26:40Z", "(ended)"]
+        ["ci", "view", "shop", "2026-12-23T04:26:40Z", "(expired)"]
     );
 }
 

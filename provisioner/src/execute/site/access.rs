@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail};
-use config::cluster::ClusterSpec;
+use config::cluster::{ClusterSpec, Host};
 
 use super::{Site, refuse};
 use crate::bundle::Bundle;
@@ -13,6 +13,11 @@ use crate::protocol::{Answer, Request};
 use crate::remote::Client;
 
 impl<'a> Site<'a> {
+    /// What an operator types to run a command on a host as root.
+    pub(crate) fn ssh_line(&self, host: &Host, command: &str) -> String {
+        self.client.ssh_line(host, command)
+    }
+
     /// Connects to all masters and to the workers that can be used. The others are [skipped](Site::skipped).
     ///
     /// # Errors

@@ -99,10 +99,12 @@ impl Alarm {
     pub fn advice(&self) -> String {
         let action = match self.is_no_space() {
             true => "its database has reached the quota. Run `provisioner etcd defragment`",
-            false => "its members' data differ. Restore a backup with `provisioner restore`",
+            false => {
+                "its members' data is inconsistent. Restore a backup with `provisioner restore`"
+            }
         };
         let kind = &self.kind;
-        format!("etcd has the alarm {kind} and refuses writes: {action}")
+        format!("etcd has raised the {kind} alarm and rejects writes: {action}")
     }
 }
 

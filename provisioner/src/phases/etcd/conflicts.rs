@@ -85,7 +85,8 @@ fn unlisted_data(view: &View<'_>) -> Option<Conflict> {
     (!is_established || unlisted.len() >= voters).then(|| Conflict {
         host,
         what: format!(
-            "the etcd that runs on {source} does not list {}, where there is etcd data too: it may be a second cluster. {}",
+            "the etcd on {source} does not list {}, which also has etcd data: it may be a second \
+             cluster. {}",
             unlisted.join(", "),
             advice()
         ),

@@ -36,7 +36,7 @@ impl Defragmentation {
             bail!("{}: {}", conflict.host, conflict.what);
         }
         let list = answers::members(view);
-        let list = list.context("etcd does not answer on any master: run `provisioner apply`")?;
+        let list = list.context("etcd does not respond on any master: run `provisioner apply`")?;
         let alarms = answers::alarms(view);
         if let Some(alarm) = alarms.iter().find(|it| !it.is_no_space()) {
             bail!("{}", alarm.advice());
@@ -50,13 +50,14 @@ impl Defragmentation {
                 Some((seen.host.name.as_str(), answers::status(seen.facts)?, quota))
             })
             .collect();
-        ensure!(!up.is_empty(), "no member of etcd reports its status");
+        ensure!(!up.is_empty(), "no etcd member reports its status");
         // A member serves nothing while it defragments. Under an alarm there is no availability left to protect.
         let mut voters = list.iter().filter(|it| !it.learner);
         let missing = voters.find(|it| !up.iter().any(|up| up.1.header.member_id == it.id));
         if let Some(member) = missing.filter(|_| !has_alarm) {
             bail!(
-                "etcd's member {} does not answer, and pausing another could cost the quorum: run `provisioner apply` first",
+                "etcd member {} does not respond, and pausing another could lose the quorum: run \
+                 `provisioner apply` first",
                 member.name
             );
         }

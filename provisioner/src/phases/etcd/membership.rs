@@ -63,7 +63,7 @@ fn write_first_start(site: &Site<'_>, host: &str, initial: &str, state: &str) ->
 
 /// Waits until a host's member serves reads.
 pub(super) fn wait_for_member(site: &Site<'_>, host: &str) -> Result<()> {
-    site.wait(host, "most members of etcd to answer", etcdctl(&READ), 60)
+    site.wait(host, "an etcd quorum", etcdctl(&READ), 60)
 }
 
 /// Another master whose etcd answers, and the list it gives.
@@ -74,12 +74,12 @@ fn voter(site: &Site<'_>, but: &str) -> Result<(String, Vec<Member>)> {
             Ok(members) if members.iter().any(|it| it.name == master && !it.learner) => {
                 return Ok((master.to_owned(), members));
             }
-            Ok(_) => reasons.push(format!("{master} has no vote")),
+            Ok(_) => reasons.push(format!("{master} is not a voting member")),
             Err(error) => reasons.push(format!("{master}: {error:#}")),
         }
     }
     bail!(
-        "no other master has an etcd that answers: {}",
+        "etcd does not respond on any other master: {}",
         reasons.join("; ")
     )
 }
@@ -103,7 +103,7 @@ fn wait_for_voters(site: &Site<'_>, via: &str) -> Result<()> {
     // Its own member may have just restarted.
     wait_for_member(site, via)?;
     voters(&list(site, via)?).into_iter().try_for_each(|url| {
-        let what = format!("etcd's voter at {url} to be healthy");
+        let what = format!("the etcd member at {url} to be healthy");
         site.wait(via, &what, etcdctl_at(url, &READ), 60)
     })
 }
@@ -131,7 +131,7 @@ fn join(site: &Site<'_>, host: &str) -> Result<()> {
     let own = peer_url(site.host(host)?.address);
     // The plan may be older than an attempt that was cut off.
     if members.iter().any(|it| it.peers.contains(&own)) {
-        bail!("{host} has become a member of etcd since this plan was made");
+        bail!("{host} has joined etcd since this plan was made: run `provisioner apply` again");
     }
     wait_for_voters(site, &via)?;
     // What an earlier membership left would keep it from joining.
@@ -142,7 +142,7 @@ fn join(site: &Site<'_>, host: &str) -> Result<()> {
     let initial = added
         .lines()
         .find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="))
-        .context("`etcdctl member add` did not say whom to join")?;
+        .context("`etcdctl member add` did not print ETCD_INITIAL_CLUSTER")?;
     write_first_start(site, host, initial.trim_matches('"'), "existing")
 }
 
@@ -161,7 +161,7 @@ fn promote(site: &Site<'_>, host: &str) -> Result<()> {
     loop {
         let (via, members) = voter(site, host)?;
         let entry = members.iter().find(|it| it.peers.contains(&own));
-        let entry = entry.with_context(|| format!("{host} is no member of etcd"))?;
+        let entry = entry.with_context(|| format!("{host} is not an etcd member"))?;
         if !entry.learner {
             return wait_for_voters(site, &via);
         }
@@ -170,11 +170,14 @@ fn promote(site: &Site<'_>, host: &str) -> Result<()> {
         };
         if began.elapsed() > PROMOTION {
             return Err(error.context(format!(
-                "{host} has not caught up with etcd within {} s",
+                "{host} has not caught up with the etcd leader within {} s",
                 PROMOTION.as_secs()
             )));
         }
-        site.say(host, &format!("waits until etcd has caught up: {error:#}"));
+        site.say(
+            host,
+            &format!("waiting for the learner to catch up: {error:#}"),
+        );
         std::thread::sleep(Duration::from_millis(500));
     }
 }
@@ -187,7 +190,7 @@ fn leave(site: &Site<'_>, name: &str, id: u64, lost: bool) -> Result<()> {
     if !entry.learner {
         let rest = members.iter().filter(|it| !it.learner && it.id != id);
         if rest.count() == 0 {
-            bail!("{name} is etcd's last voter: it cannot leave");
+            bail!("cannot remove {name}: it is etcd's last voting member");
         }
     }
     // It rejoins next. If the run ended in between, data on a host that is no member would look like a second cluster.
@@ -259,7 +262,7 @@ fn ask_when_settled(site: &Site<'_>, host: &str, arguments: &[&str]) -> Result<S
         if !format!("{error:#}").contains("unhealthy cluster") || began.elapsed() > SETTLING {
             return Err(error);
         }
-        site.say(host, "waits until etcd takes its members for settled");
+        site.say(host, "waiting for etcd to accept membership changes");
         std::thread::sleep(Duration::from_secs(1));
     }
 }

@@ -57,7 +57,10 @@ fn keep(view: &View<'_>, plan: &mut Plan, first: usize) {
     let Some(master) = view.masters().find(|seen| answers(seen.facts)) else {
         return;
     };
-    let (what, reason) = ("keep a snapshot of etcd", "it is about to change");
+    let (what, reason) = (
+        "save a pre-change etcd snapshot",
+        "an upgrade or a membership change follows",
+    );
     let (phase, change) = (plan.steps[first].phase, Action::Etcd(Change::Keep));
     let step = Step::new(phase, &master.host.name, what, reason, change).alone();
     plan.steps.insert(first, step);
@@ -74,7 +77,8 @@ fn complete(view: &View<'_>, plan: &mut Plan) {
         .filter(|seen| seen.facts.files.contains_key(IN_PROGRESS));
     let steps = marked.map(|seen| {
         let what = "mark the change as complete";
-        let reason = "etcd and the API servers are up to date, so the next change may replace the kept snapshot";
+        let reason = "etcd and the API servers are up to date, so the next change may replace the \
+             pre-change snapshot";
         let action = Action::Etcd(Change::Complete);
         Step::new(PHASE, &seen.host.name, what, reason, action).alone()
     });

@@ -9,10 +9,10 @@ use serde_json::Value;
 use super::replacements::{self, Workloads};
 use super::{VACATED, WAS_CORDONED, announces, exists, take_back};
 use crate::execute::Site;
-use crate::health::printable;
 use crate::phases::poll;
 use crate::render::admin::kubectl;
 use crate::render::registrar;
+use crate::untrusted;
 
 /// How long kubectl may take beside the time that pods have.
 const DRAIN_GRACE_SECONDS: u64 = 60;
@@ -38,13 +38,16 @@ pub(super) fn vacate(site: &Site<'_>, host: &str) -> Result<bool> {
         Ok(_) => error,
         Err(other) => error.context(format!("{other:#}")),
     };
+    if site.display.is_interrupted() {
+        return Err(error);
+    }
     if site.spec.eviction.blocked == Blocked::Skip {
         site.skip(host, &format!("{error:#}"));
         return Ok(false);
     }
     Err(error.context(
-        "the drain is stopped and the worker serves on; fix the cause (disruption budget, finalizer, webhook), or set \
-         `eviction: {blocked: force}`",
+        "the drain was aborted and the worker is still in service; fix the cause (disruption \
+         budget, finalizer, webhook), or set `eviction: {blocked: force}`",
     ))
 }
 
@@ -73,12 +76,17 @@ fn drain(site: &Site<'_>, host: &str) -> Result<()> {
     let is_forced = blocked == Blocked::Force;
     let mut before = workloads(site)?;
     if !is_forced {
-        resolved(WEBHOOK, "its pods could not be replaced", || {
-            before = workloads(site)?;
-            let mut obstacles = before.cannot_create(host);
-            obstacles.extend(dead_webhooks(site, &before, host)?);
-            Ok(obstacles)
-        })?;
+        resolved(
+            site,
+            WEBHOOK,
+            "replacements for its pods cannot be created",
+            || {
+                before = workloads(site)?;
+                let mut obstacles = before.cannot_create(host);
+                obstacles.extend(dead_webhooks(site, &before, host)?);
+                Ok(obstacles)
+            },
+        )?;
     }
     if announces(site) {
         site.stop(host, registrar::UNIT)?;
@@ -95,7 +103,7 @@ fn drain(site: &Site<'_>, host: &str) -> Result<()> {
     ];
     let mut end = site.kubectl_for(&line, seconds + DRAIN_GRACE_SECONDS);
     if end.is_err() && is_forced {
-        site.say(host, "ends the pods that have not gone");
+        site.say(host, "deleting the pods that could not be evicted");
         // They have as long to end as most pods, and not as short as they had to leave.
         let now = ["--disable-eviction", "--grace-period=30", "--timeout=60s"];
         end = site.kubectl_for(&[&line[..], &now].concat(), 2 * DRAIN_GRACE_SECONDS);
@@ -106,7 +114,7 @@ fn drain(site: &Site<'_>, host: &str) -> Result<()> {
             .unwrap_or_default();
         return Err(match held.is_empty() {
             true => error,
-            false => error.context(printable(&held.join("; "))),
+            false => error.context(untrusted::line(&held.join("; "))),
         });
     }
     if is_forced {
@@ -114,6 +122,7 @@ fn drain(site: &Site<'_>, host: &str) -> Result<()> {
     }
     // `eviction.timeout` may be short in order to give up early on disruption budgets.
     resolved(
+        site,
         timeout.max(super::START),
         "its pods were not replaced",
         || Ok(workloads(site)?.not_replaced(&before, host)),
@@ -122,19 +131,20 @@ fn drain(site: &Site<'_>, host: &str) -> Result<()> {
 
 /// Waits until there are no problems, and fails with the last ones.
 fn resolved(
+    site: &Site<'_>,
     timeout: Duration,
     what: &str,
     mut problems: impl FnMut() -> Result<Vec<String>>,
 ) -> Result<()> {
     let mut last = Vec::new();
-    let is_resolved = poll::until(timeout, || {
+    let is_resolved = poll::until(site.display, timeout, || {
         last = problems()?;
         Ok(last.is_empty())
     })?;
     let last: Vec<String> = last
         .iter()
         .take(replacements::MOST_NAMED)
-        .map(|it| printable(it))
+        .map(|it| untrusted::line(it))
         .collect();
     is_resolved
         .then_some(())
@@ -176,9 +186,10 @@ fn controllers_lead(site: &Site<'_>) -> Result<()> {
     let lease = "lease/kube-controller-manager";
     let renewed = || site.kubectl(&["get", namespace, lease, "-o", RENEWED], "");
     let first = renewed()?;
-    if !poll::until(LEAD, || Ok(renewed()? != first))? {
+    if !poll::until(site.display, LEAD, || Ok(renewed()? != first))? {
         bail!(
-            "no kube-controller-manager leads, and without one Services go on to lead to pods that have gone: look at its journal on the masters"
+            "kube-controller-manager has no leader, so a drain would leave stale Service \
+             endpoints: check its journal on the masters"
         );
     }
     Ok(())

@@ -10,7 +10,8 @@ pub(super) fn of_drain(pods: Option<&str>, node: &str) -> String {
     let mut text = "its pods, which restart on other workers".to_owned();
     let Some(pods) = pods else {
         return text
-            + ", and deletes any bare pods and emptyDir data, which no API server has listed";
+            + ", and deletes any bare pods and emptyDir data (cannot list them: no API server \
+                 responds)";
     };
     let (mut bare, mut with_data) = (Vec::new(), Vec::new());
     for line in pods.lines() {

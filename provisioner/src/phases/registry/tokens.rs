@@ -42,7 +42,7 @@ pub(super) fn due(held: &Held, seen: &Seen<'_>, known: &Known) -> Option<&'stati
         _ => None,
     };
     let Some(stored) = sum(registrar::TOKEN) else {
-        return Some("it has none");
+        return Some("it has no token");
     };
     let token = match of(held, &seen.host.name).collect::<Vec<_>>()[..] {
         [] => return Some("its token has expired or was revoked"),
@@ -60,7 +60,7 @@ pub(super) fn due(held: &Held, seen: &Seen<'_>, known: &Known) -> Option<&'stati
     {
         Some("its token is for another address")
     } else if expires.is_some_and(|it| it - known.now <= pki::RENEWED_BEFORE) {
-        Some("two thirds of its token's lifetime are over")
+        Some("two thirds of its token's lifetime have passed")
     } else {
         expires
             .is_some_and(|it| known.renews_early(it))
@@ -107,7 +107,7 @@ pub(super) fn switch(site: &Site<'_>, edge: &Edge, host: &str) -> Result<()> {
         let now = Held::of(edge, tenant)?;
         Ok(!old.iter().any(|it| is_in_use(&now, it)))
     };
-    if !poll::until(ANNOUNCEMENT, has_switched)? {
+    if !poll::until(site.display, ANNOUNCEMENT, has_switched)? {
         bail!(
             "the registrar does not announce with its new token, so the old one stays valid: see `journalctl -u {}` on the host",
             registrar::UNIT

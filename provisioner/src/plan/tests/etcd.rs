@@ -326,7 +326,11 @@ fn defragmentation_takes_the_leader_last_and_spares_a_degraded_cluster() {
     let mut world = cluster();
     assert_eq!(plan(&mut world), Ok(("h2 h3 h1".to_owned(), None)));
     world.stop_member("h3");
-    assert!(plan(&mut world).unwrap_err().contains("h3 does not answer"));
+    assert!(
+        plan(&mut world)
+            .unwrap_err()
+            .contains("h3 does not respond")
+    );
     world.tamper = Box::new(raise("memberID:2 alarm:NOSPACE "));
     assert_eq!(plan(&mut world), Ok(("h2 h1".to_owned(), Some(900))));
     world.tamper = Box::new(raise("memberID:2 alarm:CORRUPT "));

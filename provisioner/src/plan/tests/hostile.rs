@@ -106,7 +106,7 @@ fn what_depends_on_a_silent_api_server_is_shown_and_not_executed() {
     assert!(!has_add_ons(&plan), "{}", told(&plan));
     let shown = plan.with_deferred();
     assert!(
-        has_add_ons(&shown) && !told(&shown).contains("does not have it"),
+        has_add_ons(&shown) && !told(&shown).contains("is not installed"),
         "{}",
         told(&shown)
     );
@@ -148,7 +148,7 @@ fn assessed(world: &mut World, workers: &[u8], sick: &str) -> Assessment {
         let sick = view.hosts.iter().filter(|it| it.host.name == sick);
         let problems = sick.map(|it| Problem {
             host: it.host.name.clone(),
-            what: "it has swap".to_owned(),
+            what: "swap is enabled".to_owned(),
             fatal: true,
         });
         (plan::of(view), problems.collect())

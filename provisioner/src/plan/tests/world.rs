@@ -162,7 +162,7 @@ impl World {
         let problems = preflight::problems(&view, 0);
         self.lost_etcd = problems
             .iter()
-            .any(|it| it.what.contains("no other master has etcd's data"));
+            .any(|it| it.what.contains("no other master has the etcd data"));
         judge(&mut view)
     }
 

@@ -29,19 +29,20 @@ pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
                 (Some(foreign), Some(target)) if foreign == path => add(
                     true,
                     format!(
-                        "{path} is a link to {target}, which is no directory: create it, or remove the link"
+                        "{path} is a link to {target}, which is not a directory: create it, or \
+                         remove the link"
                     ),
                 ),
                 (Some(foreign), _) => add(
                     true,
                     format!(
-                        "{name} needs {path} for itself, and a reset would remove {foreign}, which is already there: stop \
-                         what made it, and move it away"
+                        "{name} needs exclusive use of {path}, and a reset would delete the \
+                         existing {foreign}: stop the software that created it, and move it away"
                     ),
                 ),
                 (None, Some(target)) if host.installs(name) => {
                     if let Some(other) = targets.insert(target, path).filter(|it| *it != path) {
-                        let fix = "give each a directory of its own";
+                        let fix = "use a separate directory for each";
                         add(
                             true,
                             format!("{other} and {path} are both links to {target}: {fix}"),
@@ -56,7 +57,8 @@ pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
                 add(
                     host.starts(name),
                     format!(
-                        "{path} is a symbolic link, with which systemd does not start {name}: use a bind mount instead"
+                        "{path} is a symbolic link, so systemd cannot start {name}: use a bind \
+                         mount instead"
                     ),
                 );
             }

@@ -34,8 +34,8 @@ pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
             wrong(
                 true,
                 format!(
-                    "{unit} runs or starts at boot, and is not this cluster's: `systemctl disable --now {unit}`, or remove \
-                     its package"
+                    "{unit} is running or enabled, and does not belong to this cluster: run \
+                     `systemctl disable --now {unit}`, or remove its package"
                 ),
             );
         }
@@ -49,7 +49,7 @@ pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
     if let Some(path) = KUBEADM.into_iter().find(is_foreign)
         && host.installs("flannel")
     {
-        let fix = "`kubeadm reset` if kubeadm made it, or move /etc/kubernetes away";
+        let fix = "run `kubeadm reset` if kubeadm created it, or move /etc/kubernetes away";
         wrong(true, format!("{path} belongs to another cluster: {fix}"));
     }
     if let Some(first) = setup.cni_configs.first()
@@ -59,7 +59,8 @@ pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
         wrong(
             host.installs("kubelet"),
             format!(
-                "/etc/cni/net.d/{first} would configure the pods' network instead of flannel: remove the file"
+                "/etc/cni/net.d/{first} would configure the pod network instead of flannel: \
+                 remove the file"
             ),
         );
     }

@@ -18,7 +18,7 @@ pub(crate) fn machine(seen: &Seen<'_>, now_ms: i64, wrong: &mut impl FnMut(bool,
         wrong(
             true,
             format!(
-                "it is {}, the bundle's programs are {own}",
+                "its architecture is {}, but the bundle's binaries are for {own}",
                 machine.architecture
             ),
         );
@@ -29,20 +29,26 @@ pub(crate) fn machine(seen: &Seen<'_>, now_ms: i64, wrong: &mut impl FnMut(bool,
         wrong(
             true,
             format!(
-                "its clock is {seconds} s off: let it follow a time server (chrony, systemd-timesyncd)"
+                "its clock is {seconds} s off: synchronize it with NTP (chrony, \
+                 systemd-timesyncd)"
             ),
         );
     }
     if !machine.addresses.is_empty() && !machine.addresses.contains(&seen.host.address) {
         wrong(
             true,
-            format!("none of its devices has the address {}", seen.host.address),
+            format!(
+                "none of its network interfaces has the address {}",
+                seen.host.address
+            ),
         );
     }
     if seen.role.is_worker() && machine.swap_bytes > 0 {
         wrong(
             true,
-            "it has swap, with which limits of pods do not hold: `swapoff -a`, and take it out of /etc/fstab".to_owned(),
+            "swap is enabled, so pod memory limits are not enforced: run `swapoff -a`, and \
+             remove the swap entry from /etc/fstab"
+                .to_owned(),
         );
     }
     for lack in &machine.lacks {
@@ -66,14 +72,16 @@ pub fn lacks_for(size: Size, cpus: u32, memory: u64) -> Vec<String> {
     let mut lacks = Vec::new();
     let wanted = size.cpus();
     if cpus < wanted {
-        lacks.push(format!("it has {cpus} CPUs, its size asks for {wanted}"));
+        lacks.push(format!(
+            "it has {cpus} CPUs, but its size requires {wanted}"
+        ));
     }
     let wanted = size.memory_bytes();
     #[allow(clippy::cast_precision_loss, reason = "a comparison with a tolerance")]
     if (memory as f64) < wanted as f64 * MEMORY_TOLERANCE {
         let (found, wanted) = (memory >> 20, wanted >> 20);
         lacks.push(format!(
-            "it has {found} MiB of memory, its size asks for {wanted}"
+            "it has {found} MiB of memory, but its size requires {wanted}"
         ));
     }
     lacks
@@ -98,7 +106,7 @@ pub(crate) fn taken_ports(view: &View<'_>, seen: &Seen<'_>, wrong: &mut impl FnM
         // One of ours that ends at this moment still has its port, and is no process any more.
         let ends = program == KERNEL && !seen.facts.units.is_empty();
         if !ends && !ours(program) {
-            wrong(true, format!("port {port} is taken by {program}: stop it"));
+            wrong(true, format!("port {port} is in use by {program}: stop it"));
         }
     }
 }

@@ -17,7 +17,7 @@ pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
     let (address, is_new) = (host.seen.host.address, host.installs("flannel"));
     if address.is_ipv6() {
         let fix =
-            "give the host an IPv4 address and name that in `address`; `ssh.address` may stay IPv6";
+            "give the host an IPv4 address and set `address` to it; `ssh.address` may stay IPv6";
         wrong(
             is_new,
             format!(
@@ -48,8 +48,9 @@ pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
         wrong(
             false,
             format!(
-                "its /etc/resolv.conf names only a resolver on the loopback ({resolver}), which pods cannot reach, so they ask \
-                 {address}: let the resolver listen there, or set `dns.name_servers`"
+                "its /etc/resolv.conf lists only a loopback resolver ({resolver}), which pods \
+                 cannot reach, so they query {address}: make the resolver listen there, or set \
+                 `dns.name_servers`"
             ),
         );
     }
@@ -91,7 +92,8 @@ fn overlaps(host: &Host<'_>, routes: &[Route], wrong: &mut impl FnMut(bool, Stri
             // The cluster's more specific routes win over a wider one, and only hide a part of it.
             is_new && found.iter().any(|it| covers(&network, it)),
             format!(
-                "its routes or addresses {} overlap the network of {field}, {network}, and traffic may go the wrong way: {fix}",
+                "its routes or addresses {} overlap the network of {field}, {network}, and \
+                 traffic may be misrouted: {fix}",
                 named.join(", ")
             ),
         );
@@ -128,8 +130,9 @@ fn proxy(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
     wrong(
         is_https && host.installs("etcd"),
         format!(
-            "systemd gives every unit {variable}, which would get the cluster's own traffic: add {} to NO_PROXY in its \
-             DefaultEnvironment, or remove the proxy there and set `image_pulls.proxy`",
+            "systemd sets {variable} for every unit, so cluster traffic would go through the \
+             proxy: add {} to NO_PROXY in its DefaultEnvironment, or remove the proxy there and \
+             set `image_pulls.proxy`",
             missing.join(",")
         ),
     );

@@ -56,7 +56,7 @@ fn each_bad_pair_is_refused_with_what_to_take_instead() {
             "kubelet",
             "v1.20.2",
             "1.20.3",
-            "bundle of 1.20.2",
+            "bundle for 1.20.2",
         ),
         (
             "1.20.2",
@@ -96,7 +96,7 @@ fn an_ingress_controller_that_the_cluster_cannot_have_is_refused() {
         Ingress::Both(IngressController::IngressNginx),
     ] {
         let said = wrong("1.21.2", ingress).expect("a refusal");
-        assert!(said[0].contains("F5's"), "{said:?}");
+        assert!(said[0].contains("F5 ingress"), "{said:?}");
         assert_eq!(wrong("1.22.2", ingress), None);
     }
 }

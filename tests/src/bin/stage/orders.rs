@@ -30,13 +30,15 @@ pub(crate) fn answer(site: &mut Site, line: &str) -> String {
 
 fn unknown(order: &str) -> anyhow::Error {
     anyhow::anyhow!(
-        "unknown order {order:?}: use kill, off, on, unplug, plug, load or traces with host names, or `cluster M W`"
+        "unknown command {order:?}: use kill, off, on, unplug, plug, load or traces with host names, or `cluster M W`"
     )
 }
 
 fn position(site: &Site, name: &str) -> Result<usize> {
     let found = site.hosts.iter().position(|it| it.host().name == name);
-    found.with_context(|| format!("there is no host {name}: name it as a spare at the start"))
+    found.with_context(|| {
+        format!("there is no host {name}: add it as a spare when you start the playground")
+    })
 }
 
 fn write_cluster(site: &Site, masters: &str, workers: &str) -> Result<()> {

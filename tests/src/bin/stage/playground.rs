@@ -36,7 +36,7 @@ pub(crate) fn open(site: &mut Site) -> Result<ExitCode> {
     write_settings(site)?;
     let _dns = start_dns(site)?;
     let socket = site.home.join(".etc/orders");
-    let listener = UnixListener::bind(&socket).context("create the socket for orders")?;
+    let listener = UnixListener::bind(&socket).context("create the control socket")?;
     listener.set_nonblocking(true)?;
     print_welcome(site);
     let mut shell = start_shell(site, &socket)?;
@@ -67,10 +67,10 @@ pub(crate) fn open(site: &mut Site) -> Result<ExitCode> {
 /// The command `playground` in that shell.
 pub(crate) fn send(order: &str) -> Result<()> {
     if matches!(order, "" | "help" | "--help" | "-h") {
-        println!("usage: playground ORDER\n{}", orders::HELP);
+        println!("usage: playground COMMAND\n{}", orders::HELP);
         return Ok(());
     }
-    let socket = std::env::var_os(SOCKET).context("this is no playground: run ./x playground")?;
+    let socket = std::env::var_os(SOCKET).context("not inside a playground: run ./x playground")?;
     let mut stream = UnixStream::connect(socket).context("connect to the playground")?;
     writeln!(stream, "{order}")?;
     match io::read_to_string(stream)?.trim_end() {
@@ -189,7 +189,7 @@ This shell is the operator's machine. Its network reaches these hosts and nothin
   provisioner kubeconfig --output kubeconfig
   kubectl get nodes
   ssh m1 systemctl status etcd
-  playground kill m1       # a power cut; `playground help` lists the other orders
+  playground kill m1       # a power cut; `playground help` lists the other commands
   playground on m1
 
 The hosts share this machine's kernel, and root there is root here. `exit` removes them and {}.

@@ -36,7 +36,7 @@ impl Site {
     pub fn verify_backup(&self, file: &str) -> Result<()> {
         let line = ["backup", "verify", file, "--identity", "backup.key"];
         let told = self.provision(&line, 0)?.stdout;
-        ensure!(told.starts_with("whole: acme-7 "), "{told}");
+        ensure!(told.starts_with("verified: acme-7 "), "{told}");
         Ok(())
     }
 
