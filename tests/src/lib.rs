@@ -1,8 +1,9 @@
 //! The harness of real hosts: what the end-to-end tests and `./x demo` are made of.
 //!
-//! Nothing here imitates anything. A tenant's ingress is Debian's NGINX; a host is a network
-//! namespace, or a Debian with its own systemd ([`hosts::real_host`]); clients are curl, h2load, openssl
-//! and rustls; and [`servers::backend::Backend`] is a socket that writes down every byte it is sent.
+//! A tenant's ingress is Debian's NGINX; a host is a network namespace, or a Debian with its own
+//! systemd ([`hosts::real_host`]); clients are curl, h2load, openssl and rustls. Some parts are test
+//! doubles: flannel, the ingress controllers, Linkerd, and scripted endpoints such as
+//! [`servers::backend::Backend`], which records every byte it receives. CONTRIBUTING.md lists them.
 //!
 //! Everything ends with the value that stands for it: a [`process::Process`] is ended by its pid
 //! when it is dropped, and killed by the kernel if we die first; a [`hosts::namespace::Namespace`] has no
