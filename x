@@ -1,5 +1,5 @@
 #!/bin/sh
-# The one door of Gatehouse: `./x help` says what each command does.
+# The entry point for building, testing and measuring Gatehouse: see `./x help`.
 # POSIX sh. Each command does its own set-up, so any of them can be the first thing run on a fresh Debian 12.
 # shellcheck disable=SC2317,SC2034 # functions are called by way of stage and trap; tests/host reads the lists
 set -eu
@@ -32,111 +32,121 @@ NEEDS_FIREWALLS='iproute2:ip nftables:nft iptables:iptables-legacy ipset:ipset e
 
 help() {
     cat <<'TEXT'
-./x COMMAND: each does its own set-up. It installs the Debian packages that are missing (as root, or with sudo)
-and says which. It uses the installed Rust if that is new enough; otherwise the official build from conda-forge, or
-Debian's cargo-web and rustc-web. Downloads are cached in ~/.cache/gatehouse (XDG_CACHE_HOME).
+Usage: ./x COMMAND
 
-  demo            Builds and runs the edge with two tenants: network namespaces, a throw-away CA, real NGINX
-                  workers, the router, and curl against them. Registrars announce the workers; one is withdrawn because
-                  its NGINX stops, one lapses with its registrar, and comes back; a tenant is refused another's name.
-                  Then a cluster with node guards, and a stranger who knocks at every isolated port. Ends with a table;
-                  leaves nothing behind, also after Ctrl-C. As root in namespaces; otherwise router and registrars alone,
-                  on loopback addresses. Under 5 minutes the first time on two cores, nearly all of it compiling; then
-                  some 15 seconds.
+Every command sets up its own dependencies. It lists and installs missing Debian packages (as root or with sudo).
+It uses the installed Rust if that is new enough, otherwise the official build from conda-forge or Debian's
+cargo-web and rustc-web. Downloads are cached in ~/.cache/gatehouse (XDG_CACHE_HOME).
 
-  demo cluster    From three bare Debian hosts to a cluster: the provisioner at work, kubectl and curl through the router,
-                  a stranger who reaches no isolated port, and the hosts as they were before. Ends with a table; leaves
-                  nothing behind, also after Ctrl-C. Root.
+Demos and playground (these clean up on exit, also after Ctrl-C):
+
+  demo            Run a router in front of two tenants with NGINX workers, and send requests with curl. Shows route
+                  announcements, a failed health check, an expired lease, and a rejected claim to another tenant's
+                  name. Then probes every isolated port of a guarded cluster from an untrusted host. Uses network
+                  namespaces; without root, runs only the router and registrars, on loopback. Takes under 5 minutes
+                  the first time on two cores (mostly compiling), then about 15 seconds.
+
+  demo cluster    Provision a cluster on three bare Debian hosts, use it with kubectl and curl through the router,
+                  probe its isolated ports, then destroy it and check that the hosts are unchanged. Needs root.
 
   playground [--bundle BUNDLE] [MASTERS WORKERS [SPARE...]]
-                  Boots bare hosts (default: 1 master, 2 workers) and a router with its registry, writes cluster.yaml, and
-                  opens an operator's shell with provisioner and kubectl. Leaving the shell removes everything. SPARE names
-                  further hosts, such as w3. BUNDLE replaces the tests' bundle, whose add-ons are doubles. Root.
+                  Boot bare hosts (default: 1 master, 2 workers) and a router with a route registry, write
+                  cluster.yaml, and open a shell with provisioner and kubectl. Exit the shell to remove everything.
+                  SPARE names extra hosts, such as w3. BUNDLE replaces the test bundle, whose add-ons are test
+                  doubles. Needs root.
 
-  test            Formatting, then unit tests, router, registry, guard and real clusters, in one queue. Each end-to-end
-                  test runs as root in namespaces of its own, and fails if it leaves anything behind.
+Tests and checks:
+
+  test            Check formatting, then run the unit, router, registry, guard and cluster tests. Each end-to-end test
+                  runs as root in its own namespaces and fails if it leaves anything behind.
 
   test SUBJECT [FILTER...]
-                  One part of `./x test`: router, registry, guard, provisioner, clusters, harness, docs, or fast (the unit
-                  tests of all crates; needs no root). Installs and builds what that part needs, runs the tests whose
-                  names contain a FILTER, and stops at the first failure.
+                  Run one part of `./x test`: router, registry, guard, provisioner, clusters, harness, docs, or fast
+                  (all unit tests; needs no root). Runs the tests whose names contain a FILTER and stops at the first
+                  failure.
                       ./x test router tls::
                       ./x test guard --repeat 10 friends::     --repeat works in every tier
 
   test long [NAME... | --changed REV] [--list]
-                  Scenarios that take minutes each: a cluster's life cycle, floods, storms, packages, outside checkers.
-                  --changed selects those whose paths (tests/tests/long/scenarios.txt) differ from REV, uncommitted changes
-                  included. --list prints the selected names and runs nothing.
+                  Run scenarios that take minutes each: cluster life cycle, floods, registrar storms, packages and
+                  third-party checkers. --changed selects the scenarios whose paths (tests/tests/long/scenarios.txt)
+                  differ from REV, including uncommitted changes. --list only prints the selected names.
 
   test drills [NAME...] [--list]
-                  Every change to a cluster on up to six hosts, while provisioners, etcd leaders, hosts, links and disks
-                  fail; one worker boots Debian's kernel in QEMU. Release builds. A run of all drills writes
-                  docs/results/provisioner.md, and takes about two hours on an idle machine. Root, x86.
+                  Run every cluster operation on up to six hosts while provisioners, etcd leaders, hosts, links and
+                  disks fail. Uses release builds; one worker boots Debian's kernel in QEMU. A full run takes about
+                  two hours on an idle machine and writes docs/results/provisioner.md. Needs root and x86.
 
-  package         Makes Debian packages of the router, the node guard and the provisioner, in target/packages/release: with
-                  units, users, man pages and completions. DEBFULLNAME and DEBEMAIL say whose they are.
+  test fresh [COMMAND...]
+                  Run `./x demo` and `./x test`, or each COMMAND, in a new Debian 12 root that has only git and
+                  ca-certificates. Tests COMMITTED changes only. Needs root, and several GB in /var/tmp while it runs.
+                      ./x test fresh './x test fast'
+                      GATEHOUSE_MIRROR=http://... ./x test fresh    use another Debian mirror
 
-  bpf [write]     Rebuilds the node guard's BPF object from ebpf/ and compares it with the committed one; `write` replaces
-                  that one, after a change in ebpf/.
-
-  test fresh      Is a newcomer served? Makes a Debian 12 root that holds git and ca-certificates only, and runs
-                  `./x demo` and `./x test` in a copy of it each, as the first command there, on a clone of what is
-                  COMMITTED. Root; several GB in /var/tmp while it runs, nothing afterwards.
-                      ./x test fresh './x test fast'    just this command, in one bare root
-                      GATEHOUSE_MIRROR=http://... ./x test fresh    another Debian mirror
-
-  host-root       Makes target/hosts/root, the Debian 12 that the tests' real hosts run: systemd, sshd and so on, from the
-                  Debian mirror (or GATEHOUSE_MIRROR), 1 to 2 minutes and 300 MB. Commands that need it make it, once.
-
-  kubernetes      Downloads what the tests' clusters run: Kubernetes 1.34.3, 1.33.4 (where upgrades start) and 1.20.3 (for
-                  Docker) and CoreDNS from conda-forge, and etcd and the container runtimes from Debian. Commands that need
-                  one download it, once. conda-forge's builds are for x86; GATEHOUSE_KUBE_DIR, GATEHOUSE_KUBE_PREVIOUS_DIR and
-                  GATEHOUSE_KUBE_DOCKER_DIR name directories with other binaries. GATEHOUSE_TEST_BUNDLE, an absolute path,
-                  runs the cluster tests against a bundle of your own. The scenario takeover builds the first release from
-                  the history, once; GATEHOUSE_FIRST_RELEASE names a directory with its three programs instead.
-
-  lint            rustfmt, no module that uses a higher one, shellcheck, cargo-deny (licences, bans, sources), and clippy
-                  on every tier and bench with warnings refused. The advisory check is not part of it, because its
-                  database lives on GitHub: run `target/tools/bin/cargo-deny check advisories` where you can.
-
-  bench router    The router beside NGINX, HAProxy and pingora-proxy on this machine; options go to the bench program:
-                      ./x bench router --help
-
-  bench nodeguard The node guard beside iptables with ipset and an nftables firewall: CPU time per packet that is dropped
-                  or passes, time of a policy change, the idle daemon. Root; in network namespaces; about 15 minutes, on a
-                  machine that has nothing else to do. Writes docs/results/nodeguard-cost.md.
-                      ./x bench nodeguard --help
-
-  bench registry  The route registry: how long a change takes into the snapshot beside a bare watch of a real etcd (three
-                  members on loopback), storms, memory per route, lookups and requests among 10 to 1,000,000 routes. About
-                  10 minutes, on a machine that has nothing else to do. Writes docs/results/registry.md.
-                      ./x bench registry --help
-
-  results nodeguard
-                  Runs the tests that count (isolation matrix, mutation check, floods, boots) and writes what they counted
-                  to docs/results/nodeguard.md. About 4 minutes once everything is built.
-
-  results registry-drills
-                  The same for the drills on a whole edge with etcd (etcd, routers, registrars and hosts that die, a crowd
-                  of registrars, a stolen credential, session tickets): docs/results/registry-drills.md. About 8
-                  minutes once everything is built.
+  lint            Run rustfmt, the module layering check, shellcheck, cargo-deny (licences, bans, sources), and clippy
+                  on all targets with warnings denied. The advisory check needs access to GitHub, so run it
+                  separately: target/tools/bin/cargo-deny check advisories
 
   fuzz [TARGET [SECONDS]]
-                  For developers: runs one of the fuzz targets (none: lists them), 60 seconds by default.
-                  With the nightly toolchain and its address sanitizer if rustup has it, else stable without.
+                  Run a fuzz target (default: 60 seconds), or list the targets. Uses the address sanitizer if rustup
+                  has a nightly toolchain.
 
-Environment: CI=true prints plainly. CARGO_TARGET_DIR is honoured.
+Builds and downloads:
+
+  package         Build Debian packages of the router, node guard and provisioner in target/packages/release, with
+                  units, users, man pages and shell completions. DEBFULLNAME and DEBEMAIL set the maintainer.
+
+  bpf [write]     Rebuild the node guard's BPF object from ebpf/ and compare it with the committed one. After a change
+                  in ebpf/, use `write` to replace the committed object.
+
+  host-root       Build target/hosts/root, the Debian 12 root of the test hosts, from the Debian mirror (or
+                  GATEHOUSE_MIRROR): 1 to 2 minutes, 300 MB. Other commands do this on first use.
+
+  kubernetes      Download the binaries of the test clusters: Kubernetes 1.34.3, 1.33.4 (to upgrade from) and 1.20.3
+                  (for Docker) and CoreDNS from conda-forge (x86 only); etcd and container runtimes from Debian. Other
+                  commands do this on first use.
+
+Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME --help):
+
+  bench router    Compare the router with NGINX, HAProxy and pingora-proxy.
+
+  bench nodeguard Compare the node guard with iptables plus ipset and with an nftables firewall: CPU time per packet,
+                  time to change a policy, and the cost of the idle daemon. Needs root; about 15 minutes. Writes
+                  docs/results/nodeguard-cost.md.
+
+  bench registry  Measure the route registry with 10 to 1,000,000 routes: propagation delay compared with a plain etcd
+                  watch, bulk changes, memory per route, lookups and requests. About 10 minutes. Writes
+                  docs/results/registry.md.
+
+  results nodeguard
+                  Run the isolation matrix, mutation, flood and boot tests, and write docs/results/nodeguard.md.
+                  About 4 minutes after the build.
+
+  results registry-drills
+                  Run the edge failure drills (etcd, router, registrar and host failures, 1,000 registrars, a stolen
+                  credential, session tickets), and write docs/results/registry-drills.md. About 8 minutes after the
+                  build.
+
+Environment:
+
+  CI=true                  Disable cargo's colours
+  CARGO_TARGET_DIR         Build directory (default: target)
+  GATEHOUSE_KUBE_DIR, GATEHOUSE_KUBE_PREVIOUS_DIR, GATEHOUSE_KUBE_DOCKER_DIR
+                           Directories with Kubernetes binaries to use in place of the three downloads
+  GATEHOUSE_TEST_BUNDLE    Absolute path of a bundle to use in the cluster tests
+  GATEHOUSE_FIRST_RELEASE  Directory with the first release's three binaries, for the takeover scenario (default: built
+                           once from the git history)
 TEXT
 }
 
 say() { printf '== %s\n' "$*"; }
 die() { printf 'x: %s\n' "$*" >&2; exit "${code:-1}"; }
-wrong() { code=2 die "$* (./x help explains the commands)"; }
+wrong() { code=2 die "$* (see ./x help)"; }
 at_least() { [ "$(printf '%s\n%s\n' "$2" "$1" | sort -V | head -n 1)" = "$2" ]; }
 
 as_root() {
     if [ "$(id -u)" = 0 ]; then "$@"; elif command -v sudo >/dev/null; then sudo "$@"; else
-        die "this needs root, and there is no sudo. Run it as root: $*"
+        die "root is required and sudo is not installed; run as root: $*"
     fi
 }
 
@@ -171,10 +181,10 @@ record() {
 
 finish() {
     [ ! -e "$scratch/junit" ] || { slowest <"$scratch/junit"; untested_parts; }
-    printf '\n  %-34s %7s  result\n' stage took
+    printf '\n  %-34s %7s  result\n' stage time
     cat "$scratch/table"
     printf '  %-34s %5d s\n' total $(($(date +%s) - first_began))
-    [ "$failed" = 0 ] || die "a stage failed; its output is above"
+    [ "$failed" = 0 ] || die "a stage failed: see its output above"
 }
 
 # Before `exec`, which runs no trap.
@@ -225,7 +235,7 @@ set_up() {
     [ -z "$missing" ] || install_packages $(printf '%s\n' $missing | sort -u) </dev/null
     case " $* " in *' conda-forge:rust '*) find_rust || official_rust || install_packages cargo-web rustc-web ;; esac
     case " $* " in *:rust\ *)
-        find_rust || die "no Rust $(wanted_rust) or newer here, and Debian's is not either: https://rustup.rs"
+        find_rust || die "Rust $(wanted_rust) or newer is not installed, and Debian's is too old: install it from https://rustup.rs"
         say "$(rustc --version) from $(command -v rustc)" ;;
     esac
     record set-up "$set_up_began" ok
@@ -246,9 +256,9 @@ find_rust() {
 }
 
 install_packages() {
-    command -v apt-get >/dev/null || die "missing: $*. This is no Debian: install what corresponds to them"
-    say "installs the Debian packages that are missing: $*"
-    [ "$(id -u)" = 0 ] || command -v sudo >/dev/null || die "that needs root. Run as root: apt-get install $*"
+    command -v apt-get >/dev/null || die "apt-get not found: install your system's equivalents of these Debian packages: $*"
+    say "installing missing Debian packages: $*"
+    [ "$(id -u)" = 0 ] || command -v sudo >/dev/null || die "installing packages needs root; run as root: apt-get install $*"
     as_root apt-get -q update
     case " $* " in *-web* | *' llvm-22 '*) offer_rust ;; esac
     # A package's server is not to be started by its installation: ports 80 and 443 of this machine are not ours.
@@ -290,7 +300,7 @@ offer_rust() {
     list=/etc/apt/sources.list.d/gatehouse-security.list
     # shellcheck disable=SC1091
     release=$(. /etc/os-release && echo "${VERSION_CODENAME-bookworm}")
-    say "adds Debian's security archive, where Rust $(wanted_rust) or newer is: $list"
+    say "adding Debian's security archive to $list, for Rust $(wanted_rust) or newer"
     echo "deb http://deb.debian.org/debian-security $release-security main" | as_root tee "$list"
     as_root apt-get -q update
 }
@@ -360,7 +370,7 @@ bpf() {
     case ${1-} in
         '') stage 'BPF object from its sources' rebuild_bpf ;;
         write) stage 'new BPF object' ebpf/build.sh write ;;
-        *) wrong "bpf: write or nothing, not $1" ;;
+        *) wrong "bpf: unknown argument '$1'; use 'write' or no argument" ;;
     esac
     finish
 }
@@ -369,7 +379,7 @@ lint() {
     # shellcheck disable=SC2086
     set_up conda-forge:rust $NEEDS_BUILD $NEEDS_BENCHES $NEEDS_CONDA shellcheck:shellcheck
     check_format
-    stage 'no upward use' floors
+    stage 'module layering' floors
     stage shellcheck shellcheck --shell=sh --external-sources x .ci/run tests/host/*.sh ebpf/*.sh debian/build.sh
     stage cargo-deny deny
     cargo clippy --version >/dev/null 2>&1 || install_packages rust-web-clippy
@@ -399,7 +409,7 @@ deny() {
     tool cargo-deny "$DENY" && cargo-deny --locked check --hide-inclusion-graph licenses bans sources || return
     # The default members are what ships. deny.toml must tolerate ring for the sake of benches/; this does not.
     shipped=$(cargo tree --locked --edges normal,build --prefix none) || return
-    if printf '%s\n' "$shipped" | grep -E '^(ring|serde_yaml) '; then echo 'x: only benches/ may bring these' && return 1; fi
+    if printf '%s\n' "$shipped" | grep -E '^(ring|serde_yaml) '; then echo 'x: only benches/ may depend on the crates above' && return 1; fi
 }
 
 # tool NAME VERSION[:BUILD:SHA256]: puts it into target/tools/bin, from conda-forge if that has it for this CPU, else compiled.
@@ -418,7 +428,7 @@ bench() {
         router) shift; bench_beside router "$NEEDS_PEERS" "$@" ;;
         nodeguard) shift; bench_nodeguard "$@" ;;
         registry) shift; bench_beside registry "$NEEDS_ETCD" "$@" ;;
-        *) wrong "bench: what? There are three: router, nodeguard and registry" ;;
+        *) wrong "bench: choose router, nodeguard or registry" ;;
     esac
 }
 
@@ -436,7 +446,7 @@ bench_beside() {
 }
 
 bench_nodeguard() {
-    [ "$(id -u)" = 0 ] || die "this needs root, for network namespaces and BPF: sudo ./x bench nodeguard"
+    [ "$(id -u)" = 0 ] || die "this command needs root for network namespaces and BPF: run sudo ./x bench nodeguard"
     # shellcheck disable=SC2086
     set_up cargo-web:rust $NEEDS_BUILD $NEEDS_FIREWALLS
     # Two builds here as well: what is measured is what ships.
@@ -457,7 +467,7 @@ fuzz() {
     fi
     crate=
     for each in router nodeguard; do [ ! -e "$each/fuzz/fuzz_targets/$1.rs" ] || crate=$each; done
-    [ -n "$crate" ] || wrong "fuzz: there is no target '$1'"
+    [ -n "$crate" ] || wrong "fuzz: unknown target '$1'; ./x fuzz lists the targets"
     cd "$crate"
     # New inputs go here and not among the ones that were chosen for the repository.
     found=$target/fuzz/$1
@@ -465,7 +475,7 @@ fuzz() {
     if cargo +nightly --version >/dev/null 2>&1; then
         exec cargo +nightly fuzz run "$1" "$found" "$root/$crate/fuzz/corpus/$1" -- -max_total_time="${2:-60}"
     fi
-    say 'no nightly toolchain: without the address sanitizer'
+    say 'no nightly toolchain: fuzzing without the address sanitizer'
     exec cargo fuzz run --sanitizer none "$1" "$found" "$root/$crate/fuzz/corpus/$1" -- -max_total_time="${2:-60}"
 }
 
@@ -501,7 +511,7 @@ main() {
         # For ./x itself.
         download) download "$@" ;;
         make-host-root) host_root ;;
-        *) wrong "there is no command '$command'" ;;
+        *) wrong "unknown command '$command'" ;;
     esac
 }
 

@@ -6,7 +6,7 @@ fresh() {
     [ "$(id -u)" = 0 ] || { hand_over; exec_as_root "$root/x" test fresh "$@"; }
     [ $# -gt 0 ] || set -- './x demo' './x test'
     set_up debootstrap:debootstrap git:git
-    [ -z "$(git status --porcelain)" ] || say 'only what is committed is tried: this folder holds more'
+    [ -z "$(git status --porcelain)" ] || say 'the work tree has uncommitted changes, which are not tested'
     fresh=$(mktemp -d /var/tmp/gatehouse-fresh.XXXXXX)
     devices=$(stat -c '%n %A %u:%g' /dev/*)
     stage debootstrap bare_root "$fresh/base"
@@ -28,7 +28,7 @@ fresh() {
         rm -rf --one-file-system "$fresh/run"
     done
     if [ "$devices" != "$(stat -c '%n %A %u:%g' /dev/*)" ]; then
-        say "the machine's own /dev has changed" && failed=1
+        say "the run changed this machine's /dev: check its owners and permissions" && failed=1
     fi
     finish
 }
@@ -67,8 +67,8 @@ network_environment() {
 # First process of new namespaces: goes into the copy for good, then runs the command there.
 in_bare_root() {
     new=$1/run machine=$1
-    [ $$ = 1 ] || die "in-bare-root: only as the first process of its own namespace"
-    [ -f "$new/bare-root" ] || die "$new is no bare root"
+    [ $$ = 1 ] || die "in-bare-root must run as PID 1 of a new namespace: use ./x test fresh"
+    [ -f "$new/bare-root" ] || die "$new was not created by ./x test fresh"
     mount --bind "$new" "$new"
     mount -t proc proc "$new/proc"
     mount -t sysfs -o ro sysfs "$new/sys"
@@ -99,7 +99,7 @@ NODES
     umount -l /machine
     rmdir /machine
     # Whatever went wrong above, nothing may run on the machine's own root.
-    if ! [ -f /bare-root ] || [ -e "$machine" ]; then die "this is not the bare root"; fi
+    if ! [ -f /bare-root ] || [ -e "$machine" ]; then die "pivot_root did not enter the bare root: aborting"; fi
     cd /root/gatehouse
     command=$1
     IFS='

@@ -10,9 +10,9 @@ nothing_left_by() {
         [ "$before" != "$after" ] || return "$status"
         sleep "$patience"
     done
-    echo "x: something is left of: $*" >&2
-    printf '%s\n' "$after" | grep -vxF -e "$before" | sed 's/^/  came: /' >&2 || :
-    printf '%s\n' "$before" | grep -vxF -e "$after" | sed 's/^/  went: /' >&2 || :
+    echo "x: this command did not clean up: $*" >&2
+    printf '%s\n' "$after" | grep -vxF -e "$before" | sed 's/^/  added: /' >&2 || :
+    printf '%s\n' "$before" | grep -vxF -e "$after" | sed 's/^/  removed: /' >&2 || :
     return 1
 }
 

@@ -89,8 +89,8 @@ first_release() { echo "${GATEHOUSE_FIRST_RELEASE:-$cache/release-$FIRST_RELEASE
 build_first_release() (
     release=$(first_release) work=$target/first-release
     [ ! -x "$release/provisioner" ] || return 0
-    [ -z "${GATEHOUSE_FIRST_RELEASE-}" ] || { echo "x: GATEHOUSE_FIRST_RELEASE: $release has no provisioner"; return 1; }
-    git cat-file -e "$FIRST_RELEASE^{commit}" || { echo "x: the history lacks $FIRST_RELEASE: git fetch --unshallow"; return 1; }
+    [ -z "${GATEHOUSE_FIRST_RELEASE-}" ] || { echo "x: GATEHOUSE_FIRST_RELEASE: $release has no provisioner binary"; return 1; }
+    git cat-file -e "$FIRST_RELEASE^{commit}" || { echo "x: commit $FIRST_RELEASE is missing: run git fetch --unshallow"; return 1; }
     mkdir -p "$cache" && exec 5>"$release.lock" && flock 5 || return
     [ ! -d "$release" ] || return 0
     rm -rf "$work" "$release.partial"
