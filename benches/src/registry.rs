@@ -42,45 +42,44 @@ use crate::registry_lookup;
 use crate::results;
 use crate::site::Site;
 
-/// What to run. A run of all parts that is not quick writes its results to docs/results; another is
-/// only printed, unless --out says where to write it.
+/// A full run writes to docs/results. A run with --quick or --parts is only printed, unless --out is
+/// set.
 #[derive(Args)]
 pub(crate) struct RegistryBench {
-    /// Rounds; each goes over all that is compared.
+    /// Number of rounds; each measures every case.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Small numbers and few rounds, for a quick look.
+    /// Use small tables and few rounds.
     #[arg(long)]
     quick: bool,
-    /// Parts to run, comma separated.
+    /// Parts to run, comma-separated.
     #[arg(long, value_enum, value_delimiter = ',')]
     parts: Vec<Part>,
-    /// The router's binary, or else the variable GATEHOUSE_ROUTER; built by cargo (release) when
-    /// both are absent.
+    /// Router binary. Default: GATEHOUSE_ROUTER, or else a release build by cargo.
     #[arg(long)]
     router: Option<PathBuf>,
-    /// Folder that registry.md and registry.json are written to, in place of docs/results and target/results.
+    /// Directory for registry.md and registry.json, instead of docs/results and target/results.
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Write to docs/results although there are fewer than five rounds or the machine is busy; the
-    /// page then says so.
+    /// Write to docs/results even with fewer than five rounds or on a busy machine. The page then
+    /// carries a warning.
     #[arg(long)]
     anyway: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// Lookups and changes of the table, 10 to 1,000,000 hosts.
+    /// Route table lookups and edits, with 10 to 1,000,000 hosts.
     Lookup,
-    /// From a change to the snapshot, beside a bare watch.
+    /// Time until a change is active, compared with a plain etcd watch.
     Propagation,
     /// Ten thousand changes at once.
     Storms,
     /// Memory per route of a running router.
     Memory,
-    /// CPU time per request among few and many routes.
+    /// CPU time per request with few and many routes.
     Requests,
-    /// Requests while a storm is followed.
+    /// Request latency during bulk changes.
     Served,
 }
 
@@ -199,7 +198,7 @@ pub(crate) fn run(bench: &RegistryBench) -> Result<()> {
             let routes = *extent.followed.last().context("sizes")?;
             let mut stormed = Stormed::start(&mut workshop, &cluster, address, routes, cores.rig)?;
             for round in 0..extent.rounds {
-                progress("storms and requests", round, extent.rounds);
+                progress("requests during bulk changes", round, extent.rounds);
                 for scene in [Scene::Quiet, Scene::Elsewhere, Scene::Followed] {
                     record
                         .served

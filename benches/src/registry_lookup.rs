@@ -36,7 +36,7 @@ pub(crate) struct RegistryLookup {
 /// Measures tables up to so many routes, in a process of its own: what this one holds in memory must
 /// not be in the way.
 pub(crate) fn measure(rounds: u32, most: u32) -> Result<Record> {
-    let program = std::env::current_exe().context("this program's file")?;
+    let program = std::env::current_exe().context("find the benchmark binary")?;
     let mut command = Command::new(program);
     command.args(["registry-lookup", &rounds.to_string(), &most.to_string()]);
     let output = command.stderr(Stdio::inherit()).output();

@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Group {
-    /// A worker with kube-proxy, and so with connection tracking, of a small cluster.
+    /// A worker with 8 peers and connection tracking.
     #[value(name = "worker-8")]
     Worker8,
-    /// The same of a huge cluster.
+    /// A worker with 10,000 peers and connection tracking.
     #[value(name = "worker-10000")]
     Worker10000,
-    /// A master without connection tracking.
+    /// A master with 8 peers and no connection tracking.
     #[value(name = "master-8")]
     Master8,
 }
@@ -60,11 +60,13 @@ impl Group {
 
     pub(crate) fn title(self) -> &'static str {
         match self {
-            Self::Worker8 => "a worker, 8 peers, connection tracking on for kube-proxy's sake",
-            Self::Worker10000 => {
-                "a worker, 10,000 peers, connection tracking on for kube-proxy's sake"
+            Self::Worker8 => {
+                "a worker with 8 peers; connection tracking is on, as kube-proxy requires"
             }
-            Self::Master8 => "a master, 8 peers, no connection tracking but a contender's own",
+            Self::Worker10000 => "a worker with 10,000 peers; connection tracking is on",
+            Self::Master8 => {
+                "a master with 8 peers; connection tracking is on only if the firewall uses it"
+            }
         }
     }
 
@@ -108,9 +110,9 @@ impl Scenario {
 
     pub(crate) fn title(self) -> &'static str {
         match self {
-            Self::Drop => "a stranger's packet to an isolated port is dropped",
-            Self::PassPeer => "a peer's packet to an isolated port passes",
-            Self::PassOther => "anybody's packet to another port passes",
+            Self::Drop => "Packet from an untrusted source to an isolated port (dropped)",
+            Self::PassPeer => "Packet from a peer to an isolated port",
+            Self::PassOther => "Packet to a port that is not isolated",
         }
     }
 }

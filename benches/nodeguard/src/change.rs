@@ -82,9 +82,9 @@ impl Method {
 
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Nftables => "nodeguard's code, to nftables",
-            Self::BothPlanes => "nodeguard's code, to nftables and BPF",
-            Self::Daemon => "nodeguard's daemon, from the peer file",
+            Self::Nftables => "nodeguard library, nftables only",
+            Self::BothPlanes => "nodeguard library, nftables + BPF",
+            Self::Daemon => "nodeguard daemon",
             Self::NftFile => "nft -f",
             Self::IpsetRestore => "ipset restore",
         }
@@ -96,8 +96,8 @@ impl Operation {
 
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::AddOne => "one peer more",
-            Self::ReplaceAll => "all peers replaced",
+            Self::AddOne => "Add one peer",
+            Self::ReplaceAll => "Replace all peers",
         }
     }
 
@@ -317,7 +317,7 @@ impl Code {
         let took = began.elapsed();
         // Many elements at once become a new table; none at all would be no change.
         if done == Done::Nothing {
-            bail!("the change came down to nothing");
+            bail!("the change had no effect");
         }
         self.policy = policy;
         self.ruleset = ruleset;
@@ -414,7 +414,7 @@ fn reload(guard: &mut Guard, first: u16, count: u16) -> Result<Duration> {
     let began = Instant::now();
     let answer = guard.reload(true)?;
     let took = began.elapsed();
-    answer.map_err(|reasons| anyhow!("refused: {}", reasons.join("; ")))?;
+    answer.map_err(|reasons| anyhow!("the daemon rejected the change: {}", reasons.join("; ")))?;
     settle(guard.process().pid())?;
     Ok(took)
 }

@@ -18,9 +18,9 @@ use crate::program;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Contender {
-    /// Every frame falls at once, in the driver: what the bench itself costs.
+    /// Drop every frame in the driver, to measure the benchmark's overhead.
     Bare,
-    /// Nobody looks at the packets.
+    /// No firewall.
     Nobody,
     /// nodeguard with `bpf: off`.
     Nodeguard,
@@ -32,10 +32,9 @@ pub(crate) enum Contender {
     IptablesLegacy,
     /// iptables-nft and ipset in `raw`.
     IptablesNft,
-    /// An nftables firewall of the usual kind: `input`, connection tracking.
+    /// A conventional nftables firewall: `input` chain and connection tracking.
     NftConntrack,
-    /// A BPF program that passes everything and one look-up of the port in `prerouting`: less than any guard needs that has
-    /// BPF in front and nftables behind.
+    /// The lower bound for BPF plus nftables: an empty BPF program and one port lookup in `prerouting`.
     Floor,
 }
 
@@ -64,22 +63,20 @@ impl Contender {
         Self::Floor,
     ];
 
-    pub(crate) const GUARDS: [Self; 3] = [Self::Nodeguard, Self::NodeguardTcx, Self::NodeguardXdp];
-
     pub(crate) const PEERS: [Self; 3] =
         [Self::IptablesLegacy, Self::IptablesNft, Self::NftConntrack];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Bare => "bench itself",
+            Self::Bare => "benchmark overhead",
             Self::Nobody => "no guard",
-            Self::Nodeguard => "nodeguard, nftables alone",
+            Self::Nodeguard => "nodeguard, nftables only",
             Self::NodeguardTcx => "nodeguard, tcx + nftables (default)",
             Self::NodeguardXdp => "nodeguard, XDP + nftables",
             Self::IptablesLegacy => "iptables-legacy raw + ipset",
             Self::IptablesNft => "iptables-nft raw + ipset",
             Self::NftConntrack => "nftables input + conntrack",
-            Self::Floor => "floor: an empty program and one look-up",
+            Self::Floor => "lower bound",
         }
     }
 
@@ -139,7 +136,7 @@ impl Contender {
     /// The rules as they are given to the program that takes them, long lists shortened.
     pub(crate) fn rules(self, group: Group) -> String {
         let text = match self {
-            Self::Bare => "an XDP program that is nothing but `return XDP_DROP`".to_owned(),
+            Self::Bare => "an XDP program that only runs `return XDP_DROP`".to_owned(),
             Self::Nobody => "nothing".to_owned(),
             Self::Nodeguard | Self::NodeguardTcx | Self::NodeguardXdp => format!(
                 "role: {}\nbpf: {}\npods: {{ranges: [10.244.0.0/16]}}\nand the peers, each with an IPv4 and an IPv6 address",
@@ -155,7 +152,7 @@ impl Contender {
             }
             Self::NftConntrack => firewall(group, group.peers()),
             Self::Floor => format!(
-                "a tcx program that is nothing but `return TCX_NEXT`\n{}",
+                "a tcx program that only runs `return TCX_NEXT`\n{}",
                 look_up(group)
             ),
         };
@@ -178,11 +175,14 @@ impl Contender {
         let devices = status.bpf.devices.iter().filter(|it| it.name == "eth0");
         let attached: Vec<&str> = devices.map(|it| it.attached.as_str()).collect();
         if attached != [self.mode()] {
-            bail!("BPF is not attached as asked for:\n{}", status.text());
+            bail!(
+                "BPF is not attached in the requested mode:\n{}",
+                status.text()
+            );
         }
         let wanted = 2 * (usize::from(group.peers()) + 1);
         if status.policy.as_ref().is_none_or(|it| it.peers != wanted) {
-            bail!("the policy is not in force:\n{}", status.text());
+            bail!("the policy is not active:\n{}", status.text());
         }
         Ok(Hold::Guard(Box::new(guard)))
     }

@@ -35,34 +35,32 @@ use clap::Parser;
 use crate::cell::Group;
 use crate::contender::Contender;
 
-/// The node guard beside iptables with ipset and an nftables firewall. A run without --groups,
-/// --contender and --no-changes is written to docs/results; a partial one is only printed, unless
-/// --out says where to write it.
+/// Compare the node guard with iptables plus ipset and with an nftables firewall. A full run writes to
+/// docs/results. A run with --groups, --contender or --no-changes is only printed, unless --out is set.
 #[derive(Parser)]
 pub(crate) struct Bench {
-    /// Rounds; each goes over all contenders.
+    /// Number of rounds; each measures every contender.
     #[arg(long, default_value_t = 11, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Undisturbed bursts of a window, 16,384 packets each.
+    /// Undisturbed bursts per measurement window, of 16,384 packets each.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     bursts: u32,
-    /// Kinds of nodes, comma separated.
+    /// Node types to measure, comma-separated.
     #[arg(long, value_enum, value_delimiter = ',')]
     groups: Vec<Group>,
-    /// Contenders to run, comma separated. Costs are told without those of `bare`, and as
-    /// multiples of those of `nobody`.
+    /// Contenders to run, comma-separated. Include `bare`: its cost is subtracted from the others.
     #[arg(long, visible_alias = "contenders", value_enum, value_delimiter = ',')]
     contender: Vec<Contender>,
-    /// Rounds of the changes of policies.
+    /// Number of rounds for policy changes.
     #[arg(long, default_value_t = 11, value_parser = clap::value_parser!(u32).range(1..=100))]
     change_rounds: u32,
-    /// How long the daemons are left alone.
+    /// Seconds to measure the idle daemons for.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=600))]
     idle_seconds: u32,
-    /// Neither changes of policies nor idle daemons.
+    /// Skip policy changes and idle daemons.
     #[arg(long)]
     no_changes: bool,
-    /// Folder that nodeguard-cost.md and nodeguard-cost.json are written to, in place of docs/results and target/results.
+    /// Directory for nodeguard-cost.md and nodeguard-cost.json, instead of docs/results and target/results.
     #[arg(long)]
     out: Option<PathBuf>,
 }

@@ -1,33 +1,134 @@
-//! nodeguard-cost.md: what was measured, how, and who won.
+//! nodeguard-cost.md: the summary, the method, then the details.
 
 use std::fmt::{self, Write};
 
-use crate::cell::{Cell, Group, Scenario};
+use crate::cell::{Group, Scenario};
 use crate::change::{Change, Method, Operation, SIZES};
 use crate::contender::Contender;
 use crate::record::Record;
 use crate::statistics::{Spread, paired_ratios, shown};
-use crate::summary::{CellSummary, Line, ROUNDS_FOR_A_VERDICT};
+use crate::summary::{CellSummary, ROUNDS_FOR_A_VERDICT};
 
 /// The whole document.
 pub(crate) fn document(record: &Record) -> String {
-    let mut text = String::new();
-    write_document(&mut text, record).expect("writing to a String does not fail");
+    let mut text = "# Node guard performance\n\n".to_owned();
+    write_summary(&mut text, record)
+        .and_then(|()| write_method(&mut text, record))
+        .and_then(|()| write_details(&mut text, record))
+        .and_then(|()| write_rules(&mut text, record))
+        .expect("writing to a String does not fail");
     text
 }
 
 /// The tables alone, for the terminal.
 pub(crate) fn tables(record: &Record) -> String {
     let mut text = String::new();
-    write_tables(&mut text, record).expect("writing to a String does not fail");
+    write_summary(&mut text, record)
+        .and_then(|()| write_details(&mut text, record))
+        .expect("writing to a String does not fail");
     text
 }
 
-fn write_document(text: &mut String, record: &Record) -> fmt::Result {
-    writeln!(text, "# The node guard beside its peers\n")?;
+/// nodeguard's time as a multiple of the fastest alternative's.
+struct Comparison {
+    ratio: Spread,
+    rounds: usize,
+}
+
+const WON: &str = "won";
+const LOST: &str = "**lost**";
+
+impl Comparison {
+    fn of_packets(summary: &CellSummary) -> Option<Self> {
+        let (best, own) = (summary.best_peer()?, summary.line(Contender::NodeguardTcx)?);
+        Some(Self {
+            ratio: best.ratio?,
+            rounds: best.windows.min(own.windows),
+        })
+    }
+
+    fn of_changes(changes: &[Change], operation: Operation, size: u16) -> Option<Self> {
+        let of = |method| milliseconds(changes, method, operation, size);
+        let (_, best) = [Method::NftFile, Method::IpsetRestore]
+            .into_iter()
+            .map(of)
+            .filter_map(|it| Some((Spread::of(it.iter().map(|(_, ms)| *ms))?.median, it)))
+            .min_by(|one, other| one.0.total_cmp(&other.0))?;
+        let ratios = paired_ratios(&of(Method::Daemon), &best);
+        let rounds = ratios.len();
+        Some(Self {
+            ratio: Spread::of(ratios)?,
+            rounds,
+        })
+    }
+
+    fn result(&self) -> &'static str {
+        if self.rounds < ROUNDS_FOR_A_VERDICT {
+            "inconclusive: too few rounds"
+        } else if self.ratio.least > 1.0 {
+            LOST
+        } else if self.ratio.most < 1.0 {
+            WON
+        } else {
+            "inconclusive: the rounds disagree"
+        }
+    }
+}
+
+/// The time of a change, by round.
+fn milliseconds(
+    changes: &[Change],
+    method: Method,
+    operation: Operation,
+    size: u16,
+) -> Vec<(u32, f64)> {
+    changes
+        .iter()
+        .filter(|it| (it.method, it.operation, it.size) == (method, operation, size))
+        .map(|it| (it.round, it.wall_ns as f64 / 1e6))
+        .collect()
+}
+
+fn write_summary(text: &mut String, record: &Record) -> fmt::Result {
+    writeln!(text, "## Summary
+
+nodeguard's time in its default mode, as a multiple of the fastest alternative's (iptables with ipset, or nftables). Below 1 is
+better. Each row covers several cases and shows the range of their medians. A case is won or lost only if every round agrees.
+
+| Measurement | Relative time | Cases won | Lost | Inconclusive |
+|---|---|---|---|---|")?;
+    let summaries = CellSummary::of(record);
+    for scenario in Scenario::ALL {
+        let cells = summaries.iter().filter(|it| it.cell.scenario == scenario);
+        let cases: Vec<_> = cells.filter_map(Comparison::of_packets).collect();
+        write_summary_row(text, scenario.title(), &cases)?;
+    }
+    for operation in Operation::ALL {
+        let of = |size| Comparison::of_changes(&record.changes, operation, size);
+        let cases: Vec<_> = SIZES.into_iter().filter_map(of).collect();
+        write_summary_row(text, operation.name(), &cases)?;
+    }
+    writeln!(text)
+}
+
+fn write_summary_row(text: &mut String, title: &str, cases: &[Comparison]) -> fmt::Result {
+    let Some(Spread { least, most, .. }) = Spread::of(cases.iter().map(|it| it.ratio.median))
+    else {
+        return Ok(());
+    };
+    let [won, lost] =
+        [WON, LOST].map(|result| cases.iter().filter(|it| it.result() == result).count());
+    let inconclusive = cases.len() - won - lost;
     writeln!(
         text,
-        "Written by `{}`; raw numbers are left in `target/results`.\n",
+        "| {title} | {least:.2}× to {most:.2}× | {won} | {lost} | {inconclusive} |"
+    )
+}
+
+fn write_method(text: &mut String, record: &Record) -> fmt::Result {
+    writeln!(
+        text,
+        "## Method\n\nGenerated by `{}`, which leaves the raw data in `target/results`.\n",
         record.command
     )?;
     let versions = record.versions.iter().map(|(name, it)| (&**name, &**it));
@@ -36,214 +137,175 @@ fn write_document(text: &mut String, record: &Record) -> fmt::Result {
         .chain(versions)
         .collect();
     writeln!(text, "{}", record.machine.table(&others))?;
-    write_tables(text, record)?;
-    write_method(text, record)?;
-    write_rules(text, record)
-}
-
-fn write_tables(text: &mut String, record: &Record) -> fmt::Result {
-    let summaries = CellSummary::of(record);
-    write_verdict(text, &summaries)?;
-    writeln!(text, "## Cost per packet\n")?;
+    let settings = &record.settings;
+    let (sending, overhead) = if settings.live {
+        (format!("An XDP program (BPF_PROG_TEST_RUN with BPF_F_TEST_XDP_LIVE_FRAMES) sends the frames in batches of {}. They reach a native XDP
+  program as they would from a NIC, and only those that pass it get an skb.", settings.batch), "an XDP program that drops every frame")
+    } else {
+        ("A packet socket sends the frames one by one, because this kernel cannot run BPF programs on live frames. A native XDP program
+  must copy each from an skb, so XDP costs more here than on a physical NIC.".to_owned(), "frames of a protocol that the node does not handle")
+    };
+    let disturbed: u32 = record.windows.iter().map(|it| it.disturbed).sum();
+    let counted: usize = record.windows.iter().map(|it| it.bursts.len()).sum();
     writeln!(
         text,
-        "Nanoseconds of CPU time, without what the bench itself costs; in brackets the least and the \
-         most of all rounds.\n\"Added\" and \"times\" compare with no guard, whose packets all end in \
-         a socket; a drop spares that way.\nThe last three columns: nodeguard's cost as a multiple \
-         of the row's.\n"
+        "\
+- Each firewall has its own node of each type: a network namespace behind a veth pair. Only one receives packets at a time.
+  Each of the {rounds} rounds measures all of them, in rotating order.
+- Ratios are computed within a round, so they can differ from the ratio of the medians. A round has no ratio if the alternative's
+  cost, less the benchmark's overhead, is zero or negative.
+- Packets are UDP, 60 bytes over IPv4 and 66 over IPv6. `drop` sends from 8,192 untrusted sources to an isolated port, `pass-peer`
+  from all peers to an isolated port, and `pass-other` from 1,024 untrusted sources to another port, in random order.
+- {sending}
+- The sending thread on core {core} also runs the node's softirq, so its CPU time is the packets' whole cost, without sampling.
+  The CPU time of the core's ksoftirqd is added. Deferred work that is charged to the idle core is not included: this affects IPv6
+  reverse-path lookups, each of which leaves a route to free.
+- The benchmark's overhead is measured with {overhead}, and subtracted within the round.
+- An accepted packet reaches a UDP socket whose filter discards it. Connection tracking sees an established flow.
+- A measurement window is the median of {bursts} bursts of {frames} frames, after one warm-up burst, at real-time priority. A burst is
+  repeated if the thread was preempted or the hypervisor stole time; a window is attempted up to three times. This run counted
+  {counted} bursts, skipped {disturbed} and discarded {discarded} windows.
+- The run fails unless the node's counters show that all frames arrived and were accepted or dropped as the policy requires.
+- The alternatives use the shortest rules that enforce the policy for these packets. Unlike nodeguard, they do not filter forwarded
+  packets, kube-proxy's redirects, pods, 127.0.0.0/8 or spoofed peers (nodeguard checks the reverse path of every peer's packet).
+  The `raw` + ipset rules are the core of Calico's untracked and pre-DNAT host policies and of kube-router's host rules; the conntrack
+  rules represent firewalld. OpenShift's ingress-node-firewall is not measured.
+- The lower bound is an empty BPF program plus one nftables port lookup. It drops nothing.
+- Policy changes are timed by wall clock on one core, over {change_rounds} rounds: `nft` and `ipset` from start to exit, with their input
+  files already written; the nodeguard library from a policy in memory; the daemon from the peer file's arrival to its response,
+  which includes reading the file, the safeguards and saving the policy. Every peer has an IPv4 and an IPv6 address.
+
+Node types:
+",
+        rounds = settings.rounds,
+        core = settings.measured_core,
+        bursts = settings.bursts,
+        frames = settings.frames,
+        discarded = record.discarded.len(),
+        change_rounds = settings.change_rounds,
     )?;
     for group in Group::ALL {
-        let of: Vec<_> = summaries
-            .iter()
-            .filter(|it| it.cell.group == group)
-            .collect();
-        if !of.is_empty() {
-            writeln!(text, "### {}: {}\n", group.name(), group.title())?;
-        }
-        for summary in of {
-            write_cell(text, summary)?;
-        }
+        writeln!(text, "- `{}`: {}.", group.name(), group.title())?;
     }
-    write_discarded(text, record)?;
+    writeln!(text)
+}
+
+fn write_details(text: &mut String, record: &Record) -> fmt::Result {
+    let summaries = CellSummary::of(record);
+    write_ratios(text, &summaries)?;
+    write_costs(text, &summaries)?;
     write_changes(text, &record.changes)?;
     write_idle(text, record)
 }
 
-fn write_verdict(text: &mut String, summaries: &[CellSummary]) -> fmt::Result {
-    let tcx = Contender::NodeguardTcx;
-    let rows = summaries.iter().filter_map(|summary| {
-        let (best, own) = (summary.best_peer()?, summary.line(tcx)?);
-        Some((summary, best, own))
-    });
-    let mut rows = rows.peekable();
-    if rows.peek().is_none() {
-        return Ok(());
-    }
-    writeln!(text, "## Verdict\n")?;
-    writeln!(
-        text,
-        "nodeguard as shipped (tcx and nftables) beside the cheapest peer of each row, and what \
-         each adds to a packet's\ncost without any guard; less is better. \"Fastest burst\" is the same ratio \
-         between the fastest burst of each, which\nother work on the machine slows down least. \"Floor / peer\" is what a \
-         BPF program that does nothing and one look-up of\nthe port by nftables come to: no guard with BPF in front \
-         and nftables behind costs less.\n"
-    )?;
-    writeln!(
-        text,
-        "| Packet | Node | Cheapest peer | nodeguard / peer | Fastest burst | Floor / peer | nodeguard adds, ns | Peer adds, ns | |\n\
-         |---|---|---|---|---|---|---|---|---|"
-    )?;
-    for (summary, best, own) in rows {
-        let Some(ratio) = best.ratios[1] else {
+/// The first two columns of a table about packets.
+fn case(summary: &CellSummary) -> String {
+    let cell = &summary.cell;
+    let (scenario, family) = (cell.scenario.name(), cell.family.name());
+    format!("{scenario}, {family} | {}", cell.group.name())
+}
+
+fn write_ratios(text: &mut String, summaries: &[CellSummary]) -> fmt::Result {
+    writeln!(text, "## Packets: comparison by case
+
+Ratios to the fastest alternative: the median, with the range over all rounds in parentheses. The fastest burst is the one least
+affected by other load on the machine.
+
+| Packet | Node | Fastest alternative | nodeguard | nodeguard, fastest burst | Lower bound | Result |
+|---|---|---|---|---|---|---|")?;
+    for summary in summaries {
+        let (Some(best), Some(comparison)) = (summary.best_peer(), Comparison::of_packets(summary))
+        else {
             continue;
         };
-        let fastest = summary.least_ratio(tcx);
+        let fastest = summary.least_ratio(Contender::NodeguardTcx);
         // It lets everything pass.
-        let floor = best.floor.as_ref();
-        let floor = floor.filter(|_| summary.cell.scenario != Scenario::Drop);
-        let is_enough = best.windows.min(own.windows) >= ROUNDS_FOR_A_VERDICT;
-        let verdict = match (is_enough, ratio.least > 1.0, ratio.most < 1.0) {
-            (false, ..) => "too few rounds",
-            (_, true, _) => "**lost**",
-            (.., true) => "won",
-            _ => "no difference in every round",
-        };
+        let floor = best
+            .floor
+            .filter(|_| summary.cell.scenario != Scenario::Drop);
         writeln!(
             text,
-            "| {} | {} | {} | {} | {} | {} | {} | {} | {verdict} |",
-            packet(&summary.cell),
-            summary.cell.group.name(),
+            "| {} | {} | {} | {} | {} | {} |",
+            case(summary),
             best.contender.name(),
-            shown(&ratio, 2),
+            shown(&comparison.ratio, 2),
             fastest.map_or_else(String::new, |it| format!("{it:.2}")),
             maybe(floor, 2),
-            maybe(own.added.as_ref(), 0),
-            maybe(best.added.as_ref(), 0),
+            comparison.result(),
         )?;
     }
     writeln!(text)
 }
 
-fn packet(cell: &Cell) -> String {
-    format!("{}, {}", cell.scenario.name(), cell.family.name())
-}
+fn write_costs(text: &mut String, summaries: &[CellSummary]) -> fmt::Result {
+    let mut contenders = Contender::ALL.to_vec();
+    contenders.retain(|it| summaries.iter().any(|cell| cell.line(*it).is_some()));
+    let names: Vec<_> = contenders.iter().map(|it| it.name()).collect();
+    writeln!(text, "## Packets: CPU time
 
-fn write_cell(text: &mut String, summary: &CellSummary) -> fmt::Result {
-    writeln!(
-        text,
-        "#### {}: {}\n",
-        packet(&summary.cell),
-        summary.cell.scenario.title()
-    )?;
-    writeln!(
-        text,
-        "| | ns/packet | added, ns | times no guard | nftables alone / this | tcx / this | XDP / this | Rounds |\n\
-         |---|---|---|---|---|---|---|---|"
-    )?;
-    for line in &summary.lines {
-        write_line(text, line, summary.cell.scenario)?;
-    }
-    if let Some(bench) = summary.bench {
-        writeln!(text, "\nThe bench itself: {} ns.", shown(&bench, 0))?;
+Median nanoseconds per packet. A dropped packet can cost less than with no guard, because it never reaches a socket.
+")?;
+    writeln!(text, "| Packet | Node | {} |", names.join(" | "))?;
+    writeln!(text, "{}|", "|---".repeat(names.len() + 2))?;
+    for summary in summaries {
+        write!(text, "| {} |", case(summary))?;
+        for contender in &contenders {
+            match summary.line(*contender) {
+                Some(line) => write!(text, " {:.0} |", line.cost.median)?,
+                None => write!(text, " |")?,
+            }
+        }
+        writeln!(text)?;
     }
     writeln!(text)
-}
-
-fn write_line(text: &mut String, line: &Line, scenario: Scenario) -> fmt::Result {
-    let is_nobody = line.contender == Contender::Nobody;
-    let passes = match (line.contender, scenario) {
-        (Contender::Nobody | Contender::Floor, Scenario::Drop) => " (it passes)",
-        _ => "",
-    };
-    let name = line.contender.name();
-    let nobody = |value: Option<&Spread>, digits| {
-        if is_nobody {
-            String::new()
-        } else {
-            maybe(value, digits)
-        }
-    };
-    write!(
-        text,
-        "| {name}{passes} | {} | {} | {} |",
-        shown(&line.cost, 0),
-        nobody(line.added.as_ref(), 0),
-        nobody(line.times_nobody.as_ref(), 2),
-    )?;
-    for (guard, ratio) in Contender::GUARDS.into_iter().zip(&line.ratios) {
-        let ratio = if guard == line.contender {
-            String::new()
-        } else {
-            maybe(ratio.as_ref(), 2)
-        };
-        write!(text, " {ratio} |")?;
-    }
-    writeln!(text, " {} |", line.windows)
-}
-
-fn write_discarded(text: &mut String, record: &Record) -> fmt::Result {
-    let disturbed: u32 = record.windows.iter().map(|it| it.disturbed).sum();
-    let bursts: usize = record.windows.iter().map(|it| it.bursts.len()).sum();
-    writeln!(
-        text,
-        "{bursts} bursts counted, {disturbed} beside them were disturbed and did not; {} windows were \
-         discarded for that, and tried again.\n",
-        record.discarded.len()
-    )
 }
 
 fn write_changes(text: &mut String, changes: &[Change]) -> fmt::Result {
     if changes.is_empty() {
         return Ok(());
     }
-    writeln!(text, "## Time of a change\n")?;
+    let names = Method::ALL.map(Method::name);
     writeln!(
         text,
-        "Milliseconds from the order to the kernel's (or the daemon's) word that it is done. Every \
-         peer has an IPv4 and an IPv6 address.\nThe last two columns: nodeguard's code (nftables and \
-         BPF), and the daemon, as multiples of the row's.\n"
+        "## Policy changes
+
+Milliseconds until the change is active: the median, with the range over all rounds in parentheses.
+"
     )?;
+    writeln!(
+        text,
+        "| Change | Peers | {} | Daemon / fastest alternative | Result |",
+        names.join(" | ")
+    )?;
+    writeln!(text, "{}|", "|---".repeat(names.len() + 4))?;
     for operation in Operation::ALL {
         for size in SIZES {
-            let of = |method| -> Vec<(u32, f64)> {
-                let of =
-                    |it: &&Change| (it.method, it.operation, it.size) == (method, operation, size);
-                let all = changes.iter().filter(of);
-                all.map(|it| (it.round, it.wall_ns as f64 / 1e6)).collect()
+            let Some(comparison) = Comparison::of_changes(changes, operation, size) else {
+                continue;
             };
-            writeln!(text, "### {}, {size} peers\n", operation.name())?;
-            writeln!(
-                text,
-                "| | ms | code / this | daemon / this | Rounds |\n|---|---|---|---|---|"
-            )?;
+            write!(text, "| {} | {size} |", operation.name())?;
             for method in Method::ALL {
-                let own = of(method);
-                let Some(spread) = Spread::of(own.iter().map(|(_, ms)| *ms)) else {
-                    continue;
-                };
-                write!(text, "| {} | {} |", method.name(), shown(&spread, 3))?;
-                for reference in [Method::BothPlanes, Method::Daemon] {
-                    let ratio = Spread::of(paired_ratios(&of(reference), &own));
-                    let ratio = ratio.filter(|_| reference != method);
-                    write!(text, " {} |", maybe(ratio.as_ref(), 2))?;
-                }
-                writeln!(text, " {} |", own.len())?;
+                let times = milliseconds(changes, method, operation, size);
+                let spread = Spread::of(times.iter().map(|(_, ms)| *ms));
+                write!(text, " {} |", maybe(spread, 3))?;
             }
-            writeln!(text)?;
+            let ratio = shown(&comparison.ratio, 2);
+            writeln!(text, " {ratio} | {} |", comparison.result())?;
         }
     }
-    Ok(())
+    writeln!(text)
 }
 
 fn write_idle(text: &mut String, record: &Record) -> fmt::Result {
     if record.idle.is_empty() {
         return Ok(());
     }
-    writeln!(text, "## The daemon, left alone\n")?;
     writeln!(
         text,
-        "For information: there is no peer of the kind.\n\n\
-         | Node | | Memory (PSS), MiB | CPU time | over |\n|---|---|---|---|---|"
+        "## Idle daemon
+
+| Node | Mode | Memory (PSS), MiB | CPU time | Period |
+|---|---|---|---|---|"
     )?;
     for idle in &record.idle {
         writeln!(
@@ -259,91 +321,43 @@ fn write_idle(text: &mut String, record: &Record) -> fmt::Result {
     writeln!(text)
 }
 
-fn write_method(text: &mut String, record: &Record) -> fmt::Result {
-    let settings = &record.settings;
-    let (made, bare) = if settings.live {
-        (
-            format!(
-                "- Frames are made by an XDP program that runs on live frames (BPF_PROG_TEST_RUN with
-  BPF_F_TEST_XDP_LIVE_FRAMES) and redirects them into the wire, {} at a time, as a driver takes them from
-  its card. They reach a native XDP program as a card's would, and an skb is made only of those that pass it.",
-                settings.batch
-            ),
-            "an XDP program on\n  the node that drops everything at once.",
-        )
-    } else {
-        (
-            "- Frames are sent by a packet socket, one by one, since this kernel refuses to run a program on live
-  frames. A native XDP program gets each as an skb that it has to copy, and costs more than behind a card."
-                .to_owned(),
-            "frames of a\n  protocol that the node does not speak. What is left is the way through IP and the contender.",
-        )
-    };
-    writeln!(
-        text,
-        "## Method
-
-- Every contender has a node of its own for each kind of node: a network namespace at the end of a veth
-  wire. All stand side by side during the whole run; only the one whose turn it is gets packets. In every
-  round each has its turn in every row, and who begins changes from round to round. {} rounds.
-{}
-  The far end's soft interrupt takes them up in the same thread of core {}, before the next ones are made. So
-  that thread's CPU time is what the frames cost from the making to the end, with nothing in between that
-  could be idle, run elsewhere or be lost; no sampling, no ticks.
-- What the bench itself costs is measured like a contender, and subtracted within the round: {}
-- A packet that passes ends in a UDP socket whose filter takes nothing: it goes the whole way, and nothing
-  is kept or answered. To connection tracking its flow is established.
-- Packets are UDP, 60 bytes with IPv4 and 66 with IPv6, from 8,192 strangers to an isolated port, from all
-  peers in turn to an isolated port, from 1,024 strangers to another port; the sources at random.
-- The thread has real-time priority during a window. A window is {} bursts of {} frames after one to warm up,
-  and counts as their median. A burst is not counted, and another one takes its place, if the thread was
-  pushed off its core all the same, or if the hypervisor stole a tick. A window that cannot be had so is
-  discarded and tried again, three times at most.
-- The CPU time of the core's own thread for soft interrupts is added: it does what frames set off for later.
-  What is put off and then done on the idle core's account is not in the numbers. That concerns IPv6 look-ups
-  of the reverse path, each of which leaves a route to be freed.
-- In every window the node's counters must tell that all frames arrived, and that all or none of them passed,
-  as the contender's policy has it. Otherwise the run fails.
-- Ratios and differences are taken within a round and only then summed up. \"won\" and \"lost\" is what holds in
-  every single round.
-- Peers enforce the same policy for these packets by the shortest rules that do. They have no rule for what
-  nodeguard guards besides: forwarded packets to other nodes' ports, what kube-proxy redirects, pods,
-  127.0.0.0/8, spoofed peers (nodeguard looks up the reverse path of every peer's packet here, its default).
-  The rows with `raw` and ipset are what Calico's untracked and pre-DNAT policies of host endpoints and
-  kube-router's host rules come down to, without their further chains; the row with connection tracking
-  stands for firewalld's kind.
-- The worker's rows have connection tracking switched on for everybody, since kube-proxy switches it on for
-  everybody; the master's have it where a contender itself wants it.
-- openshift's ingress-node-firewall is not in it: its object would have to be taken from its repository, and
-  a number here has to come from what is here.
-- Changes: the time on the wall, all on one core; `nft` and `ipset` from the start of the program to its end,
-  their files written before; nodeguard's code from the policy in memory; the daemon from the moment its peer
-  file is in place to its answer, which includes reading the file, the safeguards and storing the policy for
-  the next boot. {} rounds.\n",
-        settings.rounds,
-        made,
-        settings.measured_core,
-        bare,
-        settings.bursts,
-        settings.frames,
-        settings.change_rounds,
-    )
-}
-
 fn write_rules(text: &mut String, record: &Record) -> fmt::Result {
-    writeln!(text, "## Rules as run\n")?;
-    for rules in record
-        .rules
-        .iter()
-        .filter(|it| it.group != Group::Worker10000)
-    {
-        let (contender, group) = (rules.contender.name(), rules.group.name());
-        let rules = rules.text.trim_end();
-        writeln!(text, "### {contender}, {group}\n\n```\n{rules}\n```\n")?;
+    write!(text, "## Rules of the alternatives
+
+These are the rules for `worker-8`; iptables-nft uses the same rules as iptables-legacy. The raw data has the rules of every node.
+")?;
+    let contenders = [Contender::IptablesLegacy, Contender::NftConntrack];
+    for rules in &record.rules {
+        if rules.group == Group::Worker8 && contenders.contains(&rules.contender) {
+            let (name, rules) = (rules.contender.name(), rules.text.trim_end());
+            writeln!(text, "\n### {name}\n\n```\n{rules}\n```")?;
+        }
     }
     Ok(())
 }
 
-fn maybe(spread: Option<&Spread>, digits: usize) -> String {
-    spread.map_or_else(String::new, |it| shown(it, digits))
+fn maybe(spread: Option<Spread>, digits: usize) -> String {
+    spread.map_or_else(String::new, |it| shown(&it, digits))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_case_is_won_or_lost_only_if_enough_rounds_agree() {
+        let case = |ratios: [f64; 3], rounds| Comparison {
+            ratio: Spread::of(ratios).unwrap(),
+            rounds,
+        };
+        let cases = [
+            case([0.4, 0.5, 0.9], 7),
+            case([1.1, 1.2, 1.3], 7),
+            case([0.9, 1.5, 1.6], 7),
+            case([1.1, 1.2, 1.3], 6),
+        ];
+        let mut row = String::new();
+        write_summary_row(&mut row, "Drop", &cases).unwrap();
+        assert_eq!(row, "| Drop | 0.50× to 1.50× | 1 | 1 | 2 |\n");
+    }
 }

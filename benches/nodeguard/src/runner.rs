@@ -32,9 +32,9 @@ pub(crate) fn run(bench: &Bench) -> Result<()> {
         bail!("network namespaces and BPF need root: run this as root or with sudo");
     }
     // What gets mounted is nobody else's to see, and goes with us. Before the first thread.
-    unshare(CloneFlags::CLONE_NEWNS).context("a mount namespace of our own")?;
+    unshare(CloneFlags::CLONE_NEWNS).context("create a mount namespace")?;
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
-    mount(None::<&str>, "/", None::<&str>, private, None::<&str>).context("private mounts")?;
+    mount(None::<&str>, "/", None::<&str>, private, None::<&str>).context("make mounts private")?;
     interrupt::watch()?;
     let before = MachineState::capture()?;
     let result = measure(bench);
@@ -61,7 +61,7 @@ fn measure(bench: &Bench) -> Result<Record> {
         .collect();
     let (rig_core, measured_core) = cores()?;
     let machine = Machine::look();
-    eprintln!("builds {} nodes", groups.len() * contenders.len());
+    eprintln!("creating {} nodes", groups.len() * contenders.len());
     let mut site = Site::new(&groups, &contenders, name(rig_core))?;
     let arguments = std::env::args().skip(1);
     let command = ["./x bench nodeguard".to_owned()]
@@ -103,7 +103,7 @@ fn measure(bench: &Bench) -> Result<Record> {
     let result = rounds(bench, &groups, &contenders, &site, &mut record);
     let result = result.and_then(|()| {
         if !bench.no_changes {
-            eprintln!("leaves the daemons alone for {} s", bench.idle_seconds);
+            eprintln!("measuring the idle daemons for {} s", bench.idle_seconds);
             record.idle = idle::watch(&mut site, Duration::from_secs(bench.idle_seconds.into()))?;
         }
         Ok(())
@@ -112,7 +112,7 @@ fn measure(bench: &Bench) -> Result<Record> {
     result?;
     ended?;
     if !bench.no_changes {
-        eprintln!("changes policies");
+        eprintln!("measuring policy changes");
         record.changes = change::measure(bench.change_rounds, measured_core, name(measured_core))?;
     }
     Ok(record)
@@ -149,7 +149,7 @@ fn rounds(
             .map(|it| it.disturbed)
             .sum();
         eprintln!(
-            "round {} of {}: {} windows, {disturbed} disturbed bursts left out, {} windows discarded",
+            "round {} of {}: {} windows, {disturbed} disturbed bursts skipped, {} windows discarded",
             round + 1,
             bench.rounds,
             record.windows.len() - windows,
@@ -208,7 +208,7 @@ fn cores() -> Result<(usize, usize)> {
     let allowed = sched_getaffinity(Pid::from_raw(0)).context("sched_getaffinity")?;
     let mut cores = (0..CpuSet::count()).filter(|core| allowed.is_set(*core).unwrap_or(false));
     let (Some(rig), Some(measured)) = (cores.next(), cores.next()) else {
-        bail!("two cores are needed: one for what is measured, one for the rest");
+        bail!("the benchmark needs two cores: one to measure on, one for everything else");
     };
     let mut own = CpuSet::new();
     own.set(rig).context("core number")?;

@@ -73,7 +73,7 @@ impl Sender {
             let slices: Vec<_> = frames.iter().map(|frame| [IoSlice::new(frame)]).collect();
             let (to, none) = (socket.as_raw_fd(), MsgFlags::empty());
             let sent = sendmmsg(to, &mut headers, &slices, &nowhere, [], none)?.count();
-            ensure!(sent == batch, "of {batch} frames {sent} were sent");
+            ensure!(sent == batch, "only {sent} of {batch} frames were sent");
         }
         Ok(())
     }

@@ -15,8 +15,6 @@ pub(crate) type Series = Vec<(u32, f64)>;
 #[derive(Debug)]
 pub(crate) struct CellSummary {
     pub(crate) cell: Cell,
-    /// What the bench itself costs: nanoseconds per packet.
-    pub(crate) bench: Option<Spread>,
     pub(crate) lines: Vec<Line>,
 }
 
@@ -28,12 +26,8 @@ pub(crate) struct Line {
     pub(crate) cost: Spread,
     /// The same of the fastest burst of all rounds, which nothing else on the machine has slowed down.
     pub(crate) least: f64,
-    /// The same as a multiple of what it costs without a guard.
-    pub(crate) times_nobody: Option<Spread>,
-    /// What comes on top of that: nanoseconds per packet.
-    pub(crate) added: Option<Spread>,
-    /// Costs of nodeguard's three ways as multiples of this one.
-    pub(crate) ratios: [Option<Spread>; 3],
+    /// The cost of nodeguard in its default mode as a multiple of this one.
+    pub(crate) ratio: Option<Spread>,
     /// The same of [`Contender::Floor`].
     pub(crate) floor: Option<Spread>,
     pub(crate) windows: usize,
@@ -74,8 +68,7 @@ impl CellSummary {
     fn of_cell(record: &Record, cell: Cell) -> Self {
         let bench = series(record, cell, Contender::Bare);
         let net = |contender| differences(&series(record, cell, contender), &bench);
-        let nobody = net(Contender::Nobody);
-        let guards = Contender::GUARDS.map(net);
+        let guard = net(Contender::NodeguardTcx);
         let floor = net(Contender::Floor);
         let bare = least(record, cell, Contender::Bare);
         let line = |contender| {
@@ -84,11 +77,7 @@ impl CellSummary {
                 contender,
                 cost: spread(&own)?,
                 least: least(record, cell, contender)? - bare?,
-                times_nobody: Spread::of(paired_ratios(&own, &nobody)),
-                added: spread(&differences(&own, &nobody)),
-                ratios: guards
-                    .each_ref()
-                    .map(|guard| Spread::of(paired_ratios(guard, &own))),
+                ratio: Spread::of(paired_ratios(&guard, &own)),
                 floor: Spread::of(paired_ratios(&floor, &own)),
                 windows: own.len(),
             })
@@ -98,7 +87,6 @@ impl CellSummary {
             .filter(|it| *it != Contender::Bare);
         Self {
             cell,
-            bench: spread(&bench),
             lines: others.filter_map(line).collect(),
         }
     }

@@ -77,7 +77,7 @@ pub(crate) fn window(
     let passed = after.passed - before.passed;
     // The node hears of neighbours now and then; frames of ours must not be lost.
     if arrived < sent {
-        bail!("of {sent} frames just {arrived} came out of the wire");
+        bail!("only {arrived} of {sent} frames arrived");
     }
     if after.damaged != before.damaged {
         bail!("packets had wrong checksums");
@@ -88,7 +88,7 @@ pub(crate) fn window(
         0
     };
     if passed != due {
-        bail!("of {sent} packets {passed} passed, and {due} should have");
+        bail!("{passed} of {sent} packets passed; expected {due}");
     }
     Ok(measured)
 }

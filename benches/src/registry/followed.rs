@@ -104,7 +104,7 @@ impl Followed {
         match self.events.recv_timeout(PATIENCE) {
             Ok(Event::Failed(reason)) => bail!("{reason}"),
             Ok(event) => Ok(event),
-            Err(_) => bail!("nothing was published or heard for {PATIENCE:?}"),
+            Err(_) => bail!("no snapshot or watch event within {PATIENCE:?}"),
         }
     }
 
@@ -139,7 +139,7 @@ fn follow(
 ) -> Result<(Thread, Arc<RouteRegistry>, [TempDir; 2])> {
     let (control, folder) = empty_control()?;
     let control = Arc::new(control);
-    let state = tempfile::tempdir_in(memory_folder()).context("state folder")?;
+    let state = tempfile::tempdir_in(memory_folder()).context("state directory")?;
     let config = registry_config(store, state.path());
     let last_known = match config.store {
         RegistryStore::Embedded => None,
@@ -177,7 +177,10 @@ impl Publish for Stamping {
         let at = Instant::now();
         let event = match self.in_force(changes.first()) {
             true => Event::Published { at, changes },
-            false => Event::Failed(format!("was published and is not there: {:?}", changes[0])),
+            false => Event::Failed(format!(
+                "a published route is missing from the snapshot: {:?}",
+                changes[0]
+            )),
         };
         let _ = self.sender.send(event);
     }
@@ -186,7 +189,7 @@ impl Publish for Stamping {
 
     fn reachable(&mut self, reachable: bool) {
         if !reachable {
-            let lost = "the store was out of reach".to_owned();
+            let lost = "the store was unreachable".to_owned();
             let _ = self.sender.send(Event::Failed(lost));
         }
     }
@@ -220,8 +223,8 @@ fn seen(change: &RouteChange) -> Option<(HostMatch, u16)> {
 /// Nothing but the client: what a change costs that is read off etcd's wire and looked at no further.
 async fn watch_etcd(store: EtcdStore, sender: Sender<Event>) {
     let error = match heard_from_etcd(&store, &sender).await {
-        Ok(()) => "the bare watch ended".to_owned(),
-        Err(error) => format!("the bare watch: {error:#}"),
+        Ok(()) => "the plain watch closed".to_owned(),
+        Err(error) => format!("the plain watch failed: {error:#}"),
     };
     let _ = sender.send(Event::Failed(error));
 }
@@ -268,7 +271,7 @@ async fn heard_from_etcd(store: &EtcdStore, sender: &Sender<Event>) -> Result<()
 async fn watch_embedded(writer: Writer, sender: Sender<Event>) {
     let error = match heard_from_embedded(&writer, &sender).await {
         Ok(()) => return,
-        Err(error) => format!("the bare watch: {error}"),
+        Err(error) => format!("the plain watch failed: {error}"),
     };
     let _ = sender.send(Event::Failed(error));
 }

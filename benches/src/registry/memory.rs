@@ -84,7 +84,7 @@ impl Workshop<'_> {
     ) -> Result<PathBuf> {
         let state = self.site.home(name)?.join("state");
         let filled = async {
-            std::fs::create_dir_all(&state).context("state folder")?;
+            std::fs::create_dir_all(&state).context("state directory")?;
             let store = Embedded::open(&state).await.context("embedded store")?;
             fill(Writer::new(Store::Embedded(store))).await
         };
@@ -126,7 +126,7 @@ impl Workshop<'_> {
         drop(server);
         if let Place::Embedded(state) = place {
             // They lie in memory, and the next is larger.
-            std::fs::remove_dir_all(state).context("state folder")?;
+            std::fs::remove_dir_all(state).context("state directory")?;
         }
         Ok(memory)
     }

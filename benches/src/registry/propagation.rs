@@ -127,7 +127,7 @@ impl Stand {
             changes,
             together: u32::try_from(together).context("changes of a transaction")?,
             committed: micros(committed),
-            heard: micros(heard.context("nothing was heard")? - begun),
+            heard: micros(heard.context("the plain watch received no change")? - begun),
             published: micros(*published.context("nothing was published")? - begun),
             snapshots: seen.snapshots,
         })
@@ -149,7 +149,9 @@ impl Stand {
             snapshot: Micros::default(),
         };
         for one in committed {
-            let heard = seen.heard(one.revision).context("a change was not heard")?;
+            let heard = seen
+                .heard(one.revision)
+                .context("the plain watch missed a change")?;
             let published = (one.change.host, one.change.port);
             let published = seen.published.get(&published);
             let published = *published.context("a change was not published")?;

@@ -168,7 +168,7 @@ impl Stormed {
             ended.store(true, Ordering::Relaxed);
             let latency = client.join().map_err(|_| anyhow!("the client panicked"))?;
             if let Some(storm) = storm {
-                storm.join().map_err(|_| anyhow!("the storm panicked"))??;
+                storm.join().map_err(|_| anyhow!("the writer panicked"))??;
             }
             watched?;
             Ok((latency?, wall))
@@ -199,7 +199,7 @@ impl Stormed {
     fn wait(&self, enough: impl Fn(&Counts) -> bool) -> Result<()> {
         let begun = Instant::now();
         while !enough(&self.counts()?) {
-            ensure!(begun.elapsed() < PATIENCE, "the storm does not end");
+            ensure!(begun.elapsed() < PATIENCE, "the bulk change timed out");
             thread::sleep(POLL);
         }
         Ok(())

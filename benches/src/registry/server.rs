@@ -51,7 +51,7 @@ impl Server {
     ) -> Result<Self> {
         let home = site.home(name)?;
         let certificates = home.join("certificates");
-        fs::create_dir_all(&certificates).context("certificate folder")?;
+        fs::create_dir_all(&certificates).context("certificate directory")?;
         fs::copy(&site.certificate, certificates.join("bench.crt")).context("certificate")?;
         let key = certificates.join("bench.key");
         fs::copy(&site.key, &key).context("key")?;
@@ -103,7 +103,7 @@ limits: {{idle_per_endpoint: 256}}
             }
             self.process.check()?;
             if begun.elapsed() > PATIENCE {
-                bail!("{metric} is {now} and not {value} after {PATIENCE:?}");
+                bail!("{metric} is {now} after {PATIENCE:?}; expected {value}");
             }
             thread::sleep(POLL);
         }

@@ -26,7 +26,7 @@ pub(crate) struct RegistryMemory {
 
 /// Measures in a process of its own.
 pub(crate) fn measure(routes: u32) -> Result<Memory> {
-    let program = std::env::current_exe().context("this program's file")?;
+    let program = std::env::current_exe().context("find the benchmark binary")?;
     let mut command = Command::new(program);
     command.args(["registry-memory", &routes.to_string()]);
     let output = command.output().context("registry-memory")?;

@@ -27,12 +27,12 @@ const COLUMNS: [Column; 5] = [
         digits: 0,
     },
     Column {
-        title: "The same in a plain hash map, ns",
+        title: "Any host in a plain hash map, ns",
         value: |it| it.any_host_plain_map,
         digits: 0,
     },
     Column {
-        title: "Edit of the table, µs",
+        title: "Table edit, µs",
         value: |it| it.edit / 1_000.0,
         digits: 1,
     },
@@ -54,23 +54,17 @@ pub(crate) fn tables(record: &Record) -> String {
 pub(crate) fn method(record: &Record) -> String {
     format!(
         "\
-- One process, pinned to core {}, with the router's allocator (mimalloc) and its control plane, which
-  has taken all routes from a registry in batches. {} rounds; in each, every size has its turn, and who
-  begins changes. Times are CPU time of that one thread: median, and the least and the most of all
-  rounds.
-- A cluster is a tenant with two rules, an exact name and a suffix, that lead to the same three
-  endpoints. A lookup of the exact name is one hash; one of a name under the suffix is three.
-- `Same 10 hosts`: they are in every table, so that their way through it stays in the caches. What is
-  left is what the table itself costs, and that must not grow. The ratio is taken within a round.
-- `Any host`: each lookup goes to a host drawn from all, so that a large table is read from memory. The
-  plain hash map (hashbrown, from the whole name to the same target) shows how much of that is the
-  machine's: no table is flat here.
-- `Edit`: a copy of the table with one rule taken out and put in again, and the copy dropped. `Change`:
-  one route whose third endpoint moved, through `Control::apply_registry` until it is published,
-  superseded snapshots dropped.
-- Memory: growth of the proportional set size of a process of its own, by routes; what the control plane
-  keeps, table, upstreams, endpoints and what finds them again. What the follower of the store keeps of
-  its records is not in it.
+- One process on core {} uses the router's allocator (mimalloc) and control plane, loaded from a registry in batches.
+  Each of the {} rounds measures every size, in rotating order. Times are the thread's CPU time.
+- Each tenant has two rules, an exact name and a wildcard, with the same three endpoints. Looking up the exact name takes
+  one hash; a name under the wildcard takes three.
+- `Same 10 hosts` are in every table and stay in the CPU caches, so this is the table's own cost, which must not grow.
+- `Any host` picks a random host, so a large table is read from main memory. The plain hash map (hashbrown, keyed by the
+  whole name) shows how much of the growth is due to the hardware.
+- `Table edit` copies the table, removes and reinserts one rule, and drops the copy. `Change until published` moves one
+  endpoint through `Control::apply_registry`, including the freeing of superseded snapshots.
+- Memory is the growth in PSS of a separate process. It covers the control plane (table, upstreams, endpoints and their
+  indexes), but not the follower's records.
 ",
         record.settings.core, record.settings.rounds
     )
@@ -107,7 +101,7 @@ fn write_tables(text: &mut String, record: &Record) -> fmt::Result {
         let bytes = memory.after.saturating_sub(memory.before);
         // Of few routes, one page of memory more or less is most of it.
         let per_route = match memory.routes {
-            0..10_000 => "too few to tell".to_owned(),
+            0..10_000 => "too few to measure".to_owned(),
             routes => format!("{:.0}", bytes as f64 / f64::from(routes)),
         };
         writeln!(text, "| {} | {per_route} |", memory.routes)?;

@@ -86,9 +86,9 @@ impl Random {
 
 /// A control plane without any route.
 pub(crate) fn empty_control() -> Result<(Control, TempDir)> {
-    let folder = tempfile::tempdir().context("temporary folder")?;
+    let folder = tempfile::tempdir().context("temporary directory")?;
     for name in ["certs", "routes.d"] {
-        fs::create_dir(folder.path().join(name)).context("temporary folder")?;
+        fs::create_dir(folder.path().join(name)).context("temporary directory")?;
     }
     let file = folder.path().join("router.yaml");
     let text = "certificates:\n  directory: certs\nroutes: [routes.d]\nstate: state\n";

@@ -18,27 +18,27 @@ struct Group<'a> {
 /// Shares of changes that a table tells of.
 const SHARES: [f64; 3] = [0.5, 0.9, 0.99];
 
+/// The largest table, and any other that misses the goal.
 pub(super) fn write_verdict(text: &mut String, record: &Record) -> fmt::Result {
     let window = record.settings.window_ms;
-    for group in groups(record).filter(|it| it.kind == Kind::Etcd) {
-        let (Some(ratio), Some(met)) = (group.ratio(), group.met(window)) else {
+    let on_etcd = || groups(record).filter(|it| it.kind == Kind::Etcd);
+    let largest = on_etcd().map(|it| it.routes).max();
+    for group in on_etcd() {
+        let snapshot = group.quantile(|it| &it.snapshot, 0.5);
+        let bare = group.quantile(|it| &it.bare, 0.5);
+        let (Some(snapshot), Some(bare), Some(met)) = (snapshot, bare, group.met(window)) else {
             continue;
         };
-        let measured = match group.series {
-            Series::Single => format!("{} times the bare watch", shown(&ratio, 2)),
-            Series::Burst => {
-                let snapshot = group.quantile(|it| &it.snapshot, 0.5);
-                let bare = group.quantile(|it| &it.bare, 0.5);
-                let (snapshot, bare) = (snapshot.unwrap_or_default(), bare.unwrap_or_default());
-                format!("{snapshot:.1} ms where the bare watch took {bare:.1} ms")
-            }
-        };
+        if met && Some(group.routes) != largest {
+            continue;
+        }
         writeln!(
             text,
-            "| {} in the snapshot, {} routes | at most {TIMES_BARE} times a bare etcd watch plus {window} ms | {measured} | {} |",
+            "| Time until {} is active, {} routes | at most {TIMES_BARE}× a plain etcd watch + {window} ms \
+             | {snapshot:.2} ms (plain watch: {bare:.2} ms) | {} |",
             match group.series {
-                Series::Single => "A change by itself",
-                Series::Burst => "One of 50 changes in a window",
+                Series::Single => "a single change",
+                Series::Burst => "a change in a burst of 50",
             },
             number(group.routes),
             said(met),
@@ -52,18 +52,17 @@ pub(super) fn write_delays(text: &mut String, record: &Record) -> fmt::Result {
         return Ok(());
     }
     let window = record.settings.window_ms;
-    writeln!(text, "## From a change to the snapshot\n")?;
+    writeln!(text, "## Propagation delay\n")?;
     writeln!(
         text,
-        "Milliseconds from when the writer sent a change: until its commit returned, until a bare watch was \
-         handed it, and until the snapshot that workers read had it. Median, 90th and 99th percentile of all \
-         changes; the ratio is that of the medians within a round: its median, least and most. Snapshots \
-         are those published per change.\n"
+        "Milliseconds from sending a change until its commit returns, until a plain watch receives it, and until it \
+         is active in the router's snapshot. Times are the median / 90th / 99th percentile of all changes. The \
+         ratio compares the medians within each round.\n"
     )?;
     writeln!(
         text,
-        "| Store | Routes | Changes | Commit returned | Bare watch | Snapshot | Snapshot / bare watch | Snapshots \
-         per change | {TIMES_BARE} x bare + {window} ms | |\n|---|---|---|---|---|---|---|---|---|---|"
+        "| Store | Routes | Changes | Commit returned | Plain watch | Active | Active / plain watch | Snapshots \
+         per change | Goal: {TIMES_BARE}× plain watch + {window} ms | Result |\n|---|---|---|---|---|---|---|---|---|---|"
     )?;
     for group in groups(record) {
         let count: usize = group.rounds.iter().map(|it| it.bare.0.len()).sum();
@@ -78,8 +77,8 @@ pub(super) fn write_delays(text: &mut String, record: &Record) -> fmt::Result {
             store(group.kind),
             number(group.routes),
             match group.series {
-                Series::Single => "each by itself",
-                Series::Burst => "50 in a window",
+                Series::Single => "one at a time",
+                Series::Burst => "in bursts of 50",
             },
             group.quantiles(|it| &it.returned),
             group.quantiles(|it| &it.bare),
@@ -100,19 +99,16 @@ pub(super) fn write_delays(text: &mut String, record: &Record) -> fmt::Result {
     writeln!(
         text,
         "
-- etcd is real, with its data in memory (`/dev/shm`): disks would slow a bare watch and a router alike, and
-  hide what lies between the two. All stores of a run stand in the same cluster, each under a prefix. A
-  writer has a connection of its own; a bare watch uses the follower's client, on a connection, thread and runtime of
-  its own, at the member that the follower asks too; it looks at nothing but the revision. Beside the embedded
-  store, whose file lies in memory as well, it is another watch of the same store.
-- The follower, its disk copy of what it knows, and the control plane run as in a router, in this process; a
-  change is stamped when `Control::apply_registry` has returned, and looked up in the published snapshot.
-- A change sends one endpoint of a route elsewhere. Changes by themselves: the window after the last has
-  passed, and 10 to 30 ms more. Fifty in a window: one every half millisecond; the first is published at
-  once, the others when the window ends: they wait on purpose, and so have no ratio.
-- Met: median and 99th percentile are both within {TIMES_BARE} times the bare watch's, plus the window.
-- Stores take turns within a round, and who begins changes. Everything shares the machine's cores: three
-  members, writer, bare watch and follower.
+- etcd keeps its data in memory (`/dev/shm`), because disk latency would hide the difference between a plain watch and
+  the router. All stores share one etcd cluster, each under its own prefix. The writer has its own connection.
+- The plain watch uses the follower's client library and etcd member, with its own connection, thread and runtime, and
+  reads only the revision. For the embedded store, whose file is also in memory, it is a second watch on that store.
+- The follower, its disk cache and the control plane run in the benchmark's process as they do in a router. A change is
+  timestamped when `Control::apply_registry` returns, and is then looked up in the published snapshot.
+- A change moves one endpoint of a route. Single changes are sent 10 to 30 ms after the previous batch window ends. A burst
+  is 50 changes, 0.5 ms apart. Its first is published immediately and the rest wait for the window, so bursts have no ratio.
+- The goal is met if the median and the 99th percentile are both within {TIMES_BARE} times the plain watch's, plus the window.
+- Stores are measured in rotating order. The three etcd members, writer, plain watch and follower share the machine's cores.
 "
     )
 }
@@ -121,15 +117,12 @@ pub(super) fn write_storms(text: &mut String, record: &Record) -> fmt::Result {
     if record.storms.is_empty() {
         return Ok(());
     }
-    writeln!(text, "## Storms\n")?;
+    writeln!(text, "## Bulk changes\n")?;
+    writeln!(text, "Milliseconds from sending the first change.\n")?;
     writeln!(
         text,
-        "Milliseconds from when the first change was sent; median, least and most of all rounds.\n"
-    )?;
-    writeln!(
-        text,
-        "| Store | Routes | Changes | In a transaction | All committed | Bare watch has all | Snapshot has all | \
-         Snapshot after bare watch | Snapshots published |\n|---|---|---|---|---|---|---|---|---|"
+        "| Store | Routes | Changes | Per transaction | All committed | All seen by plain watch | All active | \
+         Lag behind plain watch | Snapshots published |\n|---|---|---|---|---|---|---|---|---|"
     )?;
     let mut told = Vec::new();
     for storm in &record.storms {
@@ -160,8 +153,8 @@ pub(super) fn write_storms(text: &mut String, record: &Record) -> fmt::Result {
     writeln!(
         text,
         "
-- As above, with up to 64 transactions on their way at a time. How long it takes with one change in a
-  transaction is etcd's matter; with a hundred it is the control plane's, which has them all at once.
+- The setup is as above, with up to 64 transactions in flight. With one change per transaction, etcd is the bottleneck;
+  with 100, the control plane is.
 "
     )
 }

@@ -22,16 +22,17 @@ pub(super) fn write_verdict(text: &mut String, record: &Record) -> fmt::Result {
         else {
             continue;
         };
-        let goal =
-            goal(load).map(|most| (format!("at most {most:.2}"), said(ratio.median <= most)));
-        let (goal, met) = goal.unwrap_or_else(|| ("none".to_owned(), ""));
+        let Some(goal) = goal(load) else {
+            continue;
+        };
         writeln!(
             text,
-            "| CPU time per request ({}), {} routes as a multiple of {} | {goal} | {} | {met} |",
+            "| CPU time per request ({}) with {} routes, relative to {} routes | at most {goal:.2}× | {:.3}× | {} |",
             name(load),
             number(routes),
             number(fewest(record)),
-            shown(&ratio, 3)
+            ratio.median,
+            said(ratio.median <= goal)
         )?;
     }
     let largest = record.memory.iter().filter(|it| it.shape == Shape::Put);
@@ -41,7 +42,7 @@ pub(super) fn write_verdict(text: &mut String, record: &Record) -> fmt::Result {
     {
         writeln!(
             text,
-            "| Memory per route of a router, {} routes | none | {bytes:.0} bytes |  |",
+            "| Router memory per route, {} routes | none | {bytes:.0} bytes |  |",
             number(memory.routes)
         )?;
     }
@@ -50,7 +51,7 @@ pub(super) fn write_verdict(text: &mut String, record: &Record) -> fmt::Result {
     {
         writeln!(
             text,
-            "| Memory after {} full replacements, as a multiple of after one | no growth | {:.3} |  |",
+            "| Memory after replacing all routes {} times, relative to once | no growth | {:.3}× |  |",
             replaced.bytes.len() - 1,
             *last as f64 / *first as f64
         )?;
@@ -62,27 +63,23 @@ pub(super) fn write_served(text: &mut String, record: &Record) -> fmt::Result {
     let Some(first) = record.served.first() else {
         return Ok(());
     };
-    writeln!(text, "### Requests during a storm\n")?;
+    writeln!(text, "### Request latency during bulk changes\n")?;
     writeln!(
         text,
-        "A router with {} routes, of which {} are changed as fast as etcd takes it, {STORM_TOGETHER} in a \
-         transaction; a request over one TLS connection every millisecond, timed from when it was due. \
-         Median, least and most of all rounds.\n",
+        "The router has {} routes, of which {} change as fast as etcd allows, {STORM_TOGETHER} per transaction. A client \
+         sends one request per millisecond over one TLS connection. Latency counts from the scheduled send time.\n",
         number(first.routes),
         number(first.changes)
     )?;
     writeln!(
         text,
-        "| Meanwhile | Request: median, ms | 99th percentile, ms | Longest, ms | Lasted, s | Snapshots \
-         published | CPU of the router per change, µs |\n|---|---|---|---|---|---|---|"
+        "| Background load | Median latency, ms | 99th percentile, ms | Maximum, ms | Duration, s | Snapshots \
+         published | Router CPU per change, µs |\n|---|---|---|---|---|---|---|"
     )?;
     for (scene, name) in [
-        (Scene::Quiet, "nothing else"),
-        (
-            Scene::Elsewhere,
-            "the storm under a prefix that nobody follows",
-        ),
-        (Scene::Followed, "the storm among the router's routes"),
+        (Scene::Quiet, "none"),
+        (Scene::Elsewhere, "changes under an unwatched prefix"),
+        (Scene::Followed, "changes to the router's routes"),
     ] {
         let rounds = || record.served.iter().filter(|it| it.scene == scene);
         let column = |digits, value: fn(&Served) -> f64| {
@@ -107,10 +104,9 @@ pub(super) fn write_served(text: &mut String, record: &Record) -> fmt::Result {
     writeln!(
         text,
         "
-- The router as released, one worker, alone on core {}: worker, follower and control plane share it. Client,
-  backend, etcd and the storm's writer are on core {}, etcd and the writer at the lowest priority; that
-  client and backend feel them all the same shows in the second row.
-- CPU per change: what the router used beyond what as many requests took during the storm elsewhere.
+- A release build with one worker runs alone on core {}, including its follower and control plane. The client, backend,
+  etcd and writer share core {}. etcd and the writer have the lowest priority, but still delay requests, as the second row shows.
+- CPU per change is the router's CPU time minus that of the same number of requests in the second row.
 ",
         record.settings.router_core, record.settings.rig_core
     )
@@ -123,13 +119,13 @@ pub(super) fn write_memory(text: &mut String, record: &Record) -> fmt::Result {
     writeln!(text, "## Memory\n")?;
     writeln!(
         text,
-        "| Store | Routes | As | PSS, MiB | Per route, bytes | In force after start, s |\n|---|---|---|---|---|---|"
+        "| Store | Routes | Stored as | PSS, MiB | Per route, bytes | Startup until active, s |\n|---|---|---|---|---|---|"
     )?;
     for memory in &record.memory {
         let bytes = match per_route(record, memory) {
             Some(bytes) => format!("{bytes:.0}"),
             None if memory.routes == 0 => String::new(),
-            None => "too few to tell".to_owned(),
+            None => "too few to measure".to_owned(),
         };
         writeln!(
             text,
@@ -138,7 +134,7 @@ pub(super) fn write_memory(text: &mut String, record: &Record) -> fmt::Result {
             number(memory.routes),
             match memory.shape {
                 Shape::Put => "one record with three endpoints",
-                Shape::Announced => "three instances' records and their announcements",
+                Shape::Announced => "three instance records and their announcements",
             },
             memory.bytes as f64 / MIB,
             f64::from(memory.ready_ms) / 1_000.0
@@ -147,11 +143,10 @@ pub(super) fn write_memory(text: &mut String, record: &Record) -> fmt::Result {
     writeln!(
         text,
         "
-- The router as released, one worker, that has just started on the store and serves no API: its proportional
-  set size when it has come to rest. Per route: the difference to the router without routes on the same
-  kind of store. It has them twice, as records (for the API, and to tell what changed) and as routes in the
-  table; the embedded store adds its cache, at most 16 MiB. Every two routes are
-  of a tenant whose zone is kept as well."
+- PSS is the proportional set size of an idle release build with one worker and no API, just after startup. The cost per
+  route is the difference from a router with no routes on the same kind of store.
+- The router holds each route twice: as a record (for the API and change detection) and in the route table. Each tenant
+  has two routes and one zone. The embedded store adds a cache of at most 16 MiB."
     )?;
     if let Some(replaced) = &record.replaced {
         let mib: Vec<String> = replaced
@@ -161,8 +156,8 @@ pub(super) fn write_memory(text: &mut String, record: &Record) -> fmt::Result {
             .collect();
         writeln!(
             text,
-            "- {} routes in etcd, all replaced by others (names, tenants, endpoints) again and again while the \
-             router follows; MiB at first and after each replacement: {}.",
+            "- {} routes in etcd are repeatedly replaced with new names, tenants and endpoints. PSS in MiB at the \
+             start and after each replacement: {}.",
             number(replaced.routes),
             mib.join(", ")
         )?;
@@ -177,7 +172,7 @@ pub(super) fn write_requests(text: &mut String, record: &Record) -> fmt::Result 
     writeln!(text, "## CPU time per request\n")?;
     writeln!(
         text,
-        "| Load | Routes | CPU µs/request | times {} routes | Rounds |\n|---|---|---|---|---|",
+        "| Load | Routes | CPU µs/request | Relative to {} routes | Rounds |\n|---|---|---|---|---|",
         number(fewest(record))
     )?;
     for load in LOADS {
@@ -201,12 +196,12 @@ pub(super) fn write_requests(text: &mut String, record: &Record) -> fmt::Result 
     writeln!(
         text,
         "
-- Routers as released, one worker each, side by side on core {}, each on an embedded store with so many
-  routes; loaded in turn from core {}. `h1` and `h2` are as in `router.md`, by h2load: all requests are for
-  one host, so that its way through the table stays in the caches. `any host` draws each request's host from
-  all routes, by rustls and in lockstep, so that it is compared with itself alone.
-- All routes lead to one backend and belong to one tenant, so that whichever is asked for, its connections
-  are warm: a request for a host that nobody has asked for lately also opens one, with many routes or few.
+- Each table size has its own router: a release build with one worker and an embedded store, on core {}. Core {} loads
+  them in turn.
+- `h1` and `h2` use h2load, as in [router.md](router.md). All requests go to one host, whose table entries stay in the CPU caches.
+  `any host` picks a random host for each request. It uses a different client (rustls, in lockstep), so compare it only with itself.
+- All routes belong to one tenant and one backend, so upstream connections are always warm. Otherwise a request for a
+  rarely used host also opens a connection, regardless of the number of routes.
 ",
         record.settings.router_core, record.settings.rig_core
     )

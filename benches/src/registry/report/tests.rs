@@ -42,22 +42,32 @@ fn delays(series: Series, bare: u32, snapshot: u32) -> Delays {
 #[test]
 fn a_change_may_take_the_window_on_top_and_no_more() {
     for (bare, snapshot, verdict) in [
-        (
-            2_000,
-            2_200,
-            "| 1.10 (1.10 to 1.10) times the bare watch | met |",
-        ),
-        (
-            2_000,
-            53_000,
-            "| 26.50 (26.50 to 26.50) times the bare watch | met |",
-        ),
-        (2_000, 53_001, "times the bare watch | **missed** |"),
+        (2_000, 2_200, "| 2.20 ms (plain watch: 2.00 ms) | met |"),
+        (2_000, 53_000, "| 53.00 ms (plain watch: 2.00 ms) | met |"),
+        (2_000, 53_001, "(plain watch: 2.00 ms) | **missed** |"),
     ] {
         let mut record = record();
         record.delays.push(delays(Series::Single, bare, snapshot));
         let text = document(&record);
         assert!(text.contains(verdict), "{text}");
+        let ratio = f64::from(snapshot) / f64::from(bare);
+        let ratio = format!("| {ratio:.2} ({ratio:.2} to {ratio:.2}) |");
+        assert!(text.contains(&ratio), "{text}");
+    }
+}
+
+#[test]
+fn the_summary_has_a_smaller_table_only_if_it_misses_the_goal() {
+    for (snapshot, is_listed) in [(2_200, false), (60_000, true)] {
+        let mut record = record();
+        record.delays.push(delays(Series::Single, 2_000, 2_200));
+        record.delays.push(Delays {
+            routes: 100,
+            ..delays(Series::Single, 2_000, snapshot)
+        });
+        let text = document(&record);
+        assert!(text.contains("is active, 10,000 routes"), "{text}");
+        assert_eq!(text.contains("is active, 100 routes"), is_listed, "{text}");
     }
 }
 
@@ -68,7 +78,7 @@ fn one_change_in_fifty_that_is_late_is_not_hidden_by_the_others() {
     late.snapshot.0[..2].fill(90_000);
     record.delays.push(late);
     let text = document(&record);
-    let verdict = "| 40.0 ms where the bare watch took 2.0 ms | **missed** |";
+    let verdict = "| 40.00 ms (plain watch: 2.00 ms) | **missed** |";
     assert!(text.contains(verdict), "{text}");
     assert!(text.contains("| 40.00 / 40.00 / 90.00 |"), "{text}");
 }
@@ -121,11 +131,12 @@ fn memory_per_route_is_the_difference_to_the_same_store_without_routes() {
         ),
         "{text}"
     );
-    assert!(text.contains("| 6.0 | too few to tell | 1.50 |"), "{text}");
     assert!(
-        text.contains(
-            "after 2 full replacements, as a multiple of after one | no growth | 1.050 |"
-        ),
+        text.contains("| 6.0 | too few to measure | 1.50 |"),
+        "{text}"
+    );
+    assert!(
+        text.contains("all routes 2 times, relative to once | no growth | 1.050× |"),
         "{text}"
     );
     assert!(
@@ -155,7 +166,7 @@ fn requests_are_compared_with_the_fewest_routes_of_their_round() {
     let text = document(&record);
     assert!(
         text.contains(
-            "(any host), 1,000,000 routes as a multiple of 10 | at most 1.20 | 1.075 (1.050 to 1.100) | met |"
+            "(any host) with 1,000,000 routes, relative to 10 routes | at most 1.20× | 1.075× | met |"
         ),
         "{text}"
     );
@@ -184,7 +195,7 @@ fn a_change_costs_what_the_requests_did_not() {
         });
     }
     let text = tables(&record);
-    let row = "| the storm among the router's routes | 0.40 (0.40 to 0.40) | 0.40 (0.40 to 0.40) | 0.4 (0.4 to 0.4) \
+    let row = "| changes to the router's routes | 0.40 (0.40 to 0.40) | 0.40 (0.40 to 0.40) | 0.4 (0.4 to 0.4) \
                | 1.0 (1.0 to 1.0) | 7 (7 to 7) | 5 (5 to 5) |";
     assert!(text.contains(row), "{text}");
 }
