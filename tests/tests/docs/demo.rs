@@ -13,11 +13,11 @@ use nix::sys::signal::Signal;
 
 /// What both ways to run it show of routes that announce themselves.
 const ANNOUNCEMENTS: [&str; 9] = [
-    "*.acme.example.org is leased to acme",
-    "shop.acme.example.org: the first answer after",
+    "zone *.acme.example.org of tenant acme added",
+    "shop.acme.example.org: first response after",
     "a1,a2",
     "a1 is withdrawn by its registrar after",
-    "a2 leaves after",
+    "the lease of a2 expires after",
     "a2 is announced again after",
     "\u{2713} withdrawn after",
     "(403 outside-zones)",
@@ -27,11 +27,11 @@ const ANNOUNCEMENTS: [&str; 9] = [
 /// Rows of the table that count GETs.
 const ROWS: [&str; 6] = [
     "announced",
-    "a1's NGINX stops, and is back",
-    "a2's registrar dies, and is back",
-    "both withdrawn and back",
+    "a1's NGINX stops and restarts",
+    "a2's registrar dies and restarts",
+    "both registrars restart",
     "a1 is killed",
-    "globex meanwhile",
+    "globex at the same time",
 ];
 
 /// Longer than all of it takes on a slow machine that runs other tests as well.
@@ -75,11 +75,11 @@ fn the_demo_shows_what_it_promises_and_leaves_nothing() {
         "308 -> https://",
         "HTTP/2 200",
         "HTTP/1.1 200",
-        "came back",
+        "20 messages sent, 20 echoed",
         "is dead",
         "0 failed",
         "DROP  10.77.0.4 -> 10.77.0.1, tcp 2379 (etcd-client)",
-        "stranger               22              0              0             22",
+        "untrusted              22              0              0             22",
         "router                 22             22             22             22",
         "nothing is left",
     ]

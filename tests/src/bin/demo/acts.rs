@@ -85,7 +85,7 @@ fn both_protocols(stage: &Stage, report: &mut Report) -> Result<()> {
 }
 
 fn web_socket(stage: &Stage, report: &Report) -> Result<()> {
-    report.heading("A WebSocket, through the router and NGINX");
+    report.heading("A WebSocket through the router and NGINX");
     let url = format!("wss://{}/ws", stage.authority("https", PLAIN.host));
     let mut socket = websocket::Client::open(&url, stage.connect(PLAIN.host)?)?;
     for number in 0..MESSAGES {
@@ -93,7 +93,7 @@ fn web_socket(stage: &Stage, report: &Report) -> Result<()> {
     }
     socket.close()?;
     report.holds(&format!(
-        "{url}: {MESSAGES} messages sent, {MESSAGES} came back"
+        "{url}: {MESSAGES} messages sent, {MESSAGES} echoed"
     ));
     Ok(())
 }
@@ -129,14 +129,14 @@ fn under_load(stage: &mut Stage, report: &mut Report) -> Result<()> {
     let after = added.elapsed();
     curl(stage, report, &[&url])?;
     report.holds(&format!(
-        "the new route answers after {:.1} s",
+        "the new route is active after {:.1} s",
         after.as_secs_f64()
     ));
     encrypted.wait_for(STRETCH)?;
 
     let (plain, encrypted) = (plain.finish(), encrypted.finish());
     let seconds = begun.elapsed().as_secs_f64();
-    let other = format!("{} meanwhile", ENCRYPTED.name);
+    let other = format!("{} at the same time", ENCRYPTED.name);
     for (tenant, what, tally) in [
         (PLAIN, format!("{victim} is killed"), &plain),
         (ENCRYPTED, other, &encrypted),
@@ -144,7 +144,7 @@ fn under_load(stage: &mut Stage, report: &mut Report) -> Result<()> {
         report.row(Row::of_gets(&what, tally));
         if let Some(first) = tally.failures.first() {
             bail!(
-                "{} GETs of {} failed, first {first}",
+                "{} GETs of {} failed; the first: {first}",
                 tally.failures.len(),
                 tenant.name
             );
@@ -152,7 +152,7 @@ fn under_load(stage: &mut Stage, report: &mut Report) -> Result<()> {
     }
     for name in PLAIN.workers.iter().chain(&ENCRYPTED.workers) {
         let answered = plain.workers.contains_key(*name) || encrypted.workers.contains_key(*name);
-        ensure!(answered, "worker {name} answered nothing");
+        ensure!(answered, "worker {name} served no requests");
     }
     let total = plain.answered() + encrypted.answered();
     report.holds(&format!("{total} GETs in {seconds:.1} s, 0 failed"));

@@ -19,7 +19,7 @@ const LATE: Duration = Duration::from_secs(1);
 
 /// An operator leases names to the tenants; nothing is announced yet.
 pub(crate) fn leases(stage: &Stage, report: &mut Report) -> Result<()> {
-    report.heading("An operator leases names; nobody has announced anything");
+    report.heading("An operator leases names to two tenants; there are no routes yet");
     let variables = registry_environment(stage.registry);
     let variables = variables.map(|(name, value)| format!("{name}={value}"));
     report.command(&format!("export {}", variables.join(" ")));
@@ -52,14 +52,14 @@ pub(crate) fn announced(stage: &mut Stage, report: &mut Report) -> Result<()> {
     report.command(&format!("cat {file}"));
     report.result(&stage.read(&file)?);
     let took = start_registrars(stage, report, PLAIN)?;
-    report.holds(&format!("{}: the first answer after {took}", PLAIN.host));
+    report.holds(&format!("{}: first response after {took}", PLAIN.host));
     start_registrars(stage, report, ENCRYPTED)?;
     for tenant in [PLAIN, ENCRYPTED] {
         wait_for(stage, tenant, &tenant.workers)?;
     }
     router(stage, report, &["registry", "route", "list"])?;
     let tally = alone(stage, &PLAIN.workers)?;
-    report.holds(&format!("GETs are answered by {}", answered_by(&tally)));
+    report.holds(&format!("GETs are served by {}", answered_by(&tally)));
     report.row(Row::of_gets("announced", &tally));
     Ok(())
 }
@@ -74,7 +74,7 @@ pub(crate) fn go_and_come(stage: &mut Stage, report: &mut Report) -> Result<()> 
 /// The ingress goes: its registrar withdraws it.
 fn a_check_fails(stage: &mut Stage, report: &mut Report) -> Result<()> {
     let [ill, well] = PLAIN.workers;
-    report.heading("A worker's NGINX stops, and starts again");
+    report.heading("A worker's NGINX stops and restarts");
     let load = stage.load(PLAIN);
     load.wait_for(STRETCH)?;
 
@@ -89,7 +89,7 @@ fn a_check_fails(stage: &mut Stage, report: &mut Report) -> Result<()> {
     ));
     let tally = alone(stage, &[well])?;
     report.holds(&format!(
-        "meanwhile GETs are answered by {}",
+        "meanwhile GETs are served by {}",
         answered_by(&tally)
     ));
 
@@ -107,7 +107,7 @@ fn a_check_fails(stage: &mut Stage, report: &mut Report) -> Result<()> {
 /// The registrar goes without a word: nobody renews, and the endpoint leaves with its time to live.
 fn a_registrar_dies(stage: &mut Stage, report: &mut Report) -> Result<()> {
     let [other, silent] = PLAIN.workers;
-    report.heading("A registrar is killed, and started again; its NGINX runs on");
+    report.heading("A registrar is killed and restarted; its NGINX keeps running");
     let load = stage.load(PLAIN);
     load.wait_for(STRETCH)?;
 
@@ -120,16 +120,16 @@ fn a_registrar_dies(stage: &mut Stage, report: &mut Report) -> Result<()> {
     let took = since.elapsed();
     ensure!(
         watch.elapsed() <= TTL + LATE,
-        "{silent} left {took:?} after its registrar, not within {TTL:?} and {LATE:?}"
+        "the lease of {silent} expired after {took:?}; expected at most {TTL:?} plus {LATE:?}"
     );
     report.holds(&format!(
-        "{silent} leaves after {:.2} s; the time to live is {} s",
+        "the lease of {silent} expires after {:.2} s; the TTL is {} s",
         took.as_secs_f64(),
         TTL.as_secs()
     ));
     let tally = alone(stage, &[other])?;
     report.holds(&format!(
-        "meanwhile GETs are answered by {}",
+        "meanwhile GETs are served by {}",
         answered_by(&tally)
     ));
 
@@ -145,7 +145,7 @@ fn a_registrar_dies(stage: &mut Stage, report: &mut Report) -> Result<()> {
 
 /// Both registrars are told to stop: there is no such host any more.
 fn all_are_withdrawn(stage: &mut Stage, report: &mut Report) -> Result<()> {
-    report.heading("Both registrars are told to stop, and started again");
+    report.heading("Both registrars shut down gracefully and restart");
     let since = Instant::now();
     for name in PLAIN.workers {
         let registrar = stage.worker(name)?.registrar()?;
@@ -158,18 +158,15 @@ fn all_are_withdrawn(stage: &mut Stage, report: &mut Report) -> Result<()> {
     report.holds(&format!("withdrawn after {}", seconds(since)));
     for name in PLAIN.workers {
         let status = stage.worker(name)?.registrar()?.wait(wait::PATIENCE)?;
-        ensure!(
-            status.success(),
-            "the registrar of {name} ended with {status}"
-        );
+        ensure!(status.success(), "the registrar of {name} failed: {status}");
     }
     not_found(stage, report)?;
     let took = start_registrars(stage, report, PLAIN)?;
-    report.holds(&format!("{}: the first answer after {took}", PLAIN.host));
+    report.holds(&format!("{}: first response after {took}", PLAIN.host));
     wait_for(stage, PLAIN, &PLAIN.workers)?;
     let tally = alone(stage, &PLAIN.workers)?;
-    report.holds(&format!("GETs are answered by {}", answered_by(&tally)));
-    report.row(Row::of_gets("both withdrawn and back", &tally));
+    report.holds(&format!("GETs are served by {}", answered_by(&tally)));
+    report.row(Row::of_gets("both registrars restart", &tally));
     Ok(())
 }
 
@@ -206,17 +203,17 @@ pub(crate) fn foreign_claims(stage: &mut Stage, report: &mut Report) -> Result<(
         report.result(&output.stderr);
         ensure!(
             output.status.code() == Some(1) && output.stderr.contains(&format!("403 {reason}")),
-            "expected a refusal, {reason}"
+            "expected 403 {reason}"
         );
         reasons.push(reason);
     }
     let tally = alone(stage, &owner.workers)?;
-    report.holds(&format!("GETs are answered by {}", answered_by(&tally)));
+    report.holds(&format!("GETs are served by {}", answered_by(&tally)));
     report.row(Row {
         what: format!("claims by {}", rival.name),
         requests: reasons.len(),
         failures: 0,
-        by: format!("refused: {}", reasons.join(", ")),
+        by: format!("rejected: {}", reasons.join(", ")),
     });
     Ok(())
 }
@@ -259,14 +256,14 @@ fn alone(stage: &Stage, workers: &[&str]) -> Result<Tally> {
     let load = stage.load(PLAIN);
     load.wait_for(STRETCH)?;
     // On a busy machine one of them may be slow to begin, and is left out for as long.
-    let what = format!("answers from {}", workers.join(", "));
+    let what = format!("responses from {}", workers.join(", "));
     wait::until_true(&what, || load.tally().workers.len() >= workers.len())?;
     let tally = load.finish();
     none_failed(&tally)?;
     let answering: Vec<&str> = tally.workers.keys().map(String::as_str).collect();
     ensure!(
         answering == workers,
-        "answers came from {answering:?} instead of {workers:?}"
+        "responses came from {answering:?} instead of {workers:?}"
     );
     Ok(tally)
 }
@@ -275,15 +272,18 @@ fn alone(stage: &Stage, workers: &[&str]) -> Result<Tally> {
 fn back(stage: &Stage, report: &mut Report, load: Load, what: &str) -> Result<()> {
     alone(stage, &PLAIN.workers)?;
     let tally = load.finish();
-    report.row(Row::of_gets(&format!("{what}, and is back"), &tally));
+    report.row(Row::of_gets(&format!("{what} and restarts"), &tally));
     none_failed(&tally)?;
-    report.holds(&format!("{} GETs all along, 0 failed", tally.answered()));
+    report.holds(&format!(
+        "{} GETs during this step, 0 failed",
+        tally.answered()
+    ));
     Ok(())
 }
 
 fn none_failed(tally: &Tally) -> Result<()> {
     if let Some(first) = tally.failures.first() {
-        bail!("{} GETs failed, first {first}", tally.failures.len());
+        bail!("{} GETs failed; the first: {first}", tally.failures.len());
     }
     Ok(())
 }
@@ -292,7 +292,10 @@ fn not_found(stage: &Stage, report: &mut Report) -> Result<()> {
     let url = format!("https://{}/hello", stage.authority("https", PLAIN.host));
     let status = ["-o", "/dev/null", "-w", r"%{http_code}\n", &url];
     let shown = curl(stage, report, &status)?;
-    ensure!(shown.trim() == "404", "expected 404: nobody announces it");
+    ensure!(
+        shown.trim() == "404",
+        "expected 404 for a host that is not announced"
+    );
     Ok(())
 }
 

@@ -26,8 +26,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Everything.
 pub(crate) fn play(inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
-    report.heading("Three bare hosts, the edge, and an operator");
-    report.line("packs what clusters are installed from, if that has changed: half a minute");
+    report.heading("Three bare hosts, a router and an operator");
+    report.line("building the bundle if it is out of date (about 30 s)");
     let bundle = Bundle::current()?;
     let began = Instant::now();
     let names = [&[MASTER], &WORKERS[..]].concat();
@@ -36,7 +36,7 @@ pub(crate) fn play(inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
         inodes.push(host.namespace.inode()?);
         let (name, address) = (&host.name, host.v4);
         report.line(&format!(
-            "{name} {address}: Debian 12 with systemd and sshd, no more"
+            "{name} {address}: minimal Debian 12 with systemd and sshd"
         ));
     }
     let router = &site.fleet.routers[0].host;
@@ -44,11 +44,11 @@ pub(crate) fn play(inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
         inodes.push(host.namespace.inode()?);
     }
     report.line(&format!(
-        "{} {}: the router, with its registry",
+        "{} {}: router and route registry",
         router.name, router.v4
     ));
     report.moment(
-        "the hosts boot, the router starts",
+        "boot the hosts and the router",
         began,
         "3 hosts with systemd and sshd",
     );
@@ -74,7 +74,7 @@ fn acts(site: &Site, report: &mut Report) -> Result<()> {
 }
 
 fn apply(site: &Site, report: &mut Report) -> Result<()> {
-    report.heading("From bare hosts to a cluster");
+    report.heading("Provision the cluster");
     let file = site.write_cluster(&ClusterPlan {
         name: NAME,
         masters: 1,
@@ -100,7 +100,7 @@ fn provision(site: &Site, report: &Report, arguments: &[&str]) -> Result<String>
     let output = site.provisioner(arguments)?.shows_errors().run()?;
     ensure!(
         output.status.success(),
-        "provisioner {} ended with {}",
+        "provisioner {} failed: {}",
         arguments.join(" "),
         output.status
     );
@@ -108,11 +108,11 @@ fn provision(site: &Site, report: &Report, arguments: &[&str]) -> Result<String>
 }
 
 fn nodes(person: &Person, report: &mut Report) -> Result<()> {
-    report.heading(&format!("kubectl, by way of the router: api-{NAME}.{ZONE}"));
+    report.heading(&format!("kubectl through the router: api-{NAME}.{ZONE}"));
     let began = Instant::now();
     let shown = kubectl(person, report, &["get", "nodes"])?;
     let ready = shown.matches(" Ready ").count();
-    ensure!(ready == WORKERS.len(), "{ready} nodes are ready");
+    ensure!(ready == WORKERS.len(), "only {ready} nodes are Ready");
     report.moment(
         "kubectl get nodes",
         began,
@@ -125,7 +125,7 @@ fn shop(site: &Site, person: &Person, report: &mut Report) -> Result<()> {
     let host = format!("shop-apps-{NAME}.{ZONE}");
     report.heading(&format!("A web application behind an Ingress: {host}"));
     site.load(&Image::web(&Parts::get()?)?, RUNTIME, &WORKERS)?;
-    report.line("its image was loaded on the workers: there is no image registry here");
+    report.line("the image is preloaded on the workers, because the demo has no image registry");
     let began = Instant::now();
     let rule = format!("--rule={host}/*=shop:80");
     let image = "--image=gatehouse.test/web:1";
@@ -141,15 +141,15 @@ fn shop(site: &Site, person: &Person, report: &mut Report) -> Result<()> {
     )?;
     kubectl(person, report, &["create", "ingress", "shop", &rule])?;
     let url = format!("https://{host}/");
-    let answer = wait::until(&format!("{url} to answer"), PATIENCE, || {
+    let answer = wait::until(&format!("{url} to respond"), PATIENCE, || {
         person.get(&url).ok().filter(|it| it.ends_with(" 200"))
     });
-    let answer = answer.with_context(|| format!("last: {:?}", person.get(&url)))?;
+    let answer = answer.with_context(|| format!("last response: {:?}", person.get(&url)))?;
     report.command(&format!("curl -w ' %{{http_code}}' {url}"));
     report.result(&answer);
     let pod = answer.split_whitespace().next().unwrap_or_default();
     report.moment(
-        "a web application is deployed",
+        "deploy a web application",
         began,
         &format!("200 from pod {pod}"),
     );
@@ -158,7 +158,7 @@ fn shop(site: &Site, person: &Person, report: &mut Report) -> Result<()> {
 
 /// Knocks at every isolated port, and has the router do so as well: what it reaches shows that somebody is at home.
 fn stranger(site: &Site, report: &mut Report) -> Result<()> {
-    report.heading("A stranger on the same network");
+    report.heading("Probe the isolated ports from an untrusted host on the same network");
     let began = Instant::now();
     let (mut doors, mut strangers, mut routers) = (0, 0, 0);
     let router = &site.fleet.routers[0].host;
@@ -179,19 +179,22 @@ fn stranger(site: &Site, report: &mut Report) -> Result<()> {
     }
     ensure!(
         strangers == 0,
-        "the stranger was answered at {strangers} isolated doors"
+        "the untrusted host reached {strangers} isolated ports"
     );
-    ensure!(routers > 0, "nobody answers the router either");
+    ensure!(
+        routers > 0,
+        "the router reached no isolated port either, so the probe proves nothing"
+    );
     report.holds(&format!(
-        "of {doors} isolated doors the stranger is answered at none, the router at {routers}"
+        "the untrusted host reaches 0 of {doors} isolated ports (IPv4 and IPv6); the router reaches {routers}"
     ));
-    let seen = format!("answered at 0 of {doors} doors");
-    report.moment("a stranger knocks", began, &seen);
+    let seen = format!("0 of {doors} ports reachable");
+    report.moment("probe from an untrusted host", began, &seen);
     Ok(())
 }
 
 fn verify(site: &Site, report: &mut Report) -> Result<()> {
-    report.heading("The cluster proves that it works");
+    report.heading("Verify the cluster");
     let began = Instant::now();
     report.command("provisioner verify");
     let table = site.provision(&["verify"], 0)?.stdout;
@@ -202,7 +205,7 @@ fn verify(site: &Site, report: &mut Report) -> Result<()> {
 }
 
 fn destroy(site: &Site, before: &[Vec<String>], report: &mut Report) -> Result<()> {
-    report.heading("The hosts become what they were");
+    report.heading("Destroy the cluster");
     let began = Instant::now();
     provision(site, report, &["destroy", "--yes"])?;
     let took = began.elapsed();
@@ -211,9 +214,13 @@ fn destroy(site: &Site, before: &[Vec<String>], report: &mut Report) -> Result<(
     }
     let count: usize = before.iter().map(Vec::len).sum();
     report.holds(&format!(
-        "files, rules, links, mounts and units of all hosts are as before: {count} compared"
+        "files, rules, links, mounts and units match the initial state on all hosts ({count} compared)"
     ));
-    report.moment_of("provisioner destroy", took, "each host is as it was before");
+    report.moment_of(
+        "provisioner destroy",
+        took,
+        "all hosts are back in their initial state",
+    );
     Ok(())
 }
 

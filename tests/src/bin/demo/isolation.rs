@@ -37,22 +37,25 @@ struct Scene {
 
 /// Everything.
 pub(crate) fn play(inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
-    report.heading("A tenant's cluster, its router, and a stranger on the same network");
+    report.heading("A tenant's cluster, its router, and an untrusted host on the same network");
     let mut scene = Scene::set(inodes)?;
     for node in &scene.nodes {
         let ports: Vec<String> = node.ports.iter().map(u16::to_string).collect();
         let (name, address) = (&node.host.name, node.host.v4);
-        report.line(&format!("{name} {address}: servers on {}", ports.join(" ")));
+        report.line(&format!(
+            "{name} {address}: listening on {}",
+            ports.join(" ")
+        ));
     }
     let (router, stranger) = (scene.router.v4, scene.stranger.v4);
-    report.line(&format!("the router is {router}, the stranger {stranger}"));
+    report.line(&format!("router: {router}; untrusted host: {stranger}"));
     let mut knocks = Knocks::default();
     let all = scene.count();
 
     knocks.column("no guard", scene.knock_by_everybody());
     ensure!(
         knocks.last() == [all, all, all],
-        "without a guard not every port is open: {:?}",
+        "some ports are unreachable without the node guard: {:?}",
         knocks.last()
     );
 
@@ -66,7 +69,7 @@ pub(crate) fn play(inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
     counted(&scene, report)?;
     explained(&scene, report)?;
 
-    report.heading("The daemons are killed");
+    report.heading("The daemons are killed; the rules stay active");
     for node in &mut scene.nodes {
         let pid = node.guard.process().pid();
         report.command(&format!("kill -KILL {pid}"));
@@ -85,7 +88,7 @@ pub(crate) fn play(inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
     knocks.column("torn down", scene.knock_by_everybody());
     ensure!(
         knocks.last() == [all, all, all],
-        "after a teardown not every port is open: {:?}",
+        "some ports are unreachable after teardown: {:?}",
         knocks.last()
     );
     report.knocks(&knocks, all);
@@ -95,7 +98,7 @@ pub(crate) fn play(inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
 fn shut_to_the_stranger(knocks: &Knocks, all: usize) -> Result<()> {
     ensure!(
         knocks.last() == [0, all, all],
-        "expected the stranger at 0 ports, router and node at {all}: {:?}",
+        "expected the untrusted host to reach 0 ports, and the router and node {all}: {:?}",
         knocks.last()
     );
     Ok(())
@@ -103,7 +106,7 @@ fn shut_to_the_stranger(knocks: &Knocks, all: usize) -> Result<()> {
 
 /// Every port at which the stranger knocked has counted it, in both families.
 fn counted(scene: &Scene, report: &mut Report) -> Result<()> {
-    report.heading("Counted");
+    report.heading("Dropped packets are counted");
     for node in &scene.nodes {
         let status = node.guard.status()?;
         report.command("nodeguard status");
@@ -118,7 +121,7 @@ fn counted(scene: &Scene, report: &mut Report) -> Result<()> {
                 let (name, family) = (&node.host.name, family);
                 ensure!(
                     packets > 0,
-                    "{name} did not count a knock at {port}, {family}"
+                    "{name} counted no drop on port {port} ({family})"
                 );
             }
         }
@@ -127,7 +130,7 @@ fn counted(scene: &Scene, report: &mut Report) -> Result<()> {
 }
 
 fn explained(scene: &Scene, report: &mut Report) -> Result<()> {
-    report.heading("Explained");
+    report.heading("Explain why a packet is dropped or accepted");
     let node = &scene.nodes[0];
     for (source, expected) in [(scene.stranger.v4, "DROP"), (scene.router.v4, "PASS")] {
         let (source, own) = (source.to_string(), node.host.v4.to_string());
@@ -142,7 +145,10 @@ fn explained(scene: &Scene, report: &mut Report) -> Result<()> {
 /// What `status` says of the policy.
 fn summary(guard: &Guard) -> Result<String> {
     let text = guard.status()?.text();
-    text.lines().next().map(str::to_owned).context("a status")
+    text.lines()
+        .next()
+        .map(str::to_owned)
+        .context("the status is empty")
 }
 
 impl Scene {
@@ -154,7 +160,7 @@ impl Scene {
             Ok(host)
         };
         let (master, worker) = (host("master-1")?, host("worker-1")?);
-        let (router, stranger) = (host("edge-1")?, host("stranger")?);
+        let (router, stranger) = (host("edge-1")?, host("untrusted")?);
         let peers = vec![Peer::of(&master, "master"), Peer::of(&worker, "worker")];
         let nodes = [
             (master, Role::Master, "master"),

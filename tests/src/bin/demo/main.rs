@@ -26,9 +26,9 @@ use harness::interrupt;
 use report::Report;
 use stage::Stage;
 
-const USAGE: &str = "usage: demo [--loopback | cluster]\n\n  --loopback  use addresses of 127.0.0.0/8 \
-                     instead of network namespaces, as without root\n  cluster     from bare hosts to a \
-                     cluster, and back; needs root";
+const USAGE: &str = "usage: demo [--loopback | cluster]\n\n  --loopback  use addresses in 127.0.0.0/8 \
+                     instead of network namespaces (the default without root)\n  cluster     provision and \
+                     destroy a cluster; needs root";
 
 /// What is shown.
 #[derive(Clone, Copy, PartialEq)]
@@ -91,7 +91,9 @@ fn run(play: Play, report: &mut Report) -> Result<()> {
         (Ok(()), Ok(())) => {}
         (Err(error), Ok(())) => return Err(error),
         (Ok(()), Err(mess)) => return Err(mess).context("cleaning up"),
-        (Err(error), Err(mess)) => return Err(error.context(format!("and cleaning up: {mess:#}"))),
+        (Err(error), Err(mess)) => {
+            return Err(error.context(format!("clean-up also failed: {mess:#}")));
+        }
     }
     report.end(begun.elapsed());
     Ok(())
@@ -100,15 +102,15 @@ fn run(play: Play, report: &mut Report) -> Result<()> {
 fn edge(loopback: bool, namespaces: &mut Vec<u64>, report: &mut Report) -> Result<()> {
     Stage::set(loopback, namespaces, report).and_then(|mut stage| {
         acts::play(&mut stage, report).inspect_err(|_| {
-            report.log("the router's last words", &stage.router.log());
+            report.log("end of the router's log", &stage.router.log());
             for worker in &stage.workers {
-                let title = format!("the last words of {}'s registrar", worker.name);
+                let title = format!("end of the log of {}'s registrar", worker.name);
                 report.log(&title, &worker.registrar_log());
             }
         })
     })?;
     if loopback {
-        report.line("(the node guard is not shown: it needs root, for namespaces of its own)");
+        report.line("(node guard demo skipped: it needs root for network namespaces)");
         return Ok(());
     }
     isolation::play(namespaces, report)

@@ -124,10 +124,10 @@ impl Report {
 
     /// Prints the table.
     pub(crate) fn table(&self) {
-        self.heading("In numbers");
+        self.heading("Summary");
         let width = self.rows.iter().map(|it| it.what.chars().count()).max();
         let width = width.unwrap_or_default();
-        let head = format!("{:<width$}  requests   failed   answered by", "what");
+        let head = format!("{:<width$}  requests   failed   served by", "step");
         println!("  {}", self.paint("2", &head));
         for Row {
             what,
@@ -156,10 +156,10 @@ impl Report {
 
     /// Prints what was seen, and how long it took.
     pub(crate) fn moments(&self) {
-        self.heading("What was seen");
+        self.heading("Summary");
         let width = self.moments.iter().map(|it| it.what.chars().count()).max();
         let width = width.unwrap_or_default();
-        let head = format!("{:<width$}      took   seen", "what");
+        let head = format!("{:<width$}      time   result", "step");
         println!("  {}", self.paint("2", &head));
         for Moment { what, took, seen } in &self.moments {
             println!("  {what:<width$}  {:>6.1} s   {seen}", took.as_secs_f64());
@@ -169,14 +169,14 @@ impl Report {
     /// Prints who was answered.
     pub(crate) fn knocks(&self, knocks: &Knocks, all: usize) {
         self.heading(&format!(
-            "At how many of {all} isolated doors there was an answer"
+            "Isolated ports reachable from each source (of {all}, counting IPv4 and IPv6)"
         ));
         let mut head = format!("{:<10}", "");
         for (when, _) in &knocks.0 {
             head.push_str(&format!("  {when:>13}"));
         }
         println!("  {}", self.paint("2", &head));
-        for (index, who) in ["stranger", "router", "node"].into_iter().enumerate() {
+        for (index, who) in ["untrusted", "router", "node"].into_iter().enumerate() {
             let counts = knocks.0.iter().map(|it| format!("  {:>13}", it.1[index]));
             println!("  {who:<10}{}", counts.collect::<String>());
         }
@@ -186,7 +186,7 @@ impl Report {
     pub(crate) fn end(&self, took: Duration) {
         println!();
         self.holds("nothing is left behind: processes, namespaces, links, mounts, firewall, files");
-        println!("  {:.1} s in all", took.as_secs_f64());
+        println!("  {:.1} s in total", took.as_secs_f64());
     }
 
     fn paint(&self, code: &str, text: &str) -> String {

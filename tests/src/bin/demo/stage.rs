@@ -119,17 +119,17 @@ impl Stage {
     /// Makes the hosts and starts everything but the registrars; `inodes` are the namespaces that
     /// must be gone later.
     pub(crate) fn set(loopback: bool, inodes: &mut Vec<u64>, report: &Report) -> Result<Self> {
-        report.heading("The stage");
+        report.heading("Setup");
         let folder = Folder::new("demo")?;
         let home = folder.path();
         let mut network = if loopback {
-            report.line("no root: every host is an address of 127.0.0.0/8, HTTPS is on port 8443");
+            report.line("no root: every host is an address in 127.0.0.0/8, HTTPS is on port 8443");
             None
         } else {
-            report.line("every host is a network namespace, on a switch that leads nowhere else");
+            report.line("every host is a network namespace, on an isolated bridge");
             Some(Network::new()?)
         };
-        let ca = Ca::new("Gatehouse demo, throw-away")?;
+        let ca = Ca::new("Gatehouse demo CA")?;
         let edge = Place::new(&mut network, "edge", inodes)?;
         let client = Place::new(&mut network, "client", inodes)?;
         let (http_port, https_port) = if loopback { (8080, 8443) } else { (80, 443) };
@@ -181,10 +181,12 @@ impl Stage {
             ADMIN.parse().expect("a constant that is an address"),
         )?;
         report.line(&format!(
-            "the router    on {http} and {https}, with no route at all"
+            "router         on {http} and {https}, with no routes"
         ));
-        report.line(&format!("the registry  inside of it, on {registry}"));
-        report.line("curl is told by a .curlrc where these names are and whom to trust");
+        report.line(&format!(
+            "route registry on {registry}, in the router's process"
+        ));
+        report.line("a .curlrc makes curl resolve these names and trust the demo CA");
         let tls = TlsClient::new(&ca, &["http/1.1"]);
         Ok(Self {
             workers,
@@ -236,7 +238,7 @@ impl Stage {
     pub(crate) fn worker(&mut self, name: &str) -> Result<&mut Worker> {
         let mut workers = self.workers.iter_mut();
         let worker = workers.find(|it| it.name == name);
-        worker.with_context(|| format!("worker {name} is not on the stage"))
+        worker.with_context(|| format!("unknown worker {name}"))
     }
 
     pub(crate) fn workers_of(&self, tenant: Tenant) -> impl Iterator<Item = &Worker> {
