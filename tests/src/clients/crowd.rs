@@ -167,10 +167,10 @@ impl Count {
             "requests": self.requests(),
             "failed GETs": self.failed_gets.len(),
             "failed POSTs": self.failed_posts.len(),
-            "broken answers": self.broken.len(),
-            "repeated attempts": self.retries,
+            "truncated responses": self.broken.len(),
+            "retries": self.retries,
             "longest gap, ms": milliseconds(self.gap),
-            "slowest answer, ms": milliseconds(self.slowest),
+            "slowest response, ms": milliseconds(self.slowest),
         });
         row[name.0] = name.1.into();
         row
@@ -181,10 +181,10 @@ impl Count {
         "requests",
         "failed GETs",
         "failed POSTs",
-        "broken answers",
-        "repeated attempts",
+        "truncated responses",
+        "retries",
         "longest gap, ms",
-        "slowest answer, ms",
+        "slowest response, ms",
     ];
 
     /// The columns of a table of counts: what a row is about, the counts, and `more` behind them.

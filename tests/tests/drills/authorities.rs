@@ -19,7 +19,7 @@ fn authorities_are_replaced_while_everything_goes_on() {
             .unwrap();
     };
     person
-        .meanwhile("new-authorities-with-3-masters", &shop("acme-7"), rotate)
+        .meanwhile("rotate-ca-with-3-masters", &shop("acme-7"), rotate)
         .unwrap();
     site.settled().unwrap();
 }

@@ -19,9 +19,9 @@ const RUNS: usize = 5;
 
 /// What is measured, one after the other.
 const CHANGES: [&str; 3] = [
-    "one master and one worker",
-    "one worker more",
-    "the same once more",
+    "create 1 master and 1 worker",
+    "add a worker",
+    "rerun with no changes",
 ];
 
 const TOOLS: [&str; 2] = ["provisioner", "kubeadm"];

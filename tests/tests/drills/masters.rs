@@ -27,12 +27,12 @@ fn masters_come_grow_and_go_while_others_are_killed() {
     during(&person, &mut site, "masters-1-to-3", |site| {
         site.apply().unwrap();
     });
-    let what = "another-size-for-3-masters";
+    let what = "resize-3-masters";
     during(&person, &mut site, what, |site| {
         site.shrink_masters(&plan(3)).unwrap();
     });
     site.remove_hosts(&["m1", "m3"]).unwrap();
-    let what = "masters-3-to-1-and-the-first-one-leaves";
+    let what = "masters-3-to-1-removing-the-first";
     during(&person, &mut site, what, |site| drop(site.apply().unwrap()));
 
     site.write_cluster(&plan(3)).unwrap();
@@ -42,12 +42,12 @@ fn masters_come_grow_and_go_while_others_are_killed() {
         assert!(kills > 30, "{kills}");
     });
     site.remove_hosts(&["m2", "m3"]).unwrap();
-    let what = "masters-3-to-1-while-leaders-of-etcd-die";
+    let what = "masters-3-to-1-while-etcd-leaders-die";
     during(&person, &mut site, what, |site| {
         assert!(site.apply_while_leaders_die("acme-7").unwrap() > 0);
     });
     site.write_cluster(&plan(3)).unwrap();
-    let what = "masters-1-to-3-while-leaders-of-etcd-die";
+    let what = "masters-1-to-3-while-etcd-leaders-die";
     during(&person, &mut site, what, |site| {
         assert!(site.apply_while_leaders_die("acme-7").unwrap() > 0);
     });

@@ -29,10 +29,10 @@ fn plan() -> ClusterPlan {
     ClusterPlan::new(3, 1)
 }
 
-/// A line of the table of mishaps.
+/// A line of the table of mishaps. The message is kept in the raw data only.
 fn note(name: &str, told: &str, mended: &str) {
     let json = json!({"mishap": name, "told": told, "mended": mended});
-    let row = format!("| {name} | {told} | {mended} |\n");
+    let row = format!("| {name} | {mended} |\n");
     let part = format!("provisioner-mishap-{}", name.replace(' ', "-"));
     results::write(&part, &json, &row).unwrap();
 }
@@ -93,7 +93,7 @@ fn a_member_never_starts(site: &Site, host: &str) {
     start_only_if(site, host, "etcd", "/bin/true");
     let plan = site.provision(&["plan"], 2).unwrap().stdout;
     let told = line(&plan, "has never started");
-    note("a member that never starts", told, "fix the host, `apply`");
+    note("an etcd member never starts", told, "fix the host, `apply`");
     site.apply().unwrap();
     site.settled().unwrap();
 }
@@ -124,9 +124,9 @@ fn a_worker_fails_its_upgrade(site: &mut Site) {
         start_only_if(site, "w1", "kubelet", "/bin/true");
         site.apply().unwrap();
         note(
-            "a worker whose new kubelet does not start",
+            "a worker's new kubelet does not start",
             &format!("{told}: …"),
-            "that command; or fix the host, `apply`",
+            "run the printed rollback command; or fix the host, `apply`",
         );
     };
     person
@@ -154,7 +154,7 @@ fn whatever_breaks_is_named_and_mended() {
     assert_eq!(end.code(), Some(1));
     let refused = wrong.log();
     let told = line(&refused, "its clock is");
-    note("clocks a minute apart", told, "set the clock");
+    note("clocks are a minute apart", told, "set the clock");
 
     let config = std::fs::read_to_string(site.home.join("ssh_config")).unwrap();
     let address = site.host("m1").host().v4;
@@ -164,7 +164,11 @@ fn whatever_breaks_is_named_and_mended() {
     let began = Instant::now();
     site.provision(&["plan"], 0).unwrap();
     let took = format!("`plan` took {} s", began.elapsed().as_secs());
-    note("SSH with 200 ms more to and fro", &took, "–");
+    note(
+        "SSH round trips 200 ms slower",
+        "",
+        &format!("none needed; {took}"),
+    );
     site.write("ssh_config", &config).unwrap();
 
     // A member that nobody reaches is lost for the others, and its host can be reset all the same.
@@ -178,9 +182,9 @@ fn whatever_breaks_is_named_and_mended() {
     site.apply().unwrap();
     site.settled().unwrap();
     note(
-        "a member cut off from the others",
+        "an etcd member is partitioned",
         "remove its failed etcd member",
-        "`apply`, without it in the file",
+        "remove the host from the file, `apply`",
     );
     let heal = ["nft", "delete", "table", "inet", "cut"];
     site.host("m2").succeed(&heal).unwrap();
@@ -195,7 +199,7 @@ fn whatever_breaks_is_named_and_mended() {
     let refused = site.provision(&["apply", "--yes"], 1).unwrap().stderr;
     let told = line(&refused, "--abandon HOST");
     let told = told.split(": m3").next().unwrap();
-    note("a dead master", told, "`apply --abandon m3`");
+    note("a master is dead", told, "`apply --abandon m3`");
     let abandon = ["apply", "--yes", "--abandon", "m3"];
     site.provision(&abandon, 0).unwrap();
     site.settled().unwrap();
@@ -206,7 +210,7 @@ fn whatever_breaks_is_named_and_mended() {
     site.remove_hosts(&["m2"]).unwrap();
     let refused = site.provision(&["apply", "--yes"], 1).unwrap().stderr;
     let told = line(&refused, "no space left");
-    note("a full disk under etcd", told, "free some space, `apply`");
+    note("etcd's disk is full", told, "free some space, `apply`");
     site.host("m1")
         .succeed(&["rm", "/var/lib/etcd/fill"])
         .unwrap();

@@ -30,7 +30,7 @@ fn an_upgrade_there_and_back_and_there_again() {
         assert!(site.apply_while_leaders_die("acme-7").unwrap() > 0);
     };
     person
-        .meanwhile("upgrade-while-leaders-of-etcd-die", &shop, upgrade)
+        .meanwhile("upgrade-while-etcd-leaders-die", &shop, upgrade)
         .unwrap();
     site.settled().unwrap();
 

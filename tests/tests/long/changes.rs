@@ -110,7 +110,7 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
     let restart = ["systemctl", "restart", "kube-controller-manager.service"];
     site.host("m1").succeed(&restart).unwrap();
     person
-        .meanwhile("another-size-for-a-worker", &shop, || {
+        .meanwhile("resize-a-worker", &shop, || {
             assert_eq!(site.apply_with_resizes().unwrap(), ["w2"]);
         })
         .unwrap();
@@ -136,7 +136,7 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
         moved.push((name, old, new));
     }
     person
-        .meanwhile("other-addresses", &shop, || apply(&site))
+        .meanwhile("change-host-addresses", &shop, || apply(&site))
         .unwrap();
     let planned = site.provision(&["plan"], 0).unwrap().stderr;
     assert!(planned.contains("remove that address"), "{planned}");

@@ -24,14 +24,14 @@ const LATE: Duration = Duration::from_secs(1);
 static ROWS: Rows = Rows::new(
     "registry-storm",
     &[
-        "what",
+        "phase",
         "first router, s",
         "all routers, s",
-        "a bare lease of etcd, s",
+        "reference lease, s",
         "batches",
         "calls",
-        "of them 429",
-        "of them 5xx",
+        "429 responses",
+        "5xx responses",
     ],
 );
 
@@ -73,13 +73,13 @@ impl Totals {
         let limited = after.limited - before.limited;
         let failed = after.failed - before.failed;
         serde_json::json!({
-            "what": what,
+            "phase": what,
             "first router, s": seconds(times.iter().min()),
             "all routers, s": seconds(times.iter().max()),
             "batches": format!("{:.0}", after.batches - before.batches),
             "calls": after.done - before.done + limited + failed,
-            "of them 429": limited,
-            "of them 5xx": failed,
+            "429 responses": limited,
+            "5xx responses": failed,
         })
     }
 }
@@ -139,7 +139,7 @@ fn a_thousand_registrars_come_at_once_and_die_at_once() {
         })
         .unwrap();
     }
-    let came = Totals::row("come at once", &times, before, Totals::of(&fleet));
+    let came = Totals::row("all start at once", &times, before, Totals::of(&fleet));
     eprintln!("{came:#}");
     eprintln!(
         "memory of the registrars: {} MB",
@@ -168,7 +168,7 @@ fn a_thousand_registrars_come_at_once_and_die_at_once() {
         assert_eq!(door.table().unwrap(), everything);
     }
     let after = Totals::of(&fleet);
-    let stay = Totals::row("renew for 20 s", &[held.elapsed()], before, after);
+    let stay = Totals::row("all renew for 20 s", &[held.elapsed()], before, after);
     eprintln!("{stay:#}");
     assert_eq!(after.batches, before.batches, "a renewal changes nothing");
 
@@ -200,13 +200,13 @@ fn a_thousand_registrars_come_at_once_and_die_at_once() {
         assert_eq!(door.table().unwrap(), own);
     }
     let bare = behind + bare.join().unwrap().unwrap();
-    let mut died = Totals::row("killed at once", &times, before, Totals::of(&fleet));
-    died["a bare lease of etcd, s"] = format!("{:.1}", bare.as_secs_f64()).into();
+    let mut died = Totals::row("all are killed at once", &times, before, Totals::of(&fleet));
+    died["reference lease, s"] = format!("{:.1}", bare.as_secs_f64()).into();
     eprintln!("{died:#}");
 
     load.wait_for_calm(20).unwrap();
     let count = load.finish();
-    let row = count.row(("clients of other tenants", "during all of that"));
+    let row = count.row(("clients of other tenants", "whole drill"));
     eprintln!("{row:#}");
     for row in [came, stay, died] {
         ROWS.add(row).unwrap();

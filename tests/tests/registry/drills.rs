@@ -23,7 +23,7 @@ const LATE: Duration = Duration::from_secs(1);
 
 static ROWS: Rows = Rows::new(
     "registry-drills",
-    &const { Count::head::<9>("drill", &["seen"]) },
+    &const { Count::head::<9>("drill", &["observations"]) },
 );
 
 /// One router that keeps its own store.
@@ -75,7 +75,7 @@ impl Drill {
         self.load.wait_for_calm(20).unwrap();
         let count = self.load.finish();
         let mut row = count.row(("drill", self.name));
-        row["seen"] = self.seen.join("; ").into();
+        row["observations"] = self.seen.join("; ").into();
         eprintln!("{row:#}");
         ROWS.add(row).unwrap();
         assert_eq!(count.failed_gets, Vec::<String>::new());

@@ -36,7 +36,13 @@ const HOST_OF_B: &str = "/v1/hosts/new-apps-2.k8s.example.org";
 
 static ROWS: Rows = Rows::new(
     "registry-stolen",
-    &["credential", "calls", "refused", "as", "in the audit log"],
+    &[
+        "credential",
+        "calls",
+        "rejected",
+        "reason",
+        "in the audit log",
+    ],
 );
 
 static LOAD: Rows = Rows::new(
@@ -331,7 +337,7 @@ fn the_watch_has_told_nothing_of_the_victim(fleet: &Fleet, told: &str) {
 }
 
 fn nobody_was_disturbed(fleet: &Fleet, count: &Count) {
-    let row = count.row(("clients of both tenants", "during all of that"));
+    let row = count.row(("clients of both tenants", "whole drill"));
     eprintln!("{row:#}");
     LOAD.add(row).unwrap();
     assert_eq!(count.failed_gets, Vec::<String>::new());
@@ -394,8 +400,8 @@ fn attack(fleet: &Fleet, aim: &Aim, attempts: &[Attempt], name: &str, caller: &s
     let row = json!({
         "credential": format!("{B}'s {name}"),
         "calls": attempts.len(),
-        "refused": refused,
-        "as": reasons.join(", "),
+        "rejected": refused,
+        "reason": reasons.join(", "),
         "in the audit log": lines,
     });
     eprintln!("{row:#}");
@@ -423,10 +429,10 @@ fn others(fleet: &Fleet, plain: &TlsClient) {
             None,
             Some("unauthenticated"),
         ),
-        ("certificate that has expired", &expired, None, None),
-        ("certificate of another authority", &of_another, None, None),
+        ("expired certificate", &expired, None, None),
+        ("certificate from another CA", &of_another, None, None),
         (
-            "acme's token with another secret",
+            "acme's token with a wrong secret",
             plain,
             Some(&guessed),
             Some("unauthenticated"),
@@ -460,8 +466,8 @@ fn others(fleet: &Fleet, plain: &TlsClient) {
         let row = json!({
             "credential": name,
             "calls": refused,
-            "refused": refused,
-            "as": expected.unwrap_or("no TLS"),
+            "rejected": refused,
+            "reason": expected.unwrap_or("TLS handshake failed"),
             "in the audit log": Value::Null,
         });
         ROWS.add(row).unwrap();
@@ -488,8 +494,8 @@ fn revoked(fleet: &Fleet, thief: &[Api], id: &str) {
     let row = json!({
         "credential": format!("{B}'s token, revoked"),
         "calls": 2 * thief.len(),
-        "refused": 2 * thief.len(),
-        "as": format!("unauthenticated at all routers within {:.1} s", took.as_secs_f64()),
+        "rejected": 2 * thief.len(),
+        "reason": format!("unauthenticated at all routers within {:.1} s", took.as_secs_f64()),
         "in the audit log": Value::Null,
     });
     eprintln!("{row:#}");

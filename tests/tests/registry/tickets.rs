@@ -145,7 +145,7 @@ fn a_session_of_one_router_is_resumed_at_all_until_its_key_is_gone() {
     let mut fleet = Fleet::start("tickets", &FleetPlan::default()).unwrap();
     Client::of(&fleet, &folder).begin("first", 0);
     Client::of(&fleet, &folder).offer(
-        "1: begun at router 1",
+        "1: session created at router 1",
         "first",
         &[0, 1, 2],
         Handshake::Resumed,
@@ -167,7 +167,7 @@ fn a_session_of_one_router_is_resumed_at_all_until_its_key_is_gone() {
     Client::of(&fleet, &folder).offer(step, "first", &[1, 2], Handshake::Resumed);
     fleet.routers[0].start().unwrap();
     fleet.wait_for_everybody().unwrap();
-    let step = "3: router 1 runs again, in a new process";
+    let step = "3: router 1 was restarted";
     Client::of(&fleet, &folder).offer(step, "first", &[0], Handshake::Resumed);
 
     rotate(&mut fleet);
@@ -175,9 +175,9 @@ fn a_session_of_one_router_is_resumed_at_all_until_its_key_is_gone() {
     Client::of(&fleet, &folder).offer(step, "first", &[0, 1, 2], Handshake::Resumed);
     Client::of(&fleet, &folder).begin("second", 1);
     rotate(&mut fleet);
-    let step = "5: rotated twice, the key is gone";
+    let step = "5: rotated twice; the key has expired";
     Client::of(&fleet, &folder).offer(step, "first", &[0, 1, 2], Handshake::Full);
-    let step = "6: a session that was begun after the first rotation";
+    let step = "6: session created after the first rotation";
     Client::of(&fleet, &folder).offer(step, "second", &[0, 1, 2], Handshake::Resumed);
     rotate(&mut fleet);
     let step = "7: rotated three times";

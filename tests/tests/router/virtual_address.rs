@@ -200,7 +200,7 @@ fn a_virtual_address_leaves_a_router_that_dies_or_drains_and_a_host_that_dies() 
     let mut holder = scene.one_holder();
     assert_eq!(holder, 0, "the highest priority begins");
     for what in [
-        "keepalived is stopped, then the router that it was for",
+        "keepalived is stopped, then its router",
         "SIGTERM to the router that holds the address",
         "SIGKILL to the router that holds the address",
         "the host that holds the address dies",

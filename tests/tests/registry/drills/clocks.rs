@@ -63,7 +63,7 @@ fn clocks_are_days_apart_and_jump() {
         ..FleetPlan::default()
     };
     plan.tenants[0].clocks = vec!["+1d", "-5h"];
-    let mut drill = Drill::begin("clocks are days apart, and jump", &plan);
+    let mut drill = Drill::begin("clocks are days apart and jump", &plan);
     drill.wait_for_clocks([3 * HOUR, -2 * DAY, 0], [DAY, -5 * HOUR]);
     drill.hold(plan.ttl * 2);
     let clock = |door: usize| drill.fleet.routers[door].clock.as_ref().unwrap();

@@ -19,7 +19,7 @@ fn a_worker_is_killed_and_comes_back() {
     drill.fleet.tenants[0].workers[1].start_nginx().unwrap();
     drill.fleet.wait_for_everybody().unwrap();
     let took = since.elapsed();
-    drill.saw(format!("back {} after its start", seconds(took)));
+    drill.saw(format!("announced {} after restart", seconds(took)));
     drill.end();
 }
 
@@ -29,14 +29,12 @@ const PATIENT: Duration = Duration::from_secs(20);
 
 #[test]
 fn the_host_of_a_worker_dies_and_comes_back() {
-    let mut drill = Drill::begin_with(
-        "the host of a worker dies",
-        &FleetPlan::default(),
-        |clients| Plan {
+    let mut drill = Drill::begin_with("a worker's host dies", &FleetPlan::default(), |clients| {
+        Plan {
             silence: PATIENT,
             ..clients
-        },
-    );
+        }
+    });
     let streams = drill.fleet.streams(0).start();
     streams.wait_for(50).unwrap();
     // Routers have connections to it, with and without a request on them; nobody closes them.
@@ -45,7 +43,7 @@ fn the_host_of_a_worker_dies_and_comes_back() {
     drill.fleet.network.unplug(&host).unwrap();
     drill.fleet.tenants[0].workers[1].crash();
     let took = drill.wait_for_departure(0, 1, since);
-    drill.saw(format!("its routes left after {}", seconds(took)));
+    drill.saw(format!("routes expired after {}", seconds(took)));
     streams.wait_for(50).unwrap();
     drill.load.wait_for_calm(20).unwrap();
 
@@ -56,7 +54,7 @@ fn the_host_of_a_worker_dies_and_comes_back() {
     streams.wait_for(50).unwrap();
     let streams = streams.finish();
     drill.saw(format!(
-        "{} GETs of HTTP/2, {} failed, slowest {}",
+        "{} HTTP/2 GETs, {} failed, slowest {}",
         streams.answered,
         streams.failed.len(),
         seconds(streams.slowest)

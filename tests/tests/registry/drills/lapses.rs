@@ -94,9 +94,9 @@ impl Lapse {
     }
 
     pub(super) fn told(&self) -> String {
-        let last = format!("gone {} after the last renewal", seconds(self.last));
+        let last = format!("expired {} after the last renewal", seconds(self.last));
         match self.bare {
-            Some(bare) => format!("{last}, a bare lease of etcd after {}", seconds(bare)),
+            Some(bare) => format!("{last}, reference lease after {}", seconds(bare)),
             None => last,
         }
     }
@@ -134,7 +134,7 @@ fn registrars_fail(name: &'static str, plan: &FleetPlan) {
     worker.registrar().unwrap().signal(Signal::SIGCONT);
     drill.fleet.wait_for_everybody().unwrap();
     let took = since.elapsed();
-    drill.saw(format!("back {} after it went on", seconds(took)));
+    drill.saw(format!("announced {} after resuming", seconds(took)));
     let count = drill.end();
     assert_eq!(count.failed_posts, Vec::<String>::new());
     assert_eq!(count.broken, Vec::<String>::new());

@@ -43,7 +43,7 @@ fn all_members_of_etcd_are_restarted_at_once() {
     drill.fleet.cluster().wait_healthy().unwrap();
     drill.assert_as_before();
     let took = since.elapsed() - drill.fleet.ttl * 2;
-    drill.saw(format!("all as before {} after its return", seconds(took)));
+    drill.saw(format!("recovered {} after the restart", seconds(took)));
     let count = drill.end();
     assert_eq!(count.failed_posts, Vec::<String>::new());
     assert_eq!(count.broken, Vec::<String>::new());
@@ -82,7 +82,10 @@ fn the_power_of_all_routers_and_etcd_is_cut() {
     drill.fleet.wait_for_everybody().unwrap();
     let took = since.elapsed();
     drill.load.wait_for_calm(20).unwrap();
-    drill.saw(format!("all routes from disk {} later", seconds(took)));
+    drill.saw(format!(
+        "all routes served from the disk cache after {}",
+        seconds(took)
+    ));
     for router in 0..3 {
         drill.wait_until_connected(router, false);
     }
@@ -96,7 +99,7 @@ fn the_power_of_all_routers_and_etcd_is_cut() {
 
 #[test]
 fn a_member_of_etcd_is_replaced_by_a_new_one() {
-    let mut drill = Drill::begin("a member of etcd is replaced", &FleetPlan::default());
+    let mut drill = Drill::begin("an etcd member is replaced", &FleetPlan::default());
     // One after the other, until none of the first is left.
     for member in 0..3 {
         drill.fleet.cluster().replace_member(member).unwrap();

@@ -192,7 +192,7 @@ fn tenants_claim_one_name_at_the_same_moment_at_all_routers() {
         }
     }
     drill.saw(format!(
-        "{ROUNDS} rounds of {RACERS} tenants, one winner each; the others: {}",
+        "{ROUNDS} rounds of {RACERS} tenants, one winner each; rejections: {}",
         reasons
             .iter()
             .map(|(reason, count)| format!("{reason} {count}"))

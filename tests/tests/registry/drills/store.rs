@@ -10,7 +10,7 @@ use super::{Drill, seconds};
 
 #[test]
 fn the_leader_of_etcd_is_killed() {
-    let mut drill = Drill::begin("the leader of etcd is killed", &FleetPlan::default());
+    let mut drill = Drill::begin("the etcd leader is killed", &FleetPlan::default());
     let leader = drill.fleet.cluster().leader().unwrap();
     let since = Instant::now();
     drill.fleet.cluster().kill(leader);
@@ -21,7 +21,7 @@ fn the_leader_of_etcd_is_killed() {
     })
     .unwrap();
     let took = since.elapsed();
-    drill.saw(format!("changes taken again after {}", seconds(took)));
+    drill.saw(format!("writes resumed after {}", seconds(took)));
     drill.withdraw(0, 1);
     let without = drill.fleet.tenants[0].without(1);
     drill.fleet.wait_for_endpoints(0, &without).unwrap();
@@ -37,10 +37,7 @@ fn the_leader_of_etcd_is_killed() {
 
 #[test]
 fn the_majority_of_etcd_is_gone_and_comes_back() {
-    let mut drill = Drill::begin(
-        "two of three members of etcd are gone",
-        &FleetPlan::default(),
-    );
+    let mut drill = Drill::begin("two of three etcd members are down", &FleetPlan::default());
     let leader = drill.fleet.cluster().leader().unwrap();
     let gone = [leader, (leader + 1) % 3];
     for member in gone {
@@ -63,7 +60,10 @@ fn the_majority_of_etcd_is_gone_and_comes_back() {
     })
     .unwrap();
     let took = since.elapsed();
-    drill.saw(format!("changes taken {} after its return", seconds(took)));
+    drill.saw(format!(
+        "writes resumed {} after quorum returned",
+        seconds(took)
+    ));
     for router in 0..3 {
         drill.wait_until_connected(router, true);
     }
@@ -86,7 +86,7 @@ fn a_router_is_cut_off_from_etcd_and_restarted_meanwhile() {
     drill.fleet.cut_off(0).unwrap();
     drill.wait_until_connected(0, false);
     let took = since.elapsed();
-    drill.saw(format!("said so after {}", seconds(took)));
+    drill.saw(format!("reported after {}", seconds(took)));
     // The others go on; this one keeps what it knew.
     let (everybody, without) = (
         drill.fleet.tenants[0].endpoints(),
@@ -120,7 +120,7 @@ fn a_router_is_cut_off_from_etcd_and_restarted_meanwhile() {
     assert_eq!(from_disk.failed_posts, Vec::<String>::new());
     assert_eq!(from_disk.answers.len(), 2, "{from_disk:?}");
     drill.saw(format!(
-        "{} answers by routes from disk",
+        "{} responses served from the disk cache",
         from_disk.requests()
     ));
 
@@ -130,7 +130,7 @@ fn a_router_is_cut_off_from_etcd_and_restarted_meanwhile() {
     let door = &drill.fleet.routers[0];
     drill.fleet.wait_at(door, 0, &without).unwrap();
     let took = since.elapsed();
-    drill.saw(format!("knew all {} after it was healed", seconds(took)));
+    drill.saw(format!("caught up {} after reconnecting", seconds(took)));
     drill.announce(0, 1);
     drill.fleet.wait_for_everybody().unwrap();
     drill.end();
