@@ -391,7 +391,7 @@ fn what_is_no_manifest_is_refused_and_says_where() {
     fs::remove_file(folder.at("bundle/bundle.json")).unwrap();
     let error = Bundle::open(&folder.at("bundle")).unwrap_err().to_string();
     assert!(
-        error.contains("bundle: contains no bundle.json: `provisioner"),
+        error.contains("bundle: contains no bundle.json: create a bundle"),
         "{error}"
     );
 }
