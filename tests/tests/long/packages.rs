@@ -88,6 +88,38 @@ fn an_installed_router_serves_the_first_page() {
 }
 
 #[test]
+fn the_provisioners_package_has_the_binaries_of_a_bundle_and_no_service() {
+    let root = Root::get().unwrap();
+    let mut network = Network::new().unwrap();
+    let mut host = RealHost::new(&root, network.host("operator").unwrap()).unwrap();
+    host.boot().unwrap();
+    install(&host, "provisioner", "now");
+    let files = host.succeed(&["dpkg", "--listfiles", "gatehouse-provisioner"]);
+    assert!(!files.unwrap().contains("systemd"));
+    for name in ["router", "nodeguard"] {
+        host.succeed(&[&format!("/usr/lib/gatehouse/{name}"), "--version"])
+            .unwrap();
+    }
+
+    // Gatehouse's own binaries are collected before the first upstream release, which is missing here.
+    let error = || {
+        let create = "mkdir -p /root/releases && \
+            provisioner bundle create --kubernetes 1.34.3 --from /root/releases --output /root/bundle.tar";
+        host.run(&["sh", "-c", create]).unwrap().stderr
+    };
+    let complete = error();
+    assert!(complete.contains("/root/releases"), "{complete}");
+    assert!(!complete.contains("/usr/lib/gatehouse"), "{complete}");
+    host.succeed(&["rm", "/usr/lib/gatehouse/router"]).unwrap();
+    let incomplete = error();
+    assert!(
+        incomplete.contains("/usr/lib/gatehouse/router"),
+        "{incomplete}"
+    );
+    host.shutdown().unwrap();
+}
+
+#[test]
 fn an_upgraded_guard_lets_no_stranger_in_and_keeps_no_friend_out() {
     let root = Root::get().unwrap();
     let mut network = Network::new().unwrap();
