@@ -5,9 +5,11 @@ use std::path::PathBuf;
 use anyhow::{Result, bail, ensure};
 use harness::cluster::provisioned::ClusterPlan;
 
+use crate::edge;
+
 const USAGE: &str = "usage: stage MASTERS WORKERS [SPARE...] | stage bundle";
 const PLAYGROUND_USAGE: &str =
-    "usage: ./x playground [--bundle BUNDLE] [MASTERS WORKERS [SPARE...]]";
+    "usage: ./x playground [--bundle BUNDLE] [--tutorial | MASTERS WORKERS [SPARE...]]";
 
 /// Enough to replace every host of the largest cluster.
 const MOST_SPARES: usize = 8;
@@ -32,6 +34,8 @@ pub(crate) struct Layout {
     workers: usize,
     /// Booted, but not in `cluster.yaml`.
     spares: Vec<String>,
+    /// The user sets up the router, DNS and `cluster.yaml`.
+    pub(crate) is_tutorial: bool,
 }
 
 impl Arguments {
@@ -58,14 +62,23 @@ impl Arguments {
             {
                 bundle = Some(path.into());
             } else {
-                ensure!(!word.starts_with('-'), PLAYGROUND_USAGE);
+                ensure!(
+                    word == "--tutorial" || !word.starts_with('-'),
+                    PLAYGROUND_USAGE
+                );
                 rest.push(word);
             }
         }
         let layout = match rest[..] {
             [] => Layout::parse("1", "2", &[])?,
-            [masters, workers, ref spares @ ..] => Layout::parse(masters, workers, spares)?,
-            [_] => bail!(PLAYGROUND_USAGE),
+            ["--tutorial"] => Layout {
+                is_tutorial: true,
+                ..Layout::parse("1", "2", &[])?
+            },
+            [masters, workers, ref spares @ ..] if !rest.contains(&"--tutorial") => {
+                Layout::parse(masters, workers, spares)?
+            }
+            _ => bail!(PLAYGROUND_USAGE),
         };
         Ok(Self::Playground(layout, bundle))
     }
@@ -92,6 +105,7 @@ impl Layout {
             masters,
             workers,
             spares: Vec::new(),
+            is_tutorial: false,
         };
         for &name in spares {
             ensure!(
@@ -107,8 +121,12 @@ impl Layout {
         Ok(layout)
     }
 
-    /// `m1`, `m2`, ..., `w1`, `w2`, ..., then the spares.
+    /// `m1`, `m2`, ..., `w1`, `w2`, ..., then the spares. The tutorial's have the names that `provisioner init` gives them.
     pub(crate) fn hosts(&self) -> Vec<String> {
+        if self.is_tutorial {
+            let hosts = [edge::NAME, "master-1", "worker-1", "worker-2"];
+            return hosts.map(str::to_owned).into();
+        }
         let masters = (1..=self.masters).map(|number| format!("m{number}"));
         let workers = (1..=self.workers).map(|number| format!("w{number}"));
         masters.chain(workers).chain(self.spares.clone()).collect()
@@ -154,6 +172,7 @@ mod tests {
         for (line, said) in [
             ("playground 1", "usage"),
             ("playground --bundle", "usage"),
+            ("playground --tutorial 1 2", "usage"),
             ("playground 0 1", "MASTERS is \"0\""),
             ("playground 1 six", "WORKERS is \"six\""),
             ("playground 3 0", "without workers"),

@@ -9,6 +9,7 @@
 #![allow(clippy::print_stdout, reason = "people and scripts read it")]
 
 mod arguments;
+mod edge;
 mod orders;
 mod playground;
 mod script;
@@ -73,6 +74,13 @@ fn with_site<T>(
     let hosts = layout.hosts();
     let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
     let mut site = Site::start("stage", &hosts, &bundle)?;
+    if layout.is_tutorial {
+        site.fleet.routers.clear();
+        edge::install_router(site.host(edge::NAME))?;
+        std::os::unix::fs::symlink(&bundle, site.home.join("bundle.tar"))?;
+        site.write("hosts", "127.0.0.1 localhost\n")?;
+        return action(&mut site);
+    }
     let plan = layout.plan();
     site.write_cluster(&plan)?;
     let router = site.fleet.routers[0].host.v4;

@@ -17,11 +17,15 @@ pub(crate) const HELP: &str = "
 
 /// Carries out one order, and gives the line that answers it.
 pub(crate) fn answer(site: &mut Site, line: &str) -> String {
-    let done = match line.split_whitespace().collect::<Vec<_>>()[..] {
+    response(match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["cluster", masters, workers] => write_cluster(site, masters, workers),
         [order, ref hosts @ ..] if !hosts.is_empty() => on_hosts(site, order, hosts),
         _ => Err(unknown(line)),
-    };
+    })
+}
+
+/// The line that reports an order's result.
+pub(crate) fn response(done: Result<()>) -> String {
     match done {
         Ok(()) => "# ok".to_owned(),
         Err(error) => format!("# failed: {error:#}").replace('\n', " | "),
@@ -42,6 +46,10 @@ fn position(site: &Site, name: &str) -> Result<usize> {
 }
 
 fn write_cluster(site: &Site, masters: &str, workers: &str) -> Result<()> {
+    ensure!(
+        !site.fleet.routers.is_empty(),
+        "in the tutorial you write cluster.yaml yourself: run `provisioner init`"
+    );
     let layout = Layout::parse(masters, workers, &[])?;
     for name in layout.hosts() {
         position(site, &name)?;

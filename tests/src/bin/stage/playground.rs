@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufRead, BufReader, Write};
+use std::net::IpAddr;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
@@ -34,11 +35,12 @@ HISTFILE=$PWD/.etc/history
 pub(crate) fn open(site: &mut Site) -> Result<ExitCode> {
     write_commands(site)?;
     write_settings(site)?;
-    let _dns = start_dns(site)?;
+    let router = site.fleet.routers.first().map(|it| it.host.v4);
+    let mut dns = router.map(|it| start_dns(site, it)).transpose()?;
     let socket = site.home.join(".etc/orders");
     let listener = UnixListener::bind(&socket).context("create the control socket")?;
     listener.set_nonblocking(true)?;
-    print_welcome(site);
+    print_welcome(site, router);
     let mut shell = start_shell(site, &socket)?;
     let status = loop {
         if let Some(status) = shell.try_wait()? {
@@ -49,7 +51,7 @@ pub(crate) fn open(site: &mut Site) -> Result<ExitCode> {
         }
         match listener.accept() {
             // A sender that has gone needs no response.
-            Ok((stream, _)) => drop(serve(site, &stream)),
+            Ok((stream, _)) => drop(serve(site, &mut dns, &stream)),
             Err(_) => std::thread::sleep(Duration::from_millis(50)),
         }
     };
@@ -68,6 +70,7 @@ pub(crate) fn open(site: &mut Site) -> Result<ExitCode> {
 pub(crate) fn send(order: &str) -> Result<()> {
     if matches!(order, "" | "help" | "--help" | "-h") {
         println!("usage: playground COMMAND\n{}", orders::HELP);
+        println!("  dns ADDRESS       resolve *.{ZONE} to this address");
         return Ok(());
     }
     let socket = std::env::var_os(SOCKET).context("not inside a playground: run ./x playground")?;
@@ -80,11 +83,25 @@ pub(crate) fn send(order: &str) -> Result<()> {
     }
 }
 
-fn serve(site: &mut Site, mut stream: &UnixStream) -> io::Result<()> {
+fn serve(site: &mut Site, dns: &mut Option<Process>, mut stream: &UnixStream) -> io::Result<()> {
     stream.set_read_timeout(Some(wait::PATIENCE))?;
     let mut order = String::new();
     BufReader::new(stream).read_line(&mut order)?;
-    writeln!(stream, "{}", orders::answer(site, order.trim_end()))
+    let response = match order.trim_end().strip_prefix("dns ") {
+        Some(address) => orders::response(replace_dns(site, dns, address)),
+        None => orders::answer(site, order.trim_end()),
+    };
+    writeln!(stream, "{response}")
+}
+
+fn replace_dns(site: &Site, dns: &mut Option<Process>, address: &str) -> Result<()> {
+    let router = address.parse().ok();
+    let router = router.with_context(|| format!("{address:?} is not an IP address"))?;
+    // The old server holds the port, and names in the hosts file would override the new one.
+    *dns = None;
+    fs::write(site.home.join("hosts"), "127.0.0.1 localhost\n")?;
+    *dns = Some(start_dns(site, router)?);
+    Ok(())
 }
 
 /// Fills `.bin`, which is first in the shell's PATH.
@@ -125,8 +142,7 @@ fn write_settings(site: &Site) -> Result<()> {
 }
 
 /// Resolves every name in the clusters' zone to the router, as a wildcard record does.
-fn start_dns(site: &Site) -> Result<Process> {
-    let router = site.fleet.routers[0].host.v4;
+fn start_dns(site: &Site, router: IpAddr) -> Result<Process> {
     let mut command = Command::new("/usr/sbin/dnsmasq");
     command
         .args([
@@ -141,6 +157,8 @@ fn start_dns(site: &Site) -> Result<Process> {
             format!("--address=/{ZONE}/{router}"),
         ]);
     let namespace = Some(&site.fleet.client.namespace);
+    // An earlier server's log says "started" too.
+    File::create(site.fleet.home().join("dnsmasq.log"))?;
     let dns = Process::start("dnsmasq", command, namespace, site.fleet.home())?;
     wait::until_true("dnsmasq to start", || dns.log().contains("started"))
         .with_context(|| dns.log())?;
@@ -159,9 +177,10 @@ fn start_shell(site: &Site, socket: &Path) -> Result<Child> {
         .env(SOCKET, socket)
         .envs(site.environment())
         .env("KUBECONFIG", home.join("kubeconfig"))
-        .env("KUBECACHEDIR", home.join("state/kubectl"))
-        .env("SSL_CERT_FILE", &ca)
-        .env("CURL_CA_BUNDLE", &ca);
+        .env("KUBECACHEDIR", home.join("state/kubectl"));
+    if !site.fleet.routers.is_empty() {
+        command.env("SSL_CERT_FILE", &ca).env("CURL_CA_BUNDLE", &ca);
+    }
     // The playground's network reaches no proxy.
     for proxy in ["http_proxy", "https_proxy", "all_proxy"] {
         command.env_remove(proxy).env_remove(proxy.to_uppercase());
@@ -170,7 +189,7 @@ fn start_shell(site: &Site, socket: &Path) -> Result<Child> {
     namespace.run(|| command.spawn()).context("start the shell")
 }
 
-fn print_welcome(site: &Site) {
+fn print_welcome(site: &Site, router: Option<IpAddr>) {
     println!();
     for host in site.hosts.iter().map(|it| it.host()) {
         println!(
@@ -178,7 +197,19 @@ fn print_welcome(site: &Site) {
             host.name, host.v4
         );
     }
-    let router = site.fleet.routers[0].host.v4;
+    match router {
+        Some(router) => print_first_commands(router),
+        None => println!(
+            "\nThis shell is the operator's machine. Its network reaches these hosts and nothing else. Continue with docs/tutorial.md.\n"
+        ),
+    }
+    println!(
+        "The hosts share this machine's kernel, and root there is root here. `exit` removes them and {}.\n",
+        site.home.display()
+    );
+}
+
+fn print_first_commands(router: IpAddr) {
     println!(
         "  {:10} {router:12} with its registry; *.{ZONE} resolves to it
 
@@ -191,10 +222,7 @@ This shell is the operator's machine. Its network reaches these hosts and nothin
   ssh m1 systemctl status etcd
   playground kill m1       # a power cut; `playground help` lists the other commands
   playground on m1
-
-The hosts share this machine's kernel, and root there is root here. `exit` removes them and {}.
 ",
-        "router",
-        site.home.display()
+        "router"
     );
 }
