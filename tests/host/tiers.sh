@@ -21,7 +21,7 @@ tier() {
             --changed) since=$2 && shift ;;
             --list) list=yes ;;
             --help | -h) help && exit ;;
-            -*) wrong "test: there is no option $1" ;;
+            -*) wrong "test: unknown option $1" ;;
             *[!A-Za-z0-9_:]*) wrong "test: '$1' is not part of a test's name; filters are plain text" ;;
             *) if [ -z "$which" ]; then which=$1; else names="$names $1"; fi ;;
         esac
@@ -58,7 +58,7 @@ subject() {
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
         docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner' ;;
         fast) needs=openssl:openssl crates='config daemon certificates registry-client registry router nodeguard provisioner' binaries='' ;;
-        *) wrong "test: there is no '$1'. Choose one of: $SUBJECTS fast long drills fresh" ;;
+        *) wrong "test: unknown subject '$1'. Choose one of: $SUBJECTS fast long drills fresh" ;;
     esac
 }
 
@@ -86,7 +86,7 @@ one_subject() {
 long_tier() {
     known=$(awk '/^[a-z]/ { print $1 }' "$SCENARIOS")
     if [ -n "$since" ]; then
-        git rev-parse --quiet --verify "$since^{commit}" >/dev/null || wrong "test long: git knows no revision '$since'"
+        git rev-parse --quiet --verify "$since^{commit}" >/dev/null || wrong "test long: unknown git revision '$since'"
         names=$(changed_scenarios)
         [ -n "$names" ] || { say "no long scenario covers what changed since $since" >&2 && exit; }
     fi
@@ -98,6 +98,7 @@ long_tier() {
             takeover) all="$all $CLUSTER first-release" ;;
             docker) all="$all edge hosts parts kubernetes-docker" ;;
             private_site) all="$all $CLUSTER docker-registry:docker-registry dnsmasq-base:dnsmasq" ;;
+            tutorial) all="$all $CLUSTER dnsmasq-base:dnsmasq" ;;
             official) all="$all $CLUSTER docker-registry:docker-registry" ;;
             floods) all="$all guard second-guard" ;;
             nft_floods | mutants) all="$all guard" ;;
@@ -171,7 +172,7 @@ drills_tier() {
 choose() {
     case $names in '' | ' all') names=$known ;; esac
     for name in $names; do
-        printf '%s\n' $known | grep -qx "$name" || wrong "test $which: there is no '$name'. Choose from: $(printf '%s ' $known)"
+        printf '%s\n' $known | grep -qx "$name" || wrong "test $which: unknown name '$name'. Choose from: $(printf '%s ' $known)"
     done
     [ -z "$list" ] || { printf '%s\n' $names && exit; }
     require_root

@@ -5,4 +5,6 @@
 mod demo;
 mod manual;
 mod quick_start;
+mod references;
 mod scenarios;
+mod wording;

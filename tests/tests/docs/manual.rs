@@ -1,22 +1,23 @@
-//! The manual says what is: each link leads somewhere, each command is known, each metric is listed.
+//! The manual says what is: each link has a target, and each command exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Instant, SystemTime};
 
 use harness::program;
 use harness::tool::Tool;
-use nodeguard::metrics::{Numbers, render};
-use router::observe::metrics::{Metrics, RegistrarMetrics};
-use serde_json::json;
 
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
+/// A file of the repository.
+pub(crate) fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
 /// Every page with its text.
-fn pages() -> Vec<(PathBuf, String)> {
+pub(crate) fn pages() -> Vec<(PathBuf, String)> {
     let folders = ["", "docs", "docs/results"].map(|it| root().join(it));
     let files = folders.iter().flat_map(|it| fs::read_dir(it).unwrap());
     let pages = files.map(|it| it.unwrap().path());
@@ -101,12 +102,14 @@ fn alternatives(path: &str) -> Vec<String> {
 /// The commands of a page's code blocks, in words: without comments, and quotes around patterns.
 fn commands(page: &str) -> impl Iterator<Item = Vec<String>> {
     let blocks = page.split("\n```").skip(1).step_by(2);
+    // Those hold output.
+    let blocks = blocks.filter(|it| !it.starts_with("text"));
     let lines = blocks.flat_map(|it| it.lines().skip(1));
     let lines = lines.map(|it| it.split(" #").next().unwrap());
     let commands = lines.flat_map(|it| it.split("&&").flat_map(|it| it.split(" ; ")));
     commands.map(|it| {
         let words = it.split_whitespace();
-        let words = words.take_while(|it| *it != "&" && !it.starts_with('>'));
+        let words = words.take_while(|it| !["&", "||"].contains(it) && !it.starts_with('>'));
         words.map(|it| it.trim_matches('\'').to_owned()).collect()
     })
 }
@@ -137,50 +140,4 @@ fn every_command_is_known() {
         }
     }
     assert!(count > 30, "{count}");
-}
-
-#[test]
-fn the_registrys_api_is_described_as_it_is_served() {
-    let file = root().join("docs/openapi.json");
-    let served = serde_json::to_string_pretty(&registry::api::document()).unwrap() + "\n";
-    if std::env::var_os("UPDATE_SCHEMAS").is_some_and(|value| value == "1") {
-        fs::write(&file, &served).unwrap();
-    }
-    let is_current = fs::read_to_string(file).unwrap_or_default() == served;
-    let update = "UPDATE_SCHEMAS=1 ./x test docs manual::";
-    assert!(is_current, "docs/openapi.json is stale: run {update}");
-}
-
-#[test]
-fn every_metric_is_listed() {
-    let status = json!({
-        "node": "w1", "cluster": "acme", "role": "worker", "health": "ok", "problems": [], "drops": [],
-        "daemon": null,
-        "policy": {"origin": "files", "applied": 0, "nodes": 1, "routers": 1, "peers": 2, "ports": []},
-        "nftables": {"enforcing": true, "owned": true},
-        "bpf": {"loaded": true, "devices": []},
-    });
-    let numbers = Numbers {
-        status: &serde_json::from_value(status).unwrap(),
-        drops: &BTreeMap::new(),
-        unparsed: &[],
-        lost_events: 0,
-        reloads: (0, 0),
-    };
-    let now = Instant::now();
-    let all = [
-        Metrics::new(SystemTime::now()).render(),
-        RegistrarMetrics::new(now).render(now),
-        render(&numbers),
-    ];
-    let manual = fs::read_to_string(root().join("docs/metrics.md")).unwrap();
-    let helps = all.iter().flat_map(|it| it.lines());
-    let metrics = helps.filter_map(|it| it.strip_prefix("# HELP ")?.split_once(' '));
-    let rows = metrics.map(|(name, meaning)| format!("| `{name}` | {meaning} |"));
-    let missing: Vec<String> = rows.filter(|it| !manual.contains(it)).collect();
-    assert!(
-        missing.is_empty(),
-        "docs/metrics.md lacks:\n{}",
-        missing.join("\n")
-    );
 }

@@ -22,6 +22,7 @@ mod restored;
 mod schemathesis;
 mod storm;
 mod takeover;
+mod tutorial;
 mod verify;
 #[path = "../clusters/walkthrough.rs"]
 mod walkthrough;

@@ -1,0 +1,64 @@
+//! `docs/metrics.md`, from the `# HELP` and `# TYPE` lines that the programs write.
+
+use std::collections::BTreeMap;
+use std::time::{Instant, SystemTime};
+
+use nodeguard::metrics::{Numbers, render};
+use router::observe::metrics::{Metrics, RegistrarMetrics};
+use serde_json::json;
+
+use crate::manual::read;
+
+#[test]
+fn every_metric_is_listed() {
+    let now = Instant::now();
+    let page = [
+        table("Router", &Metrics::new(SystemTime::now()).render()),
+        table("Registrar", &RegistrarMetrics::new(now).render(now)),
+        table("Node guard", &node_guard()),
+        table("Provisioner", &provisioner()),
+    ];
+    super::assert_page_ends_with("docs/metrics.md", &page.concat());
+}
+
+/// Old names have a table of their own, in `docs/renamed.md`.
+fn table(title: &str, exposition: &str) -> String {
+    let renamed = read("docs/renamed.md");
+    let lines = |prefix| {
+        let lines = exposition.lines();
+        lines.filter_map(move |it| it.strip_prefix(prefix)?.split_once(' '))
+    };
+    let types: BTreeMap<_, _> = lines("# TYPE ").collect();
+    let rows = lines("# HELP ").filter(|(name, _)| !renamed.contains(&format!("\n| `{name}` |")));
+    let rows = rows.map(|(name, help)| format!("| `{name}` | {} | {help} |\n", types[name]));
+    let rows: String = rows.collect();
+    assert!(!rows.is_empty(), "{title}");
+    format!("\n## {title}\n\n| name | type | meaning |\n|---|---|---|\n{rows}")
+}
+
+fn node_guard() -> String {
+    let status = json!({
+        "node": "w1", "cluster": "acme", "role": "worker", "health": "ok", "problems": [], "drops": [],
+        "daemon": null,
+        "policy": {"origin": "files", "applied": 0, "nodes": 1, "routers": 1, "peers": 2, "ports": []},
+        "nftables": {"enforcing": true, "owned": true},
+        "bpf": {"loaded": true, "devices": []},
+    });
+    render(&Numbers {
+        status: &serde_json::from_value(status).unwrap(),
+        drops: &BTreeMap::new(),
+        unparsed: &[],
+        lost_events: 0,
+        reloads: (0, 0),
+    })
+}
+
+/// The command that writes these needs a cluster, so they are read from its source.
+fn provisioner() -> String {
+    let source = read("provisioner/src/cli/certs.rs");
+    let (_, table) = source.split_once("const METRICS").unwrap();
+    let (table, _) = table.split_once("\n];").unwrap();
+    let literals: Vec<&str> = table.split('"').skip(1).step_by(2).collect();
+    let header = |it: &[&str]| format!("# HELP {0} {1}\n# TYPE {0} gauge\n", it[0], it[1]);
+    literals.chunks(2).map(header).collect()
+}

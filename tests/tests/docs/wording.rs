@@ -1,0 +1,120 @@
+//! The manual uses the words that operators search for, and quotes the messages that they see.
+
+use std::fs;
+use std::path::Path;
+
+use crate::manual::{pages, read, root};
+
+/// Paraphrases that have no other use here, each with the standard term.
+const PARAPHRASES: [(&str, &str); 20] = [
+    ("anew", "again, restart or renew"),
+    ("authorities", "CAs"),
+    ("folder", "directory"),
+    ("folders", "directories"),
+    ("friend", "peer"),
+    ("friends", "peers"),
+    ("in force", "active"),
+    ("is told", "receives"),
+    ("lapses", "expires"),
+    ("makers", "upstream projects"),
+    ("mend", "repair"),
+    ("mended", "repaired"),
+    ("mends", "repairs"),
+    ("of no use", "invalid"),
+    ("out of reach", "unreachable"),
+    ("somebody", "a user, client or operator"),
+    ("stands in", "is in"),
+    ("star", "wildcard"),
+    ("stranger", "untrusted source"),
+    ("strangers", "untrusted sources"),
+];
+
+/// `docs/commands.md` is among the pages, so this covers every `--help`.
+#[test]
+fn no_page_paraphrases_a_standard_term() {
+    let mut found = Vec::new();
+    for (page, text) in pages() {
+        // Rows of results quote test output, with the names of hosts and counters.
+        let is_result = page.parent().is_some_and(|it| it.ends_with("results"));
+        let lines = (1..).zip(text.lines());
+        for (number, line) in lines.filter(|it| !(is_result && it.1.starts_with('|'))) {
+            // Inline code may quote an old name.
+            let prose: String = line.split('`').step_by(2).collect();
+            let words = prose.replace(|it: char| !it.is_alphanumeric(), " ");
+            let words = format!(" {} ", words.to_lowercase());
+            for (paraphrase, term) in PARAPHRASES {
+                if words.contains(&format!(" {paraphrase} ")) {
+                    let page = page.strip_prefix(root()).unwrap().display();
+                    found.push(format!("{page}:{number}: for {paraphrase:?}, write {term}"));
+                }
+            }
+        }
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn each_search_term_is_on_the_page_of_its_topic() {
+    for (page, terms) in [
+        ("access", &["rbac"][..]),
+        ("backups", &["disaster recovery"]),
+        ("bundles", &["air-gapped"]),
+        ("certificates", &["encryption at rest"]),
+        (
+            "high-availability",
+            &["failover", "graceful", "load balancer"],
+        ),
+        ("hosts", &["ntp", "preflight"]),
+        ("load-balancing", &["retry"]),
+        ("monitoring", &["alert"]),
+        (
+            "provisioner",
+            &["drift", "dry run", "idempotent", "reconcile"],
+        ),
+        ("requirements", &["cidr", "firewall", "requirements"]),
+        ("router", &["reverse proxy"]),
+        ("scaling", &["cordon", "poddisruptionbudget", "scale"]),
+        ("security", &["security"]),
+        ("troubleshooting", &["notready", "troubleshooting"]),
+        ("upgrades", &["rollback", "rolling"]),
+    ] {
+        let text = read(&format!("docs/{page}.md")).to_lowercase();
+        for term in terms {
+            assert!(text.contains(term), "docs/{page}.md lacks {term:?}");
+        }
+    }
+}
+
+/// In tables of messages and reasons, the first column quotes the source; `…` stands for a variable part.
+#[test]
+fn every_quoted_message_is_in_the_source() {
+    let crates = "certificates config daemon nodeguard provisioner registry registry-client router";
+    let directories = crates.split(' ').map(|it| root().join(it).join("src"));
+    let source: String = directories.map(|it| source_below(&it)).collect();
+    let page = read("docs/troubleshooting.md");
+    let tables = page.split("\n\n");
+    let tables = tables.filter(|it| it.starts_with("| message |") || it.starts_with("| reason |"));
+    let cells = tables.flat_map(|it| it.lines().filter_map(|row| row.split('|').nth(1)));
+    let quotes = cells.flat_map(|it| it.split('`').skip(1).step_by(2));
+    let parts: Vec<&str> = quotes.flat_map(|it| it.split('…')).map(str::trim).collect();
+    assert!(parts.len() > 40, "{parts:?}");
+    let missing: Vec<_> = parts.iter().filter(|it| !source.contains(**it)).collect();
+    assert!(missing.is_empty(), "not in the source: {missing:#?}");
+}
+
+/// Without unit tests and comments, and with continued string literals joined.
+fn source_below(path: &Path) -> String {
+    if path.file_stem().is_some_and(|it| it == "tests") {
+        return String::new();
+    }
+    if let Ok(entries) = fs::read_dir(path) {
+        return entries
+            .map(|it| source_below(&it.unwrap().path()))
+            .collect();
+    }
+    let text = fs::read_to_string(path).unwrap_or_default();
+    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    let lines = code.lines().map(str::trim_start);
+    let lines: Vec<&str> = lines.filter(|it| !it.starts_with("//")).collect();
+    lines.join("\n").replace("\\\n", "")
+}
