@@ -49,11 +49,11 @@ Demos and playground (these clean up on exit, also after Ctrl-C):
   demo cluster    Provision a cluster on three bare Debian hosts, use it with kubectl and curl through the router,
                   probe its isolated ports, then destroy it and check that the hosts are unchanged. Needs root.
 
-  playground [--bundle BUNDLE] [MASTERS WORKERS [SPARE...]]
+  playground [--bundle BUNDLE] [--tutorial | MASTERS WORKERS [SPARE...]]
                   Boot bare hosts (default: 1 master, 2 workers) and a router with a route registry, write
                   cluster.yaml, and open a shell with provisioner and kubectl. Exit the shell to remove everything.
                   SPARE names extra hosts, such as w3. BUNDLE replaces the test bundle, whose add-ons are test
-                  doubles. Needs root.
+                  doubles. --tutorial configures nothing, for docs/tutorial.md. Needs root.
 
 Tests and checks:
 
