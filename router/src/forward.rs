@@ -7,6 +7,7 @@
 
 mod abandoned;
 mod attempts;
+mod batch;
 mod client;
 mod coalesce;
 mod deadline;
@@ -31,6 +32,7 @@ mod upgrade;
 mod verdict;
 mod window;
 
+pub(crate) use batch::Batched;
 pub(crate) use client::Client;
 pub(crate) use decide::decide;
 pub(crate) use h1::request_line;

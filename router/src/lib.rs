@@ -10,6 +10,7 @@
 
 pub mod limits;
 
+pub(crate) mod fairness;
 pub mod host;
 pub mod hpack;
 pub mod http1;

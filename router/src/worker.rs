@@ -4,5 +4,5 @@
 mod buffers;
 mod context;
 
-pub(crate) use buffers::{MOST_BYTES, READ_BYTES};
+pub(crate) use buffers::{Buffers, MOST_BYTES, READ_BYTES, skewed};
 pub(crate) use context::{Lent, Worker};

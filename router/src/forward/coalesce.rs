@@ -14,8 +14,14 @@ use bytes::{Buf, BytesMut};
 use smallvec::SmallVec;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::worker::skewed;
+
 /// A full TLS record (RFC 8446, section 5.1).
 const RECORD: usize = 16 * 1024;
+/// The payload of a DATA frame that fills one record, with its header.
+pub(super) const FRAME_PAYLOAD: usize = RECORD - 9;
+/// Writes above this size are encrypted where they are; a copy would cost more than another record.
+const GATHERED: usize = RECORD / 4;
 
 /// The end that h2 writes to.
 pub(crate) struct Coalesced<C>(Rc<RefCell<Inner<C>>>);
@@ -103,26 +109,25 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for Coalesced<C> {
     ) -> Poll<io::Result<usize>> {
         let inner = &mut *self.0.borrow_mut();
         let offered: usize = bufs.iter().map(|buf| buf.len()).sum();
-        if inner.gathered.len() + offered <= RECORD {
+        if offered <= GATHERED {
+            if inner.gathered.len() + offered > RECORD {
+                ready!(inner.poll_drain(cx))?;
+            }
+            if inner.gathered.is_empty() {
+                inner.gathered = skewed(RECORD);
+            }
             for buf in bufs {
                 inner.gathered.extend_from_slice(buf);
             }
             return Poll::Ready(Ok(offered));
         }
         loop {
-            // One full record of what was gathered and what is offered; the latter is not copied.
             let waiting = inner.gathered.len();
             let written = {
-                let mut room = RECORD.saturating_sub(waiting);
                 let mut parts: SmallVec<[IoSlice<'_>; 4]> = SmallVec::new();
                 parts.push(IoSlice::new(&inner.gathered));
-                for buf in bufs {
-                    let part = &buf[..buf.len().min(room)];
-                    room -= part.len();
-                    parts.push(IoSlice::new(part));
-                }
-                let writing = Pin::new(&mut inner.io).poll_write_vectored(cx, &parts);
-                ready!(writing)?
+                parts.extend_from_slice(bufs);
+                ready!(Pin::new(&mut inner.io).poll_write_vectored(cx, &parts))?
             };
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use crate::http1::body::{self, BodyDecoder, BodyFault, Event};
 use crate::http1::head::Framing;
-use crate::worker::{MOST_BYTES, READ_BYTES};
+use crate::worker::{MOST_BYTES, READ_BYTES, skewed};
 
 /// How a body is announced to the side it goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,22 +132,18 @@ impl Flow {
         Ok(())
     }
 
+    /// Whether the last read filled the inbox, so that more input is likely to wait.
+    pub(crate) fn is_cut_short(&self) -> bool {
+        self.inbox.len() == self.inbox.capacity() && !self.inbox.is_empty() && self.wants_input()
+    }
+
     /// Reads into the inbox. `Ready(Ok(0))` is the end of input.
     pub(crate) fn poll_read(
         &mut self,
         io: &mut (impl AsyncRead + Unpin),
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
-        let room = match self.decoder.remaining() {
-            // A long body: fewer, larger reads.
-            Some(remaining) if remaining as usize > READ_BYTES => {
-                (remaining as usize).min(MOST_BYTES)
-            }
-            _ => READ_BYTES,
-        };
-        if self.inbox.capacity() - self.inbox.len() < READ_BYTES.min(room) {
-            self.inbox.reserve(room);
-        }
+        make_room(&mut self.inbox, self.decoder.remaining());
         pin!(io.read_buf(&mut self.inbox)).poll(cx)
     }
 
@@ -192,5 +188,21 @@ impl Flow {
             self.unflushed = false;
         }
         Poll::Ready(Ok(moved))
+    }
+}
+
+/// Makes room for the next read of a body of which `remaining` bytes are left, if that is known.
+pub(crate) fn make_room(inbox: &mut BytesMut, remaining: Option<u64>) {
+    if inbox.capacity() - inbox.len() >= READ_BYTES {
+        return;
+    }
+    // A long body: fewer, larger reads. One byte more, so that a short read shows that the socket
+    // is empty without another system call.
+    let wanted = remaining.map_or(0, |it| it.min(MOST_BYTES as u64) as usize + 1);
+    let wanted = wanted.max(READ_BYTES);
+    if !inbox.try_reclaim(wanted) {
+        let mut larger = skewed(inbox.len() + wanted);
+        larger.extend_from_slice(inbox);
+        *inbox = larger;
     }
 }

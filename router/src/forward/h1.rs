@@ -330,7 +330,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
                 std::mem::take(&mut self.input),
                 [
                     worker.buffers.take(),
-                    worker.buffers.take(),
+                    worker.buffers.take_large(),
                     worker.buffers.take(),
                 ],
             );

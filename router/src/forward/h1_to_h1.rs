@@ -225,12 +225,14 @@ impl<'a, C: AsyncBufRead + AsyncWrite + Unpin> Exchange<'a, C> {
     }
 
     fn poll_response(&mut self, cx: &mut Context<'_>) -> Result<bool, Failure> {
-        let mut moved = false;
+        let (mut moved, mut has_read) = (false, false);
         loop {
             if self.phase == Phase::Body {
                 moved |= self.response.decode().map_err(Failure::UpstreamBody)?;
             }
-            if self.response.is_sending() {
+            // One more read costs less than one more write.
+            let reads_first = std::mem::take(&mut has_read) && self.response.is_cut_short();
+            if self.response.is_sending() && !reads_first {
                 match self.response.poll_send(self.client, cx) {
                     Poll::Ready(Ok(sent)) => moved |= sent,
                     Poll::Ready(Err(_)) => return Err(Failure::ClientGone),
@@ -247,11 +249,12 @@ impl<'a, C: AsyncBufRead + AsyncWrite + Unpin> Exchange<'a, C> {
             }
             match self.response.poll_read(self.stream, cx) {
                 Poll::Ready(Ok(0)) => self.end_of_answer()?,
-                Poll::Ready(Ok(_)) => self.heard = true,
+                Poll::Ready(Ok(_)) => (self.heard, has_read) = (true, true),
                 Poll::Ready(Err(error)) if !self.is_sent() && is_early_close(&error) => {
                     self.end_of_answer()?;
                 }
                 Poll::Ready(Err(error)) => return Err(Failure::of_upstream(&error)),
+                Poll::Pending if reads_first => continue,
                 Poll::Pending => return Ok(moved),
             }
             moved = true;

@@ -10,8 +10,10 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderMap, Response, StatusCode};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
+use super::coalesce::FRAME_PAYLOAD;
 use super::deadline::{Awaited, Deadline};
 use super::failure::{Failure, is_early_close};
+use super::flow::make_room;
 use super::h2_request::fields;
 use super::stream::Reply;
 use super::window;
@@ -24,7 +26,7 @@ use crate::http1::rewrite;
 use crate::settings::Settings;
 use crate::timers::Timer;
 use crate::upstream::{Stream, Upload};
-use crate::worker::READ_BYTES;
+use crate::worker::Buffers;
 
 /// Answers up to this size are copied, so that the buffer they came in is free at once.
 const COPIED: usize = 4096;
@@ -37,6 +39,7 @@ pub(crate) struct StreamExchange<'a> {
     stream: &'a mut Stream,
     timer: &'a Timer,
     settings: &'a Settings,
+    buffers: &'a Buffers,
     /// The request's body while it is not complete.
     request: Option<Upload>,
     framing: Framing,
@@ -76,8 +79,6 @@ pub(crate) struct Ended {
     pub(crate) persistent: bool,
     /// Of the request's body and the answer's.
     pub(crate) bytes: (u64, u64),
-    /// To be given back.
-    pub(crate) buffers: [BytesMut; 2],
 }
 
 impl<'a> StreamExchange<'a> {
@@ -85,7 +86,7 @@ impl<'a> StreamExchange<'a> {
     pub(crate) fn new(
         (reply, stream): (&'a mut Reply, &'a mut Stream),
         (body, framing): (Option<Upload>, Framing),
-        (to_upstream, inbox): (BytesMut, BytesMut),
+        (to_upstream, buffers): (BytesMut, &'a Buffers),
         (timer, settings): (&'a Timer, &'a Settings),
     ) -> Self {
         Self {
@@ -93,13 +94,14 @@ impl<'a> StreamExchange<'a> {
             stream,
             timer,
             settings,
+            buffers,
             request: body,
             framing,
             to_upstream,
             unflushed: false,
             request_bytes: 0,
             request_broken: false,
-            inbox,
+            inbox: BytesMut::new(),
             decoder: None,
             pending: Bytes::new(),
             following: Bytes::new(),
@@ -121,12 +123,13 @@ impl<'a> StreamExchange<'a> {
     }
 
     pub(crate) fn end(self) -> Ended {
+        let persistent = self.persistent && self.is_sent() && self.inbox.is_empty();
+        self.buffers.give(self.inbox);
         Ended {
             status: self.status,
             heard: self.heard,
-            persistent: self.persistent && self.is_sent() && self.inbox.is_empty(),
+            persistent,
             bytes: (self.request_bytes, self.response_bytes),
-            buffers: [self.to_upstream, self.inbox],
         }
     }
 
@@ -269,7 +272,11 @@ impl<'a> StreamExchange<'a> {
             if self.ended || !self.pending.is_empty() {
                 return Ok(Poll::Pending);
             }
-            self.inbox.reserve(READ_BYTES);
+            if !self.heard {
+                self.inbox = self.buffers.take();
+            }
+            let remaining = self.decoder.as_ref().and_then(BodyDecoder::remaining);
+            make_room(&mut self.inbox, remaining);
             let read = match poll_read(self.stream, &mut self.inbox, cx) {
                 Poll::Ready(Err(error)) if !self.is_sent() && is_early_close(&error) => {
                     Poll::Ready(Ok(0))
@@ -287,7 +294,13 @@ impl<'a> StreamExchange<'a> {
                 }
                 Poll::Ready(Ok(_)) => (self.heard, self.moved) = (true, true),
                 Poll::Ready(Err(error)) => return Err(Failure::of_upstream(&error)),
-                Poll::Pending => return Ok(Poll::Pending),
+                Poll::Pending => {
+                    if !self.heard {
+                        // A stream that waits for its response holds no buffer.
+                        self.buffers.give(std::mem::take(&mut self.inbox));
+                    }
+                    return Ok(Poll::Pending);
+                }
             }
         }
     }
@@ -401,7 +414,12 @@ impl<'a> StreamExchange<'a> {
                 Poll::Ready(_) => return Err(Failure::ClientGone),
                 Poll::Pending => return Ok(false),
             };
-            let data = self.pending.split_to(room);
+            let mut data = self.pending.split_to(room);
+            while data.len() > FRAME_PAYLOAD {
+                let frame = data.split_to(FRAME_PAYLOAD);
+                out.send_data(frame, false)
+                    .map_err(|_| Failure::ClientGone)?;
+            }
             let last = last && self.pending.is_empty();
             out.send_data(data, last).map_err(|_| Failure::ClientGone)?;
             self.moved = true;

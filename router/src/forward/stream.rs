@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use config::route::UpstreamProtocol;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
@@ -31,6 +31,8 @@ use crate::observe::metrics::ClientProtocol;
 use crate::upstream::Upload;
 use crate::worker::Worker;
 
+/// Room for a usual request head.
+const HEAD_BYTES: usize = 1024;
 /// How long a client may take to end a request that has been answered before.
 const LINGER: Duration = Duration::from_millis(100);
 
@@ -151,7 +153,7 @@ async fn forward(
         // Boxed, so that the usual stream's task stays small.
         return Box::pin(over).await;
     }
-    let mut head = worker.buffers.take();
+    let mut head = BytesMut::with_capacity(HEAD_BYTES);
     write_head(parts, path, framing, &forwarding, &mut head);
     let bodyless = framing.is_bodyless();
     let mut attempts = Attempts::default();
@@ -159,13 +161,11 @@ async fn forward(
     loop {
         let mut lease = attempts.lease(&worker.pools, upstream, settings).await?;
         log.attempted(worker, lease.address(), lease.reused);
-        let mut to_upstream = worker.buffers.take();
-        to_upstream.extend_from_slice(&head);
         let timer = worker.timers.timer();
         let mut exchange = StreamExchange::new(
             (reply, &mut lease.stream),
             (body.take_if(|_| !bodyless), framing),
-            (to_upstream, worker.buffers.take()),
+            (head.clone(), &worker.buffers),
             (&timer, settings),
         );
         let result = exchange.run().await;
@@ -174,20 +174,17 @@ async fn forward(
             heard,
             persistent,
             bytes: (sent, received),
-            buffers,
         } = exchange.end();
         log.transferred(status, sent, received);
         let verdict = verdict(status, result.as_ref().err(), lease.reused, || log.age());
         worker
             .pools
             .report(upstream, &lease.active, verdict, settings);
-        buffers.into_iter().for_each(|b| worker.buffers.give(b));
         match result {
             Ok(()) => {
                 if persistent {
                     worker.pools.put(lease, settings);
                 }
-                worker.buffers.give(head);
                 return Ok(());
             }
             Err(failure)

@@ -8,7 +8,7 @@ use rustls::{HandshakeKind, ProtocolVersion};
 use tokio::net::TcpStream;
 
 use super::{proxied, refused_names};
-use crate::forward::{self, Client};
+use crate::forward::{self, Batched, Client};
 use crate::observe::access_log::Tls;
 use crate::observe::metrics::Handshake;
 use crate::tls::{AcceptError, accept};
@@ -75,10 +75,11 @@ async fn establish(mut tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) -> 
         trusted: worker.snapshot().settings.trusts(peer.ip()),
         tls,
     };
+    let stream = Batched::new(accepted.stream);
     Some(if accepted.http2 {
-        Box::pin(forward::h2::serve(accepted.stream, client, worker))
+        Box::pin(forward::h2::serve(stream, client, worker))
     } else {
-        Box::pin(forward::h1::serve(accepted.stream, client, worker))
+        Box::pin(forward::h1::serve(stream, client, worker))
     })
 }
 

@@ -9,6 +9,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
+use crate::fairness;
+
 /// A connection to an endpoint.
 pub(crate) enum Stream {
     Plain(TcpStream),
@@ -50,7 +52,10 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match either!(self, s => Pin::new(s).poll_read(cx, buf)) {
+        let room = buf.remaining();
+        let read = either!(self, s => Pin::new(s).poll_read(cx, buf));
+        fairness::charge(room - buf.remaining(), cx);
+        match read {
             // Many servers close without close_notify. As in NGINX, that is an ordinary end of the
             // stream: HTTP's own framing tells whether the response is complete.
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {

@@ -2,35 +2,62 @@
 
 use std::cell::RefCell;
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 
 /// The least room a read is given.
 pub(crate) const READ_BYTES: usize = 16 * 1024;
 /// The most that is kept of one direction.
 pub(crate) const MOST_BYTES: usize = 64 * 1024;
-/// Unused buffers kept per worker: 16 MiB at most.
+/// Unused buffers of [`READ_BYTES`] kept per worker: 4 MiB.
 const MOST_KEPT: usize = 256;
+/// Unused buffers kept per worker that have grown for a long body: 4 MiB at most.
+const MOST_LARGE: usize = 32;
+
+/// An empty buffer whose bytes start well inside a page, for data that rustls will copy.
+///
+/// rustls copies to five bytes after the start of a page. On AMD Zen 3 and 4, `rep movsb`, which glibc
+/// uses for long copies, is many times slower when the source starts just before that page offset.
+pub(crate) fn skewed(capacity: usize) -> BytesMut {
+    const SKEW: usize = 512;
+    let mut buffer = BytesMut::with_capacity(SKEW + capacity);
+    buffer.resize(SKEW, 0);
+    buffer.advance(SKEW);
+    buffer
+}
 
 /// Unused buffers of one worker.
 #[derive(Default)]
-pub(crate) struct Buffers(RefCell<Vec<BytesMut>>);
+pub(crate) struct Buffers {
+    usual: RefCell<Vec<BytesMut>>,
+    large: RefCell<Vec<BytesMut>>,
+}
 
 impl Buffers {
     /// An empty buffer with room for a usual read.
     pub(crate) fn take(&self) -> BytesMut {
-        self.0
-            .borrow_mut()
-            .pop()
-            .unwrap_or_else(|| BytesMut::with_capacity(READ_BYTES))
+        let kept = self.usual.borrow_mut().pop();
+        kept.unwrap_or_else(|| BytesMut::with_capacity(READ_BYTES))
+    }
+
+    /// An empty buffer for a response: a large one, if one is unused.
+    pub(crate) fn take_large(&self) -> BytesMut {
+        let kept = self.large.borrow_mut().pop();
+        kept.unwrap_or_else(|| self.take())
     }
 
     /// Takes a buffer back, whatever it holds.
     pub(crate) fn give(&self, mut buffer: BytesMut) {
-        let mut kept = self.0.borrow_mut();
         buffer.clear();
         // Moves the start back to the front of the allocation if nobody else holds a part of it.
-        let whole = buffer.try_reclaim(READ_BYTES);
-        if whole && buffer.capacity() <= 2 * MOST_BYTES && kept.len() < MOST_KEPT {
+        let (kept, most) = if buffer.try_reclaim(MOST_BYTES) {
+            (&self.large, MOST_LARGE)
+        } else if buffer.try_reclaim(READ_BYTES) {
+            (&self.usual, MOST_KEPT)
+        } else {
+            return;
+        };
+        let mut kept = kept.borrow_mut();
+        if buffer.capacity() <= 2 * MOST_BYTES && kept.len() < most {
             kept.push(buffer);
         }
     }
@@ -38,8 +65,6 @@ impl Buffers {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Buf;
-
     use super::*;
 
     #[test]
@@ -49,9 +74,18 @@ mod tests {
         buffer.extend_from_slice(&[1; READ_BYTES]);
         buffer.advance(READ_BYTES - 1);
         buffers.give(buffer);
-        assert_eq!(buffers.0.borrow().len(), 1);
+        assert_eq!(buffers.usual.borrow().len(), 1);
         let buffer = buffers.take();
         assert!(buffer.is_empty() && buffer.capacity() >= READ_BYTES);
+    }
+
+    #[test]
+    fn a_large_buffer_is_kept_for_responses() {
+        let buffers = Buffers::default();
+        buffers.give(BytesMut::with_capacity(MOST_BYTES));
+        assert_eq!(buffers.take().capacity(), READ_BYTES);
+        assert_eq!(buffers.take_large().capacity(), MOST_BYTES);
+        assert_eq!(buffers.take_large().capacity(), READ_BYTES);
     }
 
     #[test]
@@ -62,6 +96,6 @@ mod tests {
         let _shared = buffer.split_to(READ_BYTES / 2);
         buffers.give(buffer);
         buffers.give(BytesMut::new());
-        assert!(buffers.0.borrow().is_empty());
+        assert!(buffers.usual.borrow().is_empty());
     }
 }

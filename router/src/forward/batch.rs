@@ -1,0 +1,83 @@
+//! TLS records of a client's connection, sent in batches.
+//!
+//! tokio-rustls makes a system call for every write. Here a write only encrypts, and the records
+//! leave together on a flush or when the batch is full: a 64 KiB response takes one system call.
+
+use std::io::{self, IoSlice, Write};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::server::TlsStream;
+
+use crate::fairness;
+use crate::worker::{MOST_BYTES, READ_BYTES};
+
+/// The most ciphertext that waits for a client: one read of a body, and the head before it.
+const BATCH_BYTES: usize = MOST_BYTES + READ_BYTES;
+
+/// A TLS stream whose writes wait for a flush.
+pub(crate) struct Batched<IO>(TlsStream<IO>);
+
+impl<IO> Batched<IO> {
+    pub(crate) fn new(mut stream: TlsStream<IO>) -> Self {
+        stream.get_mut().1.set_buffer_limit(Some(BATCH_BYTES));
+        Self(stream)
+    }
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Batched<IO> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let mut written = self.0.get_mut().1.writer().write_vectored(bufs)?;
+        if written == 0 {
+            ready!(Pin::new(&mut self.0).poll_flush(cx))?;
+            written = self.0.get_mut().1.writer().write_vectored(bufs)?;
+        }
+        fairness::charge(written, cx);
+        Poll::Ready(Ok(written))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Batched<IO> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buf)
+    }
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncBufRead for Batched<IO> {
+    fn poll_fill_buf(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
+        Pin::new(&mut self.get_mut().0).poll_fill_buf(cx)
+    }
+
+    fn consume(mut self: Pin<&mut Self>, amount: usize) {
+        Pin::new(&mut self.0).consume(amount);
+    }
+}
