@@ -27,7 +27,7 @@ NEEDS_BPF='rustc-web:/usr/bin/rustc libstd-rust-web-dev-bpf:/usr/lib/rustlib/bpf
 # Some of the benches' rivals are written in C++.
 NEEDS_BENCHES='cmake:cmake make:make g++:c++'
 NEEDS_PACKAGES='debhelper:dh dpkg-dev:dpkg-buildpackage'
-NEEDS_PEERS="haproxy:haproxy $NEEDS_BENCHES"
+NEEDS_PEERS="debian-archive-keyring:/usr/share/keyrings/debian-archive-keyring.gpg $NEEDS_BENCHES"
 NEEDS_FIREWALLS='iproute2:ip nftables:nft iptables:iptables-legacy ipset:ipset ethtool:ethtool util-linux:taskset'
 
 help() {
@@ -108,7 +108,8 @@ Builds and downloads:
 
 Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME --help):
 
-  bench router    Compare the router with NGINX, HAProxy and pingora-proxy.
+  bench router    Compare the router with current NGINX and HAProxy (Debian testing) and pingora-proxy: CPU time, latency
+                  and memory. Needs root; about 15 minutes. Writes docs/results/router.md.
 
   bench nodeguard Compare the node guard with iptables plus ipset and with an nftables firewall: CPU time per packet,
                   time to change a policy, and the cost of the idle daemon. Needs root; about 15 minutes. Writes
@@ -438,11 +439,12 @@ bench_beside() {
     shift 2
     # shellcheck disable=SC2086
     set_up cargo-web:rust $NEEDS_BUILD $NEEDS_EDGE $needs
+    [ "$what" != router ] || stage 'NGINX and HAProxy' unpack_peers
     # Two builds on purpose: in one, pingora's choice of features would change the router that is measured.
     stage 'build router' cargo build --locked --release --package router
     stage 'build bench' cargo build --locked --release --package gatehouse-benches
     hand_over
-    GATEHOUSE_ROUTER=$target/release/router exec "$target/release/gatehouse-benches" "$what" "$@"
+    GATEHOUSE_PEERS=$target/peers GATEHOUSE_ROUTER=$target/release/router exec "$target/release/gatehouse-benches" "$what" "$@"
 }
 
 bench_nodeguard() {
@@ -486,7 +488,7 @@ main() {
     [ $# = 0 ] || shift
     caller=$PWD
     cd "$root"
-    for part in conda kubernetes parts root qemu needs tiers pages leftovers fresh; do
+    for part in conda kubernetes parts peers root qemu needs tiers pages leftovers fresh; do
         # shellcheck disable=SC1090 # each is checked by itself
         . "$root/tests/host/$part.sh"
     done

@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use harness::servers::nginx::temporary_files;
 
 use crate::process::{self, Cores, Process};
+use crate::site::Site;
 
 /// Path of an answer of [`SMALL_BYTES`].
 pub(crate) const SMALL: &str = "/small";
@@ -31,14 +32,19 @@ const FIELDS: [&str; 5] = [
     "Forwarded",
 ];
 
-/// Starts the backend on the client's core.
-pub(crate) fn start(address: SocketAddr, home: &Path, cores: Cores) -> Result<Process> {
+/// Starts the backend on the client's core. With `tls` it terminates TLS with that site's certificate.
+pub(crate) fn start(
+    address: SocketAddr,
+    tls: Option<&Site>,
+    home: &Path,
+    cores: Cores,
+) -> Result<Process> {
     fs::write(home.join("large"), vec![b'x'; LARGE_BYTES]).context("body")?;
     fs::File::create(home.join("huge"))
         .and_then(|file| file.set_len(1 << 30))
         .context("body")?;
     let path = home.join("nginx.conf");
-    fs::write(&path, configuration(address, home)).context("nginx.conf")?;
+    fs::write(&path, configuration(address, tls, home)).context("nginx.conf")?;
     let mut command = process::command("nginx");
     command
         .arg("-p")
@@ -52,7 +58,13 @@ pub(crate) fn start(address: SocketAddr, home: &Path, cores: Cores) -> Result<Pr
     Ok(backend)
 }
 
-fn configuration(address: SocketAddr, home: &Path) -> String {
+fn configuration(address: SocketAddr, tls: Option<&Site>, home: &Path) -> String {
+    let tls = tls.map_or_else(String::new, |site| {
+        let (certificate, key) = (site.certificate.display(), site.key.display());
+        format!(
+            " ssl; ssl_protocols TLSv1.3; ssl_certificate {certificate}; ssl_certificate_key {key}"
+        )
+    });
     let temporary = temporary_files(home);
     let home = home.display();
     let small = "x".repeat(SMALL_BYTES);
@@ -79,7 +91,7 @@ http {{
     keepalive_time 24h;
     keepalive_timeout 75s;
     server {{
-        listen {address};
+        listen {address}{tls};
         default_type text/plain;
         root {home};
         location = {SMALL} {{ return 200 \"{small}\"; }}

@@ -8,7 +8,10 @@ use anyhow::Result;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
+use crate::built::Built;
 use crate::contenders::{haproxy, nginx, pingora, router};
+use crate::load::Target;
+use crate::process::Process;
 
 /// A proxy that is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
@@ -24,6 +27,27 @@ pub(crate) enum Contender {
     Pingora,
 }
 
+/// What a contender does with its TLS listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Setup {
+    /// Terminates TLS for one tenant.
+    Proxy,
+    /// The same for a second tenant too, which has limits and this backend.
+    TwoTenants(SocketAddr),
+    /// Passes TLS through to this backend, chosen by SNI.
+    Passthrough(SocketAddr),
+}
+
+impl Setup {
+    /// The second tenant's backend.
+    pub(crate) fn neighbour(self) -> Option<SocketAddr> {
+        match self {
+            Self::TwoTenants(backend) => Some(backend),
+            Self::Proxy | Self::Passthrough(_) => None,
+        }
+    }
+}
+
 /// Where a contender lives and what it is to serve; the same for all of them.
 pub(crate) struct Place {
     /// A folder of its own for configuration and logs.
@@ -34,18 +58,11 @@ pub(crate) struct Place {
     pub(crate) https: SocketAddr,
     /// The backend.
     pub(crate) backend: SocketAddr,
-    /// The backend of a second tenant, which has limits.
-    pub(crate) neighbour: Option<SocketAddr>,
+    pub(crate) setup: Setup,
     /// PEM certificate.
     pub(crate) certificate: PathBuf,
     /// PEM private key.
     pub(crate) key: PathBuf,
-}
-
-/// Binaries that are not installed but built here.
-pub(crate) struct Built {
-    pub(crate) router: PathBuf,
-    pub(crate) rival: PathBuf,
 }
 
 impl Contender {
@@ -71,21 +88,29 @@ impl Contender {
     pub(crate) fn command(self, place: &Place, built: &Built) -> Result<Launch> {
         match self {
             Contender::Router => router::launch(place, &built.router),
-            Contender::Nginx => nginx::launch(place),
-            Contender::Haproxy => haproxy::launch(place),
+            Contender::Nginx => nginx::launch(place, built),
+            Contender::Haproxy => haproxy::launch(place, built),
             Contender::Pingora => Ok(pingora::launch(place, &built.rival)),
         }
     }
 
     /// What the binary says about itself.
-    pub(crate) fn version(self, built: &Built) -> String {
+    pub(crate) fn version(self, built: &Built) -> Result<String> {
         match self {
-            Contender::Router => router::version(&built.router),
-            Contender::Nginx => nginx::version(),
-            Contender::Haproxy => haproxy::version(),
-            Contender::Pingora => pingora::version(),
+            Contender::Router => Ok(router::version(&built.router)),
+            Contender::Nginx => built.peer_version("nginx", "-V"),
+            Contender::Haproxy => built.peer_version("haproxy", "-vv"),
+            Contender::Pingora => Ok(pingora::version()),
         }
     }
+}
+
+/// A contender that is up.
+pub(crate) struct Standing {
+    pub(crate) contender: Contender,
+    pub(crate) process: Process,
+    pub(crate) target: Target,
+    pub(crate) configuration: String,
 }
 
 /// A contender ready to start.

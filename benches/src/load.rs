@@ -60,7 +60,7 @@ pub(crate) fn run(row: Row, requests: u32, target: &Target) -> Result<Done> {
             streams: 16,
             ..h1
         }),
-        Row::BodyH1 => h2load::run(&Plan { path: LARGE, ..h1 }),
+        Row::BodyH1 | Row::Passthrough => h2load::run(&Plan { path: LARGE, ..h1 }),
         Row::BodyH2 => {
             let scheme = Scheme::TlsH2;
             h2load::run(&Plan {
@@ -73,7 +73,8 @@ pub(crate) fn run(row: Row, requests: u32, target: &Target) -> Result<Done> {
         }
         Row::Handshake => handshake::run(Version::Tls13, requests, target),
         Row::HandshakeTls12 => handshake::run(Version::Tls12, requests, target),
-        Row::Idle => bail!("idle connections are held, not run"),
-        Row::NoisyNeighbour => bail!("two tenants have a load each"),
+        Row::Latency | Row::Memory | Row::Idle | Row::NoisyNeighbour => {
+            bail!("the row {} has a load of its own", row.name())
+        }
     }
 }

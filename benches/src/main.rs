@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod backend;
+mod built;
 mod contender;
 mod contenders;
 mod load;
@@ -15,6 +16,7 @@ mod measure;
 mod neighbour;
 mod process;
 mod publication;
+mod quiet;
 mod record;
 mod registry;
 mod registry_lookup;
@@ -25,6 +27,7 @@ mod runner;
 mod site;
 mod statistics;
 mod summary;
+mod window;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -66,7 +69,7 @@ enum Command {
 #[derive(Args)]
 pub(crate) struct RouterBench {
     /// Rounds; each goes over all contenders.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
+    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// About how long one window of load lasts on a core of 2025, in seconds. It fixes the number
     /// of requests; contenders always get the same number.

@@ -55,6 +55,8 @@ pub(crate) struct Window {
     pub(crate) contender: Contender,
     pub(crate) requests: u32,
     pub(crate) errors: u32,
-    /// Of the requests that succeeded, in microseconds.
+    /// See [`steady::Latencies::typical_p99`].
     pub(crate) p99_us: Option<u32>,
+    /// Of all requests that succeeded, in microseconds.
+    pub(crate) whole_p99_us: Option<u32>,
 }

@@ -148,12 +148,9 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     let path = std::env::var("PATH").unwrap_or_default();
     let mut command = Command::new(program);
     command.env("PATH", format!("{path}:/usr/local/sbin:/usr/sbin:/sbin"));
+    // The machine's configuration may choose other key exchange groups for the programs that use OpenSSL.
+    command.env("OPENSSL_CONF", "/dev/null");
     command
-}
-
-/// The OpenSSL that Debian's programs are linked with.
-pub(crate) fn openssl() -> String {
-    crate::contender::first_line("openssl", &["version"])
 }
 
 /// Keeps all threads of a process to a core, and there behind all others.
@@ -179,6 +176,17 @@ pub(crate) fn stand_back_thread(thread: &str, core: usize) -> Result<()> {
         if !output.status.success() && Path::new("/proc").join(thread).exists() {
             bail!("{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         }
+    }
+    Ok(())
+}
+
+/// Sets the scheduling policy of a process or thread, with these options of `chrt`.
+pub(crate) fn schedule(options: &[&str], id: u32) -> Result<()> {
+    let output = command("chrt").args(options).arg(id.to_string()).output();
+    let output = output.context("chrt (package util-linux)")?;
+    if !output.status.success() {
+        let error = String::from_utf8_lossy(&output.stderr);
+        bail!("{}; the latency rows need root", error.trim_end());
     }
     Ok(())
 }

@@ -51,9 +51,9 @@ pub(crate) struct Window {
     pub(crate) row: Row,
     pub(crate) round: u32,
     pub(crate) contender: Contender,
-    /// Requests, or connections in the row `idle`.
+    /// What `used` is divided by: requests, connections, or 1.
     pub(crate) count: u32,
-    /// Nanoseconds of CPU time, or bytes in the row `idle`.
+    /// Nanoseconds or bytes, as the row's unit says.
     pub(crate) used: u64,
     /// How long the load took.
     pub(crate) wall_ns: u64,

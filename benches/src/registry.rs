@@ -172,7 +172,7 @@ pub(crate) fn run(bench: &RegistryBench) -> Result<()> {
     }
     let served = [Part::Memory, Part::Requests, Part::Served];
     if served.into_iter().any(wants) {
-        let router = crate::runner::router(bench.router.as_ref())?;
+        let router = crate::built::router(bench.router.as_ref())?;
         // From here on this process and what it starts keep to their cores.
         let cores = Cores::claim()?;
         record.settings.rig_core = cores.rig;
@@ -188,7 +188,7 @@ pub(crate) fn run(bench: &RegistryBench) -> Result<()> {
         if wants(Part::Memory) {
             memory(&cluster, &mut workshop, &extent, &mut record)?;
         }
-        let _backend = backend::start(address, &home, cores)?;
+        let _backend = backend::start(address, None, &home, cores)?;
         if wants(Part::Requests) {
             let (rounds, seconds) = (extent.rounds, extent.seconds);
             record.requests =

@@ -2,12 +2,14 @@
 
 use std::fmt::{self, Write};
 
-use crate::neighbour;
+use crate::contender::Contender;
+use crate::neighbour::{self, steady::CONNECTIONS};
 use crate::publication;
 use crate::record::Record;
 use crate::row::Unit;
 use crate::statistics::shown;
 use crate::summary::RowSummary;
+use crate::window::LATENCY_RATE;
 
 /// The whole document.
 pub(crate) fn document(record: &Record) -> String {
@@ -28,68 +30,61 @@ pub(crate) fn tables(record: &Record) -> String {
 }
 
 fn write_document(text: &mut String, record: &Record) -> fmt::Result {
-    let machine = &record.machine;
-    writeln!(text, "# The router beside its peers\n")?;
-    writeln!(
-        text,
-        "Written by `./x bench router`; raw numbers are left in `target/results`.\n"
-    )?;
-    if let Some(remark) = publication::remark(record.settings.rounds, machine) {
+    writeln!(text, "# Router benchmark\n")?;
+    if let Some(remark) = publication::remark(record.settings.rounds, &record.machine) {
         writeln!(text, "{remark}")?;
     }
-    let client = format!("{}; rustls for the handshake and idle rows", record.client);
-    let contenders = record.contenders.iter();
-    let contenders = contenders.map(|it| (it.contender.name(), &*it.version));
-    let others: Vec<_> = [("Client", &*client)]
-        .into_iter()
-        .chain(contenders)
-        .collect();
-    text.push_str(&machine.table(&others));
-    write_verdict(text, record)?;
-    writeln!(text, "\n## Rows\n")?;
+    write_summary(text, record)?;
+    neighbour::report::write_table(text, &record.neighbour)?;
+    write_method(text, record)?;
+    writeln!(text, "\n## All contenders\n")?;
     for summary in RowSummary::of(record) {
         write_row(text, &summary)?;
     }
-    neighbour::report::write_table(text, &record.neighbour)?;
-    write_discarded(text, record)?;
-    write_method(text, record)?;
-    write_configurations(text, record)
+    write_discarded(text, record)
 }
 
-fn write_verdict(text: &mut String, record: &Record) -> fmt::Result {
+fn write_summary(text: &mut String, record: &Record) -> fmt::Result {
     let summaries = RowSummary::of(record);
-    let ratios = summaries
-        .iter()
-        .filter_map(|summary| Some((summary, summary.best_peer?)));
-    let mut ratios = ratios.peekable();
-    if ratios.peek().is_none() {
+    if summaries.iter().all(|it| it.best_peer.is_none()) {
         return Ok(());
     }
-    writeln!(text, "\n## Verdict\n")?;
     writeln!(
         text,
-        "The router's cost as a multiple of the best peer's; less is better.\n"
+        "\
+The router beside NGINX, HAProxy and a proxy built on pingora. Lower is better. The ratio is the
+router's cost divided by the best peer's: the median of all rounds, and their range.
+[The profile](router-profile.md) explains the rows that miss their target.
+
+| Measurement | Router | Best peer | Ratio | Target |
+|---|---|---|---|---|"
     )?;
-    writeln!(
-        text,
-        "| Row | Best peer | Ratio: median (least to most) | Target | |"
-    )?;
-    writeln!(text, "|---|---|---|---|---|")?;
-    for (summary, (peer, ratio)) in ratios {
-        let target = summary
-            .row
-            .target()
-            .map_or_else(|| "none".to_owned(), |t| format!("{t:.2}"));
+    for summary in &summaries {
+        let Some((peer, ratio)) = summary.best_peer else {
+            continue;
+        };
+        let cost = |contender| {
+            let line = summary.lines.iter().find(|it| it.contender == contender);
+            let median = line.expect("both have a ratio").cost.median;
+            format!("{median:.1} {}", summary.row.unit().label())
+        };
         let verdict = match summary.verdict() {
             Some(true) => "met",
             Some(false) => "**missed**",
-            None if summary.row.target().is_some() => "too few windows",
-            None => "",
+            None => "too few rounds",
         };
-        let (row, peer, ratio) = (summary.row.name(), peer.name(), shown(&ratio, 3));
-        writeln!(text, "| {row} | {peer} | {ratio} | {target} | {verdict} |")?;
+        writeln!(
+            text,
+            "| {} | {} | {} ({}) | {} | {:.2}: {verdict} |",
+            summary.row.title(),
+            cost(Contender::Router),
+            cost(peer),
+            peer.name(),
+            shown(&ratio, 2),
+            summary.row.target(),
+        )?;
     }
-    Ok(())
+    writeln!(text)
 }
 
 fn write_row(text: &mut String, summary: &RowSummary) -> fmt::Result {
@@ -100,7 +95,7 @@ fn write_row(text: &mut String, summary: &RowSummary) -> fmt::Result {
     let label = unit.label();
     writeln!(
         text,
-        "| | {label}: median (least to most) |{columns} router / this | Windows |"
+        "| | {label}: median (range) |{columns} router / this | Windows |"
     )?;
     writeln!(
         text,
@@ -130,10 +125,7 @@ fn write_discarded(text: &mut String, record: &Record) -> fmt::Result {
     if record.discarded.is_empty() {
         return writeln!(text, "No window was discarded.\n");
     }
-    writeln!(
-        text,
-        "Windows discarded because something in them failed:\n"
-    )?;
+    writeln!(text, "Windows discarded because of an error:\n")?;
     for discarded in &record.discarded {
         let (row, contender) = (discarded.row.name(), discarded.contender.name());
         let reason = discarded.reason.lines().next().unwrap_or_default();
@@ -150,31 +142,48 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
     let settings = &record.settings;
     let (rig, core) = (settings.rig_core, settings.contender_core);
     writeln!(text, "## Method\n")?;
+    let client = format!(
+        "{}; rustls for handshakes, latency and idle connections",
+        record.client
+    );
+    let contenders = record.contenders.iter();
+    let contenders = contenders.map(|it| (it.contender.name(), &*it.version));
+    let others: Vec<_> = [("Client", &*client)]
+        .into_iter()
+        .chain(contenders)
+        .collect();
+    text.push_str(&record.machine.table(&others));
+    let (rounds, idle) = (settings.rounds, settings.idle_connections);
     writeln!(
         text,
-        "\
-- All contenders run at once, one thread each, pinned to core {core}; only the one whose turn it is
-  gets load. Client and backend share core {rig}. In every round each contender has its turn, and
-  who begins changes from round to round. {} rounds.
-- The cost is the CPU time, user and kernel, of the contender's processes (their CPU clocks,
-  nanoseconds) divided by requests. A window counts only if every request succeeded with the
-  expected status. Each contender gets the same number of requests, after a warm-up that is not
-  counted. Requests per second are for information: the client's core is often the fuller one.
-- Ratios are taken within a round and only then summed up, so that a disturbance of a whole round
-  cancels out. The target is compared with the median.
-- Backend: NGINX answering 1 KiB or 64 KiB from memory over kept connections.
-- The client offers TLS_AES_128_GCM_SHA256 and X25519 only (TLS 1.2:
-  ECDHE-ECDSA-AES128-GCM-SHA256) and every window checks that this is what it got. One ECDSA P-256
-  certificate for all. The client asks for tickets and never resumes.
-- The row `idle` starts each contender afresh, opens {} TLS 1.3 connections that carry one request
-  each, and divides the growth of the proportional set size by their number. Socket buffers in the
-  kernel are not in it.
-- NGINX and HAProxy are Debian's: old versions, linked with OpenSSL 3.0, which is a slow one. A lead
-  on TLS over these two is partly a lead over OpenSSL 3.0.\n",
-        settings.rounds, settings.idle_connections
+        "
+`./x bench router` writes this page. Raw numbers and the configurations are in `target/results`.
+
+- Each contender has one thread, pinned to core {core}. Client and backend share core {rig}. There are
+  {rounds} rounds; in each, every contender gets the same load in turn, and the order rotates.
+- Ratios are computed within a round, so that a disturbance of a whole round cancels out. A window
+  counts only if every request succeeded with the expected status. A warm-up is not counted.
+- CPU is the user and kernel time of the contender's processes, divided by requests. Requests per
+  second are for information: the client's core is often the bottleneck.
+- HTTP/1.1 rows use 32 connections. HTTP/2 rows use 16, with 16 streams each for 1 KiB and 4 for
+  64 KiB. The backend is NGINX, serving from memory over keep-alive connections.
+- The client offers TLS_AES_128_GCM_SHA256 and X25519 only (TLS 1.2: ECDHE-ECDSA-AES128-GCM-SHA256),
+  checks that it got them, and never resumes a session. All contenders use one ECDSA P-256
+  certificate. The machine's OpenSSL configuration is ignored.
+- Latency: {LATENCY_RATE} requests per second over {CONNECTIONS} connections, counted from when a request was due.
+  Client, backend and contender have real-time priority, and an idle-priority loop keeps both cores awake.
+  The typical p99 is the median of the p99s of each quarter second, because the virtual machine's own
+  stalls decide the p99 of a whole window.
+- Memory is the proportional set size of a new process, without the kernel's socket buffers. The
+  peak is taken during the four request rows. The idle figure is the growth for {idle} TLS 1.3
+  connections that carried one request each.
+- NGINX and HAProxy are Debian testing's, with their own libraries, and
+  [tuned](../../benches/src/contenders): upstream keep-alive; for NGINX 64 KiB buffers and no response
+  buffering; for HAProxy splice in passthrough, and its default buffers, since larger ones cost it more.
+  The pingora proxy has no passthrough.\n"
     )?;
-    writeln!(text, "What reached the backend:\n")?;
-    writeln!(text, "| | Forwarding fields |\n|---|---|")?;
+    writeln!(text, "Every contender sets the same forwarding headers:\n")?;
+    writeln!(text, "| | Headers at the backend |\n|---|---|")?;
     for participant in &record.contenders {
         let fields = participant
             .forwarded
@@ -183,7 +192,7 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
         let fields = fields.collect::<Vec<_>>().join("<br>");
         writeln!(text, "| {} | {fields} |", participant.contender.name())?;
     }
-    writeln!(text, "\nWhat each contender chose in a handshake:\n")?;
+    writeln!(text, "\nNegotiated TLS parameters:\n")?;
     writeln!(
         text,
         "| | Version | Cipher | Group | Session tickets |\n|---|---|---|---|---|"
@@ -202,26 +211,6 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
                 tls.version, tls.cipher, tls.group
             )?;
         }
-    }
-    Ok(())
-}
-
-fn write_configurations(text: &mut String, record: &Record) -> fmt::Result {
-    writeln!(text, "\n## Settings as run\n")?;
-    for participant in &record.contenders {
-        let (name, configuration) = (participant.contender.name(), &participant.configuration);
-        writeln!(
-            text,
-            "### {name}\n\n```\n{}\n```\n",
-            configuration.trim_end()
-        )?;
-    }
-    for (contender, configuration) in &record.neighbour.configurations {
-        let (name, configuration) = (contender.name(), configuration.trim_end());
-        writeln!(
-            text,
-            "### {name} with two tenants\n\n```\n{configuration}\n```\n"
-        )?;
     }
     Ok(())
 }

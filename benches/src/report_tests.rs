@@ -1,7 +1,6 @@
 //! The report says what was measured, and nothing else.
 
 use super::*;
-use crate::contender::Contender;
 use crate::load::exchange::Choice;
 use crate::machine::Machine;
 use crate::record::{Discarded, Participant, Settings, Window};
@@ -94,7 +93,9 @@ fn a_row_shows_cost_rate_share_and_ratio() {
 fn the_best_peer_is_the_one_that_costs_least_and_decides() {
     let text = document(&three(Row::H1));
     assert!(
-        text.contains("| h1 | haproxy | 1.500 (1.000 to 2.000) | 1.00 | **missed** |"),
+        text.contains(
+            "1 KiB | 14.0 µs | 11.5 µs (haproxy) | 1.50 (1.00 to 2.00) | 0.75: **missed** |"
+        ),
         "{text}"
     );
     let mut record = three(Row::H1);
@@ -103,7 +104,7 @@ fn the_best_peer_is_the_one_that_costs_least_and_decides() {
         .retain(|window| window.contender != Contender::Haproxy);
     let text = document(&record);
     assert!(
-        text.contains("| h1 | nginx | 0.700 (0.500 to 0.900) | 1.00 | met |"),
+        text.contains("| 20.0 µs (nginx) | 0.70 (0.50 to 0.90) | 0.75: met |"),
         "{text}"
     );
 }
@@ -115,17 +116,16 @@ fn a_missing_window_leaves_the_verdict_open() {
         .windows
         .retain(|window| window.contender != Contender::Nginx || window.round < 4);
     let text = document(&record);
-    let expected = "| h1 | haproxy | 1.500 (1.000 to 2.000) | 1.00 | too few windows |";
+    let expected = "| 1.50 (1.00 to 2.00) | 0.75: too few rounds |";
     assert!(text.contains(expected), "{text}");
 }
 
 #[test]
-fn a_row_without_target_gets_no_verdict() {
-    let text = document(&three(Row::Redirect));
-    assert!(
-        text.contains("| redirect | haproxy | 1.500 (1.000 to 2.000) | none |  |"),
-        "{text}"
-    );
+fn memory_and_latency_need_only_match_the_best_peer() {
+    for row in [Row::Latency, Row::Memory, Row::Idle] {
+        let text = document(&three(row));
+        assert!(text.contains("| 1.00: **missed** |"), "{text}");
+    }
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn rows_that_were_not_run_are_absent() {
     assert!(text.contains("### h2:"), "{text}");
     for row in Row::ALL.into_iter().filter(|row| *row != Row::H2) {
         assert!(!text.contains(&format!("### {}:", row.name())), "{text}");
-        assert!(!text.contains(&format!("| {} |", row.name())), "{text}");
+        assert!(!text.contains(&format!("| {} |", row.title())), "{text}");
     }
 }
 
@@ -145,7 +145,7 @@ fn without_the_router_there_is_no_verdict() {
         .windows
         .retain(|window| window.contender != Contender::Router);
     let text = document(&record);
-    assert!(!text.contains("Verdict"), "{text}");
+    assert!(!text.contains("Best peer"), "{text}");
     assert!(
         text.contains("| nginx | 20.00 (20.00 to 20.00) | 10000 | 20 % |  | 6 |"),
         "{text}"

@@ -23,6 +23,12 @@ pub(crate) enum Row {
     #[value(name = "handshake-tls12")]
     #[serde(rename = "handshake-tls12")]
     HandshakeTls12,
+    /// TLS passed through by SNI, 64 KiB responses.
+    Passthrough,
+    /// The 99th percentile of latency at a fixed rate.
+    Latency,
+    /// Peak memory under load.
+    Memory,
     /// Memory of TLS connections that rest after one request.
     Idle,
     /// Latency and errors of one tenant while another hangs, floods or downloads slowly.
@@ -36,11 +42,15 @@ pub(crate) enum Unit {
     CpuPerRequest,
     /// Bytes per connection, shown in KiB.
     BytesPerConnection,
+    /// Nanoseconds of latency, shown in microseconds.
+    Latency,
+    /// Bytes, shown in MiB.
+    Bytes,
 }
 
 impl Row {
     /// Every row, in the order of the report.
-    pub(crate) const ALL: [Row; 9] = [
+    pub(crate) const ALL: [Row; 12] = [
         Row::Redirect,
         Row::H1,
         Row::H2,
@@ -48,6 +58,9 @@ impl Row {
         Row::BodyH2,
         Row::Handshake,
         Row::HandshakeTls12,
+        Row::Passthrough,
+        Row::Latency,
+        Row::Memory,
         Row::Idle,
         Row::NoisyNeighbour,
     ];
@@ -62,39 +75,45 @@ impl Row {
             Row::BodyH2 => "body-h2",
             Row::Handshake => "handshake",
             Row::HandshakeTls12 => "handshake-tls12",
+            Row::Passthrough => "passthrough",
+            Row::Latency => "latency",
+            Row::Memory => "memory",
             Row::Idle => "idle",
             Row::NoisyNeighbour => "noisy-neighbour",
         }
     }
 
-    /// The heading in the report.
+    /// What the row measures, in a few words.
     pub(crate) fn title(self) -> &'static str {
         match self {
-            Row::Redirect => "plain HTTP/1.1, answered with a redirect, 32 connections",
-            Row::H1 => "TLS to a plain ingress, HTTP/1.1, 1 KiB, 32 connections",
-            Row::H2 => "TLS to a plain ingress, HTTP/2, 1 KiB, 16 connections x 16 streams",
-            Row::BodyH1 => "TLS to a plain ingress, HTTP/1.1, 64 KiB, 32 connections",
-            Row::BodyH2 => "TLS to a plain ingress, HTTP/2, 64 KiB, 16 connections x 4 streams",
-            Row::Handshake => "a connection and a full TLS 1.3 handshake per request",
-            Row::HandshakeTls12 => "a connection and a full TLS 1.2 handshake per request",
-            Row::Idle => "memory per idle TLS connection",
-            Row::NoisyNeighbour => "tenant B at a fixed rate beside tenant A",
+            Row::Redirect => "CPU per redirect to HTTPS",
+            Row::H1 => "CPU per request, HTTP/1.1, 1 KiB",
+            Row::H2 => "CPU per request, HTTP/2, 1 KiB",
+            Row::BodyH1 => "CPU per request, HTTP/1.1, 64 KiB",
+            Row::BodyH2 => "CPU per request, HTTP/2, 64 KiB",
+            Row::Handshake => "CPU per new connection, TLS 1.3",
+            Row::HandshakeTls12 => "CPU per new connection, TLS 1.2",
+            Row::Passthrough => "CPU per request, TLS passthrough, 64 KiB",
+            Row::Latency => "Typical p99 latency at a fixed rate",
+            Row::Memory => "Peak memory under load",
+            Row::Idle => "Memory per idle TLS connection",
+            Row::NoisyNeighbour => "Tenant B at a fixed rate beside tenant A",
         }
     }
 
-    /// The most that the router may use, as a multiple of the best peer. `None`: no target is set.
-    pub(crate) fn target(self) -> Option<f64> {
-        match self {
-            Row::H1 => Some(1.0),
-            Row::H2 => Some(1.25),
-            Row::Handshake => Some(1.1),
-            _ => None,
+    /// The most that the router may use, as a multiple of the best peer.
+    pub(crate) fn target(self) -> f64 {
+        match self.unit() {
+            Unit::CpuPerRequest => 0.75,
+            Unit::BytesPerConnection | Unit::Latency | Unit::Bytes => 1.0,
         }
     }
 
     pub(crate) fn unit(self) -> Unit {
         match self {
             Row::Idle => Unit::BytesPerConnection,
+            Row::Latency | Row::NoisyNeighbour => Unit::Latency,
+            Row::Memory => Unit::Bytes,
             _ => Unit::CpuPerRequest,
         }
     }
@@ -104,7 +123,9 @@ impl Row {
         let per_second = match self {
             Row::Redirect => 40_000.0,
             Row::H1 | Row::H2 => 16_000.0,
-            Row::BodyH1 | Row::BodyH2 => 6_000.0,
+            Row::BodyH1 | Row::BodyH2 | Row::Passthrough => 6_000.0,
+            Row::Memory => 2_000.0,
+            Row::Latency => f64::from(crate::window::LATENCY_RATE),
             Row::Handshake | Row::HandshakeTls12 => 1_500.0,
             Row::NoisyNeighbour => f64::from(crate::neighbour::steady::RATE),
             Row::Idle => return 0,
@@ -118,15 +139,18 @@ impl Unit {
     /// The name in a table's head.
     pub(crate) fn label(self) -> &'static str {
         match self {
-            Unit::CpuPerRequest => "CPU us/request",
-            Unit::BytesPerConnection => "KiB/connection",
+            Unit::CpuPerRequest => "µs",
+            Unit::BytesPerConnection => "KiB",
+            Unit::Latency => "µs",
+            Unit::Bytes => "MiB",
         }
     }
 
     /// From what the kernel counts (nanoseconds, bytes) to what the table shows.
     pub(crate) fn scale(self) -> f64 {
         match self {
-            Unit::CpuPerRequest => 1_000.0,
+            Unit::CpuPerRequest | Unit::Latency => 1_000.0,
+            Unit::Bytes => 1_048_576.0,
             Unit::BytesPerConnection => 1_024.0,
         }
     }

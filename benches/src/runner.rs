@@ -1,39 +1,33 @@
 //! The run: who is loaded when, and what is written at the end.
 
-use std::fs;
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::RouterBench;
 use crate::backend;
-use crate::contender::{Built, Contender, Place, first_line};
+use crate::built::{Built, build};
+use crate::contender::{Contender, Place, Setup, Standing, first_line};
+use crate::load::Target;
 use crate::load::exchange::{Choice, Connection, Version, client};
-use crate::load::{self, Target, idle};
 use crate::machine::Machine;
-use crate::measure;
 use crate::neighbour::{self, Scenario, noise, steady};
 use crate::process::{Cores, Process};
 use crate::publication;
+use crate::quiet::Quiet;
 use crate::record::{Discarded, Participant, Record, Settings, Window};
-use crate::registry::quantile::quantile;
 use crate::report;
 use crate::results;
 use crate::row::Row;
 use crate::site::Site;
+use crate::window;
 
 /// Times a window is tried before the contender goes without it.
 const ATTEMPTS: u32 = 3;
-/// What is left to a contender after the load to close connections; idle time costs no CPU.
-const SETTLE: Duration = Duration::from_millis(50);
 /// Descriptors that the row `idle` needs besides its connections.
 const SPARE_FILES: u64 = 200;
 
@@ -57,9 +51,14 @@ pub(crate) fn run(bench: RouterBench) -> Result<()> {
     let mut rig = Rig::start(settings, machine, built, cores, &contenders)?;
     for row in rows {
         match row {
-            Row::Idle => rig.hold(&contenders)?,
+            Row::Idle | Row::Memory => rig.restart_each(row, &contenders)?,
+            Row::Passthrough => rig.pass_through(&contenders)?,
             Row::NoisyNeighbour => rig.disturb(&contenders)?,
-            row => rig.load(row)?,
+            row => {
+                let mut standing = std::mem::take(&mut rig.standing);
+                rig.load(row, &mut standing)?;
+                rig.standing = standing;
+            }
         }
     }
     let record = rig.record;
@@ -79,7 +78,7 @@ pub(crate) fn run(bench: RouterBench) -> Result<()> {
 struct Rig {
     // Fields are dropped in this order: contenders, their backend, the folder they use.
     standing: Vec<Standing>,
-    _backend: Process,
+    backend_process: Process,
     site: Site,
     backend: SocketAddr,
     built: Built,
@@ -87,14 +86,6 @@ struct Rig {
     record: Record,
     /// Set by SIGINT and SIGTERM: what runs is ended in order and nothing is left behind.
     interrupted: Arc<AtomicBool>,
-}
-
-/// A contender that is up.
-struct Standing {
-    contender: Contender,
-    process: Process,
-    target: Target,
-    configuration: String,
 }
 
 impl Rig {
@@ -107,7 +98,7 @@ impl Rig {
     ) -> Result<Self> {
         let mut site = Site::new()?;
         let address = site.address()?;
-        let process = backend::start(address, &site.home("backend")?, cores)?;
+        let process = backend::start(address, None, &site.home("backend")?, cores)?;
         let record = Record {
             machine,
             settings,
@@ -119,7 +110,7 @@ impl Rig {
         };
         let mut rig = Rig {
             standing: Vec::new(),
-            _backend: process,
+            backend_process: process,
             site,
             backend: address,
             built,
@@ -128,10 +119,10 @@ impl Rig {
             interrupted: interruption()?,
         };
         for contender in contenders {
-            let standing = rig.raise(*contender, contender.name(), None)?;
+            let standing = rig.raise(*contender, contender.name(), Setup::Proxy)?;
             rig.record.contenders.push(Participant {
                 contender: *contender,
-                version: contender.version(&rig.built),
+                version: contender.version(&rig.built)?,
                 configuration: standing.configuration.clone(),
                 forwarded: forwarded(&standing.target)
                     .with_context(|| format!("request through {}", contender.name()))?,
@@ -143,26 +134,23 @@ impl Rig {
         Ok(rig)
     }
 
-    /// Starts a contender and waits for both its listeners.
-    fn raise(
-        &mut self,
-        contender: Contender,
-        home: &str,
-        neighbour: Option<SocketAddr>,
-    ) -> Result<Standing> {
+    /// Starts a contender and waits for its listeners.
+    fn raise(&mut self, contender: Contender, home: &str, setup: Setup) -> Result<Standing> {
         let place = Place {
             home: self.site.home(home)?,
             http: self.site.address()?,
             https: self.site.address()?,
             backend: self.backend,
-            neighbour,
+            setup,
             certificate: self.site.certificate.clone(),
             key: self.site.key.clone(),
         };
         let launch = contender.command(&place, &self.built)?;
         let (name, core) = (contender.name(), self.cores.contender);
         let mut process = Process::start(name, &launch.command, core, &place.home)?;
-        process.wait_for(place.http)?;
+        if !matches!(setup, Setup::Passthrough(_)) {
+            process.wait_for(place.http)?;
+        }
         process.wait_for(place.https)?;
         let authority = self.site.authority.clone();
         let target = Target {
@@ -179,20 +167,23 @@ impl Rig {
     }
 
     /// One row of load: a warm-up each, then rounds over all contenders.
-    fn load(&mut self, row: Row) -> Result<()> {
+    fn load(&mut self, row: Row, all: &mut [Standing]) -> Result<()> {
         let requests = row.requests(self.record.settings.seconds);
-        for standing in &self.standing {
+        let _quiet = match row {
+            Row::Latency => Some(self.quiet(all)?),
+            _ => None,
+        };
+        for standing in &*all {
             // A failure here shows up again, and is recorded, in the first round.
-            let _ = load::run(row, requests / 4, &standing.target);
+            let _ = window::take(row, 0, requests / 4, standing);
         }
         for round in 0..self.record.settings.rounds {
             progress(row, round, self.record.settings.rounds);
-            for turn in rotated(self.standing.len(), round) {
-                let standing = &mut self.standing[turn];
+            for turn in rotated(all.len(), round) {
                 // A contender that dies makes no comparison; it makes a bug report.
-                standing.process.check()?;
-                let standing = &*standing;
-                let measure = || window(row, round, requests, standing);
+                all[turn].process.check()?;
+                let standing = &all[turn];
+                let measure = || window::take(row, round, requests, standing);
                 check(&self.interrupted)?;
                 attempt(&mut self.record, row, round, standing.contender, measure);
             }
@@ -200,18 +191,41 @@ impl Rig {
         Ok(())
     }
 
-    /// The row `idle`: each contender afresh, so that nothing kept from other rows hides a cost.
-    fn hold(&mut self, contenders: &[Contender]) -> Result<()> {
+    fn quiet(&self, all: &[Standing]) -> Result<Quiet> {
+        let mut pids = self.backend_process.pids()?;
+        for standing in all {
+            pids.extend(standing.process.pids()?);
+        }
+        Quiet::begin(pids, self.cores, &self.site.home("quiet")?)
+    }
+
+    /// The row `passthrough`, with contenders and a TLS backend of its own.
+    fn pass_through(&mut self, contenders: &[Contender]) -> Result<()> {
+        let (address, home) = (self.site.address()?, self.site.home("tls-backend")?);
+        let _backend = backend::start(address, Some(&self.site), &home, self.cores)?;
+        let mut all = Vec::new();
+        for contender in contenders.iter().filter(|it| **it != Contender::Pingora) {
+            let home = format!("{}-passthrough", contender.name());
+            all.push(self.raise(*contender, &home, Setup::Passthrough(address))?);
+        }
+        self.load(Row::Passthrough, &mut all)
+    }
+
+    /// A row of memory: a new process for each window, so that nothing kept from other rows hides a cost.
+    fn restart_each(&mut self, row: Row, contenders: &[Contender]) -> Result<()> {
+        let count = match row {
+            Row::Idle => self.record.settings.idle_connections,
+            _ => row.requests(self.record.settings.seconds),
+        };
         for round in 0..self.record.settings.rounds {
-            progress(Row::Idle, round, self.record.settings.rounds);
+            progress(row, round, self.record.settings.rounds);
             for turn in rotated(contenders.len(), round) {
                 let contender = contenders[turn];
-                let home = format!("{}-idle-{round}", contender.name());
+                let home = format!("{}-{}-{round}", contender.name(), row.name());
                 check(&self.interrupted)?;
-                let standing = self.raise(contender, &home, None)?;
-                let count = self.record.settings.idle_connections;
-                let measure = || held(round, count, &standing);
-                attempt(&mut self.record, Row::Idle, round, contender, measure);
+                let standing = self.raise(contender, &home, Setup::Proxy)?;
+                let measure = || window::take(row, round, count, &standing);
+                attempt(&mut self.record, row, round, contender, measure);
             }
         }
         Ok(())
@@ -225,6 +239,7 @@ impl Rig {
         let requests = Row::NoisyNeighbour.requests(seconds);
         let mut contenders = contenders.to_vec();
         contenders.retain(|it| *it != Contender::Pingora);
+        let _quiet = self.quiet(&[])?;
         for round in 0..rounds {
             progress(Row::NoisyNeighbour, round, rounds);
             for scenario in Scenario::ALL {
@@ -232,10 +247,10 @@ impl Rig {
                     check(&self.interrupted)?;
                     let (contender, backend) = (contenders[turn], self.site.address()?);
                     let name = format!("{}-{scenario:?}-{round}", contender.name());
-                    let mut standing = self.raise(contender, &name, Some(backend))?;
+                    let mut standing = self.raise(contender, &name, Setup::TwoTenants(backend))?;
                     let (target, home) =
                         (&standing.target, self.site.home(&format!("{name}-noise"))?);
-                    let measure = || steady::run(requests, target);
+                    let measure = || steady::run(requests, steady::RATE, target);
                     let latencies =
                         noise::during(scenario, backend, target, &home, self.cores, measure)
                             .context(name)?;
@@ -246,8 +261,9 @@ impl Rig {
                         round,
                         contender,
                         requests,
-                        errors: requests - u32::try_from(latencies.len())?,
-                        p99_us: quantile(&latencies, 0.99),
+                        errors: latencies.errors(),
+                        p99_us: latencies.typical_p99(),
+                        whole_p99_us: latencies.p99(),
                     });
                     if (round, scenario) == (0, Scenario::Alone) {
                         results
@@ -305,52 +321,6 @@ fn attempt(
     }
 }
 
-fn window(row: Row, round: u32, requests: u32, standing: &Standing) -> Result<Window> {
-    let pids = standing.process.pids()?;
-    let before = measure::cpu(&pids)?;
-    let done = load::run(row, requests, &standing.target)?;
-    thread::sleep(SETTLE);
-    let used = measure::cpu(&pids)?
-        .checked_sub(before)
-        .context("CPU time went backwards")?;
-    ensure!(pids == standing.process.pids()?, "processes came or went");
-    Ok(Window {
-        row,
-        round,
-        contender: standing.contender,
-        count: done.requests,
-        used: nanoseconds(used),
-        wall_ns: nanoseconds(done.wall),
-    })
-}
-
-fn held(round: u32, count: u32, standing: &Standing) -> Result<Window> {
-    // What a process sets up once, with its first connections, is not a cost of each.
-    for connection in idle::open(32, &standing.target)? {
-        connection.close();
-    }
-    thread::sleep(SETTLE);
-    let pids = standing.process.pids()?;
-    let before = measure::memory(&pids)?;
-    let start = Instant::now();
-    let connections = idle::open(count, &standing.target)?;
-    let wall = start.elapsed();
-    thread::sleep(SETTLE);
-    let used = measure::memory(&pids)?.saturating_sub(before);
-    idle::check(&connections)?;
-    drop(connections);
-    let row = Row::Idle;
-    let contender = standing.contender;
-    Ok(Window {
-        row,
-        round,
-        contender,
-        count,
-        used,
-        wall_ns: nanoseconds(wall),
-    })
-}
-
 /// That a contender does the same header work as its peers: every field reaches the backend.
 fn forwarded(target: &Target) -> Result<Vec<String>> {
     let config = client(Version::Tls13, &target.authority)?;
@@ -390,70 +360,6 @@ fn rotated(count: usize, round: u32) -> impl Iterator<Item = usize> {
     (0..count).map(move |turn| (turn + round as usize) % count)
 }
 
-/// Builds what was not handed in. Two builds, so that the rival's features do not reach the
-/// router's dependencies.
-fn build(bench: &RouterBench, contenders: &[Contender]) -> Result<Built> {
-    let program = |given: &Option<PathBuf>, contender: Contender, package: &str, name: &str| {
-        if !contenders.contains(&contender) {
-            return Ok(PathBuf::new());
-        }
-        if let Some(path) = given {
-            return fs::canonicalize(path).with_context(|| format!("{name}: {}", path.display()));
-        }
-        cargo_build(package, name)
-    };
-    let router = match contenders.contains(&Contender::Router) {
-        true => router(bench.router.as_ref())?,
-        false => PathBuf::new(),
-    };
-    Ok(Built {
-        router,
-        rival: program(
-            &bench.rival,
-            Contender::Pingora,
-            "gatehouse-benches",
-            "rival",
-        )?,
-    })
-}
-
-/// The router that is measured: the one handed in, the one that `./x bench` has built, or a new one.
-pub(crate) fn router(given: Option<&PathBuf>) -> Result<PathBuf> {
-    let built = std::env::var_os("GATEHOUSE_ROUTER").map(PathBuf::from);
-    match given.cloned().or(built) {
-        Some(path) => {
-            fs::canonicalize(&path).with_context(|| format!("router: {}", path.display()))
-        }
-        None => cargo_build("router", "router"),
-    }
-}
-
-fn cargo_build(package: &str, name: &str) -> Result<PathBuf> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let status = Command::new(cargo)
-        .args([
-            "build",
-            "--release",
-            "--locked",
-            "--package",
-            package,
-            "--bin",
-            name,
-        ])
-        .status()
-        .context("cargo")?;
-    ensure!(status.success(), "cargo build of {name}: {status}");
-    let own = std::env::current_exe().context("own path")?;
-    let folder = own.parent().and_then(Path::parent).context("own folder")?;
-    let path = folder.join("release").join(name);
-    ensure!(
-        path.is_file(),
-        "{} was not built; run by `cargo run --release`",
-        path.display()
-    );
-    Ok(path)
-}
-
 fn raise_file_limit(wanted: u64) -> Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).context("getrlimit")?;
     if hard < wanted {
@@ -473,8 +379,4 @@ fn show(text: &str) -> Result<()> {
 
 fn progress(row: Row, round: u32, rounds: u32) {
     eprintln!("{}: round {} of {rounds}", row.name(), round + 1);
-}
-
-fn nanoseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).expect("no window lasts 500 years")
 }

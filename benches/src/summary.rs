@@ -24,7 +24,7 @@ pub(crate) struct Line {
     pub(crate) windows: usize,
     /// In the unit of the table.
     pub(crate) cost: Spread,
-    /// How fast it went; `None` in the row `idle`.
+    /// How fast it went; `None` in rows that do not measure CPU time.
     pub(crate) load: Option<LoadSummary>,
     /// The router's cost as a multiple of this contender's, by round.
     pub(crate) router_ratio: Option<Spread>,
@@ -48,16 +48,15 @@ impl RowSummary {
             .collect()
     }
 
-    /// Whether the target holds for the median; `None` without a target, without a ratio, or when
+    /// Whether the target holds for the median; `None` without a ratio, or when
     /// somebody has fewer than [`ROUNDS_FOR_A_VERDICT`] windows.
     pub(crate) fn verdict(&self) -> Option<bool> {
         let (_, ratio) = self.best_peer?;
-        let target = self.row.target()?;
         let enough = self
             .lines
             .iter()
             .all(|line| line.windows >= ROUNDS_FOR_A_VERDICT);
-        enough.then_some(ratio.median <= target)
+        enough.then_some(ratio.median <= self.row.target())
     }
 
     fn of_row(record: &Record, row: Row) -> Option<Self> {

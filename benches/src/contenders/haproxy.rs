@@ -1,37 +1,33 @@
 //! HAProxy as the edge.
 
 use std::fs;
+use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
 
-use crate::contender::{Launch, Place, first_line};
+use crate::built::Built;
+use crate::contender::{Launch, Place, Setup};
 use crate::neighbour::{MAX_RATE, MAX_REQUESTS, NOISY_HOST};
-use crate::process;
 use crate::site::HOST;
 
 /// Writes `haproxy.cfg` and the joined certificate and key that HAProxy wants.
-pub(crate) fn launch(place: &Place) -> Result<Launch> {
+pub(crate) fn launch(place: &Place, built: &Built) -> Result<Launch> {
     let pair = place.home.join("pair.pem");
     let certificate = fs::read_to_string(&place.certificate).context("certificate")?;
     let key = fs::read_to_string(&place.key).context("key")?;
     fs::write(&pair, certificate + &key).context("pair.pem")?;
-    let configuration = configuration(place, &pair.display().to_string());
+    let configuration = match place.setup {
+        Setup::Passthrough(backend) => passthrough(place, backend),
+        _ => configuration(place, &pair.display().to_string()),
+    };
     let path = place.home.join("haproxy.cfg");
     fs::write(&path, &configuration).context("haproxy.cfg")?;
-    let mut command = process::command("haproxy");
+    let mut command = built.peer("haproxy")?;
     command.arg("-db").arg("-f").arg(&path);
     Ok(Launch {
         command,
         configuration,
     })
-}
-
-pub(crate) fn version() -> String {
-    format!(
-        "{} ({})",
-        first_line("haproxy", &["-v"]),
-        process::openssl()
-    )
 }
 
 fn configuration(place: &Place, pair: &str) -> String {
@@ -41,7 +37,7 @@ fn configuration(place: &Place, pair: &str) -> String {
         backend,
         ..
     } = place;
-    let neighbour = place.neighbour.map_or_else(String::new, |backend| {
+    let neighbour = place.setup.neighbour().map_or_else(String::new, |backend| {
         format!(
             "    use_backend noisy if {{ req.hdr(host),field(1,:) -m str {NOISY_HOST} }}
 backend noisy
@@ -83,6 +79,31 @@ frontend secure
     server worker {backend}
 backend nobody
     http-request deny deny_status 404
+"
+    )
+}
+
+fn passthrough(place: &Place, backend: SocketAddr) -> String {
+    let https = place.https;
+    format!(
+        "\
+global
+    nbthread 1
+    maxconn 1000
+    tune.bufsize 65536
+defaults
+    mode tcp
+    timeout connect 3s
+    timeout client 600s
+    timeout server 600s
+    option splice-response
+frontend secure
+    bind {https}
+    tcp-request inspect-delay 10s
+    tcp-request content accept if {{ req.ssl_hello_type 1 }}
+    use_backend workers if {{ req.ssl_sni -i {HOST} }}
+backend workers
+    server worker {backend}
 "
     )
 }

@@ -1,22 +1,29 @@
 //! NGINX as the edge.
 
 use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
 
 use anyhow::{Context, Result};
 use harness::servers::nginx::temporary_files;
 
-use crate::contender::{Launch, Place, first_line};
+use crate::built::Built;
+use crate::contender::{Launch, Place, Setup};
 use crate::neighbour::{MAX_RATE, MAX_REQUESTS, NOISY_HOST};
-use crate::process;
 use crate::site::HOST;
 
-/// Writes `nginx.conf`. Response buffers hold a 64 KiB body, so that NGINX never writes one to
-/// disk, which its defaults (32 KiB) would make it do.
-pub(crate) fn launch(place: &Place) -> Result<Launch> {
-    let configuration = configuration(place);
+/// Writes `nginx.conf`. Responses pass through one buffer of 64 KiB, and never through a file.
+pub(crate) fn launch(place: &Place, built: &Built) -> Result<Launch> {
+    let configuration = match place.setup {
+        Setup::Passthrough(backend) => {
+            let module = built.peer_file("usr/lib/nginx/modules/ngx_stream_module.so")?;
+            passthrough(place, backend, &module)
+        }
+        _ => configuration(place),
+    };
     let path = place.home.join("nginx.conf");
     fs::write(&path, &configuration).context("nginx.conf")?;
-    let mut command = process::command("nginx");
+    let mut command = built.peer("nginx")?;
     command
         .arg("-p")
         .arg(&place.home)
@@ -30,10 +37,6 @@ pub(crate) fn launch(place: &Place) -> Result<Launch> {
     })
 }
 
-pub(crate) fn version() -> String {
-    format!("{} ({})", first_line("nginx", &["-v"]), process::openssl())
-}
-
 fn configuration(place: &Place) -> String {
     let Place {
         http,
@@ -42,9 +45,9 @@ fn configuration(place: &Place) -> String {
         certificate,
         key,
         home,
-        neighbour,
+        setup,
     } = place;
-    let neighbour = neighbour.map_or_else(String::new, |backend| {
+    let neighbour = setup.neighbour().map_or_else(String::new, |backend| {
         format!(
             "    limit_conn_zone $server_name zone=requests:1m;
     limit_req_zone $server_name zone=rate:1m rate={MAX_RATE}r/s;
@@ -53,7 +56,7 @@ fn configuration(place: &Place) -> String {
         keepalive 256;
     }}
     server {{
-        listen {https} ssl http2;
+        listen {https} ssl;
         server_name {NOISY_HOST};
         limit_conn requests {MAX_REQUESTS};
         limit_req zone=rate burst={MAX_RATE} nodelay;
@@ -62,7 +65,6 @@ fn configuration(place: &Place) -> String {
         location / {{
             proxy_pass http://noisy;
             proxy_http_version 1.1;
-            proxy_max_temp_file_size 0;
             proxy_set_header Connection \"\";
         }}
     }}
@@ -79,9 +81,14 @@ worker_processes 1;
 worker_rlimit_nofile 20000;
 pid {home}/nginx.pid;
 error_log stderr error;
-events {{ worker_connections 19000; }}
+events {{ worker_connections 9500; }}
 http {{
     access_log off;
+    http2 on;
+    proxy_buffering off;
+    proxy_buffer_size 64k;
+    proxy_buffers 4 64k;
+    http2_chunk_size 16k;
     {temporary}
     keepalive_requests 1000000000;
     keepalive_timeout 600s;
@@ -100,16 +107,15 @@ http {{
         return 308 https://$host$request_uri;
     }}
     server {{
-        listen {https} default_server ssl http2;
+        listen {https} default_server ssl;
         return 404;
     }}
     server {{
-        listen {https} ssl http2;
+        listen {https} ssl;
         server_name {HOST};
         location / {{
             proxy_pass http://workers;
             proxy_http_version 1.1;
-            proxy_buffers 32 8k;
             proxy_set_header Host $http_host;
             proxy_set_header Connection \"\";
             proxy_set_header X-Forwarded-For $remote_addr;
@@ -120,6 +126,31 @@ http {{
         }}
     }}
 {neighbour}}}
+"
+    )
+}
+
+fn passthrough(place: &Place, backend: SocketAddr, module: &Path) -> String {
+    let (https, home, module) = (place.https, place.home.display(), module.display());
+    format!(
+        "\
+load_module {module};
+daemon off;
+user root;
+worker_processes 1;
+pid {home}/nginx.pid;
+error_log stderr error;
+events {{ }}
+stream {{
+    map $ssl_preread_server_name $backend {{ {HOST} workers; }}
+    upstream workers {{ server {backend}; }}
+    server {{
+        listen {https};
+        ssl_preread on;
+        proxy_buffer_size 64k;
+        proxy_pass $backend;
+    }}
+}}
 "
     )
 }

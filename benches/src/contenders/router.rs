@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::contender::{Launch, Place, first_line};
+use crate::contender::{Launch, Place, Setup, first_line};
 use crate::neighbour::{MAX_RATE, MAX_REQUESTS, NOISY_HOST};
 use crate::site::HOST;
 
@@ -30,7 +30,7 @@ pub(crate) fn launch(place: &Place, binary: &Path) -> Result<Launch> {
     let mut command = Command::new(binary);
     command.arg("run").arg("--config").arg(&path);
     let mut configuration = format!("{settings}\n# routes.d/bench.yaml\n{route}");
-    if let Some(backend) = place.neighbour {
+    if let Some(backend) = place.setup.neighbour() {
         let route = format!(
             "\
 tenant: noisy
@@ -73,12 +73,15 @@ limits: {{idle_per_endpoint: 256}}
 }
 
 fn route(place: &Place) -> String {
-    let backend = place.backend;
+    let (backend, protocol) = match place.setup {
+        Setup::Passthrough(backend) => (backend, "passthrough: true"),
+        _ => (place.backend, "protocol: http1"),
+    };
     format!(
         "\
 tenant: bench
 upstreams:
-  workers: {{protocol: http1, endpoints: [\"{backend}\"]}}
+  workers: {{{protocol}, endpoints: [\"{backend}\"]}}
 routes:
   - {{host: \"{HOST}\", upstream: workers}}
 "

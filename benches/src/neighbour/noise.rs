@@ -35,9 +35,9 @@ pub(crate) fn during<T>(
     measure: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
     let start_backend = || -> Result<Process> {
-        let backend = backend::start(address, home, cores)?;
+        let backend = backend::start(address, None, home, cores)?;
         for pid in backend.pids()? {
-            process::stand_back(pid, cores.rig)?;
+            run_when_idle(pid)?;
         }
         Ok(backend)
     };
@@ -46,17 +46,17 @@ pub(crate) fn during<T>(
         Scenario::Hang => {
             // The kernel completes connections that nobody ever accepts or reads.
             let _backend = TcpListener::bind(address).context("the hung backend")?;
-            with_crowd(SMALL, target, cores, measure)
+            with_crowd(SMALL, target, measure)
         }
         Scenario::SlowDownload => {
             let _backend = start_backend()?;
-            with_crowd(HUGE, target, cores, measure)
+            with_crowd(HUGE, target, measure)
         }
         Scenario::Flood => {
             let _backend = start_backend()?;
-            let mut command = process::command("nice");
+            let mut command = process::command("chrt");
             command
-                .args(["-n", "19", "h2load", "--h1", "--duration=600"])
+                .args(["--idle", "0", "h2load", "--h1", "--duration=600"])
                 .arg(format!("--clients={FLOODERS}"))
                 .arg(format!("--connect-to={}", target.https))
                 .arg(format!("https://{NOISY_HOST}{SMALL}"));
@@ -70,17 +70,12 @@ pub(crate) fn during<T>(
 }
 
 /// Keeps [`CROWD`] requests for a path open while `measure` runs.
-fn with_crowd<T>(
-    path: &str,
-    target: &Target,
-    cores: Cores,
-    measure: impl FnOnce() -> Result<T>,
-) -> Result<T> {
+fn with_crowd<T>(path: &str, target: &Target, measure: impl FnOnce() -> Result<T>) -> Result<T> {
     let config = client(Version::Tls13, &target.authority)?;
     let done = &AtomicBool::new(false);
     let (full, is_full) = mpsc::channel();
     let crowd = move || -> Result<()> {
-        process::stand_back_thread(&nix::unistd::gettid().to_string(), cores.rig)?;
+        run_when_idle(nix::unistd::gettid().as_raw().unsigned_abs())?;
         let join = || -> Result<Connection> {
             let mut connection = Connection::open(target.https, &config, NOISY_HOST)?;
             connection.send(NOISY_HOST, path)?;
@@ -110,4 +105,9 @@ fn with_crowd<T>(
             .context("tenant A")?;
         measured
     })
+}
+
+/// Tenant A would otherwise inherit the real-time priority of tenant B's client.
+fn run_when_idle(thread: u32) -> Result<()> {
+    process::schedule(&["--idle", "--pid", "0"], thread)
 }

@@ -14,6 +14,7 @@ struct Line {
     contender: Contender,
     /// Milliseconds; `None` if no request succeeded.
     p99: Option<Spread>,
+    whole_p99: Option<Spread>,
     errors: u32,
     requests: u32,
 }
@@ -23,14 +24,18 @@ fn lines(windows: &[Window], scenario: Scenario) -> Vec<Line> {
         let own = windows
             .iter()
             .filter(|it| (it.scenario, it.contender) == (scenario, contender));
+        let spread = |micros: fn(&Window) -> Option<u32>| {
+            Spread::of(
+                own.clone()
+                    .filter_map(|it| Some(f64::from(micros(it)?) / 1e3)),
+            )
+        };
         Line {
             contender,
-            p99: Spread::of(
-                own.clone()
-                    .filter_map(|it| Some(f64::from(it.p99_us?) / 1e3)),
-            ),
+            p99: spread(|it| it.p99_us),
+            whole_p99: spread(|it| it.whole_p99_us),
             errors: own.clone().map(|it| it.errors).sum(),
-            requests: own.map(|it| it.requests).sum(),
+            requests: own.clone().map(|it| it.requests).sum(),
         }
     };
     let all = Contender::ALL.into_iter().map(line);
@@ -51,16 +56,20 @@ pub(crate) fn write_table(text: &mut String, results: &Results) -> fmt::Result {
     if results.windows.is_empty() {
         return Ok(());
     }
-    let row = Row::NoisyNeighbour;
-    writeln!(text, "### {}: {}\n", row.name(), row.title())?;
     writeln!(
         text,
-        "| Tenant A | | B's p99 in ms: median (least to most) | B's errors | Target |\n|---|---|---|---|---|"
+        "## Noisy neighbour\n\n{}.\n",
+        Row::NoisyNeighbour.title()
+    )?;
+    writeln!(
+        text,
+        "| Tenant A | | B's typical p99, ms | B's p99 with machine stalls, ms | B's errors | Target |\n|---|---|---|---|---|---|"
     )?;
     for scenario in Scenario::ALL {
         let lines = lines(&results.windows, scenario);
         for line in &lines {
-            let p99 = line.p99.map_or_else(String::new, |it| shown(&it, 2));
+            let [p99, whole] = [line.p99, line.whole_p99]
+                .map(|it| it.map_or_else(String::new, |it| shown(&it, 2)));
             let target = match verdict(&lines).filter(|_| line.contender == Contender::Router) {
                 Some(true) => "met",
                 Some(false) => "**missed**",
@@ -69,7 +78,7 @@ pub(crate) fn write_table(text: &mut String, results: &Results) -> fmt::Result {
             let (title, name) = (scenario.title(), line.contender.name());
             writeln!(
                 text,
-                "| {title} | {name} | {p99} | {} of {} | {target} |",
+                "| {title} | {name} | {p99} | {whole} | {} of {} | {target} |",
                 line.errors, line.requests
             )?;
         }
@@ -77,11 +86,12 @@ pub(crate) fn write_table(text: &mut String, results: &Results) -> fmt::Result {
     writeln!(
         text,
         "
-Target: no errors, and a p99 no worse than the best peer's. Tenant B sends {RATE} requests per second
+Target: no errors, and a [typical p99](#method) no worse than the best peer's. Tenant B sends {RATE} requests per second
 over {CONNECTIONS} connections; latency counts from when a request was due. Tenant A is limited to
 {MAX_REQUESTS} requests in flight and {MAX_RATE} per second. Its flood is {FLOODERS} connections that send as fast as
 they can. Otherwise it keeps {CROWD} requests open, replaces about 100 of them per second, and reads at
-most 160 KiB per second from each. The pingora rival has no limits and does not take part.\n"
+most 160 KiB per second from each. A's clients and backend run at idle priority. The pingora proxy
+has no limits and does not take part.\n"
     )
 }
 
@@ -98,6 +108,7 @@ mod tests {
             requests: 100,
             errors,
             p99_us,
+            whole_p99_us: p99_us,
         };
         for (errors, p99, met) in [
             (0, Some(900), true),

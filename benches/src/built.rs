@@ -1,0 +1,120 @@
+//! The binaries that are measured.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::RouterBench;
+use crate::contender::Contender;
+use crate::process;
+
+/// Where the contenders' binaries are.
+pub(crate) struct Built {
+    pub(crate) router: PathBuf,
+    pub(crate) rival: PathBuf,
+    /// A root directory with Debian's current NGINX and HAProxy and their libraries.
+    peers: Option<PathBuf>,
+}
+
+impl Built {
+    /// A path in the peers' root directory.
+    pub(crate) fn peer_file(&self, path: &str) -> Result<PathBuf> {
+        let root = self.peers.as_ref();
+        let root = root.context("GATEHOUSE_PEERS is not set; run `./x bench router`")?;
+        Ok(root.join(path))
+    }
+
+    /// Runs a peer with its own dynamic loader and libraries instead of this machine's.
+    pub(crate) fn peer(&self, name: &str) -> Result<Command> {
+        let mut command = process::command(self.peer_file("loader")?);
+        command
+            .arg("--library-path")
+            .arg(self.peer_file("libraries")?);
+        command.arg(self.peer_file("usr/sbin")?.join(name));
+        Ok(command)
+    }
+
+    /// The version of a peer and of its OpenSSL, which it prints when given `flag`.
+    pub(crate) fn peer_version(&self, name: &str, flag: &str) -> Result<String> {
+        let output = self
+            .peer(name)?
+            .arg(flag)
+            .output()
+            .context(name.to_owned())?;
+        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+        let version = text.split_whitespace().nth(2);
+        let openssl = text
+            .split("OpenSSL ")
+            .nth(1)
+            .and_then(|it| it.split(' ').next());
+        let (version, openssl) = version.zip(openssl).with_context(|| text.clone())?;
+        Ok(format!("{version} with OpenSSL {openssl}"))
+    }
+}
+
+/// Builds what was not handed in. Two builds, so that the rival's features do not reach the
+/// router's dependencies.
+pub(crate) fn build(bench: &RouterBench, contenders: &[Contender]) -> Result<Built> {
+    let program = |given: &Option<PathBuf>, contender: Contender, package: &str, name: &str| {
+        if !contenders.contains(&contender) {
+            return Ok(PathBuf::new());
+        }
+        if let Some(path) = given {
+            return fs::canonicalize(path).with_context(|| format!("{name}: {}", path.display()));
+        }
+        cargo_build(package, name)
+    };
+    let router = match contenders.contains(&Contender::Router) {
+        true => router(bench.router.as_ref())?,
+        false => PathBuf::new(),
+    };
+    Ok(Built {
+        router,
+        peers: std::env::var_os("GATEHOUSE_PEERS").map(PathBuf::from),
+        rival: program(
+            &bench.rival,
+            Contender::Pingora,
+            "gatehouse-benches",
+            "rival",
+        )?,
+    })
+}
+
+/// The router that is measured: the one handed in, the one that `./x bench` has built, or a new one.
+pub(crate) fn router(given: Option<&PathBuf>) -> Result<PathBuf> {
+    let built = std::env::var_os("GATEHOUSE_ROUTER").map(PathBuf::from);
+    match given.cloned().or(built) {
+        Some(path) => {
+            fs::canonicalize(&path).with_context(|| format!("router: {}", path.display()))
+        }
+        None => cargo_build("router", "router"),
+    }
+}
+
+fn cargo_build(package: &str, name: &str) -> Result<PathBuf> {
+    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let status = Command::new(cargo)
+        .args([
+            "build",
+            "--release",
+            "--locked",
+            "--package",
+            package,
+            "--bin",
+            name,
+        ])
+        .status()
+        .context("cargo")?;
+    ensure!(status.success(), "cargo build of {name}: {status}");
+    let own = std::env::current_exe().context("own path")?;
+    let folder = own.parent().and_then(Path::parent).context("own folder")?;
+    let path = folder.join("release").join(name);
+    ensure!(
+        path.is_file(),
+        "{} was not built; run by `cargo run --release`",
+        path.display()
+    );
+    Ok(path)
+}

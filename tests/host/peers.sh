@@ -1,0 +1,20 @@
+# shellcheck shell=sh disable=SC2154 # target and the functions are those of ./x
+# The peers of `./x bench router`: Debian testing's NGINX and HAProxy with their libraries, unpacked into a root directory
+# of their own and never installed. Read by ./x. Delete the directory to get newer versions.
+set -eu
+
+PEER_PACKAGES='nginx libnginx-mod-stream haproxy'
+
+unpack_peers() (
+    [ ! -d "$target/peers" ] || exit 0
+    new=$target/peers.partial
+    rm -rf "$new" && mkdir -p "$new/apt/lists/partial" "$new/apt/archives/partial" && cd "$new" && : >apt/status || exit
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] ${GATEHOUSE_MIRROR:-http://deb.debian.org/debian} testing main" \
+        >apt/sources || exit
+    set -- -q -o "Dir::Etc::SourceList=$new/apt/sources" -o Dir::Etc::SourceParts=/dev/null -o Dir::Etc::PreferencesParts=/dev/null \
+        -o "Dir::State::Lists=$new/apt/lists" -o "Dir::State::Status=$new/apt/status" -o "Dir::Cache=$new/apt" -o APT::Sandbox::User=root
+    # shellcheck disable=SC2086 # a list of words
+    apt-get "$@" update && apt-get "$@" install --yes --download-only --no-install-recommends $PEER_PACKAGES || exit
+    for package in apt/archives/*.deb; do dpkg-deb -x "$package" . || exit; done
+    ln -s usr/lib/*-linux-gnu libraries && ln -s libraries/ld-linux*.so.? loader && rm -rf apt && mv "$new" "$target/peers"
+)
