@@ -109,7 +109,8 @@ pub(super) fn run(args: &ApplyArgs) -> Result<u8> {
     // Before anything is looked at: what is agreed to is what is done.
     site.lock_skipping_workers("apply", args.force_lock)?;
     let mut setbacks = None;
-    let end = converge(args, &wanted, &mut site, &mut setbacks);
+    let mut rounds = 0;
+    let end = converge(args, &wanted, &mut site, &mut setbacks, &mut rounds);
     let skipped = site.skipped().into_iter();
     let mut left: Vec<String> = skipped
         .map(|(host, reason)| format!("{host} is skipped: {reason}"))
@@ -118,7 +119,10 @@ pub(super) fn run(args: &ApplyArgs) -> Result<u8> {
     let left = left.join("\n");
     match end {
         Ok(OK) if left.is_empty() => {
-            output::print(&shown(&Plan::default()))?;
+            output::print(&match rounds {
+                0 => shown(&Plan::default()),
+                _ => "Done: every host matches the cluster file.\n".to_owned(),
+            })?;
             if args.checks_network {
                 health::network::wait(&site).context("all changes are applied")?;
             }
@@ -143,6 +147,7 @@ fn converge(
     wanted: &Wanted,
     site: &mut Site<'_>,
     setbacks: &mut Option<Setbacks>,
+    executed_rounds: &mut usize,
 ) -> Result<u8> {
     let mut journal = None;
     let mut approval = args.approval();
@@ -224,6 +229,7 @@ fn converge(
             None => journal.insert(Journal::begin(&state_home::journal(&wanted.spec.name))?),
         };
         execute::execute(site, &plan, journal, setbacks)?;
+        *executed_rounds += 1;
         if !plan.is_partial {
             renew_before = None;
         }

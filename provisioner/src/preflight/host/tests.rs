@@ -121,7 +121,7 @@ const HARMLESS_ONCE_INSTALLED: &[(&str, bool, &str, Change)] = &[
         it.setup.proxy = Some(Proxy { variable: "https_proxy".into(), bypass: vec!["10.0.0.0/30".into()] });
     }),
     ("w1", false, "no default route", |it| it.setup.routes = Some(Vec::new())),
-    ("w1", false, "loopback (127.0.0.1)", |it| it.setup.loopback_resolver = "127.0.0.1".parse().ok()),
+    ("w1", false, "loopback resolver (127.0.0.1)", |it| it.setup.loopback_resolver = "127.0.0.1".parse().ok()),
     ("w1", false, "too small", |it| it.machine.memory_bytes = 1 << 30),
 ];
 
