@@ -99,6 +99,7 @@ pub(super) async fn serve(
     let options = &shared.options;
     let mut orders = shared.orders.clone();
     let mut look = options.idle.min(options.stall).min(options.idle_stranger) / 4;
+    let first_request_by = Instant::now() + FAREWELL;
     let mut leaving_since: Option<Instant> = None;
     loop {
         let stays = leaving_since.is_none();
@@ -109,8 +110,7 @@ pub(super) async fn serve(
                 }
                 return;
             }
-            // An error says that whoever gives orders has gone: the process ends.
-            _ = orders.wait_for(|order| *order != Order::Serve), if stays => true,
+            () = drained(&mut orders, first_request_by), if stays => true,
             _ = authorities.changed(), if stays && trusted => true,
             () = turned_away.notified(), if stays => true,
             () = sleep(look) => {
@@ -149,6 +149,13 @@ pub(super) async fn serve(
             None => {}
         }
     }
+}
+
+/// Waits for a drain. A new connection gets time for its first request, which its client would not retry.
+async fn drained(orders: &mut watch::Receiver<Order>, not_before: Instant) {
+    // An error says that whoever gives orders has gone: the process ends.
+    let _ = orders.wait_for(|order| *order != Order::Serve).await;
+    tokio::time::sleep_until(not_before.into()).await;
 }
 
 /// Who is at the other end, and whether they chose HTTP/2.

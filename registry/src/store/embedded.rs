@@ -78,6 +78,23 @@ impl Embedded {
         Ok(Self { file, log, writer })
     }
 
+    /// Closes the file and gives up its lock, for the new process of a binary upgrade. From now on every call fails
+    /// with [`StoreError::Unavailable`], and no lease expires.
+    ///
+    /// # Errors
+    /// The file cannot be closed cleanly.
+    pub async fn release(&self) -> Result<(), StoreError> {
+        self.ask(Request::Release).await
+    }
+
+    /// Undoes [`Embedded::release`]. Every lease gets its full time again.
+    ///
+    /// # Errors
+    /// The file cannot be opened. That is logged, and retried every second.
+    pub async fn reclaim(&self) -> Result<(), StoreError> {
+        self.ask(Request::Reclaim).await
+    }
+
     /// See [`Store::read_partly`](super::Store::read_partly). What is in `keys` comes last.
     pub(super) async fn read(
         &self,

@@ -51,8 +51,8 @@ const CACHE_BYTES: usize = 16 * 1024 * 1024;
 #[derive(Debug)]
 pub(super) struct RecordFile {
     path: PathBuf,
-    /// Ours alone as long as this is open.
-    _folder: File,
+    /// Locked, except while the store is released.
+    folder: File,
     /// Why nothing may be changed, if a newer version made it.
     closed: Option<String>,
     /// `None` after the disk failed, until [`RecordFile::reopen`] succeeds.
@@ -99,7 +99,7 @@ impl RecordFile {
         });
         let file = Self {
             path,
-            _folder: locked,
+            folder: locked,
             closed,
             database: Mutex::new(Some(database)),
         };
@@ -115,6 +115,35 @@ impl RecordFile {
         }
         let (database, contents) = open(&self.path)?;
         *held = Some(database);
+        Ok(contents)
+    }
+
+    /// Closes it, so that another process can open it.
+    pub(super) fn release(&self) -> Result<(), StoreError> {
+        if let Some(database) = self.database().take() {
+            database
+                .close()
+                .map_err(|error| failed(&self.path, &error))?;
+        }
+        self.folder
+            .unlock()
+            .map_err(|error| failed(&self.path, &error))
+    }
+
+    /// Opens it after [`RecordFile::release`]. The other process may have changed anything, even the format.
+    pub(super) fn reclaim(&self) -> Result<Contents, StoreError> {
+        self.folder.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => failed(&self.path, &IN_USE),
+            TryLockError::Error(error) => failed(&self.path, &error),
+        })?;
+        let contents = self.reopen()?;
+        if contents.format > FORMAT_VERSION && self.closed.is_none() {
+            self.release()?;
+            return Err(failed(
+                &self.path,
+                &"was converted by a newer version: run that version",
+            ));
+        }
         Ok(contents)
     }
 
@@ -180,7 +209,10 @@ impl RecordFile {
         match &*self.database() {
             Some(database) => action(database).map_err(|error| self.trouble(error)),
             None => {
-                let text = format!("{}: disk I/O failed", self.path.display());
+                let text = format!(
+                    "{}: is closed after a disk error or for an upgrade",
+                    self.path.display()
+                );
                 Err(StoreError::Unavailable(text))
             }
         }

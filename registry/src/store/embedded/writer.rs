@@ -42,6 +42,10 @@ pub(super) enum Request {
     Revoke(LeaseId, Reply<()>),
     /// A read found that the disk failed.
     Mend,
+    /// See [`Embedded::release`](super::Embedded::release).
+    Release(Reply<()>),
+    /// See [`Embedded::reclaim`](super::Embedded::reclaim).
+    Reclaim(Reply<()>),
 }
 
 /// The thread; it ends when this is dropped.
@@ -64,6 +68,7 @@ impl Writer {
             feed,
             leases,
             broken_until: None,
+            ownership: Ownership::Held,
         };
         let thread = std::thread::Builder::new()
             .name("registry-store".into())
@@ -102,6 +107,16 @@ struct Rounds {
     leases: Leases,
     /// When the file is opened again, if the disk failed.
     broken_until: Option<Instant>,
+    ownership: Ownership,
+}
+
+/// Whether this process has the file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ownership {
+    Held,
+    Released,
+    /// It could not be opened again yet; tried like a file whose disk failed.
+    Reclaiming,
 }
 
 /// What one round does, and has not told anybody yet.
@@ -122,7 +137,11 @@ struct Commit {
 impl Rounds {
     fn run(mut self, received: &Receiver<Request>) {
         loop {
-            let wake = self.broken_until.or_else(|| self.leases.next_end());
+            let expiry = self
+                .leases
+                .next_end()
+                .filter(|_| self.ownership == Ownership::Held);
+            let wake = self.broken_until.or(expiry);
             let rested = Instant::now();
             let first = match wake {
                 Some(wake) => {
@@ -159,6 +178,12 @@ impl Rounds {
         let mut round = Round::default();
         for request in requests {
             match request {
+                Request::Grant(_, reply) if self.ownership != Ownership::Held => {
+                    let _ = reply.send(Err(released()));
+                }
+                Request::Renew(_, reply) if self.ownership != Ownership::Held => {
+                    let _ = reply.send(Err(released()));
+                }
                 Request::Commit(transaction, reply) => round.commits.push(Commit {
                     transaction,
                     reply,
@@ -176,7 +201,16 @@ impl Rounds {
                     let renewed = self.leases.renew(lease, now);
                     let _ = reply.send(renewed.then_some(()).ok_or(StoreError::LeaseGone));
                 }
-                Request::Mend if self.broken_until.is_none() => {
+                Request::Release(reply) => {
+                    (self.ownership, self.broken_until) = (Ownership::Released, None);
+                    let _ = reply.send(self.file.release());
+                }
+                Request::Reclaim(reply) => {
+                    let _ = reply.send(self.reclaim());
+                }
+                Request::Mend
+                    if self.broken_until.is_none() && self.ownership == Ownership::Held =>
+                {
                     self.broken_until = Some(now + AFTER_FAILURE);
                 }
                 Request::Mend => {}
@@ -197,6 +231,9 @@ impl Rounds {
 
     fn write(&mut self, round: &mut Round) -> Result<(), StoreError> {
         self.file.takes_changes()?;
+        if self.ownership != Ownership::Held {
+            return Err(released());
+        }
         if self.broken_until.is_some() {
             return Err(StoreError::Unavailable("disk I/O failed".into()));
         }
@@ -242,8 +279,27 @@ impl Rounds {
         Ok(())
     }
 
+    /// Continues from whatever the other process left in the file.
+    fn reclaim(&mut self) -> Result<(), StoreError> {
+        let contents = self.file.reclaim().inspect_err(|error| {
+            error!(%error, "cannot reopen the registry's store");
+            self.ownership = Ownership::Reclaiming;
+            self.broken_until = Some(Instant::now() + AFTER_FAILURE);
+        })?;
+        self.feed.skip_to(contents.revision);
+        self.leases = Leases::new(contents.leases, contents.last_lease, Instant::now());
+        (self.ownership, self.broken_until) = (Ownership::Held, None);
+        Ok(())
+    }
+
     /// Opens the file again after the disk failed, which redb asks for.
     fn mend(&mut self) {
+        if self.ownership == Ownership::Reclaiming {
+            if self.reclaim().is_ok() {
+                info!("the registry's store is available again");
+            }
+            return;
+        }
         match self.file.reopen() {
             Ok(contents) => {
                 info!("the registry's store is available again");
@@ -261,6 +317,10 @@ impl Rounds {
             }
         }
     }
+}
+
+fn released() -> StoreError {
+    StoreError::Unavailable("the store was handed over to a new process".into())
 }
 
 fn is_late(due: Instant, now: Instant) -> bool {
@@ -285,6 +345,46 @@ mod tests {
     use super::super::super::{Event, Put, Revision, Store};
     use super::super::Embedded;
     use super::*;
+
+    #[tokio::test]
+    async fn a_released_store_is_reclaimed_with_what_the_other_process_wrote() {
+        let folder = tempfile::tempdir().unwrap();
+        let old = Embedded::open(folder.path()).await.unwrap();
+        let put = |key: &str, lease| Transaction {
+            puts: vec![Put {
+                key: key.to_owned(),
+                value: Bytes::new(),
+                lease,
+            }],
+            ..Transaction::default()
+        };
+        old.release().await.unwrap();
+        let is_unavailable = |error| matches!(error, StoreError::Unavailable(_));
+        assert!(is_unavailable(old.list().await.unwrap_err()));
+        assert!(is_unavailable(
+            old.commit(put("old", None)).await.unwrap_err()
+        ));
+
+        let new = Embedded::open(folder.path()).await.unwrap();
+        let lease = new.grant(Duration::from_secs(600)).await.unwrap();
+        new.commit(put("new", Some(lease))).await.unwrap();
+        assert!(
+            old.reclaim()
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("in use")
+        );
+        drop(new);
+        // It keeps trying.
+        while old.renew(lease).await.is_err_and(is_unavailable) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        assert_eq!(old.list().await.unwrap().entries[0].key, "new");
+        old.revoke(lease).await.unwrap();
+        assert_eq!(old.list().await.unwrap().entries, []);
+        assert!(Embedded::open(folder.path()).await.is_err());
+    }
 
     #[tokio::test]
     async fn a_slow_disk_gives_no_lease_its_full_time_again() {
