@@ -120,6 +120,8 @@ pub struct ApiMetrics {
     connections_over_limit: AtomicU64,
     handshakes_failed: AtomicU64,
     audit_failures: AtomicU64,
+    /// Unix seconds; 0 without an API.
+    certificate_expiry: AtomicU64,
 }
 
 impl ApiMetrics {
@@ -150,6 +152,17 @@ impl ApiMetrics {
     /// A connection ended before there was TLS.
     pub fn handshake_failed(&self) {
         self.handshakes_failed.fetch_add(1, Relaxed);
+    }
+
+    /// The active certificate expires at this Unix time.
+    pub fn certificate_loaded(&self, expiry: i64) {
+        self.certificate_expiry
+            .store(u64::try_from(expiry).unwrap_or(0), Relaxed);
+    }
+
+    /// When the active certificate expires, in Unix seconds; `None` without an API.
+    pub fn certificate_expiry(&self) -> Option<i64> {
+        Some(self.certificate_expiry.load(Relaxed).cast_signed()).filter(|it| *it > 0)
     }
 
     /// A line of the audit log's file is missing.
@@ -241,6 +254,11 @@ fn render_api(page: &mut Page, api: &ApiMetrics) {
         "router_registry_handshakes_failed_total",
         "Registry API connections that closed before completing the TLS handshake.",
         load(&api.handshakes_failed),
+    );
+    page.gauge(
+        "router_registry_certificate_expiry_timestamp_seconds",
+        "When the registry API's certificate expires, in Unix seconds; 0 without an API.",
+        load(&api.certificate_expiry),
     );
     page.counter(
         "router_registry_audit_failures_total",

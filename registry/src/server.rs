@@ -256,6 +256,7 @@ fn run(runtime: &Runtime, listeners: Vec<StdListener>, shared: Shared) {
 /// Reads every file again; what it read.
 fn reload(shared: &Shared) -> Vec<std::path::PathBuf> {
     shared.tls.reload();
+    shared.metrics.api.certificate_loaded(shared.tls.expires());
     let mut sources = shared.tls.paths();
     if let Some(operators) = shared.guard.tokens.operators() {
         operators.reload();

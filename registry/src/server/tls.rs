@@ -72,6 +72,8 @@ struct Contents {
 
 struct Current {
     config: Arc<ServerConfig>,
+    /// Of the API's certificate, in Unix seconds.
+    expires: i64,
     /// Digests of what it was made of: of everything, and of the authorities and their lists.
     all: Vec<u8>,
     client_ca: Vec<u8>,
@@ -123,6 +125,11 @@ impl ApiTls {
         }
     }
 
+    /// When the active certificate expires, in Unix seconds.
+    pub(super) fn expires(&self) -> i64 {
+        self.current.load().expires
+    }
+
     /// For a new connection.
     pub(super) fn config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.current.load().config)
@@ -166,6 +173,10 @@ impl Files {
     ) -> Result<Current, ApiTlsError> {
         let chain = parse_chain(&contents.chain).map_err(blame(&self.certificate))?;
         let key = signing_key(&contents.key, provider).map_err(blame(&self.key))?;
+        let leaf = chain
+            .first()
+            .and_then(|it| x509_parser::parse_x509_certificate(it).ok());
+        let expires = leaf.map_or(0, |(_, it)| it.validity().not_after.timestamp());
         let key = CertifiedKey::new(chain, key);
         key.keys_match().map_err(|_| {
             let problem = CertificateProblem::KeyMismatch(self.certificate.clone());
@@ -209,6 +220,7 @@ impl Files {
         config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into(), b"http/1.0".into()];
         Ok(Current {
             config: Arc::new(config),
+            expires,
             all: contents.digest(),
             client_ca: contents.authorities_digest(),
         })

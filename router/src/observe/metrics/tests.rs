@@ -131,7 +131,10 @@ fn a_failed_reload_shows_until_one_succeeds() {
     registry.control.reload_failed();
     let page = registry.render();
     assert_eq!(line(&page, "router_last_reload_failed "), "1");
-    assert!(!page.contains("expiry"), "no certificate, no expiry");
+    assert!(
+        !page.contains("soonest_expiry"),
+        "no certificate, no expiry"
+    );
     let at = UNIX_EPOCH + Duration::from_secs(1_800_000_000);
     let size = SnapshotSize {
         generation: 3,
