@@ -3,6 +3,7 @@
 
 mod acl;
 mod folder;
+mod log_file;
 mod replacement;
 
 use std::fs::{self, File, Metadata};
@@ -14,6 +15,7 @@ use config::ConfigErrors;
 use config::document::{self, MAX_BYTES};
 use config::error::InvalidValue;
 pub use folder::{Ignored, YamlFiles, is_nobodys, yaml_files};
+pub use log_file::LogFile;
 pub use replacement::{Replacement, give_to_folders_owner};
 
 /// Why a file is not read.

@@ -14,16 +14,15 @@
 //! bodies (the log and the metrics count those). Whoever has no credential cannot fill a disk, and
 //! whoever has one not by being refused: see [`refusals`](super::refusals).
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, SystemTime};
 
+use daemon::files::LogFile;
 use daemon::timestamp::rfc3339;
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -228,7 +227,7 @@ impl AuditLog {
 impl Queue {
     fn start(file: AuditFile) -> io::Result<Self> {
         let (lines, queue) = sync_channel(LINES);
-        let path = file.path.clone();
+        let path = file.file.path().to_owned();
         // Ends with the sender.
         std::thread::Builder::new()
             .name("audit".to_owned())
@@ -262,8 +261,7 @@ fn write_lines(mut file: AuditFile, queue: &Receiver<(Vec<u8>, oneshot::Sender<i
 
 /// The open file, and where it should be.
 struct AuditFile {
-    path: PathBuf,
-    file: File,
+    file: LogFile,
     /// The last write failed, perhaps in the middle of a line.
     torn: bool,
 }
@@ -271,16 +269,14 @@ struct AuditFile {
 impl AuditFile {
     fn open(path: &Path) -> io::Result<Self> {
         Ok(Self {
-            path: path.to_owned(),
-            file: append_to(path)?,
+            file: LogFile::open(path)?,
             torn: false,
         })
     }
 
     /// Appends a line; to a new file if the old one was moved away, as logrotate does.
     fn append(&mut self, line: &[u8]) -> io::Result<()> {
-        if !self.is_in_place() {
-            self.file = append_to(&self.path)?;
+        if self.file.reopen_if_moved()? {
             self.torn = false;
         }
         // What follows half a line is no line either.
@@ -292,28 +288,12 @@ impl AuditFile {
         self.torn = written.is_err();
         written
     }
-
-    fn is_in_place(&self) -> bool {
-        let place = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-        let there = fs::metadata(&self.path).map(place);
-        matches!((there, self.file.metadata().map(place)), (Ok(there), Ok(open)) if there == open)
-    }
-}
-
-fn append_to(path: &Path) -> io::Result<File> {
-    // Asked before opening, since opening a pipe would wait for a reader.
-    if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
-        return Err(io::Error::other("it is not a regular file"));
-    }
-    OpenOptions::new()
-        .append(true)
-        .create(true)
-        .mode(0o600)
-        .open(path)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::os::unix::fs::MetadataExt as _;
     use std::time::UNIX_EPOCH;
 
     use serde_json::{Value, json};
