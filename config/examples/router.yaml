@@ -62,6 +62,7 @@ limits:
 
 upgrades: [websocket, SPDY/3.1]   # kubectl exec uses both
 access_log: true
+# access_log_file: /var/log/gatehouse/access.log   # default: standard output
 
 # The last good copy of each certificate and route file, including private keys. It is used if a file
 # is invalid at startup. Default: `registry.state`, or /var/lib/gatehouse/router.

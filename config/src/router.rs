@@ -46,6 +46,8 @@ pub struct RouterConfig {
     pub upgrades: Vec<String>,
     /// Whether each request is logged.
     pub access_log: bool,
+    /// File of the access log. Absent: standard output.
+    pub access_log_file: Option<PathBuf>,
     /// The route registry; absent: routes come from files alone.
     pub registry: Option<RegistryConfig>,
     /// Folder for what was last good of each file. [`RouterConfig::state`] has it when absent.

@@ -15,11 +15,17 @@ pub const STOPPING: &str = "STOPPING=1";
 
 /// Sends a state to whoever started the process, if it wants to know.
 pub fn notify(state: &str) {
-    if let Some(socket) = env::var_os("NOTIFY_SOCKET")
-        && let Err(error) = send(&socket, state)
-    {
+    if let Err(error) = try_notify(state) {
         tracing::warn!(%error, state, "cannot notify the service manager");
     }
+}
+
+/// As [`notify`], for a state that must not be lost.
+///
+/// # Errors
+/// There is a service manager, and it cannot be reached.
+pub fn try_notify(state: &str) -> io::Result<()> {
+    env::var_os("NOTIFY_SOCKET").map_or(Ok(()), |socket| send(&socket, state))
 }
 
 fn send(socket: &OsString, state: &str) -> io::Result<()> {

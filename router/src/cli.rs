@@ -7,6 +7,7 @@ mod init;
 mod registry;
 mod routes;
 mod run;
+mod upgrade;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -93,8 +94,17 @@ enum Command {
     /// after its current request, at the latest after timeouts.drain. A second signal exits
     /// immediately.
     ///
-    /// The log goes to stderr, the access log to stdout.
+    /// The log goes to stderr, the access log to stdout or to access_log_file, which SIGUSR1
+    /// reopens. SIGUSR2 starts a binary upgrade; see `router upgrade --help`.
     Run(run::RunArgs),
+    /// Replace the running router with the binary now at its path, without dropping connections
+    ///
+    /// The new process inherits the listening sockets, and the old one drains. If the new process
+    /// fails to start, the old one keeps serving and this command prints the reason. Run it as root
+    /// or as the router's user.
+    ///
+    /// Exit codes: 0 upgraded, 1 failed, 3 no running router supports binary upgrades.
+    Upgrade(upgrade::UpgradeArgs),
     /// Create a starter configuration, a local CA, certificates and an operator token
     ///
     /// If there is no configuration, writes one that routes HOST to ENDPOINT. Then creates what the
@@ -176,6 +186,7 @@ pub fn main() -> ExitCode {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let result = match Cli::parse().command {
         Command::Run(args) => run::run(&args),
+        Command::Upgrade(args) => upgrade::upgrade(&args),
         Command::Init(args) => init::init(&args),
         Command::Check(args) => check::check(&args),
         Command::Routes(args) => routes::routes(&args),

@@ -8,45 +8,95 @@
 
 mod admin_page;
 mod ending;
+mod listeners;
 mod registry;
+mod registry_api;
 mod tickets;
+mod upgrade;
 mod vital;
+mod watchdog;
 mod workers;
 
 use std::future::pending;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use anyhow::Context as _;
 use daemon::watch::WatchOptions;
 use daemon::{output, page};
+use http::HeaderValue;
+use http::header::CONNECTION;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
 
 use crate::admin::Admin;
 use crate::control::watch::watch;
 use crate::control::{Control, drop_superseded, look_for_uncovered};
 use crate::listen::{Neighbours, fit_to_host};
-use crate::observe::access_log::LogSender;
+use crate::observe::logging::{Logs, Output};
 use crate::observe::metrics::Metrics;
 use crate::upstream::health;
 use admin_page::AdminPage;
-use ending::{Ending, stop_on_signal};
+use ending::Ending;
+use listeners::Listeners;
+use registry_api::RegistryApi;
+use upgrade::{Predecessor, Upgrader};
+pub use upgrade::{RequestError, UpgradeStage, Upgraded, launch_successor, request_upgrade};
 
 /// Serves until told to stop. False if the configuration is refused, which it tells, or if the router ended because it
 /// could not go on.
 ///
 /// # Errors
 /// It cannot start, or a part of it failed.
-pub fn run(configuration: &Path, neighbours: Neighbours, log: &LogSender) -> anyhow::Result<bool> {
+pub fn run(configuration: &Path, neighbours: Neighbours, logs: &Logs) -> anyhow::Result<bool> {
+    serve(
+        configuration,
+        Listeners::new(neighbours, Vec::new())?,
+        None,
+        logs,
+    )
+}
+
+/// As [`run`], as the new process of an upgrade.
+///
+/// # Errors
+/// As [`run`]. The old process gets the reason too.
+pub fn run_as_successor(
+    configuration: &Path,
+    neighbours: Neighbours,
+    logs: &Logs,
+) -> anyhow::Result<bool> {
+    let (predecessor, sockets) =
+        Predecessor::connect().context("cannot get the listeners of the old process")?;
+    let (predecessor, listeners) = (Arc::new(predecessor), Listeners::new(neighbours, sockets)?);
+    serve(
+        configuration,
+        listeners,
+        Some(Arc::clone(&predecessor)),
+        logs,
+    )
+    .inspect_err(|error| predecessor.report(format!("{error:#}")))
+}
+
+fn serve(
+    configuration: &Path,
+    listeners: Listeners,
+    predecessor: Option<Arc<Predecessor>>,
+    logs: &Logs,
+) -> anyhow::Result<bool> {
+    let listeners = Arc::new(listeners);
     let descriptors = raise_descriptor_limit();
     let metrics = Arc::new(Metrics::new(SystemTime::now()));
     let control = match Control::start(configuration, Arc::clone(&metrics)) {
         Ok(control) => Arc::new(control),
         Err(errors) => {
             output::complain(&errors.report());
+            if let Some(predecessor) = predecessor {
+                predecessor.report(errors.errors()[0].to_string());
+            }
             return Ok(false);
         }
     };
@@ -56,13 +106,21 @@ pub fn run(configuration: &Path, neighbours: Neighbours, log: &LogSender) -> any
     for warning in skipped {
         tracing::warn!("{warning}");
     }
+    let access_log = logs.access_output();
+    if let Some(file) = &config.access_log_file {
+        let opened = access_log.write_to(file);
+        opened.with_context(|| format!("access_log_file: cannot open {}", file.display()))?;
+    }
     let page = config
         .admin
-        .map(|address| AdminPage::bind("admin page", address, neighbours));
+        .map(|address| AdminPage::bind("admin page", address, &listeners));
     let readiness = config
         .readiness
-        .map(|address| AdminPage::bind("readiness", address, neighbours));
+        .map(|address| AdminPage::bind("readiness", address, &listeners));
     let pages = (page.transpose()?, readiness.transpose()?);
+    if let Some(predecessor) = &predecessor {
+        predecessor.prepare(&control, config, &listeners)?;
+    }
     let (vital, ends) = vital::vital();
     let (orders, checking) = health::checks(Arc::clone(&metrics));
     control.report_checks_to(orders);
@@ -71,8 +129,29 @@ pub fn run(configuration: &Path, neighbours: Neighbours, log: &LogSender) -> any
         None => None,
         Some(section) => Some(registry::follow(section, &control, &metrics, &vital)?),
     };
-    let published = control.published();
-    let workers = workers::start(published, config, descriptors, &metrics, log, neighbours)?;
+    if let (Some(_), Some(routes)) = (&predecessor, &routes) {
+        upgrade::wait_for_routes(routes)?;
+    }
+    // Before the workers: a failure after they have accepted clients would cut those off.
+    let api = config
+        .registry
+        .as_ref()
+        .zip(routes.as_ref())
+        .map(|(section, routes)| {
+            RegistryApi::start(section, routes, &control, &metrics, &listeners).map(Arc::new)
+        });
+    let api = api.transpose()?;
+    let (published, log) = (control.published(), logs.sender());
+    let workers = workers::start(
+        published,
+        config,
+        descriptors,
+        &metrics,
+        &log,
+        &listeners,
+        &vital,
+    )?;
+    listeners.close_unused();
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         http = ?config.http.addresses,
@@ -80,16 +159,9 @@ pub fn run(configuration: &Path, neighbours: Neighbours, log: &LogSender) -> any
         admin = config.admin.map(tracing::field::display),
         "started"
     );
-    let drain = workers.drain();
-    let api = match (&config.registry, &routes) {
-        (Some(section), Some(routes)) => {
-            registry::serve(section, routes, &control, &metrics, &drain, neighbours)?
-        }
-        _ => None,
-    };
     let admin = Admin {
         control: Arc::clone(&control),
-        metrics,
+        metrics: Arc::clone(&metrics),
         routes,
     };
     let checked = vital.part("endpoint health checks");
@@ -99,14 +171,23 @@ pub fn run(configuration: &Path, neighbours: Neighbours, log: &LogSender) -> any
     };
     let failed = Arc::new(AtomicBool::new(false));
     let ending = Ending {
-        drain,
+        workers: workers.drain.clone(),
+        heartbeats: workers.heartbeats.clone(),
         ends,
         failed: Arc::clone(&failed),
+        replaced: Arc::default(),
+        upgrader: Upgrader {
+            control: Arc::clone(&control),
+            listeners,
+            registry: api.clone(),
+        },
+        predecessor,
+        metrics,
     };
     // Ends with the process: it holds nothing that has to be put away.
     std::thread::Builder::new()
         .name("control".to_owned())
-        .spawn(move || control_thread(control, pages, admin, checking, ending))
+        .spawn(move || control_thread(control, pages, admin, access_log, checking, ending))
         .context("cannot start the control thread")?;
     workers.join().context("a worker failed")?;
     if let Some(api) = api {
@@ -136,6 +217,7 @@ fn control_thread(
     control: Arc<Control>,
     (page, readiness): (Option<AdminPage>, Option<AdminPage>),
     admin: Admin,
+    access_log: Output,
     checking: impl Future<Output = ()> + Send + 'static,
     mut ending: Ending,
 ) {
@@ -146,26 +228,32 @@ fn control_thread(
         Ok(runtime) => runtime,
         Err(error) => {
             tracing::error!(%error, "cannot start the control runtime: exiting");
-            return ending.drain.begin(Duration::ZERO);
+            return ending.now();
         }
     };
     runtime.block_on(async {
+        // Work that the new process takes over in an upgrade. The rest continues during the drain.
+        let mut active = JoinSet::new();
         // Before readiness is told: from then on somebody may send it, and it kills by default.
         match signal(SignalKind::hangup()) {
             Ok(hangup) => {
                 let watching = watch(Arc::clone(&control), hangup, WatchOptions::default());
-                drop(tokio::spawn(watching));
+                active.spawn(watching);
             }
             Err(error) => tracing::error!(%error, "configuration reloading is unavailable"),
+        }
+        match signal(SignalKind::user_defined1()) {
+            Ok(signal) => drop(tokio::spawn(access_log.reopen_on(signal))),
+            Err(error) => tracing::error!(%error, "cannot install the handler of SIGUSR1"),
         }
         drop(tokio::spawn(drop_superseded(Arc::clone(&control))));
         drop(tokio::spawn(look_for_uncovered(Arc::clone(&control))));
         drop(tokio::spawn(checking));
         if let Some(readiness) = readiness {
-            let admin = admin.clone();
-            tokio::spawn(async move {
+            let (admin, listeners) = (admin.clone(), Arc::clone(&ending.upgrader.listeners));
+            active.spawn(async move {
                 let served = async {
-                    let listener = readiness.listener().await?;
+                    let listener = readiness.listener(&listeners).await?;
                     page::serve_health(listener, move |request| admin.respond_publicly(request))
                         .await
                 };
@@ -175,20 +263,32 @@ fn control_thread(
             });
         }
         if let Some(page) = page {
-            tokio::spawn(async move {
+            let listeners = Arc::clone(&ending.upgrader.listeners);
+            let replaced = Arc::clone(&ending.replaced);
+            let respond = move |request: &page::Request| {
+                let mut response = admin.respond(request);
+                if replaced.load(Relaxed) {
+                    // The next scrape then reaches the new process.
+                    response
+                        .headers_mut()
+                        .insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                response
+            };
+            active.spawn(async move {
                 let served = async {
-                    let listener = page.listener().await?;
-                    page::serve(listener, move |request| admin.respond(request)).await
+                    let listener = page.listener(&listeners).await?;
+                    page::serve(listener, respond).await
                 };
                 if let Err(error) = served.await {
                     tracing::error!(%error, "cannot serve the admin page");
                 }
             });
         }
-        if let Err(error) = stop_on_signal(&control, &mut ending).await {
+        if let Err(error) = ending.wait(&mut active).await {
             tracing::error!(%error, "cannot install signal handlers: exiting");
-            ending.drain.begin(Duration::ZERO);
         }
+        ending.now();
         // The admin page tells of the drain until the process ends.
         pending::<()>().await;
     });

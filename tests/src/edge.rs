@@ -2,6 +2,7 @@
 
 pub mod fleet;
 pub mod router;
+pub mod upgradable;
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;

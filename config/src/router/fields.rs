@@ -110,6 +110,12 @@ impl Mapping for RouterConfig {
             Boolean,
             json!(true),
         );
+        let access_log_file = f.optional(
+            "access_log_file",
+            "File for the access log, reopened on SIGUSR1 and after it is renamed. Default: standard \
+             output.",
+            FilePath,
+        );
         let registry = f.optional(
             "registry",
             "The route registry that this router watches, and also serves if `api` is set. \
@@ -174,6 +180,7 @@ impl Mapping for RouterConfig {
             limits: limits?,
             upgrades: values(upgrades?),
             access_log: access_log?,
+            access_log_file: access_log_file?,
             registry: registry?.map(|read| read.config),
             state: state?,
         })

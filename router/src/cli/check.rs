@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use clap::Args;
 use config::ConfigErrors;
 use config::error::InvalidValue;
+use daemon::files::LogFile;
 use daemon::output;
 use daemon::timestamp::date;
 use serde_json::json;
@@ -30,6 +31,12 @@ pub(super) fn check(args: &CheckArgs) -> anyhow::Result<u8> {
         let (_, skipped) =
             fit_to_host(&built.router).map_err(|reason| ConfigErrors::whole_file(file, reason))?;
         built.warnings.extend(skipped);
+        if let Some(log) = &built.router.access_log_file {
+            LogFile::check(log).map_err(|error| {
+                let reason = format!("access_log_file: cannot open {}: {error}", log.display());
+                ConfigErrors::whole_file(file, InvalidValue::new(reason))
+            })?;
+        }
         let Some(config) = &built.router.registry else {
             return Ok(built);
         };

@@ -6,7 +6,7 @@ use daemon::logging::LogFormat;
 use super::{ConfigArgs, FAILED, OK};
 use crate::listen::Neighbours;
 use crate::observe::logging;
-use crate::start;
+use crate::start::{self, UpgradeStage};
 
 #[derive(Debug, Args)]
 pub(super) struct RunArgs {
@@ -22,15 +22,23 @@ pub(super) struct RunArgs {
     /// once this one is ready. Without this flag, an address in use is an error
     #[arg(long)]
     take_over: bool,
+    /// Set by the running router in an upgrade
+    #[arg(long, value_enum, hide = true)]
+    upgrade_stage: Option<UpgradeStage>,
 }
 
 pub(super) fn run(args: &RunArgs) -> anyhow::Result<u8> {
+    let run = match args.upgrade_stage {
+        None => start::run,
+        Some(UpgradeStage::Launcher) => return start::launch_successor().map(|()| OK),
+        Some(UpgradeStage::Successor) => start::run_as_successor,
+    };
     let logs = logging::start(args.log_format, args.log.as_deref())?;
     let neighbours = match args.take_over {
         true => Neighbours::Predecessor,
         false => Neighbours::None,
     };
-    let result = start::run(&args.config.config, neighbours, &logs.sender());
+    let result = run(&args.config.config, neighbours, &logs);
     logs.finish();
     Ok(if result? { OK } else { FAILED })
 }

@@ -21,6 +21,10 @@ pub(super) fn needs_restart(started: &RouterConfig, now: &RouterConfig) -> Vec<&
             "timeouts.client_keepalive",
             started.timeouts.client_keepalive != now.timeouts.client_keepalive,
         ),
+        (
+            "access_log_file",
+            started.access_log_file != now.access_log_file,
+        ),
         ("registry", started.registry != now.registry),
         ("state", started.state() != now.state()),
     ];

@@ -221,7 +221,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
                 }
                 Poll::Pending => {}
             }
-            if !started && worker.is_draining() {
+            if !started && worker.closes_idle() {
                 return Poll::Ready(Waited::Gone);
             }
             timer.poll_expired(cx).map(|()| Waited::Late)

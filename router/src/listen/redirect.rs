@@ -120,7 +120,7 @@ impl Redirect {
     /// Between requests: waits for the deadline or for a drain.
     async fn overdue(&self) {
         poll_fn(|cx| {
-            if self.worker.is_draining() {
+            if self.worker.closes_idle() {
                 return Poll::Ready(());
             }
             self.timer.poll_expired(cx)

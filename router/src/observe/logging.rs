@@ -1,17 +1,20 @@
 //! Sets up logging: diagnostics on stderr, as in every program of the house, and the access log on
-//! stdout.
+//! stdout or in a file.
 //!
 //! Both are written by threads of their own, so that a reader that does not read (a full pipe)
 //! cannot stop a worker.
 
 use std::io::{self, BufWriter, IsTerminal, Write};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use daemon::files::LogFile;
 use daemon::logging::{self, Apart, LogFormat, LoggingError};
+use tokio::signal::unix::Signal;
 use tracing::{Level, Subscriber};
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::fmt::{self, MakeWriter};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{EnvFilter, Layer};
@@ -35,6 +38,7 @@ const MOVED: [(&str, &str); 2] = [
 /// The running log threads.
 pub struct Logs {
     access: AccessLog,
+    output: Output,
     diagnostics: logging::Logs,
 }
 
@@ -54,9 +58,11 @@ pub fn start(format: LogFormat, filter: Option<&str>) -> Result<Logs, LoggingErr
     };
     let diagnostics = logging::start(format, filter.as_deref(), Some(apart))?;
     // Whoever reads the access log may go away; the router stays.
-    let access = AccessLog::start(move || drop(output.lock().flush()))?;
+    let flushed = output.clone();
+    let access = AccessLog::start(move || drop(flushed.lock().flush()))?;
     Ok(Logs {
         access,
+        output,
         diagnostics,
     })
 }
@@ -85,6 +91,11 @@ impl Logs {
         self.access.sender()
     }
 
+    /// Where the access log goes.
+    pub fn access_output(&self) -> Output {
+        self.output.clone()
+    }
+
     /// Writes what is left and ends the threads; waits for a second or two, not for ever.
     pub fn finish(self) {
         self.access.finish(Duration::from_secs(1));
@@ -97,7 +108,21 @@ pub(super) fn access_layer<S>(format: LogFormat, output: Output) -> Box<dyn Laye
 where
     S: Subscriber + for<'span> LookupSpan<'span>,
 {
-    let terminal = io::stdout().is_terminal();
+    // The configuration, which may name a file, is read after the layers are built.
+    let layers = [false, true].map(|terminal| formatted(format, output.clone(), terminal));
+    Vec::from(layers).boxed()
+}
+
+/// Writes the events while the output is, or is not, a terminal.
+fn formatted<S>(
+    format: LogFormat,
+    output: Output,
+    terminal: bool,
+) -> Box<dyn Layer<S> + Send + Sync>
+where
+    S: Subscriber + for<'span> LookupSpan<'span>,
+{
+    let is_terminal = Arc::clone(&output.is_terminal);
     let layer = fmt::layer()
         .with_writer(output)
         .with_ansi(terminal)
@@ -109,16 +134,24 @@ where
     } else {
         layer.boxed()
     };
-    let only = Targets::new().with_target(access_log::TARGET, Level::INFO);
-    layer.with_filter(only).boxed()
+    let only = filter_fn(move |event| {
+        event.target() == access_log::TARGET && is_terminal.load(Relaxed) == terminal
+    });
+    layer
+        .with_filter(only.with_max_level_hint(Level::INFO))
+        .boxed()
 }
 
 /// A buffered output that the access log's layer writes and its thread flushes.
 #[derive(Clone)]
-pub(super) struct Output(Arc<Mutex<BufWriter<Sink>>>);
+pub struct Output {
+    sink: Arc<Mutex<BufWriter<Sink>>>,
+    is_terminal: Arc<AtomicBool>,
+}
 
 enum Sink {
     Stdout(Lossy<Stdout>),
+    File(Lossy<LogFile>),
     #[cfg(test)]
     Memory(Vec<u8>),
 }
@@ -138,24 +171,54 @@ impl Write for Stdout {
 
 impl Output {
     fn stdout() -> Self {
-        Self::new(Sink::Stdout(Lossy::new(Stdout, &UNWRITTEN)))
+        let sink = Sink::Stdout(Lossy::new(Stdout, &UNWRITTEN));
+        Self::new(sink, io::stdout().is_terminal())
     }
 
-    fn new(sink: Sink) -> Self {
-        Self(Arc::new(Mutex::new(BufWriter::with_capacity(
-            64 * 1024,
-            sink,
-        ))))
+    fn new(sink: Sink, is_terminal: bool) -> Self {
+        Self {
+            sink: Arc::new(Mutex::new(BufWriter::with_capacity(64 * 1024, sink))),
+            is_terminal: Arc::new(AtomicBool::new(is_terminal)),
+        }
+    }
+
+    /// Switches to a file. Call it before the first request.
+    ///
+    /// # Errors
+    /// The file cannot be opened.
+    pub fn write_to(&self, file: &Path) -> io::Result<()> {
+        *self.lock().get_mut() = Sink::File(Lossy::new(LogFile::open(file)?, &UNWRITTEN));
+        self.is_terminal.store(false, Relaxed);
+        Ok(())
+    }
+
+    /// At each signal, reopens the file if it was renamed or deleted.
+    pub async fn reopen_on(self, mut signal: Signal) {
+        while signal.recv().await.is_some() {
+            let output = self.clone();
+            // The log thread may hold the lock while it waits for a disk.
+            let _ = tokio::task::spawn_blocking(move || output.reopen()).await;
+        }
+    }
+
+    fn reopen(&self) {
+        if let Sink::File(file) = self.lock().get_mut() {
+            let file = file.output();
+            if let Err(error) = file.reopen_if_moved() {
+                let file = file.path().display();
+                tracing::error!(%file, %error, "cannot reopen the access log: writing to the previous file");
+            }
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, BufWriter<Sink>> {
         // A torn line is the worst that a panic within a write can leave.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sink.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     #[cfg(test)]
     pub(super) fn memory() -> Self {
-        Self::new(Sink::Memory(Vec::new()))
+        Self::new(Sink::Memory(Vec::new()), false)
     }
 
     #[cfg(test)]
@@ -164,7 +227,7 @@ impl Output {
         writer.flush().unwrap();
         match writer.get_ref() {
             Sink::Memory(bytes) => bytes.clone(),
-            Sink::Stdout(_) => Vec::new(),
+            Sink::Stdout(_) | Sink::File(_) => Vec::new(),
         }
     }
 }
@@ -173,6 +236,11 @@ impl Write for Sink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Stdout(stdout) => stdout.write(bytes),
+            Self::File(file) => {
+                // After a failure the previous file stays open, and SIGUSR1 reports why.
+                let _ = file.output().reopen_if_moved();
+                file.write(bytes)
+            }
             #[cfg(test)]
             Self::Memory(memory) => memory.write(bytes),
         }
@@ -181,6 +249,7 @@ impl Write for Sink {
     fn flush(&mut self) -> io::Result<()> {
         match self {
             Self::Stdout(stdout) => stdout.flush(),
+            Self::File(file) => file.flush(),
             #[cfg(test)]
             Self::Memory(_) => Ok(()),
         }
@@ -188,7 +257,7 @@ impl Write for Sink {
 }
 
 /// One event's hold of the output.
-pub(super) struct OutputGuard<'a>(MutexGuard<'a, BufWriter<Sink>>);
+pub struct OutputGuard<'a>(MutexGuard<'a, BufWriter<Sink>>);
 
 impl Write for OutputGuard<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

@@ -20,6 +20,10 @@ impl<W: Write> Lossy<W> {
         }
     }
 
+    pub(super) fn output(&mut self) -> &mut W {
+        &mut self.output
+    }
+
     /// Writes as much as it can and returns the rest.
     fn write_some<'a>(&mut self, mut bytes: &'a [u8]) -> &'a [u8] {
         while !bytes.is_empty() {

@@ -213,6 +213,8 @@ pub struct Metrics {
     pub control: ControlMetrics,
     /// The route registry's numbers.
     pub registry: Arc<RegistryMetrics>,
+    /// 1 after a failed binary upgrade. The control thread writes it.
+    pub upgrade_failed: Gauge,
     tenants: OnceLock<Arc<Tenants>>,
     started: SystemTime,
 }
@@ -224,6 +226,7 @@ impl Metrics {
             shards: Mutex::default(),
             control: ControlMetrics::default(),
             registry: Arc::default(),
+            upgrade_failed: Gauge::default(),
             tenants: OnceLock::new(),
             started,
         }
@@ -262,6 +265,11 @@ impl Metrics {
         tenants::render(&mut page, self.tenants.get().map(Arc::as_ref));
         control::render(&mut page, &self.control);
         self.registry.render(&mut page, SystemTime::now());
+        page.gauge(
+            "router_binary_upgrade_failed",
+            "1 if a binary upgrade of this process has failed.",
+            self.upgrade_failed.value(),
+        );
         page.family("router_workers", Kind::Gauge, "Data-plane threads started.");
         page.sample(&[], shards.len() as u64);
         page.family(

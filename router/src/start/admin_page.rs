@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use daemon::page;
 
+use super::listeners::Listeners;
 use crate::listen::Neighbours;
 
 /// Where the admin page will be.
@@ -20,13 +20,13 @@ impl AdminPage {
     pub(super) fn bind(
         field: &str,
         address: SocketAddr,
-        neighbours: Neighbours,
+        listeners: &Listeners,
     ) -> anyhow::Result<Self> {
-        match page::bind(address) {
+        match listeners.page(address) {
             Ok(listener) => Ok(Self::Bound(listener)),
             Err(error)
                 if error.kind() == ErrorKind::AddrInUse
-                    && neighbours == Neighbours::Predecessor =>
+                    && listeners.neighbours() == Neighbours::Predecessor =>
             {
                 Ok(Self::Awaited(address))
             }
@@ -36,14 +36,14 @@ impl AdminPage {
         }
     }
 
-    pub(super) async fn listener(self) -> std::io::Result<TcpListener> {
+    pub(super) async fn listener(self, listeners: &Listeners) -> std::io::Result<TcpListener> {
         let address = match self {
             Self::Bound(listener) => return Ok(listener),
             Self::Awaited(address) => address,
         };
         tracing::info!(%address, "the admin page will start when the previous router exits");
         loop {
-            match page::bind(address) {
+            match listeners.page(address) {
                 Err(error) if error.kind() == ErrorKind::AddrInUse => {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }

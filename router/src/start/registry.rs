@@ -36,10 +36,10 @@ use registry::store::{Revision, Store, StoreError};
 use registry::tickets::rotation;
 use registry::upkeep;
 
+use super::listeners::Listeners;
 use super::tickets::TicketFeed;
 use super::vital::{Part, Vital};
 use crate::control::Control;
-use crate::listen::{self, Neighbours};
 use crate::observe::metrics::Metrics;
 
 /// How long a start waits for the first routes. With etcd out of reach and none known from before,
@@ -127,7 +127,7 @@ pub(super) fn serve(
     control: &Arc<Control>,
     metrics: &Arc<Metrics>,
     drain: &Drain,
-    neighbours: Neighbours,
+    sockets: &Listeners,
 ) -> Result<Option<ApiServer>, ServeError> {
     let Some(api) = &config.api else {
         return Ok(None);
@@ -144,7 +144,7 @@ pub(super) fn serve(
     }));
     let mut listeners = Vec::new();
     for &address in &api.addresses {
-        let bound = listen::bind(address, 1, neighbours);
+        let bound = sockets.shared(address, 1);
         listeners.extend(bound.map_err(|error| ServeError::Listen { address, error })?);
     }
     let tokens = Arc::clone(registry) as _;
@@ -310,8 +310,8 @@ mod tests {
         let store = Embedded::open(files.path("").as_path()).await.unwrap();
         let registry = Arc::new(RouteRegistry::new(Store::Embedded(store)));
         let (drain, _) = Drain::new();
-        let neighbours = Neighbours::None;
-        let served = serve(config, &registry, &control, &metrics, &drain, neighbours);
+        let listeners = Listeners::new(crate::listen::Neighbours::None, Vec::new()).unwrap();
+        let served = serve(config, &registry, &control, &metrics, &drain, &listeners);
         let error = served.err().unwrap().to_string();
         let expected = "registry.api: cannot listen on 192.0.2.1:1: ";
         assert!(error.starts_with(expected), "{error}");

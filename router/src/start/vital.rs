@@ -21,7 +21,8 @@ pub(super) struct Ends(mpsc::UnboundedReceiver<&'static str>);
 #[derive(Debug)]
 pub(super) struct Part {
     name: &'static str,
-    ends: mpsc::UnboundedSender<&'static str>,
+    /// `None` after [`Part::finish`].
+    ends: Option<mpsc::UnboundedSender<&'static str>>,
 }
 
 /// Both ends.
@@ -37,7 +38,7 @@ impl Vital {
     pub(super) fn part(&self, name: &'static str) -> Part {
         Part {
             name,
-            ends: self.0.clone(),
+            ends: Some(self.0.clone()),
         }
     }
 }
@@ -52,15 +53,25 @@ impl Ends {
     }
 }
 
+impl Part {
+    /// It ends as planned.
+    pub(super) fn finish(mut self) {
+        self.ends = None;
+    }
+}
+
 impl Drop for Part {
     fn drop(&mut self) {
+        let Some(ends) = &self.ends else {
+            return;
+        };
         tracing::error!(
             part = self.name,
             panicked = std::thread::panicking(),
             "a critical component stopped"
         );
         // Nobody hears it if the process ends already.
-        let _ = self.ends.send(self.name);
+        let _ = ends.send(self.name);
     }
 }
 
@@ -85,6 +96,7 @@ mod tests {
         });
         assert_eq!(ends.next().await, "two");
         task.await.unwrap_err();
+        vital.part("finished").finish();
         let three = vital.part("three");
         drop(vital);
         drop(tokio::spawn(async move { drop(three) }));

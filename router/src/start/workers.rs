@@ -5,20 +5,23 @@ use std::net::{SocketAddr, TcpListener as StdListener};
 use std::num::NonZeroUsize;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use config::router::RouterConfig;
-use daemon::drain::{Drain, Order};
 use thiserror::Error;
 use tokio::net::TcpListener;
 use tokio::runtime::LocalRuntime;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
+use super::listeners::Listeners;
+use super::vital::Vital;
+use super::watchdog::Heartbeat;
 use crate::limits::Budget;
-use crate::listen::{self, Neighbours};
+use crate::listen;
 use crate::observe::access_log::LogSender;
 use crate::observe::metrics::{Listener, Metrics};
 use crate::snapshot::Snapshot;
@@ -27,8 +30,44 @@ use crate::worker::Worker;
 
 /// The running workers.
 pub(super) struct Workers {
-    drain: Drain,
+    pub(super) drain: watch::Sender<Option<Drain>>,
+    pub(super) heartbeats: Vec<Heartbeat>,
     threads: Vec<JoinHandle<io::Result<()>>>,
+}
+
+/// The schedule of a drain. A new one replaces it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Drain {
+    /// When idle HTTP/1 connections are closed.
+    idle: Instant,
+    /// Before this a worker does not end, even without connections.
+    earliest: Instant,
+    /// When all connections are closed.
+    pub(super) deadline: Instant,
+}
+
+impl Drain {
+    /// The router stops.
+    pub(super) fn until(deadline: Instant) -> Self {
+        let now = Instant::now();
+        Self {
+            idle: now,
+            earliest: now,
+            deadline,
+        }
+    }
+
+    /// A new process has the listeners. Closing an idle connection races with the client's next request, so clients get
+    /// time to send one; its response tells them to reconnect. The minimum lets health checks that were just accepted
+    /// finish, and systemd learn of the new main process before this one exits.
+    pub(super) fn after_upgrade(timeout: Duration) -> Self {
+        let now = Instant::now();
+        Self {
+            idle: now + timeout / 2,
+            earliest: now + Duration::from_secs(1),
+            deadline: now + timeout,
+        }
+    }
 }
 
 /// Why the workers could not start.
@@ -54,7 +93,8 @@ pub(super) fn start(
     descriptors: usize,
     metrics: &Metrics,
     log: &LogSender,
-    neighbours: Neighbours,
+    listeners: &Listeners,
+    vital: &Vital,
 ) -> Result<Workers, StartError> {
     let count = config
         .workers
@@ -73,7 +113,8 @@ pub(super) fn start(
     let bind_all = |addresses: &[SocketAddr]| -> Result<Vec<Vec<StdListener>>, StartError> {
         let mut shares: Vec<Vec<StdListener>> = (0..count).map(|_| Vec::new()).collect();
         for &address in addresses {
-            let sockets = listen::bind(address, count, neighbours)
+            let sockets = listeners
+                .shared(address, count)
                 .and_then(|sockets| {
                     for socket in &sockets {
                         listen::probe_clients(socket, config.timeouts.client_keepalive)?;
@@ -81,15 +122,16 @@ pub(super) fn start(
                     Ok(sockets)
                 })
                 .map_err(|error| StartError::Listen { address, error })?;
-            for (share, socket) in shares.iter_mut().zip(sockets) {
-                share.push(socket);
+            for (index, socket) in sockets.into_iter().enumerate() {
+                shares[index % count].push(socket);
             }
         }
         Ok(shares)
     };
     let http = bind_all(&config.http.addresses)?;
     let https = bind_all(&config.https.addresses)?;
-    let (drain, orders) = Drain::new();
+    let (drain, orders) = watch::channel(None);
+    let heartbeats: Vec<_> = (0..count).map(|_| Heartbeat::default()).collect();
     let mut threads = Vec::with_capacity(count);
     for (index, (http, https)) in http.into_iter().zip(https).enumerate() {
         let published = Arc::clone(published);
@@ -97,9 +139,12 @@ pub(super) fn start(
         let budget = Arc::clone(&budget);
         let log = log.clone();
         let orders = orders.clone();
+        let (heartbeat, vital) = (Arc::clone(&heartbeats[index]), vital.clone());
         let thread = std::thread::Builder::new()
             .name(format!("worker-{index}"))
             .spawn(move || {
+                // Its sockets stay open in `listeners`, so the router cannot go on without it.
+                let part = vital.part("worker");
                 let runtime = tokio::runtime::Builder::new_current_thread()
                     .enable_all()
                     .build_local(Default::default())?;
@@ -107,20 +152,21 @@ pub(super) fn start(
                 // Any odd start will do, as long as workers do not choose alike.
                 let seed = (index as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
                 let worker = Rc::new(Worker::new(published, shard, budget, logger, seed));
-                run(&runtime, worker, http, https, orders)
+                run(&runtime, worker, http, https, orders, &heartbeat)?;
+                part.finish();
+                Ok(())
             })
             .map_err(StartError::Thread)?;
         threads.push(thread);
     }
-    Ok(Workers { drain, threads })
+    Ok(Workers {
+        drain,
+        heartbeats,
+        threads,
+    })
 }
 
 impl Workers {
-    /// A handle that tells the workers to drain.
-    pub(super) fn drain(&self) -> Drain {
-        self.drain.clone()
-    }
-
     /// Waits until every worker has ended: after a drain, or because it failed.
     pub(super) fn join(self) -> io::Result<()> {
         let mut result = Ok(());
@@ -140,7 +186,8 @@ fn run(
     worker: Rc<Worker>,
     http: Vec<StdListener>,
     https: Vec<StdListener>,
-    mut orders: watch::Receiver<Order>,
+    mut orders: watch::Receiver<Option<Drain>>,
+    heartbeat: &Heartbeat,
 ) -> io::Result<()> {
     runtime.block_on(async move {
         let mut accepting = Vec::new();
@@ -164,17 +211,18 @@ fn run(
         }
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut deadline: Option<Instant> = None;
+        let mut drain: Option<Drain> = None;
         let mut count = 0u64;
         loop {
             tokio::select! {
                 _ = ticks.tick() => {
                     count += 1;
                     worker.tick(count);
+                    heartbeat.store(true, Relaxed);
                 }
                 Ok(()) = orders.changed() => {
-                    if let Order::Drain(patience) = *orders.borrow_and_update() {
-                        deadline = Some(Instant::now() + patience);
+                    drain = *orders.borrow_and_update();
+                    if drain.is_some() {
                         // Dropping a listener resets what waits in its backlog, so what is there
                         // is accepted first.
                         tokio::task::yield_now().await;
@@ -185,9 +233,12 @@ fn run(
                     }
                 }
             }
-            if let Some(deadline) = deadline {
-                let open = worker.open_connections();
-                if open == 0 || Instant::now() >= deadline {
+            if let Some(drain) = drain {
+                let (open, now) = (worker.open_connections(), Instant::now());
+                if now >= drain.idle && !worker.closes_idle() {
+                    worker.close_idle();
+                }
+                if now >= drain.earliest && (open == 0 || now >= drain.deadline) {
                     if open > 0 {
                         tracing::warn!(
                             connections = open,

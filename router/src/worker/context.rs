@@ -36,6 +36,7 @@ pub(crate) struct Worker {
     date: RefCell<Rc<str>>,
     open: Cell<usize>,
     draining: Cell<bool>,
+    closes_idle: Cell<bool>,
 }
 
 /// A worker's reference to a snapshot.
@@ -76,6 +77,7 @@ impl Worker {
             date: RefCell::new(http_date()),
             open: Cell::new(0),
             draining: Cell::new(false),
+            closes_idle: Cell::new(false),
         }
     }
 
@@ -112,6 +114,17 @@ impl Worker {
     pub(crate) fn begin_drain(&self) {
         self.draining.set(true);
         self.pools.close_idle();
+        self.timers.wake_all();
+    }
+
+    /// Whether HTTP/1 connections without a request are closed.
+    pub(crate) fn closes_idle(&self) -> bool {
+        self.closes_idle.get()
+    }
+
+    /// The second step of a drain. A request that is on its way to an idle connection is lost.
+    pub(crate) fn close_idle(&self) {
+        self.closes_idle.set(true);
         self.timers.wake_all();
     }
 

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
+mod binary_upgrade;
 mod cli;
 mod clocks;
 mod connection_limit;
@@ -16,6 +17,7 @@ mod http2;
 mod http2_endpoints;
 mod keepalive;
 mod load_balancer;
+mod log_file;
 mod metrics;
 mod no_ipv6;
 mod redirect;

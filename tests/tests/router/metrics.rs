@@ -60,6 +60,8 @@ fn every_metric_can_move() {
         .unwrap();
     let mut unmoved = router.metric_names().unwrap();
     unmoved.retain(|name| !name.starts_with("router_registry_") && name != "router_ticket_epoch");
+    // See `binary_upgrade`.
+    unmoved.remove("router_binary_upgrade_failed");
     assert!(unmoved.len() > 40);
     let exchange = |client: &mut Connection, rest: &str| {
         client

@@ -1,0 +1,33 @@
+//! `router upgrade`.
+
+use clap::Args;
+use daemon::output;
+
+use super::OK;
+use crate::start::{RequestError, Upgraded, request_upgrade};
+
+/// No running router supports an upgrade. The Debian package then restarts the service.
+const NOT_FOUND: u8 = 3;
+
+#[derive(Debug, Args)]
+pub(super) struct UpgradeArgs {
+    /// The router's process ID; required only if several routers are running
+    #[arg(long)]
+    pid: Option<u32>,
+}
+
+pub(super) fn upgrade(args: &UpgradeArgs) -> anyhow::Result<u8> {
+    match request_upgrade(args.pid) {
+        Ok(Upgraded { pid, version }) => {
+            output::print(&format!(
+                "upgraded: process {pid} runs version {version}; the old process is draining\n"
+            ))?;
+            Ok(OK)
+        }
+        Err(error @ RequestError::NotFound) => {
+            output::fail("router", &error.to_string());
+            Ok(NOT_FOUND)
+        }
+        Err(error) => Err(error.into()),
+    }
+}

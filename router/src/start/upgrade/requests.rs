@@ -1,0 +1,193 @@
+//! How an upgrade is requested: by SIGUSR2, or by `router upgrade`, which waits for the result.
+//!
+//! The command connects to the abstract socket `gatehouse-router/PID`. That needs no writable directory and leaves
+//! nothing behind. Such a socket has no permissions, so each side checks the other's credentials.
+
+use std::io::{self, Read as _, Write as _};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener as StdListener, UnixStream as StdStream};
+use std::time::Duration;
+
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::timeout;
+
+const PREFIX: &str = "gatehouse-router/";
+const REQUEST: &[u8; 8] = b"upgrade\n";
+/// How long a client may take to send its request, or to read the result.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the command waits: longer than an attempt and its rollback.
+const RESULT_TIMEOUT: Duration = Duration::from_secs(120);
+/// Longest result, in bytes.
+const MAX_RESULT: u64 = 1 << 20;
+
+/// The process that serves after an upgrade.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Upgraded {
+    /// Its process ID.
+    pub pid: u32,
+    /// Its version.
+    pub version: String,
+}
+
+/// Why a router was not upgraded.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// No router runs, or it is of a version that cannot upgrade itself.
+    #[error("found no running router that supports binary upgrades: start or restart it instead")]
+    NotFound,
+    /// Several routers run, and none was named.
+    #[error("several routers are running, with the process IDs {0:?}: choose one with --pid")]
+    Several(Vec<u32>),
+    /// The attempt failed.
+    #[error("the upgrade failed and the old process keeps serving: {0}")]
+    Failed(String),
+    /// The router gave no result.
+    #[error(
+        "no result from process {pid}: run this command as root or as the router's user, and check the router's log"
+    )]
+    NoResult {
+        /// The router.
+        pid: u32,
+        /// What happened to the connection.
+        source: io::Error,
+    },
+}
+
+/// Upgrades the router with this process ID, or the only one in this network namespace.
+///
+/// # Errors
+/// See [`RequestError`].
+pub fn request_upgrade(pid: Option<u32>) -> Result<Upgraded, RequestError> {
+    let candidates = pid.map_or_else(
+        || listening(&std::fs::read("/proc/net/unix").unwrap_or_default()),
+        |pid| vec![pid],
+    );
+    let connected = |pid| Some((pid, connect(pid)?));
+    let mut routers: Vec<_> = candidates.into_iter().filter_map(connected).collect();
+    if routers.len() > 1 {
+        let pids = routers.iter().map(|(pid, _)| *pid);
+        return Err(RequestError::Several(pids.collect()));
+    }
+    let (pid, mut stream) = routers.pop().ok_or(RequestError::NotFound)?;
+    let mut exchange = || -> io::Result<Result<Upgraded, String>> {
+        stream.set_read_timeout(Some(RESULT_TIMEOUT))?;
+        stream.write_all(REQUEST)?;
+        Ok(serde_json::from_reader((&stream).take(MAX_RESULT))?)
+    };
+    let result = exchange().map_err(|source| RequestError::NoResult { pid, source })?;
+    result.map_err(RequestError::Failed)
+}
+
+fn address(pid: u32) -> io::Result<SocketAddr> {
+    SocketAddr::from_abstract_name(format!("{PREFIX}{pid}"))
+}
+
+/// `None` unless that very process listens: any user can bind any abstract name.
+fn connect(pid: u32) -> Option<StdStream> {
+    let stream = StdStream::connect_addr(&address(pid).ok()?).ok()?;
+    let peer = getsockopt(&stream, PeerCredentials).ok()?;
+    (u32::try_from(peer.pid()) == Ok(pid)).then_some(stream)
+}
+
+/// The process IDs in the names of routers' sockets in `/proc/net/unix`.
+fn listening(table: &[u8]) -> Vec<u32> {
+    let table = String::from_utf8_lossy(table);
+    let pid = |line: &str| line.rsplit_once(" @")?.1.strip_prefix(PREFIX)?.parse().ok();
+    let mut pids: Vec<u32> = table.lines().filter_map(pid).collect();
+    pids.sort_unstable();
+    pids.dedup();
+    pids
+}
+
+/// The requests to this process.
+pub(in crate::start) struct Requests {
+    signal: Signal,
+    socket: Option<UnixListener>,
+}
+
+/// One request.
+pub(in crate::start) struct Request(Option<UnixStream>);
+
+impl Requests {
+    pub(in crate::start) fn listen() -> io::Result<Self> {
+        let bind = || {
+            let socket = StdListener::bind_addr(&address(std::process::id())?)?;
+            socket.set_nonblocking(true)?;
+            UnixListener::from_std(socket)
+        };
+        let socket = bind().inspect_err(|error| {
+            tracing::warn!(%error, "`router upgrade` cannot reach this process; SIGUSR2 still works");
+        });
+        Ok(Self {
+            signal: signal(SignalKind::user_defined2())?,
+            socket: socket.ok(),
+        })
+    }
+
+    pub(in crate::start) async fn next(&mut self) -> Request {
+        let Self { signal, socket } = self;
+        let command = async {
+            let Some(socket) = socket else {
+                return std::future::pending().await;
+            };
+            loop {
+                match socket.accept().await {
+                    Ok((mut client, _)) => {
+                        if is_authorized(&client) && asks_for_upgrade(&mut client).await {
+                            return client;
+                        }
+                    }
+                    // Probably out of file descriptors.
+                    Err(_) => tokio::time::sleep(Duration::from_millis(200)).await,
+                }
+            }
+        };
+        tokio::select! {
+            _ = signal.recv() => Request(None),
+            client = command => Request(Some(client)),
+        }
+    }
+}
+
+/// The users who may also send this process a signal.
+fn is_authorized(client: &UnixStream) -> bool {
+    let own = nix::unistd::geteuid().as_raw();
+    (client.peer_cred()).is_ok_and(|peer| [0, own].contains(&peer.uid()))
+}
+
+async fn asks_for_upgrade(client: &mut UnixStream) -> bool {
+    let mut request = [0; REQUEST.len()];
+    let read = timeout(CLIENT_TIMEOUT, client.read_exact(&mut request)).await;
+    matches!(read, Ok(Ok(_))) && request == *REQUEST
+}
+
+impl Request {
+    pub(in crate::start) async fn reply(self, result: &Result<Upgraded, String>) {
+        if let (Some(mut client), Ok(text)) = (self.0, serde_json::to_vec(result)) {
+            // The result is also in the log.
+            let _ = timeout(CLIENT_TIMEOUT, client.write_all(&text)).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_socket_counts_only_if_the_named_process_listens_on_it() {
+        // Above the kernel's highest process ID.
+        let (own, other) = (std::process::id(), std::process::id() + (1 << 23));
+        let bind = |pid| StdListener::bind_addr(&address(pid).unwrap()).unwrap();
+        let _sockets = [own, other].map(bind);
+        let listed = listening(&std::fs::read("/proc/net/unix").unwrap());
+        assert!(listed.contains(&own) && listed.contains(&other));
+        assert!(connect(own).is_some());
+        let result = request_upgrade(Some(other));
+        assert!(matches!(result, Err(RequestError::NotFound)), "{result:?}");
+    }
+}
