@@ -83,9 +83,9 @@ Tests and checks:
                       ./x test fresh './x test fast'
                       GATEHOUSE_MIRROR=http://... ./x test fresh    use another Debian mirror
 
-  lint            Run rustfmt, the module layering check, shellcheck, cargo-deny (licences, bans, sources), and clippy
-                  on all targets with warnings denied. The advisory check needs access to GitHub, so run it
-                  separately: target/tools/bin/cargo-deny check advisories
+  lint            Run rustfmt, the module layering check, shellcheck, tsc on the status page, cargo-deny (licences,
+                  bans, sources), and clippy on all targets with warnings denied. The advisory check needs access
+                  to GitHub, so run it separately: target/tools/bin/cargo-deny check advisories
 
   fuzz [TARGET [SECONDS]]
                   Run a fuzz target (default: 60 seconds), or list the targets. Uses the address sanitizer if rustup
@@ -378,10 +378,11 @@ bpf() {
 
 lint() {
     # shellcheck disable=SC2086
-    set_up conda-forge:rust $NEEDS_BUILD $NEEDS_BENCHES $NEEDS_CONDA shellcheck:shellcheck
+    set_up conda-forge:rust $NEEDS_BUILD $NEEDS_BENCHES $NEEDS_CONDA shellcheck:shellcheck node-typescript:tsc
     check_format
     stage 'module layering' floors
-    stage shellcheck shellcheck --shell=sh --external-sources x .ci/run tests/host/*.sh ebpf/*.sh debian/build.sh
+    stage shellcheck shellcheck --shell=sh --external-sources x .ci/run tests/host/*.sh ebpf/*.sh debian/build.sh debian/*.postinst
+    stage tsc tsc --checkJs --project router/src/admin/assets/jsconfig.json
     stage cargo-deny deny
     cargo clippy --version >/dev/null 2>&1 || install_packages rust-web-clippy
     stage clippy quick_cargo clippy --locked --workspace --all-targets -- -D warnings

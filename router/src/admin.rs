@@ -1,12 +1,15 @@
-//! What the admin page says: metrics, health, the configuration in force.
+//! What the admin page says: the status page, metrics, health, the configuration in force.
 //!
 //! It is served on the control runtime, away from the workers, as every page of the house is.
+
+mod history;
+mod status;
 
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use axum::extract::Query;
-use daemon::page::{self, HTML, METRICS, Request, Response, TEXT, answer};
+use daemon::page::{self, METRICS, Request, Response, TEXT, answer};
 use daemon::timestamp::rfc3339;
 use http::StatusCode;
 use registry::shared::RouteRegistry;
@@ -18,21 +21,7 @@ use crate::control::{
 };
 use crate::explain::{Question, explain};
 use crate::observe::metrics::Metrics;
-
-const INDEX: &str = "<!doctype html>
-<html lang=\"en\"><meta charset=\"utf-8\"><title>Gatehouse router</title>
-<h1>Gatehouse router</h1>
-<ul>
-<li><a href=\"/metrics\">/metrics</a>: metrics in the Prometheus text format
-<li><a href=\"/healthz\">/healthz</a>: 200 while serving, 503 while draining
-<li><a href=\"/readyz?verbose\">/readyz</a>: 200 if the router accepts new connections and has loaded its routes; ?verbose also lists
-announced routes without a certificate
-<li><a href=\"/routes\">/routes</a>: the first 10,000 active rules, in match order
-<li><a href=\"/explain?url=https://www.example.org/\">/explain?url=URL</a>: how this router currently routes a URL, and why
-<li><a href=\"/config\">/config</a>: configuration generation, last reload, settings that need a restart, and skipped
-registry routes
-</ul>
-";
+pub use history::History;
 
 /// Rules that `/routes` lists; of more it tells the number.
 const MAX_ROUTES: usize = 10_000;
@@ -52,13 +41,14 @@ pub struct Admin {
     pub metrics: Arc<Metrics>,
     /// The route registry, if there is one.
     pub routes: Option<Arc<RouteRegistry>>,
+    /// Recent traffic.
+    pub history: Arc<History>,
 }
 
 impl Admin {
     /// Answers a request to the page; [`daemon::page::serve`] asks.
     pub fn respond(&self, request: &Request) -> Response {
         match request.uri().path() {
-            "/" => answer(StatusCode::OK, HTML, INDEX),
             "/metrics" => answer(StatusCode::OK, METRICS, self.metrics.render()),
             "/healthz" | "/readyz" if self.control.is_draining() => {
                 answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, "draining\n")
@@ -72,7 +62,8 @@ impl Admin {
                 page::json(&describe(&self.control.status(), &registry))
             }
             "/explain" => self.explain(request),
-            _ => answer(StatusCode::NOT_FOUND, TEXT, "404 Not Found\n"),
+            _ => status::respond(self, request)
+                .unwrap_or_else(|| answer(StatusCode::NOT_FOUND, TEXT, "404 Not Found\n")),
         }
     }
 
@@ -275,6 +266,7 @@ mod tests {
             control,
             metrics,
             routes: None,
+            history: Arc::default(),
         }
     }
 

@@ -163,6 +163,7 @@ fn serve(
         control: Arc::clone(&control),
         metrics: Arc::clone(&metrics),
         routes,
+        history: Arc::default(),
     };
     let checked = vital.part("endpoint health checks");
     let checking = async move {
@@ -263,6 +264,7 @@ fn control_thread(
             });
         }
         if let Some(page) = page {
+            active.spawn(Arc::clone(&admin.history).record(Arc::clone(&admin.metrics)));
             let listeners = Arc::clone(&ending.upgrader.listeners);
             let replaced = Arc::clone(&ending.replaced);
             let respond = move |request: &page::Request| {

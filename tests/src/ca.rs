@@ -77,6 +77,23 @@ impl Ca {
         self.issue_with(names, kind, vec![ExtendedKeyUsagePurpose::ServerAuth])
     }
 
+    /// A server certificate that expires in so many days, with this CA in its chain.
+    ///
+    /// # Errors
+    /// As [`Ca::issue`].
+    pub fn issue_for_days(&self, name: &str, days: u64) -> Result<Leaf> {
+        let mut params = CertificateParams::new([name.to_owned()])?;
+        let lifetime = std::time::Duration::from_secs(days * 86_400);
+        params.not_after = (std::time::SystemTime::now() + lifetime).into();
+        let mut leaf = self.sign(
+            params,
+            KeyKind::Ecdsa,
+            vec![ExtendedKeyUsagePurpose::ServerAuth],
+        )?;
+        leaf.chain.push_str(&self.pem);
+        Ok(leaf)
+    }
+
     /// As [`Ca::issue`], for servers and clients alike.
     ///
     /// # Errors

@@ -1,5 +1,6 @@
 //! Clients of an edge: raw ones that send exactly what they are told, and crowds that go on asking and count.
 
+pub mod browser;
 pub mod crowd;
 pub mod http1;
 pub mod http2;

@@ -9,14 +9,17 @@ mod registrar;
 mod tenants;
 #[cfg(test)]
 mod tests;
+mod totals;
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
 pub use control::{ControlMetrics, RegistrySize, SnapshotSize};
 pub use registrar::{RegistrarMetrics, RouteNumbers};
+pub use totals::Totals;
 
 pub use super::counters::{Counter, Gauge, Histogram, Reasons};
+use arc_swap::ArcSwap;
 use daemon::prometheus::{Kind, Page};
 use daemon::timestamp::unix_seconds;
 use registry::metrics::RegistryMetrics;
@@ -153,6 +156,8 @@ pub struct Shard {
     pub h2_streams_reset: Counter,
     /// Access log records that were dropped because the log thread could not keep up.
     pub access_log_dropped: Counter,
+    /// The IDs of the endpoints that the worker has ejected, as of the last second.
+    pub ejected_endpoints: ArcSwap<Vec<u64>>,
 }
 
 impl Shard {

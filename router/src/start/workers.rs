@@ -219,6 +219,10 @@ fn run(
                     count += 1;
                     worker.tick(count);
                     heartbeat.store(true, Relaxed);
+                    if count.is_multiple_of(10) {
+                        let ejected = Arc::new(worker.pools.ejected());
+                        worker.metrics.ejected_endpoints.store(ejected);
+                    }
                 }
                 Ok(()) = orders.changed() => {
                     drain = *orders.borrow_and_update();

@@ -20,6 +20,7 @@ mod private_site;
 mod repairs;
 mod restored;
 mod schemathesis;
+mod status_page;
 mod storm;
 mod takeover;
 mod tutorial;

@@ -50,6 +50,18 @@ fn no_write_to_the_embedded_store_is_lost_or_rejected() {
         }
     });
     (router.first.wait_for_metric("router_routes ", routes)).unwrap();
+    let expiry = router
+        .first
+        .metric("router_registry_certificate_expiry_timestamp_seconds ");
+    let row = format!("\"expires\":{},\"key\":\"\"", expiry.unwrap());
+    let page = router
+        .first
+        .admin("/status/certificates?q=registry")
+        .unwrap();
+    assert!(
+        page.contains(&row) && page.contains("registry API"),
+        "{page}"
+    );
     assert_eq!(load.finish().failures, [""; 0]);
 }
 

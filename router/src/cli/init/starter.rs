@@ -44,6 +44,7 @@ https: {addresses: [\"127.0.0.1:8443\"]}
         "\
 {listeners}certificates: {{directory: certs}}     # NAME.crt and NAME.key pairs; host names are read from the certificates
 routes: [routes.d]                   # loads every *.yaml in this directory
+admin: 127.0.0.1:9180                # status page and metrics
 registry:                            # route registry, for routes that registrars announce
   state: {state}
   api:

@@ -28,6 +28,13 @@ pub(crate) enum Verdict {
 }
 
 impl Pools {
+    /// The IDs of the endpoints that this worker has ejected.
+    pub(crate) fn ejected(&self) -> Vec<u64> {
+        let endpoints = self.endpoints.borrow();
+        let ejected = endpoints.iter().filter(|(_, state)| state.rest.is_on());
+        ejected.map(|(id, _)| *id).collect()
+    }
+
     /// Applies the result of an attempt to its endpoint.
     pub(crate) fn report(
         &self,

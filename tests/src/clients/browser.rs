@@ -1,0 +1,194 @@
+//! Headless Chromium with one tab, driven through the DevTools protocol.
+
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use base64::Engine as _;
+use serde_json::{Value, json};
+use tokio_tungstenite::tungstenite::{self, Message, WebSocket};
+
+use crate::folder::Folder;
+use crate::process::Process;
+use crate::wait;
+
+/// A running browser.
+#[derive(Debug)]
+pub struct Browser {
+    socket: WebSocket<TcpStream>,
+    session: Option<Value>,
+    last_id: u64,
+    events: Vec<Value>,
+    process: Process,
+    _profile: Folder,
+}
+
+impl Browser {
+    /// Starts it with a window of this size.
+    ///
+    /// # Errors
+    /// If it does not start.
+    pub fn start(width: u32, height: u32) -> Result<Self> {
+        let profile = Folder::new("chromium")?;
+        let mut command = Command::new("chromium");
+        // Tests run as root, where Chromium does not start with its sandbox. It resolves no name.
+        command
+            .args([
+                "--headless",
+                "--no-sandbox",
+                "--no-zygote",
+                "--disable-gpu",
+                "--hide-scrollbars",
+            ])
+            .args(["--disable-background-networking", "--no-proxy-server"])
+            .arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*")
+            .arg("--remote-debugging-port=0")
+            .arg(format!("--user-data-dir={}", profile.path().display()))
+            .envs([("HOME", profile.path()), ("TMPDIR", profile.path())]);
+        let process = Process::start("chromium", command, None, profile.path())?;
+        let (port, path) = wait::until("Chromium to listen", 4 * wait::PATIENCE, || {
+            let text = std::fs::read_to_string(profile.path().join("DevToolsActivePort")).ok()?;
+            let (port, path) = text.split_once('\n')?;
+            Some((port.parse::<u16>().ok()?, path.to_owned()))
+        })?;
+        let stream = TcpStream::connect(("127.0.0.1", port))?;
+        stream.set_read_timeout(Some(4 * wait::PATIENCE))?;
+        let (socket, _) = tungstenite::client(format!("ws://127.0.0.1:{port}{path}"), stream)
+            .map_err(|error| anyhow!("DevTools handshake: {error}"))?;
+        let mut browser = Self {
+            socket,
+            session: None,
+            last_id: 0,
+            events: Vec::new(),
+            process,
+            _profile: profile,
+        };
+        let tab = browser.call("Target.createTarget", json!({"url": "about:blank"}))?;
+        let attach = json!({"targetId": tab["targetId"], "flatten": true});
+        browser.session = Some(browser.call("Target.attachToTarget", attach)?["sessionId"].take());
+        for domain in ["Runtime", "Log", "Network"] {
+            browser.call(&format!("{domain}.enable"), json!({}))?;
+        }
+        browser.resize(width, height)?;
+        Ok(browser)
+    }
+
+    /// Calls a method of the protocol.
+    ///
+    /// # Errors
+    /// If the browser reports an error.
+    pub fn call(&mut self, method: &str, parameters: Value) -> Result<Value> {
+        self.last_id += 1;
+        let mut request = json!({"id": self.last_id, "method": method, "params": parameters});
+        if let Some(session) = &self.session {
+            request["sessionId"] = session.clone();
+        }
+        self.socket.send(Message::text(request.to_string()))?;
+        loop {
+            let mut message: Value = serde_json::from_str(self.socket.read()?.to_text()?)?;
+            if message["id"] == self.last_id {
+                ensure!(message["error"].is_null(), "{method}: {}", message["error"]);
+                return Ok(message["result"].take());
+            }
+            self.events.push(message);
+        }
+    }
+
+    /// Sets the size of the viewport.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub fn resize(&mut self, width: u32, height: u32) -> Result<()> {
+        let size =
+            json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
+        self.call("Emulation.setDeviceMetricsOverride", size)
+            .map(drop)
+    }
+
+    /// The value of a JavaScript expression.
+    ///
+    /// # Errors
+    /// If it throws.
+    pub fn evaluate(&mut self, expression: &str) -> Result<Value> {
+        let parameters =
+            json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
+        let mut result = self.call("Runtime.evaluate", parameters)?;
+        ensure!(
+            result["exceptionDetails"].is_null(),
+            "{expression}: {result}"
+        );
+        Ok(result["result"]["value"].take())
+    }
+
+    /// Waits until the visible text of an element contains `expected`.
+    ///
+    /// # Errors
+    /// With the element's text, if it does not.
+    pub fn wait_for_text(&mut self, selector: &str, expected: &str) -> Result<()> {
+        let expression = format!("document.querySelector({})?.innerText", json!(selector));
+        let mut text = Value::Null;
+        wait::until_true(&format!("{expected:?} in {selector}"), || {
+            text = self.evaluate(&expression).unwrap_or_default();
+            text.as_str().is_some_and(|it| it.contains(expected))
+        })
+        .with_context(|| format!("it has {text}; errors: {:?}", self.errors()))
+    }
+
+    /// Presses a key: a character, `Tab` or `Enter`.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub fn press(&mut self, key: &str) -> Result<()> {
+        let (code, text) = match key {
+            "Tab" => (9, ""),
+            "Enter" => (13, "\r"),
+            character => (0, character),
+        };
+        for (kind, text) in [("keyDown", text), ("keyUp", "")] {
+            let event =
+                json!({"type": kind, "key": key, "windowsVirtualKeyCode": code, "text": text});
+            self.call("Input.dispatchKeyEvent", event)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the viewport to a PNG file.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn screenshot(&mut self, file: &Path) -> Result<()> {
+        let result = self.call("Page.captureScreenshot", json!({}))?;
+        let data = result["data"].as_str().context("no image")?;
+        let image = base64::engine::general_purpose::STANDARD.decode(data)?;
+        Ok(std::fs::write(file, image)?)
+    }
+
+    /// Uncaught exceptions, failed requests and policy violations so far.
+    #[must_use]
+    pub fn errors(&self) -> Vec<String> {
+        let is_error = |event: &&Value| {
+            event["method"] == "Runtime.exceptionThrown"
+                || event["params"]["entry"]["level"] == "error"
+        };
+        self.events
+            .iter()
+            .filter(is_error)
+            .map(Value::to_string)
+            .collect()
+    }
+
+    /// Every URL that the tab has requested.
+    pub fn requested(&self) -> impl Iterator<Item = &str> {
+        (self.events.iter()).filter_map(|event| event["params"]["request"]["url"].as_str())
+    }
+}
+
+impl Drop for Browser {
+    /// Lets it end its helper processes before its profile is removed.
+    fn drop(&mut self) {
+        self.session = None;
+        let _ = self.call("Browser.close", json!({}));
+        let _ = self.process.wait(wait::PATIENCE);
+    }
+}
