@@ -58,6 +58,7 @@ download() {
             hosts) as_root_x make-host-root ;;
             qemu) qemu_root ;;
             parts) build_parts ;;
+            promtool) fetch_promtool ;;
             kubernetes*) fetch_kubernetes "$need" ;;
             schemathesis | checkov) python_tool "$need" ;;
         esac || return
@@ -115,6 +116,14 @@ build_packages_to_upgrade() {
     debian/build.sh "$earlier" 0.0.1 "$target/packages/before" &&
         debian/build.sh "$target/debug" 0.0.2 "$target/packages/now"
 }
+
+# Unpacked from Debian's prometheus package, whose installation would start a server.
+fetch_promtool() (
+    mkdir -p "$target" && exec 5>"$target/promtool.lock" && flock 5 || return
+    [ ! -x "$target/promtool" ] || return 0
+    cd "$scratch" && apt-get -q download prometheus || return
+    dpkg-deb --fsys-tarfile prometheus_*.deb | tar --extract ./usr/bin/promtool && mv usr/bin/promtool "$target"
+)
 
 # python_tool NAME: with every version and hash pinned. A copy of the list marks it as finished. Some leave files in TMPDIR.
 python_tool() (

@@ -108,6 +108,8 @@ long_tier() {
             packages) all="$all edge hosts second-guard debs" ;;
             bpf) all="$all guard bpf" ;;
             checkov) all="$all iproute2:ip checkov" ;;
+            status_page) all="$all iproute2:ip chromium:chromium" ;;
+            monitoring) all="$all iproute2:ip promtool" ;;
             benches) all="$all benches" ;;
             *) all="$all $CLUSTER" ;;
         esac
@@ -198,7 +200,7 @@ nextest() {
         GATEHOUSE_PROVISIONER="$programs/provisioner" GATEHOUSE_NODEGUARD_NEXT="$target/other/debug/nodeguard" \
         GATEHOUSE_SCHEMATHESIS="$target/tools/schemathesis/bin/schemathesis" \
         GATEHOUSE_FIRST_RELEASE="$(first_release)" \
-        GATEHOUSE_CHECKOV="$target/tools/checkov/bin/checkov" \
+        GATEHOUSE_CHECKOV="$target/tools/checkov/bin/checkov" GATEHOUSE_PROMTOOL="$target/promtool" \
         "$target/tools/bin/cargo-nextest" nextest run --locked ${repeat:+"$repeat"} \
         --config "target.'cfg(all())'.runner = ['$root/tests/host/isolated.sh']" --filterset "$@" || status=$?
     [ ! -e "$report" ] || cat "$report" >>"$scratch/junit"

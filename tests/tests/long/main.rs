@@ -12,6 +12,7 @@ mod etcd;
 mod floods;
 mod grows;
 mod killed;
+mod monitoring;
 mod mutants;
 mod nft_floods;
 mod official;

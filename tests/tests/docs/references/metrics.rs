@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Instant, SystemTime};
 
 use nodeguard::metrics::{Numbers, render};
-use router::observe::metrics::{Metrics, RegistrarMetrics};
+use router::observe::metrics::{Metrics, RegistrarMetrics, SnapshotSize};
 use serde_json::json;
 
 use crate::manual::read;
@@ -13,12 +13,50 @@ use crate::manual::read;
 fn every_metric_is_listed() {
     let now = Instant::now();
     let page = [
-        table("Router", &Metrics::new(SystemTime::now()).render()),
+        table("Router", &router()),
         table("Registrar", &RegistrarMetrics::new(now).render(now)),
         table("Node guard", &node_guard()),
         table("Provisioner", &provisioner()),
     ];
     super::assert_page_ends_with("docs/metrics.md", &page.concat());
+}
+
+#[test]
+fn alerts_and_the_dashboard_name_only_metrics_that_exist() {
+    let now = Instant::now();
+    let all = [
+        router(),
+        RegistrarMetrics::new(now).render(now),
+        node_guard(),
+        provisioner(),
+    ]
+    .concat();
+    let renamed = read("docs/renamed.md");
+    for file in [
+        "docs/monitoring/alerts.yaml",
+        "docs/monitoring/dashboard.json",
+    ] {
+        let text = read(file);
+        let words = text.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
+        let is_metric = |word: &&str| {
+            ["router_", "gatehouse_", "nodeguard_"]
+                .iter()
+                .any(|it| word.starts_with(it))
+        };
+        let names: Vec<&str> = words.filter(is_metric).collect();
+        assert!(names.len() > 20, "{file}");
+        for name in names {
+            let declared = match name.strip_suffix("_bucket") {
+                Some(histogram) => format!("# TYPE {histogram} histogram\n"),
+                None => format!("# TYPE {name} "),
+            };
+            assert!(all.contains(&declared), "{file}: no program has {name}");
+            assert!(
+                !renamed.contains(&format!("\n| `{name}` |")),
+                "{file}: {name} is an old name"
+            );
+        }
+    }
 }
 
 /// Old names have a table of their own, in `docs/renamed.md`.
@@ -34,6 +72,19 @@ fn table(title: &str, exposition: &str) -> String {
     let rows: String = rows.collect();
     assert!(!rows.is_empty(), "{title}");
     format!("\n## {title}\n\n| name | type | meaning |\n|---|---|---|\n{rows}")
+}
+
+/// With a certificate and etcd, without which some metrics are absent.
+fn router() -> String {
+    let (metrics, now) = (Metrics::new(SystemTime::now()), SystemTime::now());
+    let size = SnapshotSize {
+        soonest_expiry: Some(now),
+        ..SnapshotSize::default()
+    };
+    metrics.control.reload_succeeded(now, size, 0);
+    metrics.registry.follow.begin(now);
+    metrics.registry.etcd.room(0, 0, false);
+    metrics.render()
 }
 
 fn node_guard() -> String {

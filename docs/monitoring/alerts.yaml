@@ -1,0 +1,126 @@
+# Prometheus alert rules for Gatehouse. See ../monitoring.md.
+groups:
+  - name: gatehouse-router
+    rules:
+      - alert: RouterDown
+        expr: up == 0 and on (job, instance) last_over_time(router_build_info[1d])
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "Router {{ $labels.instance }} cannot be scraped."}
+      - alert: RouterUpstreamFailures
+        # Only the router's own 502, 503 and 504: an application's errors are its tenant's.
+        expr: |
+          sum by (job, instance) (rate(router_upstream_faults_total[5m]))
+            / sum by (job, instance) (rate(router_requests_total[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value | humanizePercentage }} of requests get no response from an endpoint. The status page lists failing routes."}
+      - alert: RouterAtConnectionLimit
+        expr: rate(router_connections_over_limit_total[5m]) > 0
+        labels: {severity: critical}
+        annotations: {summary: "The router rejects connections. Raise limits.connections or add routers."}
+      - alert: RouterEndpointsUnhealthy
+        expr: router_endpoints_unhealthy > 0
+        for: 15m
+        labels: {severity: info}
+        annotations: {summary: "{{ $value }} endpoints fail their health checks."}
+      - alert: RouterTenantLimited
+        expr: rate(router_tenant_limited_total[5m]) > 0
+        for: 10m
+        labels: {severity: info}
+        annotations: {summary: "Tenant {{ $labels.tenant }} exceeds a limit ({{ $labels.limit }}). Check whether its backend hangs."}
+      - alert: RouterCertificateExpiring
+        expr: router_certificate_soonest_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations: {summary: "A certificate expires within 14 days. The status page lists it first."}
+      - alert: RouterRoutesWithoutCertificate
+        expr: router_routes_without_certificate > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "Clients of {{ $value }} routes get a TLS error. /readyz?verbose lists them."}
+      - alert: RouterConfigurationRejected
+        expr: router_last_reload_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A configuration file or certificate is rejected. Run `router check`."}
+      - alert: RouterUpgradeFailed
+        expr: router_binary_upgrade_failed == 1
+        labels: {severity: warning}
+        annotations: {summary: "A binary upgrade failed, so the next restart may fail too. The log has the reason."}
+      - alert: RouterAccessLogDropped
+        expr: rate(router_access_log_dropped_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "Access log records are lost. Check the disk or the log's reader."}
+
+  - name: gatehouse-registry
+    rules:
+      - alert: RegistryStoreUnreachable
+        expr: router_registry_stale_seconds > 60
+        labels: {severity: warning}
+        annotations: {summary: "The router cannot follow the registry's store, and serves its last known routes."}
+      - alert: RegistryWrongStore
+        expr: router_registry_foreign_store == 1
+        labels: {severity: critical}
+        annotations: {summary: "etcd is not the store that the active routes came from. The log says how to recover."}
+      - alert: RegistryStoreFull
+        expr: router_registry_etcd_full == 1
+        labels: {severity: critical}
+        annotations: {summary: "etcd has reached its quota and rejects route changes."}
+      - alert: RegistryRoutesSkipped
+        expr: router_registry_routes_skipped > 0
+        for: 15m
+        labels: {severity: info}
+        annotations: {summary: "{{ $value }} announced routes are not active. /config lists them."}
+      - alert: RegistryApiErrors
+        expr: rate(router_registry_requests_total{code=~"5.."}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "The registry API responds with {{ $labels.code }}. Check the router's log."}
+      - alert: RegistryCertificateExpiring
+        # 0 means that the router serves no API.
+        expr: (router_registry_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations: {summary: "The registry API's certificate expires within 14 days. Registrars then fail, and their routes expire."}
+      - alert: RegistryAuditLogFailing
+        expr: rate(router_registry_audit_failures_total[5m]) > 0
+        labels: {severity: warning}
+        annotations: {summary: "Changes are missing from the audit log. Check its disk."}
+      - alert: RegistrarRoutesRejected
+        expr: gatehouse_registrar_routes_refused > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "The registry rejects routes of {{ $labels.instance }}. Check the tenant's zones."}
+      - alert: RegistrarCannotAnnounce
+        expr: gatehouse_registrar_last_accepted_seconds > 40 and on (job, instance) gatehouse_registrar_route_healthy == 1
+        labels: {severity: warning}
+        annotations: {summary: "No registry accepts the announcements of {{ $labels.instance }}. Check its network and credential."}
+      - alert: RegistrarConfigurationRejected
+        expr: gatehouse_registrar_configuration_refused == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A changed registrar file is rejected. The log names the field."}
+
+  - name: gatehouse-nodeguard
+    rules:
+      - alert: NodeGuardOpen
+        expr: nodeguard_health{health="open"} == 1
+        labels: {severity: critical}
+        annotations: {summary: "The isolated ports of {{ $labels.instance }} are open. Run `nodeguard status`."}
+      - alert: NodeGuardDegraded
+        expr: nodeguard_health{health="degraded"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "The node guard of {{ $labels.instance }} is degraded. Run `nodeguard status`."}
+      - alert: NodeGuardConfigurationRejected
+        expr: nodeguard_last_reload_refused == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A changed node guard file is rejected. Run `nodeguard check`."}
+
+  - name: gatehouse-provisioner
+    rules:
+      - alert: ClusterCertificateExpiring
+        expr: gatehouse_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations: {summary: "A cluster certificate expires within 14 days. Run `provisioner apply`."}

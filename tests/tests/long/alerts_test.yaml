@@ -1,0 +1,27 @@
+# For `promtool test rules`: the rules that are more than a comparison.
+rule_files: [../../../docs/monitoring/alerts.yaml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="j", instance="router"}', values: "1x5 0x20"}
+      - {series: 'router_build_info{job="j", instance="router", version="1"}', values: "1x5 stale"}
+      - {series: 'up{job="j", instance="other"}', values: "0x25"}
+      - {series: 'router_registry_certificate_expiry_timestamp_seconds{instance="no-api"}', values: "0x25"}
+      - {series: 'router_certificate_soonest_expiry_timestamp_seconds{instance="soon"}', values: "86400x25"}
+      - {series: 'router_certificate_soonest_expiry_timestamp_seconds{instance="late"}', values: "8640000x25"}
+      - {series: 'router_requests_total{job="j", instance="failing", status="2xx"}', values: "0+90x25"}
+      - {series: 'router_requests_total{job="j", instance="failing", status="5xx"}', values: "0+10x25"}
+      - {series: 'router_upstream_faults_total{job="j", instance="failing", reason="a"}', values: "0+10x25"}
+      - {series: 'router_requests_total{job="j", instance="application", status="5xx"}', values: "0+100x25"}
+      - {series: 'gatehouse_registrar_last_accepted_seconds{job="j", instance="cut-off"}', values: "100x25"}
+      - {series: 'gatehouse_registrar_route_healthy{job="j", instance="cut-off", host="a"}', values: "1x25"}
+      - {series: 'gatehouse_registrar_last_accepted_seconds{job="j", instance="withdrawn"}', values: "100x25"}
+      - {series: 'gatehouse_registrar_route_healthy{job="j", instance="withdrawn", host="a"}', values: "0x25"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="RouterDown", instance="router"}', value: 1}
+          - {labels: '{alertname="RouterCertificateExpiring", instance="soon"}', value: 1}
+          - {labels: '{alertname="RouterUpstreamFailures", instance="failing"}', value: 1}
+          - {labels: '{alertname="RegistrarCannotAnnounce", instance="cut-off"}', value: 1}
