@@ -11,6 +11,7 @@ source=$target/source
 mkdir -p "$source/bin" "$source/man" "$source/completions" "$source/units"
 cp -r "$root/debian" "$source/debian"
 cp -r "$root/config/examples" "$source/examples"
+cp -r "$root/docs/monitoring" "$source/examples"
 
 for program in router nodeguard provisioner; do
     cp "$programs/$program" "$source/bin"

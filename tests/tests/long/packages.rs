@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use harness::clients::http1::Connection;
 use harness::guard::real_host::{Knocker, node_file, peer_file};
 use harness::hosts::namespace::{Host, Network};
 use harness::hosts::real_host::{RealHost, Root};
@@ -65,11 +66,46 @@ fn an_installed_router_serves_the_first_page() {
     };
     assert!(page());
 
+    let shell = |line: &str| edge.succeed(&["sh", "-ec", line]).unwrap();
+    let show = |property: &str| {
+        shell(&format!(
+            "systemctl show --value -p {property} gatehouse-router"
+        ))
+    };
+    let (first, invocation) = (show("MainPID"), show("InvocationID"));
+    // A new version that cannot start leaves the old one running.
+    shell("echo 'unknown: 1' >>/etc/gatehouse/router.yaml");
+    install(&edge, "router", "before");
+    assert!(show("MainPID") == first && page());
+    assert!(show("StatusText").starts_with("upgrade failed"));
+
+    // An open connection survives the upgrade, and the service is not restarted.
+    shell(
+        "sed -i 's,^unknown.*,access_log_file: /var/log/gatehouse/access.log,' /etc/gatehouse/router.yaml",
+    );
+    let http = (edge.host().v4, 80).into();
+    let mut open = worker.namespace.run(|| Connection::plain(http)).unwrap();
+    open.send("GET / HTTP/1.1\r\n").unwrap();
     install(&edge, "router", "now");
-    wait::until_true("the router that was upgraded", page).unwrap();
+    let response = open.exchange("Host: shop.example.org\r\n\r\n").unwrap();
+    assert!(response.status == 308 && page());
+    assert!(show("MainPID") != first && show("InvocationID") == invocation);
+    shell("test -e /var/log/gatehouse/access.log");
+
+    // A running version without binary upgrades is restarted.
+    let drop_in = "/etc/systemd/system/gatehouse-router.service.d/old.conf";
+    let old = b"[Service]\nType=simple\nExecStart=\nExecStart=/bin/sleep infinity\n";
+    edge.write(drop_in, old, 0o644).unwrap();
+    shell(&format!(
+        "systemctl daemon-reload; systemctl restart gatehouse-router; rm {drop_in}"
+    ));
+    install(&edge, "router", "now");
+    wait::until_true("the router that was restarted", page).unwrap();
     let documents = [
         "/usr/share/man/man1/router-init.1.gz",
         "/usr/share/bash-completion/completions/router",
+        "/usr/share/doc/gatehouse-router/examples/monitoring/dashboard.json",
+        "/etc/logrotate.d/gatehouse-router",
     ];
     edge.succeed(&[&["ls"][..], &documents].concat()).unwrap();
     edge.succeed(&["dpkg", "--remove", "gatehouse-router"])
