@@ -12,6 +12,7 @@
 //! token/<id>                                Token
 //! ticket/secrets                            TicketSecrets
 //! ticket/fresh                              nothing; while it is there, the secrets are young
+//! acme/...                                  see `acme`
 //! meta/store-id                             text at random: which store this is
 //! meta/format                               a number: the format of all this; 1 when absent
 //! ```
@@ -31,6 +32,10 @@ pub const API_SOURCE: &str = "@api";
 pub const TICKET_SECRETS: &str = "ticket/secrets";
 /// Hangs on a lease that lasts as long as the newest secret is young.
 pub const TICKET_FRESH: &str = "ticket/fresh";
+/// What the keys of automatic certificates begin with.
+pub const ACME: &str = "acme/";
+/// What the keys of ACME orders in progress begin with.
+pub const ACME_ORDERS: &str = "acme/order/";
 /// Longest name of a store.
 const LONGEST_STORE_ID: usize = 64;
 /// The format of the store's keys.
@@ -72,6 +77,10 @@ pub enum Key<'a> {
     TicketSecrets,
     /// [`TICKET_FRESH`].
     TicketFresh,
+    /// The certificate of a name, or its last failure.
+    AcmeName,
+    /// Any other record of automatic certificates.
+    Acme,
     /// [`STORE_ID`].
     StoreId,
     /// [`STORE_FORMAT`].
@@ -105,6 +114,8 @@ impl<'a> Key<'a> {
             }
             "limits" => Some(Self::Limits(rest)),
             "token" => Some(Self::Token(rest)),
+            "acme" if rest.starts_with("name/") => Some(Self::AcmeName),
+            "acme" => Some(Self::Acme),
             _ if key == TICKET_SECRETS => Some(Self::TicketSecrets),
             _ if key == TICKET_FRESH => Some(Self::TicketFresh),
             _ if key == STORE_ID => Some(Self::StoreId),

@@ -22,6 +22,7 @@ pub mod keys;
 pub mod own_changes;
 pub mod route;
 
+pub mod acme;
 pub mod claims;
 pub mod view;
 

@@ -20,6 +20,8 @@ pub struct Inventory {
     pub routes: usize,
     /// Registrars that announce.
     pub instances: usize,
+    /// Names with an automatic certificate, or with a failed order.
+    pub acme_names: usize,
     /// What this version does not know.
     pub others: usize,
 }
@@ -34,6 +36,8 @@ pub fn inventory<'a>(keys: impl IntoIterator<Item = &'a str>) -> Inventory {
             Some(Key::Zone { .. }) => found.zones += 1,
             Some(Key::Token(_)) => found.tokens += 1,
             Some(Key::Limits(_)) => found.limits += 1,
+            Some(Key::AcmeName) => found.acme_names += 1,
+            Some(Key::Acme) => {}
             None => found.others += 1,
             Some(Key::TicketSecrets | Key::TicketFresh | Key::StoreId | Key::StoreFormat) => {}
         }
@@ -58,6 +62,7 @@ impl fmt::Display for Inventory {
             (self.limits, "tenant limit"),
             (self.routes, "route"),
             (self.instances, "instance"),
+            (self.acme_names, "ACME name"),
             (self.others, "newer record"),
         ];
         let there = kinds.into_iter().filter(|(count, _)| *count > 0);

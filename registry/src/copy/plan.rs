@@ -5,7 +5,7 @@
 //! time to live comes last, and older claims before newer ones.
 
 use super::{KeyValue, LeaseId, by_lease};
-use crate::keys::{Key, STORE_ID, TICKET_FRESH, TICKET_SECRETS};
+use crate::keys::{ACME_ORDERS, Key, STORE_ID, TICKET_FRESH, TICKET_SECRETS};
 use crate::record::TicketSecrets;
 use crate::store::Revision;
 
@@ -30,7 +30,8 @@ pub(super) struct Plan<'a> {
 impl Group<'_> {
     /// Whether routers renew it by themselves.
     pub(super) fn is_routers_own(&self) -> bool {
-        self.entries.iter().all(|it| it.key == TICKET_FRESH)
+        let is_own = |key: &str| key == TICKET_FRESH || key.starts_with(ACME_ORDERS);
+        self.entries.iter().all(|it| is_own(&it.key))
     }
 }
 
@@ -88,7 +89,7 @@ fn order(entry: &KeyValue) -> (u8, Revision) {
         Some(Key::StoreFormat | Key::StoreId) => 0,
         Some(Key::Zone { .. } | Key::Limits(_)) => 1,
         Some(Key::Token(_)) => 2,
-        None => 3,
+        None | Some(Key::Acme | Key::AcmeName) => 3,
         Some(Key::TicketSecrets | Key::TicketFresh) => 4,
         Some(Key::Route { .. }) => 5,
         Some(Key::Instance { .. }) => 6,
