@@ -17,6 +17,14 @@ certificates:
   directory: certs        # required: NAME.crt and NAME.key pairs, or subdirectories from certbot, acme.sh or Kubernetes
   default: wildcard       # default: none, and handshakes for unknown names are rejected
 
+acme:                     # default: none. With it, `certificates` is optional
+  directory: https://ca.example.org/acme/directory
+  email: ops@example.org
+  challenges: [http-01, tls-alpn-01]
+  dns:                    # default: none
+    command: [/etc/gatehouse/dns-hook]
+    names: ["*.k8s.example.org"]
+
 routes:                   # required
   - routes.d              # every *.yaml and *.yml in this directory
   - extra/legacy.yaml

@@ -1,5 +1,6 @@
 //! `router.yaml`: the edge's own settings.
 
+mod acme;
 mod fields;
 mod registry;
 
@@ -9,6 +10,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use acme::{AcmeConfig, AcmeDns, AcmeLimits, ChallengeKind, ExternalAccount};
 pub use registry::{EtcdStore, EtcdTls, RegistryApi, RegistryConfig, RegistryStore};
 
 use crate::error::ConfigErrors;
@@ -24,8 +26,10 @@ pub struct RouterConfig {
     pub http: HttpListener,
     /// The HTTPS listener.
     pub https: HttpsListener,
-    /// Where certificates come from.
-    pub certificates: Certificates,
+    /// Certificate files. May be absent only with `acme`.
+    pub certificates: Option<Certificates>,
+    /// Automatic certificates.
+    pub acme: Option<AcmeConfig>,
     /// Route files: paths, or folders whose `*.yaml` and `*.yml` are all read.
     pub routes: Vec<PathBuf>,
     /// Peers whose `X-Forwarded-*` and `Forwarded` are kept and appended to. Empty by default.

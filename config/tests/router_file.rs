@@ -57,7 +57,7 @@ fn three_lines_are_enough_and_the_rest_has_defaults() {
     );
     assert_eq!(router.https.minimum_tls, TlsVersion::V1_2);
     assert!(router.https.http2);
-    assert_eq!(router.certificates.default, None);
+    assert_eq!(router.certificates.as_ref().unwrap().default, None);
     let seconds = Duration::from_secs;
     assert_eq!(router.timeouts.handshake, seconds(10));
     assert_eq!(router.timeouts.request_head, seconds(10));
@@ -84,7 +84,7 @@ fn relative_paths_start_at_the_files_folder() {
     let router =
         parse("certificates: {directory: certs}\nroutes: [a.yaml, /srv/b.yaml]\n").unwrap();
     assert_eq!(
-        router.certificates.directory,
+        router.certificates.as_ref().unwrap().directory,
         PathBuf::from("/etc/gatehouse/certs")
     );
     assert_eq!(
@@ -124,7 +124,7 @@ surprise: true
 /etc/gatehouse/router.yaml:10:15: certificates: missing field `directory`; directory of NAME.crt (chain) and NAME.key (private key) pairs, or with one subdirectory per certificate as written by certbot, acme.sh and Kubernetes
 /etc/gatehouse/router.yaml:11:21: timeouts.connect: a duration needs a unit, found the number 3; write `3s` or `3ms`
 /etc/gatehouse/router.yaml:12:23: limits.head_fields: must be from 1 to 256, found 257
-/etc/gatehouse/router.yaml:13:1: unknown field `surprise`; expected one of: `http`, `https`, `certificates`, `routes`, `trusted_proxies`, `proxy_protocol`, `workers`, `admin`, `readiness`, `timeouts`, `limits`, `upgrades`, `access_log`, `registry`, `state`";
+/etc/gatehouse/router.yaml:13:1: unknown field `surprise`; expected one of: `http`, `https`, `acme`, `certificates`, `routes`, `trusted_proxies`, `proxy_protocol`, `workers`, `admin`, `readiness`, `timeouts`, `limits`, `upgrades`, `access_log`, `registry`, `state`";
     assert_eq!(errors.to_string(), expected);
 }
 

@@ -61,6 +61,7 @@ impl Admin {
                 let registry = self.control.registry_status(MAX_LEFT_OUT);
                 page::json(&describe(&self.control.status(), &registry))
             }
+            "/acme" => page::json(&json!(*self.metrics.acme.status())),
             "/explain" => self.explain(request),
             _ => status::respond(self, request)
                 .unwrap_or_else(|| answer(StatusCode::NOT_FOUND, TEXT, "404 Not Found\n")),

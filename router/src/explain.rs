@@ -68,6 +68,8 @@ pub enum Outcome {
         /// Where to.
         location: String,
     },
+    /// Answered by the plain-HTTP listener with the response to an active ACME challenge.
+    AcmeChallenge,
     /// Answered by the router.
     Refused {
         /// The answer's status.
@@ -177,7 +179,7 @@ impl Explanation {
 
         let entry = if question.https {
             let sni = question.sni.as_deref();
-            let Some(entry) = snapshot.certificates.select(sni) else {
+            let Some(entry) = snapshot.select(sni) else {
                 let why = no_certificate(sni);
                 return Outcome::HandshakeRefused { why };
             };
@@ -249,6 +251,13 @@ fn why_refused(status: u16, host: &str) -> String {
 }
 
 fn redirected(snapshot: &Snapshot, request: &RequestHead<'_, '_>) -> Outcome {
+    let challenges = &snapshot.challenges;
+    if challenges
+        .for_request(request.method, request.host.name, request.path)
+        .is_some()
+    {
+        return Outcome::AcmeChallenge;
+    }
     let settings = &snapshot.settings;
     let port = match settings.https_port {
         443 => String::new(),

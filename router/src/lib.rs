@@ -16,6 +16,7 @@ pub mod hpack;
 pub mod http1;
 pub mod observe;
 pub mod proxy_protocol;
+pub(crate) mod script;
 pub(crate) mod timers;
 
 pub mod settings;
@@ -32,6 +33,7 @@ pub(crate) mod worker;
 
 pub(crate) mod forward;
 
+pub mod acme;
 pub mod explain;
 pub mod listen;
 pub mod registrar;

@@ -4,6 +4,7 @@
 //! own, and a thread apart formats what they hand over in batches.
 
 pub mod access_log;
+pub mod acme;
 mod counters;
 pub mod logging;
 mod lossy;

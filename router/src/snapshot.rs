@@ -6,18 +6,40 @@
 
 use std::sync::Arc;
 
+use config::route::HostMatch;
+
+use crate::host::Host;
 use crate::route::RouteTable;
 use crate::settings::Settings;
-use crate::tls::CertificateStore;
+use crate::tls::{AutomaticCertificates, CertEntry, CertificateStore, Challenges};
 
 /// Everything the data plane needs, as of one change.
+#[derive(Clone)]
 pub struct Snapshot {
     /// Counts up with every published snapshot, from 1.
     pub generation: u64,
     /// Host rules to upstreams.
     pub routes: RouteTable,
-    /// Server certificates by SNI.
+    /// Server certificates from files, by SNI.
     pub certificates: Arc<CertificateStore>,
+    /// Server certificates from ACME, by SNI.
+    pub automatic: Arc<AutomaticCertificates>,
+    /// The ACME challenges to answer.
+    pub challenges: Arc<Challenges>,
     /// Settings that may change while connections live.
     pub settings: Arc<Settings>,
+}
+
+impl Snapshot {
+    /// The certificates for a server name: from a file, or else from ACME, or else the default.
+    /// `None` rejects the handshake.
+    pub fn select(&self, sni: Option<&str>) -> Option<Arc<CertEntry>> {
+        let automatic = |host: &Host| self.automatic.select(host);
+        self.certificates.select_or(sni, automatic)
+    }
+
+    /// Whether a certificate from either source covers at least one name of a host rule.
+    pub fn covers_some(&self, rule: &HostMatch) -> bool {
+        self.certificates.covers_some(rule) || self.automatic.covers(rule)
+    }
 }

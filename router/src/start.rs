@@ -132,6 +132,8 @@ fn serve(
     if let (Some(_), Some(routes)) = (&predecessor, &routes) {
         upgrade::wait_for_routes(routes)?;
     }
+    let alive = || vital.part("the ACME thread");
+    crate::acme::start(&control, &metrics, routes.as_ref(), alive)?;
     // Before the workers: a failure after they have accepted clients would cut those off.
     let api = config
         .registry

@@ -5,8 +5,10 @@
 //! the configurations that upstream connections use.
 
 mod accept;
+mod automatic;
 mod certificate;
 mod chain;
+mod challenges;
 mod choice;
 mod directory;
 mod entry;
@@ -19,7 +21,9 @@ mod tickets;
 mod upstream;
 
 pub use accept::{AcceptError, Accepted, accept};
+pub use automatic::AutomaticCertificates;
 pub use certificate::{Algorithm, ServedCertificate};
+pub use challenges::Challenges;
 pub use entry::CertEntry;
 pub use error::{CertificateErrors, FIRST_CERTIFICATE, Warning, WarningKind, help_for};
 pub use policy::TlsPolicy;

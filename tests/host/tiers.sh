@@ -50,8 +50,8 @@ default_tier() {
 # subject NAME: sets its needs, the crates whose unit tests belong to it, and the binaries that its end-to-end tests start.
 subject() {
     case $1 in
-        router) needs='edge keepalived:keepalived' crates=router binaries=router ;;
-        registry) needs='edge etcd hosts parts' crates='registry registry-client' binaries=router ;;
+        router) needs='edge keepalived:keepalived pebble:pebble' crates=router binaries=router ;;
+        registry) needs='edge etcd hosts parts pebble:pebble' crates='registry registry-client' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
         provisioner) needs='edge hosts docker-registry:docker-registry' crates=provisioner binaries=provisioner ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner' ;;

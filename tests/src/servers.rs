@@ -5,3 +5,4 @@ pub mod etcd;
 pub mod http2;
 pub mod keepalived;
 pub mod nginx;
+pub mod pebble;

@@ -53,6 +53,16 @@ pub fn url() -> Text<String> {
     )
 }
 
+/// An `https://` address, with a path or without.
+#[must_use]
+pub fn https_url_with_path() -> Text<String> {
+    text(
+        "an https:// URL",
+        Some("^https://[^/\\s]+(/\\S*)?$"),
+        |value| parse_url(value, &["https://"]).map(|_| value.to_owned()),
+    )
+}
+
 /// The URL of an HTTP proxy, with optional credentials. Errors do not repeat it.
 #[must_use]
 pub fn proxy_url() -> Text<String> {

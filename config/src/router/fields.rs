@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::acme::AcmeConfig;
 use super::registry::ReadRegistry;
 use super::{
     Certificates, HttpListener, HttpsListener, Limits, RedirectStatus, RouterConfig, Timeouts,
@@ -43,9 +44,15 @@ impl Mapping for RouterConfig {
             mapping::<ReadHttps>(),
             json!({}),
         );
-        let certificates = f.required(
+        let acme = f.optional(
+            "acme",
+            "Automatic certificates from an ACME CA, for routes that no certificate file covers.",
+            mapping::<AcmeConfig>(),
+        );
+        let certificates = f.required_if(
+            matches!(acme, Some(None)),
             "certificates",
-            "The TLS certificates to serve.",
+            "The TLS certificate files to serve. Required unless `acme` is set.",
             mapping::<Certificates>(),
         );
         let routes = f.required(
@@ -139,6 +146,10 @@ impl Mapping for RouterConfig {
                 reason.help("`routes` may be empty only if `registry` is set"),
             );
         }
+        if let (Some(Some(acme)), Some(http), Some(registry)) = (&acme, &http, &registry) {
+            let registry = registry.as_ref().map(|read| &read.config);
+            acme.check_beside(f, !http.addresses.is_empty(), registry);
+        }
         if let Some(routes) = &routes {
             refuse_twice(f, routes, "this path", Clone::clone);
         }
@@ -170,6 +181,7 @@ impl Mapping for RouterConfig {
             http: http?.into(),
             https: https?.into(),
             certificates: certificates?,
+            acme: acme?,
             routes: values(routes?),
             trusted_proxies: values(trusted_proxies?),
             proxy_protocol: values(proxy_protocol?),

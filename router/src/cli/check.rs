@@ -37,6 +37,9 @@ pub(super) fn check(args: &CheckArgs) -> anyhow::Result<u8> {
                 ConfigErrors::whole_file(file, InvalidValue::new(reason))
             })?;
         }
+        crate::acme::check(&built.router).map_err(|error| {
+            ConfigErrors::whole_file(file, InvalidValue::new(format!("{error:#}")))
+        })?;
         let Some(config) = &built.router.registry else {
             return Ok(built);
         };

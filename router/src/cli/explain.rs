@@ -7,6 +7,7 @@ use clap::Args;
 use daemon::output;
 
 use super::{ConfigArgs, FAILED, OK, REFUSED, mention_left_out, mention_registry};
+use crate::acme;
 use crate::control::build::build_once;
 use crate::explain::{InvalidQuestion, Outcome, Question, explain as answer};
 use crate::tls::FIRST_CERTIFICATE;
@@ -48,7 +49,8 @@ pub(super) fn explain(args: &ExplainArgs) -> anyhow::Result<u8> {
             return Ok(FAILED);
         }
     };
-    let explanation = answer(&built.snapshot, &question, now);
+    let snapshot = acme::with_cached(&built.snapshot, &built.router);
+    let explanation = answer(&snapshot, &question, now);
     output::print(&if args.json {
         serde_json::to_string_pretty(&explanation)? + "\n"
     } else {
@@ -57,7 +59,11 @@ pub(super) fn explain(args: &ExplainArgs) -> anyhow::Result<u8> {
     mention_left_out(&built);
     mention_registry(&built);
     if let Outcome::HandshakeRefused { .. } = explanation.outcome {
-        output::complain(&format!("help: {FIRST_CERTIFICATE}\n"));
+        let help = match built.router.acme {
+            Some(_) => "/acme on a running router's admin listener shows the state of each order",
+            None => FIRST_CERTIFICATE,
+        };
+        output::complain(&format!("help: {help}\n"));
     }
     let is_refused = matches!(
         explanation.outcome,

@@ -110,8 +110,10 @@ fn complete(
     made: &mut Vec<Made>,
 ) -> anyhow::Result<Option<Built>> {
     // Without the folder nothing can be built. What else is wrong with the file is told there.
-    if let Ok(router) = files::parse(file, RouterConfig::parse) {
-        folder(&router.certificates.directory)?;
+    if let Ok(router) = files::parse(file, RouterConfig::parse)
+        && let Some(certificates) = &router.certificates
+    {
+        folder(&certificates.directory)?;
     }
     let built = match build_once(file, now) {
         Ok(built) => built,

@@ -155,11 +155,17 @@ pub(super) fn first(
         folders,
         ..
     } = read;
-    warnings.extend(uncovered::warnings(&merged.files, &merged.certificates));
+    warnings.extend(uncovered::warnings(
+        &merged.files,
+        &merged.certificates,
+        &router,
+    ));
     let snapshot = Arc::new(Snapshot {
         generation: 1,
         routes: merged.table,
         certificates: merged.certificates,
+        automatic: Arc::default(),
+        challenges: Arc::default(),
         settings: Arc::new(settings(&router)),
     });
     let built = Built {
@@ -440,21 +446,27 @@ fn certificates(
         minimum: router.https.minimum_tls,
         http2: router.https.http2,
     };
-    let directory = &router.certificates.directory;
-    let default = router.certificates.default.as_deref();
-    let loaded = match &basis {
-        Basis::Running(previous) => {
+    let files = router.certificates.as_ref();
+    let default = files.and_then(|it| it.default.as_deref());
+    let rotation = router.registry.as_ref().map(|it| it.ticket_rotation);
+    let tickets = || rotation.map(SharedTickets::new);
+    let directory = files.map(|it| &it.directory);
+    let loaded = match (&basis, directory) {
+        (Basis::Running(previous), None) => {
+            CertificateStore::empty(&policy, Some(&previous.snapshot.certificates), None)
+        }
+        (Basis::Ended(_), None) => CertificateStore::empty(&policy, None, tickets()),
+        (Basis::Running(previous), Some(directory)) => {
             let known = &*previous.snapshot.certificates;
             CertificateStore::load(directory, default, &policy, Some(known))
         }
-        Basis::Ended(last_good) => {
+        (Basis::Ended(last_good), Some(directory)) => {
             let earlier = |pair: &str| {
                 let mut files = last_good.load(&pair_unit(pair))?.into_iter();
                 Some((files.next()?.1, files.next()?.1))
             };
-            let rotation = router.registry.as_ref().map(|it| it.ticket_rotation);
             let first = First {
-                tickets: rotation.map(SharedTickets::new),
+                tickets: tickets(),
                 earlier: &earlier,
             };
             CertificateStore::load_first(directory, default, &policy, first)
@@ -472,7 +484,7 @@ fn certificates(
         }
     };
     warnings.extend(notes.warnings.iter().map(ToString::to_string));
-    if store.is_empty() {
+    if let Some(directory) = directory.filter(|_| store.is_empty() && router.acme.is_none()) {
         let directory = directory.display();
         warnings.push(format!(
             "{directory}: contains no certificates: every TLS handshake is rejected; \

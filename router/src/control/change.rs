@@ -26,6 +26,7 @@ pub(super) fn needs_restart(started: &RouterConfig, now: &RouterConfig) -> Vec<&
             started.access_log_file != now.access_log_file,
         ),
         ("registry", started.registry != now.registry),
+        ("acme", started.acme != now.acme),
         ("state", started.state() != now.state()),
     ];
     fields

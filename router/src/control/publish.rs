@@ -1,5 +1,7 @@
 //! The configuration in force, and how it is replaced.
 
+mod automatic;
+
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -295,8 +297,7 @@ impl Control {
             let snapshot = Snapshot {
                 generation: snapshot.generation + 1,
                 routes: table,
-                certificates: Arc::clone(&snapshot.certificates),
-                settings: Arc::clone(&snapshot.settings),
+                ..Snapshot::clone(snapshot)
             };
             self.publish(&mut state, snapshot);
         }
@@ -445,7 +446,7 @@ impl Control {
             refused,
             units,
         } = merged;
-        let uncovered = uncovered::warnings(&new_files, &certificates);
+        let uncovered = uncovered::warnings(&new_files, &certificates, &read.router);
         let mut edit = Edit {
             table,
             files: &new_files,
@@ -468,6 +469,8 @@ impl Control {
             let snapshot = Snapshot {
                 generation: snapshot.generation + 1,
                 routes: table,
+                automatic: snapshot.automatic.after_reload(&certificates),
+                challenges: Arc::clone(&snapshot.challenges),
                 certificates,
                 settings,
             };
@@ -544,6 +547,6 @@ impl FileNames for Control {
     }
 
     fn has_certificate(&self, host: &HostMatch) -> bool {
-        self.published().load().certificates.covers_some(host)
+        self.published().load().covers_some(host)
     }
 }

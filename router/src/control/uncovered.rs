@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use config::route::HostMatch;
+use config::router::RouterConfig;
 
 use super::Control;
 use super::files::{FileRule, FileRules};
@@ -39,7 +40,7 @@ impl Uncovered {
     pub(super) fn of(snapshot: &Snapshot) -> Self {
         let (mut files, mut registry) = (Vec::new(), Vec::new());
         for target in snapshot.routes.iter() {
-            if !snapshot.certificates.covers_some(&target.host) {
+            if !snapshot.covers_some(&target.host) {
                 match target.origin {
                     Origin::File { .. } => files.push(&target.host),
                     Origin::Registry => registry.push(&target.host),
@@ -74,22 +75,25 @@ impl Names {
 
 /// A line for each rule of a file that no certificate covers. Where there is none at all, that is said
 /// already.
-pub(super) fn warnings(files: &FileRules, certificates: &CertificateStore) -> Vec<String> {
-    if certificates.is_empty() {
-        return Vec::new();
-    }
-    let uncovered = files
-        .targets
-        .iter()
-        .filter(|it| !certificates.covers_some(&it.host));
+pub(super) fn warnings(
+    files: &FileRules,
+    certificates: &CertificateStore,
+    router: &RouterConfig,
+) -> Vec<String> {
+    let acme = router.acme.as_ref();
+    let help = match acme {
+        Some(_) => "list a wildcard that covers it in `acme.dns.names`",
+        None if certificates.is_empty() => return Vec::new(),
+        None => FIRST_CERTIFICATE,
+    };
+    let uncovered = files.targets.iter().filter(|it| {
+        !certificates.covers_some(&it.host) && !acme.is_some_and(|acme| acme.provides_for(&it.host))
+    });
     let rules = uncovered.filter_map(|target| FileRule::of(target));
     rules
         .map(|rule| {
             let (file, line, host) = (rule.file.display(), rule.line, rule.host);
-            format!(
-                "{file}:{line}: no certificate covers {host}: clients get a TLS error; \
-                 {FIRST_CERTIFICATE}"
-            )
+            format!("{file}:{line}: no certificate covers {host}: clients get a TLS error; {help}")
         })
         .collect()
 }

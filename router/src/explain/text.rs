@@ -111,6 +111,7 @@ impl Display for Outcome {
                 reason,
                 why,
             } => write!(f, "{status} ({reason}): {why}"),
+            Self::AcmeChallenge => f.write_str("200: the response to an active ACME challenge"),
             Self::HandshakeRefused { why } => write!(f, "TLS handshake rejected: {why}"),
         }
     }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 
+use rustls::server::ClientHello;
 use rustls::{HandshakeKind, ProtocolVersion};
 use tokio::net::TcpStream;
 
@@ -34,10 +35,11 @@ async fn establish(mut tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) -> 
         None => (peer, tcp.local_addr().ok()?),
     };
     let timeout = worker.snapshot().settings.timeouts.handshake;
-    let select = |sni: Option<&str>| worker.snapshot().certificates.select(sni);
+    let challenge = |hello: &ClientHello<'_>| worker.snapshot().challenges.for_hello(hello);
+    let select = |sni: Option<&str>| worker.snapshot().select(sni);
     let accepted = tokio::select! {
         biased;
-        accepted = accept(tcp, select, timeout) => accepted,
+        accepted = accept(tcp, challenge, select, timeout) => accepted,
         // It has no deadline, so this is an eviction.
         () = timer.expired() => Err(AcceptError::Timeout),
     };
@@ -85,6 +87,7 @@ async fn establish(mut tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) -> 
 
 fn outcome(error: &AcceptError) -> Handshake {
     match error {
+        AcceptError::Challenge => Handshake::Ok,
         AcceptError::Timeout => Handshake::Timeout,
         AcceptError::NotTls { .. } => Handshake::NotTls,
         AcceptError::UnknownName(_) => Handshake::UnknownName,

@@ -1,5 +1,5 @@
 //! The plain-HTTP listener: every request is sent to https, none is forwarded, for whatever host
-//! or path (ACME's included).
+//! or path. Only the router's own active ACME challenges are answered here.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -176,17 +176,20 @@ impl Redirect {
             let close = !request.is_persistent_by_default()
                 || !request.framing.is_bodyless()
                 || self.worker.is_draining();
-            write(
-                settings,
-                request.host.name,
-                request.path,
-                &date,
-                close,
-                &mut self.output,
-            );
-            self.worker.metrics.redirects.increment();
+            let (host, path, output) = (request.host.name, request.path, &mut self.output);
+            let status = match snapshot.challenges.for_request(request.method, host, path) {
+                Some(body) => {
+                    write_challenge(body, &date, close, output);
+                    200
+                }
+                None => {
+                    write(settings, host, path, &date, close, output);
+                    self.worker.metrics.redirects.increment();
+                    settings.redirect.code()
+                }
+            };
             if settings.access_log {
-                self.log(request_line(&request), settings.redirect.code(), None);
+                self.log(request_line(&request), status, None);
             }
             let length = request.len;
             self.input.advance(length);
@@ -220,4 +223,14 @@ fn write(settings: &Settings, host: &str, path: &str, date: &str, close: bool, o
     } else {
         b"\r\ncontent-length: 0\r\n\r\n"
     });
+}
+
+/// Writes the response to an HTTP-01 challenge (RFC 8555, section 8.3).
+fn write_challenge(body: &str, date: &str, close: bool, out: &mut BytesMut) {
+    let (length, connection) = (body.len(), if close { "connection: close\r\n" } else { "" });
+    let response = format!(
+        "HTTP/1.1 200 OK\r\ndate: {date}\r\ncontent-type: application/octet-stream\r\n\
+         content-length: {length}\r\n{connection}\r\n{body}"
+    );
+    out.extend_from_slice(response.as_bytes());
 }

@@ -24,6 +24,7 @@ use daemon::prometheus::{Kind, Page};
 use daemon::timestamp::unix_seconds;
 use registry::metrics::RegistryMetrics;
 
+use super::acme::AcmeMetrics;
 use super::counters::{HISTOGRAM_BUCKETS, HISTOGRAM_LOW};
 use crate::limits::Tenants;
 
@@ -220,6 +221,8 @@ pub struct Metrics {
     pub registry: Arc<RegistryMetrics>,
     /// 1 after a failed binary upgrade. The control thread writes it.
     pub upgrade_failed: Gauge,
+    /// Automatic certificates.
+    pub acme: AcmeMetrics,
     tenants: OnceLock<Arc<Tenants>>,
     started: SystemTime,
 }
@@ -232,6 +235,7 @@ impl Metrics {
             control: ControlMetrics::default(),
             registry: Arc::default(),
             upgrade_failed: Gauge::default(),
+            acme: AcmeMetrics::default(),
             tenants: OnceLock::new(),
             started,
         }
@@ -269,6 +273,7 @@ impl Metrics {
         render_upstreams(&mut page, &shards);
         tenants::render(&mut page, self.tenants.get().map(Arc::as_ref));
         control::render(&mut page, &self.control);
+        self.acme.render(&mut page);
         self.registry.render(&mut page, SystemTime::now());
         page.gauge(
             "router_binary_upgrade_failed",

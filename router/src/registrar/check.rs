@@ -1,7 +1,6 @@
 //! Checks of the instance's own endpoints.
 
 mod http;
-mod script;
 #[cfg(test)]
 mod tests;
 
@@ -54,7 +53,7 @@ pub async fn check(check: &Check, endpoint: SocketAddr) -> Result<(), CheckError
         match &check.probe {
             Probe::Tcp { address } => tcp(address.unwrap_or(endpoint)).await,
             Probe::Http { url } => http::get(url, limit).await,
-            Probe::Script { command } => script::run(command).await,
+            Probe::Script { command } => script(command).await,
         }
     };
     timeout(limit, attempt)
@@ -74,6 +73,17 @@ pub async fn repeat(
     loop {
         ticks.tick().await;
         report(check(wanted, endpoint).await);
+    }
+}
+
+async fn script(command: &[String]) -> Result<(), CheckError> {
+    let (status, output) = crate::script::run(command)
+        .await
+        .map_err(CheckError::Start)?;
+    tracing::debug!(program = command[0], %status, output = output.trim_end(), "script exited");
+    match status.success() {
+        true => Ok(()),
+        false => Err(CheckError::Exit(status)),
     }
 }
 

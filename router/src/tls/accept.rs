@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use rustls::server::Acceptor;
+use rustls::server::{Acceptor, ClientHello, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio_rustls::StartHandshake;
 use tokio_rustls::server::TlsStream;
@@ -75,6 +75,9 @@ pub enum AcceptError {
     /// Client and router agree on nothing, or one broke the protocol. Alerts were sent.
     #[error("TLS handshake failed: {0}")]
     Handshake(#[source] rustls::Error),
+    /// The handshake answered an ACME challenge; such a connection carries no requests.
+    #[error("the handshake answered an ACME challenge")]
+    Challenge,
     /// The connection broke.
     #[error("connection lost during the TLS handshake: {0}")]
     Io(#[source] io::Error),
@@ -84,6 +87,7 @@ pub enum AcceptError {
 ///
 /// `select` is asked once, when the ClientHello is there, with the server name it holds (none if it
 /// was absent or an address); usually it is [`CertificateStore::select`] of the newest snapshot.
+/// Before it, `challenge` may take over the handshake (RFC 8737).
 /// `timeout` spans everything from the first byte on.
 ///
 /// # Errors
@@ -93,6 +97,7 @@ pub enum AcceptError {
 /// [`CertificateStore::select`]: super::CertificateStore::select
 pub async fn accept<IO, Select>(
     io: IO,
+    challenge: impl FnOnce(&ClientHello<'_>) -> Option<Arc<ServerConfig>>,
     select: Select,
     timeout: Duration,
 ) -> Result<Accepted<IO>, AcceptError>
@@ -100,12 +105,16 @@ where
     IO: AsyncRead + AsyncWrite + Unpin,
     Select: FnOnce(Option<&str>) -> Option<Arc<CertEntry>>,
 {
-    tokio::time::timeout(timeout, handshake(io, select))
+    tokio::time::timeout(timeout, handshake(io, challenge, select))
         .await
         .unwrap_or(Err(AcceptError::Timeout))
 }
 
-async fn handshake<IO, Select>(mut io: IO, select: Select) -> Result<Accepted<IO>, AcceptError>
+async fn handshake<IO, Select>(
+    mut io: IO,
+    challenge: impl FnOnce(&ClientHello<'_>) -> Option<Arc<ServerConfig>>,
+    select: Select,
+) -> Result<Accepted<IO>, AcceptError>
 where
     IO: AsyncRead + AsyncWrite + Unpin,
     Select: FnOnce(Option<&str>) -> Option<Arc<CertEntry>>,
@@ -118,6 +127,14 @@ where
         }
     };
     let client = hello.client_hello();
+    if let Some(config) = challenge(&client) {
+        let start = StartHandshake::from_parts(hello, io);
+        let mut stream = Box::pin(start.into_stream(config))
+            .await
+            .map_err(classify)?;
+        let _ = stream.shutdown().await;
+        return Err(AcceptError::Challenge);
+    }
     let Some(certificate) = select(client.server_name()) else {
         let name = client.server_name().map(Into::into);
         say_farewell(&mut io, &UNRECOGNIZED_NAME).await;

@@ -9,7 +9,8 @@ use certificates::pem::PemProblem;
 use certificates::{CertificateError, CertificateProblem};
 
 /// What helps where there is no certificate yet.
-pub const FIRST_CERTIFICATE: &str = "run `router init` to create test certificates";
+pub const FIRST_CERTIFICATE: &str =
+    "configure `acme`, or run `router init` to create test certificates";
 
 /// Everything that is wrong with a directory, collected in one go; never empty.
 #[derive(Debug)]

@@ -136,6 +136,33 @@ impl CertificateStore {
         Self::load_upon(foundation, directory, default, policy, None, first.earlier)
     }
 
+    /// The store of a router without a certificate directory. `tickets` are those of the first load.
+    ///
+    /// # Errors
+    /// The system provides no random numbers.
+    pub fn empty(
+        policy: &TlsPolicy,
+        previous: Option<&Self>,
+        tickets: Option<SharedTickets>,
+    ) -> Result<(Self, LoadNotes), CertificateErrors> {
+        let foundation = match (previous, tickets) {
+            (Some(previous), _) => previous.foundation.clone(),
+            (None, Some(tickets)) => Foundation::sharing(tickets),
+            (None, None) => own_foundation(Path::new(""))?,
+        };
+        let store = Self {
+            foundation,
+            policy: *policy,
+            certificates: BTreeMap::new(),
+            exact: Names::default(),
+            wildcards: Names::default(),
+            default: None,
+            conflicts: BTreeSet::new(),
+            beneath: OnceLock::new(),
+        };
+        Ok((store, LoadNotes::default()))
+    }
+
     fn load_upon(
         foundation: Foundation,
         directory: &Path,
@@ -313,10 +340,21 @@ impl CertificateStore {
     /// What a client is answered with that asks for a server name: the certificates of that very
     /// name, or of a wildcard, or the default. `None` is a refusal.
     pub fn select(&self, sni: Option<&str>) -> Option<Arc<CertEntry>> {
+        self.select_or(sni, |_| None)
+    }
+
+    /// The same, with another source between the files and the default.
+    pub fn select_or<'a>(
+        &'a self,
+        sni: Option<&str>,
+        other: impl FnOnce(&Host) -> Option<&'a Arc<CertEntry>>,
+    ) -> Option<Arc<CertEntry>> {
         sni.and_then(|name| Host::parse(name).ok())
             .filter(|host| !host.is_literal())
             .and_then(|host| {
-                find(&self.exact, host.as_bytes()).or_else(|| find(&self.wildcards, host.parent()))
+                find(&self.exact, host.as_bytes())
+                    .or_else(|| find(&self.wildcards, host.parent()))
+                    .or_else(|| other(&host))
             })
             .or(self.default.as_ref())
             .cloned()
@@ -336,6 +374,16 @@ impl CertificateStore {
                 self.wildcards.contains_key(parent)
                     || self.beneath(parent).iter().any(|name| rule.matches(name))
             }
+        }
+    }
+
+    /// Whether one certificate covers every name of a rule.
+    pub fn covers_all(&self, rule: &HostMatch) -> bool {
+        match rule {
+            HostMatch::Exact(_) => self.covers_some(rule),
+            HostMatch::Suffix(suffix) => suffix
+                .split_once('.')
+                .is_some_and(|(_, parent)| self.wildcards.contains_key(parent)),
         }
     }
 
@@ -371,6 +419,11 @@ impl CertificateStore {
     /// The keys of session tickets, if the whole edge has the same.
     pub fn shared_tickets(&self) -> Option<&SharedTickets> {
         self.foundation.shared_tickets()
+    }
+
+    /// The configuration of a handshake, without a certificate.
+    pub(super) fn template(&self) -> ServerConfig {
+        self.foundation.template(self.policy)
     }
 
     /// What the handshakes were configured with.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
+mod acme;
 mod binary_upgrade;
 mod drills;
 mod dry_run;

@@ -62,6 +62,8 @@ fn every_metric_can_move() {
     unmoved.retain(|name| !name.starts_with("router_registry_") && name != "router_ticket_epoch");
     // See `binary_upgrade`.
     unmoved.remove("router_binary_upgrade_failed");
+    // `acme` moves these.
+    unmoved.retain(|name| !name.starts_with("router_acme_"));
     assert!(unmoved.len() > 40);
     let exchange = |client: &mut Connection, rest: &str| {
         client

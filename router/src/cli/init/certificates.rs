@@ -54,6 +54,9 @@ impl LocalAuthority {
         host: Option<&HostMatch>,
         made: &mut Vec<Made>,
     ) -> anyhow::Result<()> {
+        let Some(files) = &built.router.certificates else {
+            return Ok(());
+        };
         let certificates = &built.snapshot.certificates;
         for served in certificates.iter() {
             let end = unix_time(served.not_after());
@@ -63,11 +66,14 @@ impl LocalAuthority {
             }
         }
         let hosts = built.snapshot.routes.iter().map(|it| &it.host).chain(host);
+        // A file would keep ACME from ordering.
+        let acme = built.router.acme.as_ref();
+        let hosts = hosts.filter(|it| !acme.is_some_and(|acme| acme.provides_for(it)));
         let uncovered = hosts.filter(|it| !certificates.covers_some(it));
         let names: BTreeSet<String> = uncovered.map(name_for).collect();
         for name in names {
             let file = format!("{}.crt", name.replace('*', "wildcard"));
-            let file = built.router.certificates.directory.join(file);
+            let file = files.directory.join(file);
             anyhow::ensure!(
                 !file.exists() || is_ours(&file),
                 "{}: cannot create the certificate for {name}: the file exists and is not from \

@@ -131,8 +131,9 @@ fn a_failed_reload_shows_until_one_succeeds() {
     registry.control.reload_failed();
     let page = registry.render();
     assert_eq!(line(&page, "router_last_reload_failed "), "1");
+    let mut samples = page.lines().filter(|it| !it.starts_with('#'));
     assert!(
-        !page.contains("soonest_expiry"),
+        !samples.any(|it| it.contains("soonest_expiry")),
         "no certificate, no expiry"
     );
     let at = UNIX_EPOCH + Duration::from_secs(1_800_000_000);

@@ -63,7 +63,13 @@ pub(super) async fn shake(
 ) -> (Served, Connected) {
     let (near, far) = tokio::io::duplex(64 * 1024);
     let server = async {
-        let mut served = accept(near, |sni| store.select(sni), Duration::from_secs(20)).await;
+        let mut served = accept(
+            near,
+            |_| None,
+            |sni| store.select(sni),
+            Duration::from_secs(20),
+        )
+        .await;
         if let Ok(accepted) = &mut served {
             // A client that did not like the certificate is gone by now.
             let _ = accepted.stream.write_all(b"!").await;

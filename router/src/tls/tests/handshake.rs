@@ -194,7 +194,13 @@ async fn answer_to(bytes: &[u8], close: bool) -> (AcceptError, Vec<u8>) {
     if close {
         far.shutdown().await.expect("an open pipe");
     }
-    let error = accept(near, |sni| store.select(sni), Duration::from_millis(200)).await;
+    let error = accept(
+        near,
+        |_| None,
+        |sni| store.select(sni),
+        Duration::from_millis(200),
+    )
+    .await;
     let mut answer = Vec::new();
     far.read_to_end(&mut answer)
         .await
@@ -261,7 +267,12 @@ async fn a_client_that_leaves_or_stalls_is_told_apart() {
 async fn a_hello_in_small_pieces_is_served() {
     let store = Directory::with(&["x.test"]).load();
     let (near, far) = tokio::io::duplex(16);
-    let server = accept(near, |sni| store.select(sni), Duration::from_secs(20));
+    let server = accept(
+        near,
+        |_| None,
+        |sni| store.select(sni),
+        Duration::from_secs(20),
+    );
     let name = "x.test".try_into().expect("a name");
     let connector = tokio_rustls::TlsConnector::from(Arc::new(client()));
     let client = connector.connect(name, far);

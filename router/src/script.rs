@@ -1,8 +1,8 @@
-//! A program that must end with status 0.
+//! Runs a program that the operator configured: a registrar's check, or the DNS-01 hook.
 
 use std::io;
 use std::pin::pin;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, killpg};
@@ -14,8 +14,6 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-use super::CheckError;
-
 /// Bytes of a program's output that are logged; the rest is read and dropped, so that it is not
 /// held up.
 const OUTPUT: usize = 4096;
@@ -24,14 +22,15 @@ const OUTPUT: usize = 4096;
 const REST: Duration = Duration::from_millis(50);
 
 /// Runs a program, without a shell, in a process group of its own. When it has ended, or when nobody
-/// waits for it any more, the whole group is killed: what a check leaves behind would add up.
-pub(super) async fn run(command: &[String]) -> Result<(), CheckError> {
+/// waits for it any more, the whole group is killed: what it leaves behind would add up.
+/// Returns its status and the beginning of its output.
+pub(crate) async fn run(command: &[String]) -> io::Result<(ExitStatus, String)> {
     let (program, arguments) = command
         .split_first()
         .expect("the configuration holds no empty command");
     // Before there is a child, so that no end is missed.
-    let children = signal(SignalKind::child()).map_err(CheckError::Start)?;
-    let (mut group, output) = start(program, arguments).map_err(CheckError::Start)?;
+    let children = signal(SignalKind::child())?;
+    let (mut group, output) = start(program, arguments)?;
     let mut said = Vec::new();
     {
         let mut reading = pin!(read(output, &mut said));
@@ -40,20 +39,14 @@ pub(super) async fn run(command: &[String]) -> Result<(), CheckError> {
             result = &mut ended => result.map(|()| false),
             () = &mut reading => ended.await.map(|()| true),
         };
-        let silent = silent.map_err(CheckError::Start)?;
+        let silent = silent?;
         group.kill();
         if !silent {
             let _ = timeout(REST, reading).await;
         }
     }
-    let status = group.0.wait().await.map_err(CheckError::Start)?;
-    let said = String::from_utf8_lossy(&said);
-    tracing::debug!(program, %status, output = said.trim_end(), "script exited");
-    if status.success() {
-        Ok(())
-    } else {
-        Err(CheckError::Exit(status))
-    }
+    let status = group.0.wait().await?;
+    Ok((status, String::from_utf8_lossy(&said).into_owned()))
 }
 
 fn start(program: &str, arguments: &[String]) -> io::Result<(Group, pipe::Receiver)> {
@@ -64,7 +57,7 @@ fn start(program: &str, arguments: &[String]) -> io::Result<(Group, pipe::Receiv
         .stdin(Stdio::null())
         .stdout(writer.try_clone()?)
         .stderr(writer)
-        // Whether the registrar is ready is not for a script to say.
+        // Whether this process is ready is not for a script to say.
         .env_remove("NOTIFY_SOCKET")
         .process_group(0);
     let group = Group(command.spawn()?);
@@ -112,7 +105,7 @@ impl Group {
             return;
         };
         if let Err(error) = killpg(leader, Signal::SIGKILL) {
-            tracing::debug!(%error, %leader, "cannot kill the processes of a check script");
+            tracing::debug!(%error, %leader, "cannot kill the processes of a script");
         }
     }
 

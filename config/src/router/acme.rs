@@ -1,0 +1,322 @@
+//! `acme:` in `router.yaml`: automatic certificates (RFC 8555).
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::{RegistryConfig, RegistryStore};
+use crate::error::{InvalidValue, quoted};
+use crate::net::kinds::duration;
+use crate::net::url::https_url_with_path;
+use crate::reader::kinds::{
+    FilePath, choice, integer, list, mapping, placed, refuse_twice, text, values,
+};
+use crate::reader::{Fields, Mapping};
+use crate::route::HostMatch;
+
+/// `acme:`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AcmeConfig {
+    /// The CA's directory URL.
+    pub directory: String,
+    /// The account's contact address.
+    pub email: Option<String>,
+    /// CA bundle that verifies the directory's server. Absent: the system's.
+    pub ca: Option<PathBuf>,
+    /// Challenge types for the names of routes, in order of preference; at least one.
+    pub challenges: Vec<ChallengeKind>,
+    /// External account binding (RFC 8555, section 7.3.4).
+    pub external_account: Option<ExternalAccount>,
+    /// DNS-01.
+    pub dns: Option<AcmeDns>,
+    /// File of the keys that encrypt private keys in the store. Absent: one in the state directory.
+    pub encryption_key: Option<PathBuf>,
+    /// How much of the CA's rate limits tenants may use.
+    pub limits: AcmeLimits,
+}
+
+/// How control of a name is proved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ChallengeKind {
+    /// RFC 8555, section 8.3.
+    Http01,
+    /// RFC 8737.
+    TlsAlpn01,
+    /// RFC 8555, section 8.4.
+    Dns01,
+}
+
+/// `acme.external_account`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExternalAccount {
+    /// The key identifier from the CA.
+    pub key_id: String,
+    /// File of the HMAC key, in base64url.
+    pub hmac_key: PathBuf,
+}
+
+/// `acme.dns`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AcmeDns {
+    /// The hook: an absolute path and arguments.
+    pub command: Vec<String>,
+    /// Names that get a certificate with or without a route. A suffix begins with a dot.
+    pub names: Vec<HostMatch>,
+    /// How long one run of the hook may take.
+    pub timeout: Duration,
+}
+
+/// `acme.limits`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AcmeLimits {
+    /// A tenant's orders in 3 hours: this many for new names, and as many for renewals.
+    pub orders_per_tenant: u32,
+    /// A tenant's certificates for new names in 7 days.
+    pub certificates_per_tenant: u32,
+    /// Orders for new names in 3 hours, of all tenants together.
+    pub new_orders: u32,
+}
+
+impl AcmeConfig {
+    /// The entries of `dns.names`.
+    #[must_use]
+    pub fn dns_names(&self) -> &[HostMatch] {
+        self.dns.as_ref().map_or(&[], |dns| &dns.names)
+    }
+
+    /// Whether a certificate for one of `dns.names` covers a host rule.
+    #[must_use]
+    pub fn dns_covers(&self, rule: &HostMatch) -> bool {
+        self.dns_names().iter().any(|name| name.covers(rule))
+    }
+
+    /// Whether a route with this rule gets a certificate. A wildcard needs an entry in `dns.names`.
+    #[must_use]
+    pub fn provides_for(&self, rule: &HostMatch) -> bool {
+        matches!(rule, HostMatch::Exact(_)) || self.dns_covers(rule)
+    }
+
+    /// Rejects what does not fit the other sections of the file.
+    pub(super) fn check_beside(
+        &self,
+        f: &mut Fields<'_>,
+        has_http: bool,
+        registry: Option<&RegistryConfig>,
+    ) {
+        if !has_http && self.challenges == [ChallengeKind::Http01] {
+            let reason = InvalidValue::new("http-01 requires an address in `http.addresses`");
+            f.refuse("acme", reason);
+        }
+        let is_etcd = registry.is_some_and(|it| matches!(it.store, RegistryStore::Etcd(_)));
+        if is_etcd && self.encryption_key.is_none() {
+            let reason = InvalidValue::new("`acme.encryption_key` is required with etcd").help(
+                "write the output of `openssl rand -hex 32` to a file, and copy it to every router",
+            );
+            f.refuse("acme", reason);
+        }
+    }
+}
+
+impl ChallengeKind {
+    const NAMES: [(&'static str, Self); 3] = [
+        ("http-01", Self::Http01),
+        ("tls-alpn-01", Self::TlsAlpn01),
+        ("dns-01", Self::Dns01),
+    ];
+
+    /// Its name in the protocol and in `router.yaml`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        Self::NAMES[self as usize].0
+    }
+}
+
+impl Mapping for AcmeConfig {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let directory = f.required(
+            "directory",
+            "The CA's ACME directory URL. By setting it you accept the CA's terms of service.",
+            https_url_with_path(),
+        );
+        let email = f.optional(
+            "email",
+            "Contact address of the ACME account.",
+            text("an email address", Some("^[^@\\s]+@[^@\\s]+$"), email),
+        );
+        let ca = f.optional(
+            "ca",
+            "CA bundle (PEM) that verifies the ACME server, for a private CA. Defaults to the \
+             system's CA bundle.",
+            FilePath,
+        );
+        let challenges = f.defaulted(
+            "challenges",
+            "Challenge types for the names of routes: http-01, tls-alpn-01 or dns-01. After a failed \
+             order the next one is used.",
+            list(placed(choice(&ChallengeKind::NAMES))).of_length(1..=3),
+            json!(["http-01", "tls-alpn-01"]),
+        );
+        let external_account = f.optional(
+            "external_account",
+            "External account binding (EAB), for CAs that require it.",
+            mapping::<ExternalAccount>(),
+        );
+        let dns = f.optional(
+            "dns",
+            "The DNS-01 challenge, which wildcard certificates require.",
+            mapping::<AcmeDns>(),
+        );
+        let encryption_key = f.optional(
+            "encryption_key",
+            "File with the key that encrypts private keys in the store: 64 hexadecimal digits, the \
+             same on every router. Required with etcd; otherwise it is generated in the state \
+             directory.",
+            FilePath,
+        );
+        let limits = f.defaulted(
+            "limits",
+            "How much of the CA's rate limits tenants may use.",
+            mapping::<AcmeLimits>(),
+            json!({}),
+        );
+
+        if let Some(challenges) = &challenges {
+            refuse_twice(f, challenges, "this challenge type", |kind| *kind);
+            let by_dns = challenges
+                .iter()
+                .find(|it| it.value == ChallengeKind::Dns01);
+            if let (Some(item), Some(None)) = (by_dns, &dns) {
+                f.refuse_item(
+                    item,
+                    InvalidValue::new("dns-01 requires `acme.dns.command`"),
+                );
+            }
+        }
+        Some(Self {
+            directory: directory?,
+            email: email?,
+            ca: ca?,
+            challenges: values(challenges?),
+            external_account: external_account?,
+            dns: dns?,
+            encryption_key: encryption_key?,
+            limits: limits?,
+        })
+    }
+}
+
+impl Mapping for ExternalAccount {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let key_id = f.required(
+            "key_id",
+            "The key identifier that the CA gave you.",
+            text("a key identifier", None, |value| Ok(value.to_owned())),
+        );
+        let hmac_key = f.required(
+            "hmac_key",
+            "File with the HMAC key that the CA gave you, in base64url.",
+            FilePath,
+        );
+        Some(Self {
+            key_id: key_id?,
+            hmac_key: hmac_key?,
+        })
+    }
+}
+
+impl Mapping for AcmeDns {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let command = f.required(
+            "command",
+            "The hook: an absolute path and arguments, run without a shell. The router appends \
+             `present` or `cleanup`, the name of the TXT record, and its value.",
+            list(text("an argument", None, |value| Ok(value.to_owned()))).of_length(1..=64),
+        );
+        let names = f.defaulted(
+            "names",
+            "Names and wildcards (*.example.org) that get a certificate by DNS-01, with or without a \
+             route.",
+            list(placed(text("a name or wildcard", None, certificate_name))).of_length(0..=100),
+            json!([]),
+        );
+        let timeout = f.defaulted(
+            "timeout",
+            "Timeout for one run of the hook. 1s to 1h.",
+            duration().within(Duration::from_secs(1), Duration::from_secs(3600)),
+            json!("5m"),
+        );
+
+        if let Some(command) = &command
+            && !command[0].starts_with('/')
+        {
+            let message = format!("{} is not an absolute path", quoted(&command[0]));
+            f.refuse("command", InvalidValue::new(message));
+        }
+        if let Some(names) = &names {
+            refuse_twice(f, names, "this name", Clone::clone);
+        }
+        Some(Self {
+            command: command?,
+            names: values(names?),
+            timeout: timeout?,
+        })
+    }
+}
+
+impl Mapping for AcmeLimits {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let mut limit = |name, about, default: u32| {
+            let value = f.defaulted(name, about, integer(1..=1_000_000), json!(default));
+            u32::try_from(value?).ok()
+        };
+        let orders_per_tenant = limit(
+            "orders_per_tenant",
+            "Orders of one tenant per 3 hours, failed ones included. New names and renewals are \
+             counted separately.",
+            30,
+        );
+        let certificates_per_tenant = limit(
+            "certificates_per_tenant",
+            "Certificates for new names of one tenant per 7 days.",
+            20,
+        );
+        let new_orders = limit(
+            "new_orders",
+            "Orders for new names per 3 hours, of all tenants together. The rest of the CA's limit \
+             is left for renewals.",
+            150,
+        );
+        Some(Self {
+            orders_per_tenant: orders_per_tenant?,
+            certificates_per_tenant: certificates_per_tenant?,
+            new_orders: new_orders?,
+        })
+    }
+}
+
+/// One address, without the header fields that a `mailto:` URL may have (RFC 8555, section 7.3).
+fn email(value: &str) -> Result<String, InvalidValue> {
+    let plain = |part: &str| {
+        let allowed = |byte: u8| byte.is_ascii_graphic() && !b"@,?:<>".contains(&byte);
+        !part.is_empty() && part.bytes().all(allowed)
+    };
+    match value.split_once('@') {
+        Some((user, domain)) if plain(user) && plain(domain) => Ok(value.to_owned()),
+        _ => Err(
+            InvalidValue::new(format!("{} is not an email address", quoted(value)))
+                .help("write one address, such as `ops@example.org`"),
+        ),
+    }
+}
+
+fn certificate_name(value: &str) -> Result<HostMatch, InvalidValue> {
+    match HostMatch::parse(value)? {
+        HostMatch::Suffix(suffix) if !suffix.starts_with('.') => {
+            let parent = suffix.split_once('.').map_or("", |(_, parent)| parent);
+            let message = format!("a certificate cannot list {}", quoted(value));
+            Err(InvalidValue::new(message).help(format!("write `*.{parent}`, which covers it")))
+        }
+        name => Ok(name),
+    }
+}

@@ -1,0 +1,97 @@
+//! Automatic certificates (ACME, RFC 8555), on a thread of their own.
+//!
+//! ```text
+//! routes, zones --> wanted --> schedule --> issue --> order <--> CA
+//!                                 ^           |
+//!                                 |           v
+//! snapshot, cache <-- serve <-- follow <-- store
+//! ```
+//!
+//! Every router runs all of it. The store decides which one orders a name (`registry::acme`), and
+//! all routers, that one included, serve challenges and certificates from what they see there.
+//! Without a registry the store is a file in the state directory.
+
+mod account;
+mod cache;
+mod check;
+mod client;
+mod context;
+mod error;
+mod files;
+mod follow;
+mod hook;
+mod issue;
+mod manager;
+mod order;
+mod renewal_info;
+mod schedule;
+mod serve;
+mod status;
+#[cfg(test)]
+mod tests;
+mod timing;
+mod wanted;
+
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use config::router::RouterConfig;
+use registry::shared::RouteRegistry;
+
+use crate::control::Control;
+use crate::observe::metrics::Metrics;
+use crate::snapshot::Snapshot;
+use cache::Cache;
+pub use check::check;
+use context::Context;
+use serve::Server;
+
+/// Publishes the cached certificates and starts the thread, if `acme:` is configured. The thread
+/// holds `alive` for as long as it runs.
+///
+/// # Errors
+/// A file that `acme:` names is invalid, or the state directory is not writable.
+pub fn start<T: Send + 'static>(
+    control: &Arc<Control>,
+    metrics: &Arc<Metrics>,
+    registry: Option<&Arc<RouteRegistry>>,
+    alive: impl FnOnce() -> T,
+) -> anyhow::Result<()> {
+    let router = control.started();
+    let Some(config) = &router.acme else {
+        return Ok(());
+    };
+    check(router)?;
+    let directory = files::directory(router);
+    let cache = Cache::new(&directory);
+    cache.create()?;
+    let keys = Arc::new(files::encryption_keys(config, &directory)?);
+    let server = Server::start(Arc::clone(control), cache, Arc::clone(&keys))?;
+    let context = Context::new(config, control, metrics, registry, keys);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let alive = alive();
+    std::thread::Builder::new()
+        .name("acme".to_owned())
+        .spawn(move || {
+            let _alive = alive;
+            runtime.block_on(manager::run(Arc::new(context), server));
+        })
+        .context("cannot start the ACME thread")?;
+    Ok(())
+}
+
+/// A snapshot of files with the cached certificates added, for commands that start no router.
+pub fn with_cached(snapshot: &Snapshot, router: &RouterConfig) -> Snapshot {
+    let mut snapshot = snapshot.clone();
+    if router.acme.is_some() {
+        let cached = Cache::new(&files::directory(router)).load();
+        let certificates = cached.values().map(|it| &it.certificate);
+        let automatic = snapshot
+            .automatic
+            .replaced(certificates, &snapshot.certificates);
+        snapshot.automatic = Arc::new(automatic);
+    }
+    snapshot
+}

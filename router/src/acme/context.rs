@@ -1,0 +1,83 @@
+//! What the tasks of the ACME thread share.
+
+use std::sync::{Arc, OnceLock};
+use std::time::SystemTime;
+
+use config::router::{AcmeConfig, ChallengeKind};
+use daemon::timestamp::unix_seconds;
+use registry::acme::{EncryptionKeys, Ledger};
+use registry::shared::RouteRegistry;
+use registry::store::{Embedded, Store, StoreError};
+
+use super::files;
+use super::schedule::Rules;
+use crate::control::Control;
+use crate::observe::metrics::Metrics;
+
+pub(super) struct Context {
+    pub(super) config: AcmeConfig,
+    pub(super) rules: Rules,
+    pub(super) control: Arc<Control>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) registry: Option<Arc<RouteRegistry>>,
+    pub(super) keys: Arc<EncryptionKeys>,
+    /// The store of a router without a registry.
+    own_store: OnceLock<Store>,
+}
+
+impl Context {
+    pub(super) fn new(
+        config: &AcmeConfig,
+        control: &Arc<Control>,
+        metrics: &Arc<Metrics>,
+        registry: Option<&Arc<RouteRegistry>>,
+        keys: Arc<EncryptionKeys>,
+    ) -> Self {
+        let mut config = config.clone();
+        if control.started().http.addresses.is_empty() {
+            // The parser has made sure that another one is left.
+            config.challenges.retain(|it| *it != ChallengeKind::Http01);
+        }
+        Self {
+            rules: Rules::new(config.limits, now()),
+            config,
+            control: Arc::clone(control),
+            metrics: Arc::clone(metrics),
+            registry: registry.cloned(),
+            keys,
+            own_store: OnceLock::new(),
+        }
+    }
+
+    /// Opens the store of a router without a registry. This fails for as long as the process that
+    /// this one replaces has it open.
+    pub(super) async fn open_store(&self) -> Result<(), StoreError> {
+        if self.registry.is_none() && self.own_store.get().is_none() {
+            let store = Embedded::open(&files::directory(self.control.started())).await?;
+            self.own_store.get_or_init(|| Store::Embedded(store));
+        }
+        Ok(())
+    }
+
+    /// The records in the store. A store that the registry does not follow may be the wrong one,
+    /// and counts as unreachable.
+    pub(super) fn ledger(&self) -> Result<Ledger<'_>, StoreError> {
+        let store = match &self.registry {
+            Some(registry) => registry.is_reachable().then_some(&registry.store),
+            None => self.own_store.get(),
+        };
+        let store = store.ok_or_else(|| StoreError::Unavailable("not connected".to_owned()))?;
+        Ok(Ledger::new(store, &self.config.directory))
+    }
+
+    /// Whether other routers may share the store.
+    pub(super) fn is_shared(&self) -> bool {
+        let store = self.registry.as_ref().map(|it| &it.store);
+        matches!(store, Some(Store::Etcd(_)))
+    }
+}
+
+/// Unix seconds.
+pub(super) fn now() -> u64 {
+    unix_seconds(SystemTime::now())
+}

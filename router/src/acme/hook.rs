@@ -1,0 +1,31 @@
+//! The DNS-01 hook. Its arguments are those of lego's `exec` provider.
+
+use config::router::AcmeDns;
+
+use super::error::AcmeError;
+use crate::script;
+
+/// Runs the hook with `present` or `cleanup`, for the TXT record of a name or wildcard.
+pub(super) async fn run(
+    dns: &AcmeDns,
+    action: &str,
+    name: &str,
+    value: &str,
+) -> Result<(), AcmeError> {
+    let record = format!("_acme-challenge.{}.", name.trim_start_matches("*."));
+    let mut command = dns.command.clone();
+    command.extend([action.to_owned(), record, value.to_owned()]);
+    let problem = match tokio::time::timeout(dns.timeout, script::run(&command)).await {
+        Ok(Ok((status, _))) if status.success() => return Ok(()),
+        Ok(Ok((status, output))) => match output.trim_end().lines().last() {
+            Some(line) => format!("failed with {status}: {line}"),
+            None => format!("failed with {status}"),
+        },
+        Ok(Err(error)) => format!("cannot start: {error}"),
+        Err(_) => format!("timed out after {:?} (acme.dns.timeout)", dns.timeout),
+    };
+    Err(AcmeError::Other(format!(
+        "`{} {action}` {problem}",
+        command[0]
+    )))
+}

@@ -1,0 +1,110 @@
+//! The state of automatic certificates, for the admin listener and its metrics.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use arc_swap::ArcSwap;
+use daemon::prometheus::{Kind, Page};
+use serde::Serialize;
+
+/// What the ACME thread reports.
+#[derive(Debug, Default)]
+pub struct AcmeMetrics {
+    status: ArcSwap<AcmeStatus>,
+    issued: AtomicU64,
+    failed: AtomicU64,
+}
+
+/// The state of automatic certificates. Errors may quote text from the CA or a tenant's server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct AcmeStatus {
+    /// Why this router cannot order at all: a problem with the CA, the account or the store.
+    pub error: Option<String>,
+    /// Every name that needs an automatic certificate, sorted.
+    pub names: Vec<NameStatus>,
+}
+
+/// The state of one name or wildcard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct NameStatus {
+    /// The name.
+    pub name: String,
+    /// Whose route has it; `None` for `acme.dns.names`.
+    pub tenant: Option<String>,
+    /// Its state.
+    pub state: NameState,
+    /// When the certificate that this router has for it expires, in Unix seconds.
+    pub expires: Option<u64>,
+    /// When the next order is due, in Unix seconds; `None` if it is due or in progress.
+    pub next_attempt: Option<u64>,
+    /// Why the last order failed, or which limit holds back the next one.
+    pub error: Option<String>,
+}
+
+/// See [`NameStatus`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NameState {
+    /// It has a certificate that is not due for renewal.
+    Valid,
+    /// An order is due or in progress.
+    Pending,
+    /// The last order failed, or this router cannot use the certificate.
+    Failed,
+    /// One of `acme.limits` holds back the order.
+    Limited,
+}
+
+impl AcmeMetrics {
+    /// The latest state; empty without `acme:`.
+    pub fn status(&self) -> Arc<AcmeStatus> {
+        self.status.load_full()
+    }
+
+    pub(crate) fn set_status(&self, status: AcmeStatus) {
+        self.status.store(Arc::new(status));
+    }
+
+    pub(crate) fn count_order(&self, issued: bool) {
+        let counter = if issued { &self.issued } else { &self.failed };
+        counter.fetch_add(1, Relaxed);
+    }
+
+    pub(super) fn render(&self, page: &mut Page) {
+        let status = self.status();
+        page.family(
+            "router_acme_names",
+            Kind::Gauge,
+            "Names that need an automatic certificate, by state.",
+        );
+        for (state, label) in [
+            (NameState::Valid, "valid"),
+            (NameState::Pending, "pending"),
+            (NameState::Failed, "failed"),
+            (NameState::Limited, "limited"),
+        ] {
+            let count = status.names.iter().filter(|it| it.state == state).count();
+            page.sample(&[("state", label)], count as u64);
+        }
+        page.family(
+            "router_acme_orders_total",
+            Kind::Counter,
+            "ACME orders that this router completed, by outcome.",
+        );
+        page.sample(&[("outcome", "issued")], self.issued.load(Relaxed));
+        page.sample(&[("outcome", "failed")], self.failed.load(Relaxed));
+        page.family(
+            "router_acme_soonest_expiry_timestamp_seconds",
+            Kind::Gauge,
+            "When the first automatic certificate in use expires, in Unix seconds; absent without any.",
+        );
+        if let Some(soonest) = status.names.iter().filter_map(|it| it.expires).min() {
+            page.sample(&[], soonest);
+        }
+        page.gauge(
+            "router_acme_error",
+            "1 while a problem with the CA, the account or the store prevents all orders.",
+            status.error.is_some().into(),
+        );
+    }
+}

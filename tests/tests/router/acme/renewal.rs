@@ -1,0 +1,62 @@
+//! Certificates are replaced in time.
+
+use std::fs;
+
+use harness::edge::{Edge, HOST};
+use harness::servers::pebble::Pebble;
+use harness::wait;
+use serde_json::json;
+
+use super::front::front;
+use super::{plain_setup, route, setup, wait_for_state};
+
+/// Waits until the edge has served two different certificates.
+fn wait_for_renewal(edge: &Edge, pebble: &Pebble) {
+    let first = pebble.wait_for(edge.https[0], HOST).unwrap();
+    wait::until("a second certificate", 2 * wait::PATIENCE, || {
+        pebble
+            .verified(edge.https[0], HOST)
+            .filter(|it| *it != first)
+    })
+    .unwrap();
+}
+
+#[test]
+fn a_certificate_is_renewed_without_using_the_budget_for_new_names() {
+    let limits = "  limits: {certificates_per_tenant: 1, new_orders: 1}\n";
+    let (edge, pebble) = setup(&json!({"certificateValidityPeriod": 20}), limits);
+    let router = edge.start().unwrap();
+    let valid = wait_for_state(&router, HOST, "valid");
+    let early = valid["expires"].as_u64().unwrap() - valid["next_attempt"].as_u64().unwrap();
+    assert!(early <= 8, "{valid}");
+    wait_for_renewal(&edge, &pebble);
+}
+
+#[test]
+fn renewal_information_brings_a_renewal_forward() {
+    // Pebble's certificates last five years. It does not know `replaces`, so the router also has to
+    // order again without it.
+    let (mut edge, pebble) = plain_setup("");
+    let past = json!({"suggestedWindow": {"start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z"}});
+    let _front = front(
+        &mut edge,
+        &pebble,
+        "renewalInfo",
+        &format!("return 200 '{past}';"),
+    );
+    let _router = edge.start().unwrap();
+    wait_for_renewal(&edge, &pebble);
+    let requests = fs::read_to_string(edge.folder().join("front.access")).unwrap();
+    assert!(requests.contains("GET /renewalInfo/"), "{requests}");
+}
+
+#[test]
+fn an_account_that_the_ca_has_lost_is_replaced() {
+    let (edge, mut pebble) = plain_setup("");
+    let router = edge.start().unwrap();
+    wait_for_state(&router, HOST, "valid");
+    pebble.restart().unwrap();
+    route(&edge, "later", &["later.example.org"]);
+    pebble.wait_for(edge.https[0], "later.example.org").unwrap();
+    assert_eq!(pebble.accounts(), 2);
+}
