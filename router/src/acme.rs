@@ -46,6 +46,16 @@ pub use check::check;
 use context::Context;
 use serve::Server;
 
+/// This process starts orders until this is dropped. After that it finishes those in progress, and
+/// leaves the store to the process that replaces it.
+pub struct Orders(Arc<Context>);
+
+impl Drop for Orders {
+    fn drop(&mut self) {
+        self.0.retire();
+    }
+}
+
 /// Publishes the cached certificates and starts the thread, if `acme:` is configured. The thread
 /// holds `alive` for as long as it runs.
 ///
@@ -56,10 +66,10 @@ pub fn start<T: Send + 'static>(
     metrics: &Arc<Metrics>,
     registry: Option<&Arc<RouteRegistry>>,
     alive: impl FnOnce() -> T,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<Orders>> {
     let router = control.started();
     let Some(config) = &router.acme else {
-        return Ok(());
+        return Ok(None);
     };
     check(router)?;
     let directory = files::directory(router);
@@ -67,7 +77,8 @@ pub fn start<T: Send + 'static>(
     cache.create()?;
     let keys = Arc::new(files::encryption_keys(config, &directory)?);
     let server = Server::start(Arc::clone(control), cache, Arc::clone(&keys))?;
-    let context = Context::new(config, control, metrics, registry, keys);
+    let context = Arc::new(Context::new(config, control, metrics, registry, keys));
+    let orders = Orders(Arc::clone(&context));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -76,10 +87,10 @@ pub fn start<T: Send + 'static>(
         .name("acme".to_owned())
         .spawn(move || {
             let _alive = alive;
-            runtime.block_on(manager::run(Arc::new(context), server));
+            runtime.block_on(manager::run(context, server));
         })
         .context("cannot start the ACME thread")?;
-    Ok(())
+    Ok(Some(orders))
 }
 
 /// A snapshot of files with the cached certificates added, for commands that start no router.

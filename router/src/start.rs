@@ -3,6 +3,7 @@
 //! ```text
 //! thread "worker-N"   one for each core: clients' connections and everything on them
 //! thread "control"    signals, changed files, the admin page, checks of endpoints
+//! thread "acme"       automatic certificates, if configured
 //! thread "registry"   and its others: see `registry`
 //! ```
 
@@ -32,6 +33,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 
+use crate::acme;
 use crate::admin::Admin;
 use crate::control::watch::watch;
 use crate::control::{Control, drop_superseded, look_for_uncovered};
@@ -133,7 +135,7 @@ fn serve(
         upgrade::wait_for_routes(routes)?;
     }
     let alive = || vital.part("the ACME thread");
-    crate::acme::start(&control, &metrics, routes.as_ref(), alive)?;
+    let acme = acme::start(&control, &metrics, routes.as_ref(), alive)?;
     // Before the workers: a failure after they have accepted clients would cut those off.
     let api = config
         .registry
@@ -190,7 +192,7 @@ fn serve(
     // Ends with the process: it holds nothing that has to be put away.
     std::thread::Builder::new()
         .name("control".to_owned())
-        .spawn(move || control_thread(control, pages, admin, access_log, checking, ending))
+        .spawn(move || control_thread(control, pages, admin, access_log, checking, acme, ending))
         .context("cannot start the control thread")?;
     workers.join().context("a worker failed")?;
     if let Some(api) = api {
@@ -222,6 +224,7 @@ fn control_thread(
     admin: Admin,
     access_log: Output,
     checking: impl Future<Output = ()> + Send + 'static,
+    acme: Option<acme::Orders>,
     mut ending: Ending,
 ) {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -237,6 +240,10 @@ fn control_thread(
     runtime.block_on(async {
         // Work that the new process takes over in an upgrade. The rest continues during the drain.
         let mut active = JoinSet::new();
+        active.spawn(async move {
+            let _orders = acme;
+            pending().await
+        });
         // Before readiness is told: from then on somebody may send it, and it kills by default.
         match signal(SignalKind::hangup()) {
             Ok(hangup) => {

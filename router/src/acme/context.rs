@@ -1,5 +1,6 @@
 //! What the tasks of the ACME thread share.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
@@ -23,6 +24,7 @@ pub(super) struct Context {
     pub(super) keys: Arc<EncryptionKeys>,
     /// The store of a router without a registry.
     own_store: OnceLock<Store>,
+    retired: AtomicBool,
 }
 
 impl Context {
@@ -46,17 +48,36 @@ impl Context {
             registry: registry.cloned(),
             keys,
             own_store: OnceLock::new(),
+            retired: AtomicBool::new(false),
         }
     }
 
     /// Opens the store of a router without a registry. This fails for as long as the process that
     /// this one replaces has it open.
     pub(super) async fn open_store(&self) -> Result<(), StoreError> {
-        if self.registry.is_none() && self.own_store.get().is_none() {
+        if self.registry.is_none() && self.own_store.get().is_none() && !self.is_retired() {
             let store = Embedded::open(&files::directory(self.control.started())).await?;
             self.own_store.get_or_init(|| Store::Embedded(store));
         }
         Ok(())
+    }
+
+    /// Lets another process open the store of a router without a registry.
+    pub(super) async fn release_store(&self) {
+        if let Some(Store::Embedded(store)) = self.own_store.get()
+            && let Err(error) = store.release().await
+        {
+            tracing::warn!(%error, "cannot close the ACME store");
+        }
+    }
+
+    pub(super) fn retire(&self) {
+        self.retired.store(true, Relaxed);
+    }
+
+    /// Whether this process is stopping or has been replaced.
+    pub(super) fn is_retired(&self) -> bool {
+        self.retired.load(Relaxed) || self.control.is_draining()
     }
 
     /// The records in the store. A store that the registry does not follow may be the wrong one,

@@ -50,7 +50,7 @@ pub(super) async fn follow(
     };
     loop {
         let Err(error) = follower.watch().await;
-        if error != StoreError::Compacted {
+        if error != StoreError::Compacted && !context.is_retired() {
             let lost = Connection::Lost(error.to_string());
             if known.borrow().connection != lost {
                 tracing::warn!(%error, "cannot read the ACME records; serving cached certificates");

@@ -68,8 +68,8 @@ pub(super) async fn run(context: Arc<Context>, server: Server) {
 }
 
 impl Manager {
-    async fn run(mut self) -> Infallible {
-        loop {
+    async fn run(mut self) {
+        while !(self.context.is_retired() && self.running.is_empty()) {
             let begun = Instant::now();
             while let Some(done) = self.jobs.try_join_next() {
                 let (wanted, result) = done.expect("a job does not panic");
@@ -87,6 +87,7 @@ impl Manager {
             // Jitter lets routers take turns instead of racing for every job.
             tokio::time::sleep(TICK.max(begun.elapsed() * 20).mul_f64(1.0 + fraction())).await;
         }
+        self.context.release_store().await;
     }
 
     fn has_news(&self) -> bool {
@@ -134,7 +135,7 @@ impl Manager {
             .filter(|until| now() < *until);
         if let Some(until) = paused {
             self.until = self.until.min(until);
-        } else if connection == Connection::Following && !self.context.control.is_draining() {
+        } else if connection == Connection::Following && !self.context.is_retired() {
             if plan.jobs.is_empty() && self.running.is_empty() {
                 // Another router did the work, or it is no longer needed.
                 self.outage = None;

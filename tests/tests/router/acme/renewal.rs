@@ -1,8 +1,12 @@
 //! Certificates are replaced in time.
 
 use std::fs;
+use std::process::Command;
 
+use harness::edge::upgradable::{Upgradable, is_running};
 use harness::edge::{Edge, HOST};
+use harness::process::Process;
+use harness::servers::backend::Backend;
 use harness::servers::pebble::Pebble;
 use harness::wait;
 use serde_json::json;
@@ -59,4 +63,28 @@ fn an_account_that_the_ca_has_lost_is_replaced() {
     route(&edge, "later", &["later.example.org"]);
     pebble.wait_for(edge.https[0], "later.example.org").unwrap();
     assert_eq!(pebble.accounts(), 2);
+}
+
+#[test]
+fn a_new_binary_orders_while_the_old_one_drains() {
+    let (mut edge, pebble) = plain_setup("");
+    edge.more += "timeouts: {drain: 10m}\n";
+    let backend = Backend::hanging(edge.port(9001)).unwrap();
+    let mut router = Upgradable::start(&edge).unwrap();
+    let serial = pebble.wait_for(edge.https[0], HOST).unwrap();
+    let mut curl = Command::new("curl");
+    curl.args(["--silent", "--cacert"])
+        .arg(pebble.file("root.pem"))
+        .args(["--connect-to", &format!("::{}", edge.https[0])])
+        .arg(format!("https://{HOST}/hang"));
+    let _request = Process::start("curl", curl, None, edge.folder()).unwrap();
+    backend.wait_for("GET /hang ").unwrap();
+
+    let old = router.pid();
+    router.upgrade().unwrap();
+    route(&edge, "later", &["later.example.org"]);
+    pebble.wait_for(edge.https[0], "later.example.org").unwrap();
+    assert!(is_running(old));
+    assert_eq!(pebble.verified(edge.https[0], HOST), Some(serial));
+    assert_eq!((pebble.accounts(), pebble.orders()), (1, 2));
 }
