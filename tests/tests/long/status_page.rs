@@ -96,7 +96,7 @@ fn ten_thousand_routes_are_searched_and_paged_by_keyboard_and_hostile_text_stays
         edge.routes(&name, &file).unwrap();
     }
     let mut router = edge.start().unwrap();
-    let mut browser = Browser::start(1200, 680).unwrap();
+    let mut browser = Browser::start(1200, 712).unwrap();
     open(&mut browser, &edge);
     browser.wait_for_text("#range", "1–50 of 10,000").unwrap();
     assert!(router.admin("/status/routes").unwrap().len() < 20_000);
@@ -221,7 +221,7 @@ fn traffic_and_health_are_shown_and_readable_in_light_and_dark() {
         }
         edge.routes(tenant, &file).unwrap();
     }
-    let mut browser = Browser::start(1200, 680).unwrap();
+    let mut browser = Browser::start(1200, 712).unwrap();
     let router = edge.start().unwrap();
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use harness::address::Claim;
 use harness::clients::http1::TlsClient;
 use harness::clients::load::Load;
 use harness::edge::upgradable::Upgradable;
@@ -9,6 +10,7 @@ use harness::edge::{Edge, HOST};
 use harness::hosts::namespace::Network;
 use harness::hosts::real_host::{RealHost, Root};
 use harness::servers::backend::{Backend, OK};
+use harness::servers::etcd::{Cluster, Place};
 use harness::tool::Tool;
 use harness::{folder, program, wait};
 use serde_json::json;
@@ -85,6 +87,32 @@ fn the_old_process_takes_the_store_back_if_the_new_one_fails_late() {
     router.upgrade().unwrap();
     add_route(&edge, "later.acme.example.org");
     router.first.wait_for_metric("router_routes ", 3).unwrap();
+    assert_eq!(load.finish().failures, [""; 0]);
+}
+
+#[test]
+fn with_etcd_an_upgrade_keeps_the_routes_even_during_an_outage() {
+    let mut edge = edge("upgrade-etcd");
+    let claim = Claim::new().unwrap();
+    let mut etcd = Cluster::start(edge.folder(), &[Place::at(&claim)]).unwrap();
+    let [ca, certificate, key] = [etcd.ca(), etcd.certificate(), etcd.key()];
+    let endpoints = etcd.endpoints();
+    edge.more += &format!(
+        "  store: {{etcd: {{endpoints: {endpoints:?}, ca: {ca:?}, certificate: {certificate:?}, key: {key:?}}}}}\n"
+    );
+    let (mut router, _backend, load) = serving(&edge);
+    router.upgrade().unwrap();
+    add_route(&edge, "after.acme.example.org");
+    let cache = edge.folder().join("state/last-known-routes.jsonl");
+    wait::until_true("both routes to be cached", || {
+        let text = std::fs::read_to_string(&cache).unwrap_or_default();
+        text.lines().filter(|it| it.contains(":9001")).count() == 2
+    })
+    .unwrap();
+    etcd.kill(0);
+    router.upgrade().unwrap();
+    load.wait_for(50).unwrap();
+    assert_eq!(router.first.metric("router_routes ").unwrap(), 2);
     assert_eq!(load.finish().failures, [""; 0]);
 }
 
