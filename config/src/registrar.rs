@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::error::ConfigErrors;
+use crate::net::IpRange;
 use crate::reader;
 use crate::route::{HostMatch, UpstreamProtocol, UpstreamTls};
 
@@ -62,6 +63,10 @@ pub struct Announcement {
     pub tls: Option<UpstreamTls>,
     /// Whether other tenants may hold narrower names beneath a suffix. Off.
     pub shared: bool,
+    /// The clients that may use the route; all when absent.
+    pub allow: Option<Vec<IpRange>>,
+    /// The endpoint's share of requests. 1.
+    pub weight: u16,
     /// When the endpoint counts as healthy.
     pub check: Check,
 }

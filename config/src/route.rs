@@ -4,14 +4,20 @@
 //! are interchangeable). Route files stand beside `router.yaml`; step 3's registry delivers the
 //! same values over HTTP.
 
+mod allow_list;
+mod endpoint;
 mod fields;
 mod host_match;
 mod owners;
+mod protocol;
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+pub use allow_list::AllowList;
+pub use endpoint::{Endpoint, EndpointAddress};
 pub use owners::{Claim, Conflict, conflicts, owners};
+pub use protocol::UpstreamProtocol;
+pub(crate) use protocol::not_with_passthrough;
 
 use crate::document::Position;
 use crate::error::ConfigErrors;
@@ -67,6 +73,8 @@ pub struct Route {
     /// Whether other tenants may own narrower names beneath a suffix. Off by default: a narrower
     /// name of somebody else would take this tenant's traffic.
     pub shared: bool,
+    /// The clients that may use the route; all when absent.
+    pub allow: Option<AllowList>,
     /// Where the rule stands, for messages about two owners of one name.
     pub position: Position,
 }
@@ -92,7 +100,7 @@ pub struct Upstream {
     /// TLS towards the endpoints; `None` is plain text.
     pub tls: Option<UpstreamTls>,
     /// Where requests go: at least one.
-    pub endpoints: Vec<SocketAddr>,
+    pub endpoints: Vec<Endpoint>,
     /// How routers check the endpoints. Without it an endpoint is passed over once it cannot be connected to.
     pub check: Option<EndpointCheck>,
     /// Limits for this upstream. They can only lower those that the operator set.
@@ -110,17 +118,6 @@ pub struct EndpointCheck {
     pub timeout: u32,
     /// Failures in a row until an endpoint is passed over. 2.
     pub failures: u32,
-}
-
-/// The HTTP version spoken towards an upstream.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum UpstreamProtocol {
-    /// HTTP/1.1, the default.
-    #[default]
-    Http1,
-    /// HTTP/2, with prior knowledge in plain text or by ALPN under TLS. Upgrades still use a
-    /// connection of HTTP/1.1.
-    Http2,
 }
 
 /// How the router authenticates an upstream.

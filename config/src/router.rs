@@ -36,6 +36,8 @@ pub struct RouterConfig {
     pub trusted_proxies: Vec<IpRange>,
     /// Peers that begin each connection with a PROXY protocol header. Empty by default.
     pub proxy_protocol: Vec<IpRange>,
+    /// DNS servers for endpoints that are given by name. Empty by default: those of the system.
+    pub name_servers: Vec<SocketAddr>,
     /// Data-plane threads; one per available core when absent.
     pub workers: Option<NonZeroUsize>,
     /// Address of the admin page (metrics, health, routes); loopback only. Absent: none.

@@ -301,3 +301,47 @@ fn many_unknown_upstreams_beside_many_known_ones() {
     let took = begin.elapsed();
     assert!(took.as_secs() < 15, "{took:?}");
 }
+
+#[test]
+fn endpoints_may_have_names_and_weights() {
+    let text = "tenant: a\nroutes: []\nupstreams: {web: {endpoints: ['App.test:80', {address: '[::1]:81', weight: 7}]}}";
+    let file = parse(text).unwrap();
+    let endpoints = file.upstreams[0].endpoints.iter();
+    let shown: Vec<_> = endpoints
+        .map(|it| format!("{}={}", it.address, it.weight))
+        .collect();
+    assert_eq!(shown, ["app.test:80=1", "[::1]:81=7"]);
+}
+
+#[test]
+fn options_that_do_not_fit_are_rejected() {
+    let file = |upstream: &str, route: &str| {
+        format!(
+            "tenant: a\nupstreams: {{web: {{{upstream}}}}}\nroutes: [{{host: a.test, upstream: web, {route}}}]"
+        )
+    };
+    for (endpoints, says) in [
+        ("app.test", "has no port"),
+        ("'app.test:0'", "has no port"),
+        ("'10.0.0.256:80'", "address with a port"),
+        ("'http://app.test:80'", "without scheme"),
+        ("{address: 'a.test:1', weight: 0}", "from 1 to 1000"),
+        ("'a.test:1', {address: 'A.test:1', weight: 2}", "twice"),
+    ] {
+        refused(&file(&format!("endpoints: [{endpoints}]"), ""), says);
+    }
+    let one = "endpoints: ['10.0.0.1:443']";
+    for more in [
+        "protocol: http2",
+        "tls: {server_name: a.test}",
+        "check: {path: /}",
+    ] {
+        let text = file(&format!("{one}, passthrough: true, {more}"), "");
+        refused(&text, "cannot be used with `passthrough`");
+    }
+    refused(
+        &file(&format!("{one}, proxy_protocol: true"), ""),
+        "requires `passthrough",
+    );
+    refused(&file(one, "allow: []"), "1 to 256");
+}

@@ -22,6 +22,10 @@ fn announcement() -> Announcement {
             protocol: Default::default(),
             tls: None,
             shared: false,
+            passthrough: false,
+            proxy_protocol: false,
+            allow: None,
+            weight: None,
         }],
     }
 }

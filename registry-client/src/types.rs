@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 
 use config::error::InvalidValue;
 use config::net::IpRange;
-use config::route::HostMatch;
+use config::route::{HostMatch, UpstreamProtocol};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -43,6 +43,20 @@ pub struct RouteSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 5, maximum = 3600)]
     pub ttl: Option<u32>,
+    /// Relay TLS connections by server name (SNI) without decrypting them. Excludes `tls`, the protocol `http2` and a check's `path`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub passthrough: bool,
+    /// With `passthrough`: send the client's address in a PROXY protocol version 2 header.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub proxy_protocol: bool,
+    /// Client addresses or CIDR ranges that may use the route. Default: all clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Vec<String>>, min_items = 1, max_items = 256, example = json!(["192.0.2.0/24"]))]
+    pub allow: Option<Vec<IpRange>>,
+    /// Each endpoint's share of requests, 1 to 1000, by `address:port`. An endpoint that is not listed has 1.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, u16>)]
+    pub weights: BTreeMap<SocketAddr, u16>,
 }
 
 /// The current state of a route.
@@ -75,6 +89,16 @@ pub struct Route {
     /// up to 512 KiB in total.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub authorities: BTreeMap<String, String>,
+    /// Whether TLS connections are relayed without being decrypted. `protocol` does not apply then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub passthrough: bool,
+    /// Whether passthrough connections begin with a PROXY protocol version 2 header.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub proxy_protocol: bool,
+    /// The clients that may use the route: those that every source allows. Absent: all clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Vec<String>>)]
+    pub allow: Option<Vec<IpRange>>,
 }
 
 /// What one source contributes to a route.
@@ -96,6 +120,20 @@ pub struct Source {
     /// The credential that added the endpoints. Absent for an instance, which lists its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential: Option<String>,
+    /// Whether TLS connections are relayed without being decrypted. `protocol` does not apply then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub passthrough: bool,
+    /// Whether passthrough connections begin with a PROXY protocol version 2 header.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub proxy_protocol: bool,
+    /// The clients that this source allows. Absent: all clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Vec<String>>)]
+    pub allow: Option<Vec<IpRange>>,
+    /// Each endpoint's share of requests, 1 to 1000, by `address:port`. An endpoint that is not listed has 1.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, u16>)]
+    pub weights: BTreeMap<SocketAddr, u16>,
 }
 
 /// TLS settings for a source's endpoints.
@@ -163,6 +201,20 @@ pub struct AnnouncedRoute {
     /// Whether other tenants may own more specific hosts under this wildcard.
     #[serde(default)]
     pub shared: bool,
+    /// Relay TLS connections by server name (SNI) without decrypting them. Excludes `tls`, the protocol `http2` and a check's `path`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub passthrough: bool,
+    /// With `passthrough`: send the client's address in a PROXY protocol version 2 header.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub proxy_protocol: bool,
+    /// Client addresses or CIDR ranges that may use the route. Default: all clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Vec<String>>, min_items = 1, max_items = 256, example = json!(["192.0.2.0/24"]))]
+    pub allow: Option<Vec<IpRange>>,
+    /// The endpoint's share of requests. Default: 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 1000)]
+    pub weight: Option<u16>,
 }
 
 /// The result of an announcement.
@@ -446,6 +498,28 @@ impl TryFrom<String> for Pattern {
 impl From<Pattern> for String {
     fn from(Pattern(pattern): Pattern) -> Self {
         pattern.to_string()
+    }
+}
+
+impl Protocol {
+    /// The fields `protocol`, `passthrough` and `proxy_protocol` that mean `protocol`.
+    #[must_use]
+    pub fn split(protocol: UpstreamProtocol) -> (Self, bool, bool) {
+        match protocol {
+            UpstreamProtocol::Http1 => (Self::Http1, false, false),
+            UpstreamProtocol::Http2 => (Self::Http2, false, false),
+            UpstreamProtocol::Passthrough { proxy_protocol } => (Self::Http1, true, proxy_protocol),
+        }
+    }
+
+    /// The inverse of [`Protocol::split`].
+    #[must_use]
+    pub fn join(self, passthrough: bool, proxy_protocol: bool) -> UpstreamProtocol {
+        match (self, passthrough) {
+            (_, true) => UpstreamProtocol::Passthrough { proxy_protocol },
+            (Self::Http1, false) => UpstreamProtocol::Http1,
+            (Self::Http2, false) => UpstreamProtocol::Http2,
+        }
     }
 }
 

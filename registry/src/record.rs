@@ -16,34 +16,44 @@
 //! - Fields and values that format 1 has keep their meaning for ever, and programs go on reading them:
 //!   `tests/released` has what released versions wrote.
 
+mod route_format;
+
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use config::net::IpRange;
+use config::route::UpstreamProtocol;
 // As the API has them: what is stored of them has to stay readable.
 use registry_client::limits::Traffic;
 use registry_client::tolerant;
 pub use registry_client::types::{Check, Pattern, Protocol, Scope, Tls, Trust};
 use serde::{Deserialize, Serialize};
 
-/// The highest format that this program knows everything of.
+/// The highest format that this program knows everything of. Routes have their own, in `route_format`.
 const FORMAT: u64 = 1;
 
 /// Whether a record has more to it than this program knows: it is not to be replaced by what this
 /// program makes of it.
 #[must_use]
 pub fn is_newer(value: &[u8]) -> bool {
+    format_of(value) > FORMAT
+}
+
+fn format_of(value: &[u8]) -> u64 {
     #[derive(Deserialize)]
     struct Head {
         format: u64,
     }
-    serde_json::from_slice::<Head>(value).is_ok_and(|head| head.format > FORMAT)
+    serde_json::from_slice::<Head>(value).map_or(1, |head| head.format)
 }
 
 /// What one source (an instance's registrar, or a call of the API) adds to a route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct RouteSource {
     /// Where requests go; at least one.
+    #[serde(alias = "restricted_endpoints")]
     pub endpoints: Vec<SocketAddr>,
     /// What is spoken towards them.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -71,6 +81,18 @@ pub struct RouteSource {
     /// The credential that put it; what an instance announces has it in the instance's record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential: Option<Box<str>>,
+    /// Whether TLS connections are relayed without being decrypted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub passthrough: bool,
+    /// Whether those begin with a PROXY protocol header.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub proxy_protocol: bool,
+    /// The clients that may use the route; all when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow: Option<Vec<IpRange>>,
+    /// The weights of the endpoints that have another one than 1.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub weights: BTreeMap<SocketAddr, u16>,
 }
 
 /// A registrar's announcement as a whole: what its lease carries.
@@ -156,6 +178,12 @@ impl std::fmt::Debug for TicketEpoch {
 }
 
 impl RouteSource {
+    /// What routers speak to its endpoints.
+    #[must_use]
+    pub fn upstream_protocol(&self) -> UpstreamProtocol {
+        self.protocol.join(self.passthrough, self.proxy_protocol)
+    }
+
     /// How long it holds without renewal.
     #[must_use]
     pub fn time_to_live(&self) -> Option<Duration> {
@@ -173,13 +201,13 @@ mod tests {
 
     #[test]
     fn a_newer_record_is_read_as_far_as_it_is_understood() {
-        let newer = r#"{"format":2,"weight":7,"endpoints":["10.0.0.1:1"],"protocol":"http2",
+        let newer = r#"{"format":3,"zone":7,"endpoints":["10.0.0.1:1"],"protocol":"http2",
             "tls":{"server_name":"a","trust":"system","alpn":["h2"]},
             "check":{"path":"/","interval":5,"timeout":2,"failures":3,"status":[200]}}"#;
         let read: RouteSource = serde_json::from_str(newer).unwrap();
         assert_eq!(read.tls.unwrap().trust, Trust::System);
         assert_eq!(read.check.unwrap().interval, 5);
-        assert!(is_newer(newer.as_bytes()));
+        assert!(RouteSource::is_newer(newer.as_bytes()));
         let other_check = r#"{"endpoints":["10.0.0.1:1"],"check":{"grpc":"health"}}"#;
         let read: RouteSource = serde_json::from_str(other_check).unwrap();
         assert_eq!(read.check, None);

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use config::route::{HostMatch, UpstreamProtocol};
+use config::route::{AllowList, HostMatch, UpstreamProtocol};
 
 use super::record::Tls;
 
@@ -22,6 +22,8 @@ pub struct RegistryRoute {
     pub endpoints: Vec<RegistryEndpoint>,
     /// How routers check the endpoints, if nobody else does.
     pub check: Option<super::record::Check>,
+    /// The clients that may use it; all when absent.
+    pub allow: Option<AllowList>,
 }
 
 /// One endpoint of a route.
@@ -31,6 +33,8 @@ pub struct RegistryEndpoint {
     pub address: SocketAddr,
     /// TLS towards it; `None` is plain text.
     pub tls: Option<Arc<Tls>>,
+    /// Its share of requests, at least 1.
+    pub weight: u16,
 }
 
 /// What the registry says.

@@ -305,8 +305,10 @@ mod tests {
             endpoints: vec![RegistryEndpoint {
                 address: "10.0.0.1:80".parse().unwrap(),
                 tls: None,
+                weight: 1,
             }],
             check: None,
+            allow: None,
         }))
     }
 
@@ -389,8 +391,10 @@ mod tests {
                 endpoints: vec![RegistryEndpoint {
                     address: "10.0.0.9:31380".parse().unwrap(),
                     tls: None,
+                    weight: 1,
                 }],
                 check: None,
+                allow: None,
             })]));
         let (status, text) = ask(&admin, "/explain?url=https%3A%2F%2Fapp.example.org%2F");
         assert_eq!(status, StatusCode::OK);

@@ -16,8 +16,11 @@ mod last_good;
 pub mod listing;
 pub mod load;
 mod log;
+mod names;
 mod publish;
+mod refresh;
 mod registry;
+mod resolver;
 mod standing;
 mod superseded;
 #[cfg(test)]
@@ -29,5 +32,6 @@ pub use self::registry::{LeftOut, LeftOutReason, UnusableEndpoint};
 pub use build::Refused;
 pub use files::{FileConflict, FileRule};
 pub use publish::{Control, Outcome, RegistryStatus, ReloadReport, Status};
+pub use refresh::refresh_names;
 pub use superseded::drop_superseded;
 pub use uncovered::{Names, Uncovered, look_for_uncovered};

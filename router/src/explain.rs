@@ -10,12 +10,12 @@ mod question;
 mod tests;
 mod text;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
-use config::route::UpstreamProtocol;
+use config::net::IpRange;
 use config::router::RedirectStatus;
 use serde::Serialize;
 
@@ -24,7 +24,8 @@ pub use question::{InvalidQuestion, Question};
 
 use daemon::timestamp::date;
 
-use crate::forward::{allowed_upgrade, decide};
+use crate::control::listing::EndpointOptions;
+use crate::forward::{Answer, allowed_upgrade, check_client, decide, passthrough_route};
 use crate::host::Host;
 use crate::http1::FieldSlots;
 use crate::http1::head::{RequestHead, parse_request};
@@ -46,6 +47,9 @@ pub struct Explanation {
     pub candidates: Vec<Candidate>,
     /// The rule that took it.
     pub rule: Option<Rule>,
+    /// The rule's allow list, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub allow: Option<AllowCheck>,
     /// Where requests go.
     pub upstream: Option<UpstreamChoice>,
     /// What is changed in the request's fields on the way.
@@ -61,6 +65,8 @@ pub enum Outcome {
         /// The protocol that the connection may switch to.
         upgrade: Option<String>,
     },
+    /// The connection is relayed to an endpoint, which terminates TLS.
+    PassedThrough,
     /// Sent to https by the plain-HTTP listener.
     Redirected {
         /// 301 or 308.
@@ -79,7 +85,7 @@ pub enum Outcome {
         /// The same for people.
         why: String,
     },
-    /// The TLS handshake fails: there is no certificate to show.
+    /// The TLS handshake fails: there is no certificate to show, or a passthrough route rejects the client.
     HandshakeRefused {
         /// For people.
         why: String,
@@ -129,17 +135,31 @@ pub struct Rule {
     pub line: Option<usize>,
 }
 
+/// A client, checked against an allow list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct AllowCheck {
+    /// The list.
+    pub ranges: Vec<IpRange>,
+    /// The client's address.
+    pub client: IpAddr,
+    /// Whether it is in the list.
+    pub allowed: bool,
+}
+
 /// An upstream and its endpoints.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct UpstreamChoice {
     /// Its name in the route file.
     pub name: String,
-    /// http1 or http2.
+    /// http1, http2 or passthrough.
     pub protocol: &'static str,
     /// Name sent as SNI and checked, if TLS is spoken.
     pub tls_server_name: Option<String>,
     /// The addresses, one of which is chosen for each request.
     pub endpoints: Vec<SocketAddr>,
+    /// More about them.
+    #[serde(flatten)]
+    pub options: EndpointOptions,
 }
 
 /// What becomes of the request's fields; `name: value` each.
@@ -161,6 +181,7 @@ pub fn explain(snapshot: &Snapshot, question: &Question, now: SystemTime) -> Exp
         certificate: None,
         candidates: Vec::new(),
         rule: None,
+        allow: None,
         upstream: None,
         fields: None,
     };
@@ -179,6 +200,17 @@ impl Explanation {
 
         let entry = if question.https {
             let sni = question.sni.as_deref();
+            if let Some(sni) = sni
+                && let Some(target) = passthrough_route(snapshot, sni)
+            {
+                self.find_candidates(snapshot, sni);
+                return match self.routed(target, question.client) {
+                    Ok(()) => Outcome::PassedThrough,
+                    Err(_) => Outcome::HandshakeRefused {
+                        why: NOT_ALLOWED.to_owned(),
+                    },
+                };
+            }
             let Some(entry) = snapshot.select(sni) else {
                 let why = no_certificate(sni);
                 return Outcome::HandshakeRefused { why };
@@ -203,18 +235,12 @@ impl Explanation {
         let Some(entry) = entry else {
             return redirected(snapshot, &request);
         };
-        if let Ok(host) = Host::parse(request.host.name) {
-            self.candidates = candidates::of(&snapshot.routes, &host);
+        self.find_candidates(snapshot, request.host.name);
+        let decided = decide(snapshot, &entry, request.host.name);
+        if let Err(answer) = decided.and_then(|target| self.routed(target, question.client)) {
+            let why = why_refused(answer, request.host.name);
+            return refused(answer.status, answer.reason, why);
         }
-        let target = match decide(snapshot, &entry, request.host.name) {
-            Ok(target) => target,
-            Err(answer) => {
-                let why = why_refused(answer.status, request.host.name);
-                return refused(answer.status, answer.reason, why);
-            }
-        };
-        self.rule = Some(rule(target));
-        self.upstream = Some(upstream(target));
         let upgrade = allowed_upgrade(&request, &settings.upgrades);
         let forwarding = Forwarding {
             client: question.client,
@@ -229,7 +255,29 @@ impl Explanation {
             upgrade: upgrade.map(str::to_owned),
         }
     }
+
+    fn find_candidates(&mut self, snapshot: &Snapshot, name: &str) {
+        if let Ok(host) = Host::parse(name) {
+            self.candidates = candidates::of(&snapshot.routes, &host);
+        }
+    }
+
+    /// Notes the rule that matched, and applies its allow list.
+    fn routed(&mut self, target: &RouteTarget, client: IpAddr) -> Result<(), Answer> {
+        let checked = check_client(target, client);
+        self.rule = Some(rule(target));
+        self.allow = target.allow.as_ref().map(|list| AllowCheck {
+            ranges: list.ranges().to_vec(),
+            client,
+            allowed: checked.is_ok(),
+        });
+        self.upstream = checked.is_ok().then(|| upstream(target));
+        checked
+    }
 }
+
+const NOT_ALLOWED: &str =
+    "the client is not in the route's allow list; test another address with --client";
 
 fn refused(status: u16, reason: &str, why: String) -> Outcome {
     Outcome::Refused {
@@ -239,8 +287,12 @@ fn refused(status: u16, reason: &str, why: String) -> Outcome {
     }
 }
 
-fn why_refused(status: u16, host: &str) -> String {
-    match status {
+fn why_refused(answer: Answer, host: &str) -> String {
+    match answer.status {
+        403 => NOT_ALLOWED.to_owned(),
+        421 if answer.reason == "host-is-passthrough" => format!(
+            "{host} is a passthrough route: the client must open another connection with that name as SNI"
+        ),
         421 => format!(
             "the certificate presented does not cover {host}: the client must open a new \
              connection with that name as SNI"
@@ -348,12 +400,10 @@ fn upstream(target: &RouteTarget) -> UpstreamChoice {
         .find_map(|endpoint| endpoint.tls.as_ref());
     UpstreamChoice {
         name: upstream.name.to_string(),
-        protocol: match upstream.protocol {
-            UpstreamProtocol::Http1 => "http1",
-            UpstreamProtocol::Http2 => "http2",
-        },
+        protocol: upstream.protocol.label(),
         tls_server_name: tls.map(|tls| tls.server_name.to_str().into_owned()),
         endpoints: upstream.endpoints.iter().map(|it| it.address).collect(),
+        options: EndpointOptions::of(upstream),
     }
 }
 

@@ -24,6 +24,7 @@ mod h2_to_h2;
 mod http2_upstream;
 mod linger;
 mod log;
+pub(crate) mod passthrough;
 mod raw_paths;
 mod respond;
 mod sending;
@@ -34,7 +35,7 @@ mod window;
 
 pub(crate) use batch::Batched;
 pub(crate) use client::Client;
-pub(crate) use decide::decide;
+pub(crate) use decide::{check_client, decide, passthrough_route};
 pub(crate) use h1::request_line;
 pub(crate) use linger::linger;
 pub(crate) use respond::Answer;

@@ -11,6 +11,9 @@ const V1: &[u8] = b"PROXY ";
 const V2: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 /// The signature, version and command, family and transport, and the length of the rest.
 const V2_FIXED: usize = 16;
+/// Version 2 with each of its commands.
+const LOCAL: u8 = 0x20;
+const PROXY: u8 = 0x21;
 
 /// A valid header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,8 +113,6 @@ fn text_addresses(line: &[u8]) -> Option<Addresses> {
 }
 
 fn version_2(input: &[u8]) -> Result<Option<Header>, Invalid> {
-    const LOCAL: u8 = 0x20;
-    const PROXY: u8 = 0x21;
     let Some(([.., command, family, high, low], rest)) = input.split_first_chunk::<V2_FIXED>()
     else {
         return Ok(None);
@@ -146,6 +147,28 @@ where
         source: address(*source, [a, b]),
         destination: address(*destination, [c, d]),
     })
+}
+
+/// A header of version 2. Without addresses it has the command LOCAL, which marks a health check.
+pub fn write(addresses: Option<Addresses>) -> Vec<u8> {
+    let Some(Addresses {
+        source,
+        destination,
+    }) = addresses
+    else {
+        return [V2, &[LOCAL, 0, 0, 0]].concat();
+    };
+    let v6 = |ip| match ip {
+        IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
+        IpAddr::V6(ip) => ip.octets(),
+    };
+    let (family, ips) = match (source.ip().to_canonical(), destination.ip().to_canonical()) {
+        (IpAddr::V4(from), IpAddr::V4(to)) => (0x11, [from.octets(), to.octets()].concat()),
+        (from, to) => (0x21, [v6(from), v6(to)].concat()),
+    };
+    let ports = [source, destination].map(|it| it.port().to_be_bytes());
+    let length = ips.len() as u8 + 4;
+    [V2, &[PROXY, family, 0, length], &ips, ports.as_flattened()].concat()
 }
 
 /// What must hold for any bytes: the verdict does not depend on how they arrive, comes within
@@ -203,6 +226,27 @@ mod tests {
             any::<[Ipv4Addr; 2]>().prop_map(|ips| ips.map(IpAddr::from)),
             any::<[Ipv6Addr; 2]>().prop_map(|ips| ips.map(IpAddr::from)),
         ]
+    }
+
+    #[test]
+    fn a_written_header_is_read_back() {
+        let pair = |source: &str, destination: &str| {
+            let [source, destination] = [source, destination].map(|it| it.parse().unwrap());
+            Some(Addresses {
+                source,
+                destination,
+            })
+        };
+        for (addresses, bytes) in [
+            (pair("192.0.2.1:50000", "10.0.0.1:443"), 28),
+            (pair("[2001:db8::1]:1", "[fd00::1]:443"), 52),
+            (pair("192.0.2.1:50000", "[fd00::1]:443"), 52),
+            (None, 16),
+        ] {
+            let written = write(addresses);
+            assert_eq!(written.len(), bytes);
+            assert_eq!(parse(&written), Ok(Some(Header { bytes, addresses })));
+        }
     }
 
     proptest! {

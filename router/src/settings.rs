@@ -1,6 +1,6 @@
 //! What the request path reads of `router.yaml`.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use config::net::IpRange;
 use config::router::{Limits, RedirectStatus, Timeouts};
@@ -20,6 +20,8 @@ pub struct Settings {
     pub trusted_proxies: Vec<IpRange>,
     /// Peers that send a PROXY protocol header.
     pub proxy_protocol: Vec<IpRange>,
+    /// DNS servers for endpoints that are given by name; empty for those of the system.
+    pub name_servers: Vec<SocketAddr>,
     /// Protocols a request may switch to, lower case.
     pub upgrades: Vec<String>,
     /// How long things may take.

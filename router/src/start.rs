@@ -36,7 +36,7 @@ use tokio::task::JoinSet;
 use crate::acme;
 use crate::admin::Admin;
 use crate::control::watch::watch;
-use crate::control::{Control, drop_superseded, look_for_uncovered};
+use crate::control::{Control, drop_superseded, look_for_uncovered, refresh_names};
 use crate::listen::{Neighbours, fit_to_host};
 use crate::observe::logging::{Logs, Output};
 use crate::observe::metrics::Metrics;
@@ -258,6 +258,10 @@ fn control_thread(
         }
         drop(tokio::spawn(drop_superseded(Arc::clone(&control))));
         drop(tokio::spawn(look_for_uncovered(Arc::clone(&control))));
+        drop(tokio::spawn(refresh_names(
+            Arc::clone(&control),
+            Arc::clone(&admin.metrics),
+        )));
         drop(tokio::spawn(checking));
         if let Some(readiness) = readiness {
             let (admin, listeners) = (admin.clone(), Arc::clone(&ending.upgrader.listeners));

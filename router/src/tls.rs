@@ -20,7 +20,7 @@ mod tests;
 mod tickets;
 mod upstream;
 
-pub use accept::{AcceptError, Accepted, accept};
+pub use accept::{AcceptError, Accepted, Hello, accept};
 pub use automatic::AutomaticCertificates;
 pub use certificate::{Algorithm, ServedCertificate};
 pub use challenges::Challenges;

@@ -13,7 +13,7 @@ mod stream;
 mod upload;
 
 pub(crate) use admission::Admitted;
-pub use endpoint::{Endpoint, Retired, Upstream};
+pub use endpoint::{Endpoint, Named, Retired, Upstream};
 pub(crate) use http2::Place;
 pub(crate) use pool::{
     Active, EndpointState, Http2Lease, Lease, NoEndpoint, Pools, Tried, Verdict,

@@ -128,7 +128,11 @@ pub(crate) fn alive(routes: u32, backend: SocketAddr) -> impl Iterator<Item = Re
     together([zone].into_iter().chain((0..routes).map(move |at| {
         let tls = None;
         let address = backend;
-        let endpoint = RegistryEndpoint { address, tls };
+        let endpoint = RegistryEndpoint {
+            address,
+            tls,
+            weight: 1,
+        };
         Ok(put(&RegistryRoute {
             tenant: BENCH.into(),
             endpoints: vec![endpoint],
@@ -183,6 +187,10 @@ fn source(route: &RegistryRoute, name: &str, endpoints: Vec<SocketAddr>) -> Put 
         check: None,
         ttl: Some(60),
         credential: None,
+        passthrough: false,
+        proxy_protocol: false,
+        allow: None,
+        weights: Default::default(),
     };
     Put {
         key: keys::route(&route.host, &route.tenant, name),

@@ -267,8 +267,10 @@ fn served(backend: SocketAddr) -> Result<RegistryRoute> {
         endpoints: vec![RegistryEndpoint {
             address: backend,
             tls: None,
+            weight: 1,
         }],
         check: None,
+        allow: None,
     })
 }
 

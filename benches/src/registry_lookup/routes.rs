@@ -121,6 +121,7 @@ pub(crate) fn route(at: u32, version: u16) -> Result<RegistryRoute> {
             31_390 + if worker + 1 == WORKERS { version } else { 0 },
         ),
         tls: None,
+        weight: 1,
     };
     Ok(RegistryRoute {
         host: rule(at)?,
@@ -129,6 +130,7 @@ pub(crate) fn route(at: u32, version: u16) -> Result<RegistryRoute> {
         protocol: UpstreamProtocol::Http1,
         endpoints: (0..WORKERS).map(endpoint).collect(),
         check: None,
+        allow: None,
     })
 }
 

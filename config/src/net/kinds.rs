@@ -20,26 +20,31 @@ pub const LABEL_PATTERN: &str = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$";
 /// An address with a port, such as `10.0.0.1:443` or `[fd00::1]:443`.
 #[must_use]
 pub fn socket_address() -> Text<SocketAddr> {
-    text("an address with a port", Some("^.+:[0-9]{1,5}$"), |value| {
-        let wrong =
-            || InvalidValue::new(format!("{} is not an address with a port", quoted(value)));
-        let address: SocketAddr = value.parse().map_err(|_| {
-            if value.parse::<IpAddr>().is_ok() {
-                wrong().help("add the port: `10.0.0.1:443`, or \"[fd00::1]:443\" for IPv6")
-            } else if value.contains(|c: char| c.is_ascii_alphabetic() && !c.is_ascii_hexdigit()) {
-                wrong().help("write an address, not a name: names are not resolved")
-            } else {
-                wrong().help("write for example `10.0.0.1:443` or \"[fd00::1]:443\"")
-            }
-        })?;
-        if address.port() == 0 {
-            return Err(wrong().help("port 0 is not allowed"));
+    text(
+        "an address with a port",
+        Some("^.+:[0-9]{1,5}$"),
+        parse_socket_address,
+    )
+}
+
+pub(crate) fn parse_socket_address(value: &str) -> Result<SocketAddr, InvalidValue> {
+    let wrong = || InvalidValue::new(format!("{} is not an address with a port", quoted(value)));
+    let address: SocketAddr = value.parse().map_err(|_| {
+        if value.parse::<IpAddr>().is_ok() {
+            wrong().help("add the port: `10.0.0.1:443`, or \"[fd00::1]:443\" for IPv6")
+        } else if value.contains(|c: char| c.is_ascii_alphabetic() && !c.is_ascii_hexdigit()) {
+            wrong().help("write an address, not a name: names are not resolved")
+        } else {
+            wrong().help("write for example `10.0.0.1:443` or \"[fd00::1]:443\"")
         }
-        Ok(match address.ip().to_canonical() {
-            // Keeps the scope of a link-local IPv6 address.
-            IpAddr::V6(_) => address,
-            mapped @ IpAddr::V4(_) => SocketAddr::new(mapped, address.port()),
-        })
+    })?;
+    if address.port() == 0 {
+        return Err(wrong().help("port 0 is not allowed"));
+    }
+    Ok(match address.ip().to_canonical() {
+        // Keeps the scope of a link-local IPv6 address.
+        IpAddr::V6(_) => address,
+        mapped @ IpAddr::V4(_) => SocketAddr::new(mapped, address.port()),
     })
 }
 

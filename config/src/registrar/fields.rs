@@ -13,7 +13,7 @@ use crate::reader::kinds::{
     Boolean, FilePath, Placed, choice, integer, list, mapping, placed, refuse_twice, text, values,
 };
 use crate::reader::{Fields, Mapping};
-use crate::route::{HostMatch, UpstreamProtocol};
+use crate::route::{AllowList, Endpoint, HostMatch, UpstreamProtocol, not_with_passthrough};
 
 impl Mapping for RegistrarConfig {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
@@ -112,7 +112,7 @@ impl Mapping for RegistrarConfig {
 /// in it, what is spoken towards them is not.
 fn refuse_discord(f: &mut Fields<'_>, routes: &[Placed<Announcement>]) {
     for (index, later) in routes.iter().enumerate() {
-        let spoken = |route: &Announcement| (route.protocol, route.tls.clone(), route.shared);
+        let spoken = |it: &Announcement| (it.protocol, it.tls.clone(), it.shared, it.allow.clone());
         let discord = routes[..index].iter().find(|earlier| {
             earlier.value.host == later.value.host && spoken(&earlier.value) != spoken(&later.value)
         });
@@ -122,7 +122,7 @@ fn refuse_discord(f: &mut Fields<'_>, routes: &[Placed<Announcement>]) {
                 quoted(&later.value.host.to_string()),
                 earlier.position.line
             ));
-            let help = "endpoints of the same host must agree on `protocol`, `tls` and `shared`";
+            let help = "endpoints of one host may differ only in `endpoint`, `weight` and `check`";
             f.refuse_item(later, reason.help(help));
         }
     }
@@ -171,12 +171,7 @@ impl Mapping for Announcement {
             "The address and port at which routers reach this instance.",
             placed(socket_address()),
         );
-        let protocol = f.defaulted(
-            "protocol",
-            "The HTTP version for requests to the endpoint.",
-            UpstreamProtocol::kind(),
-            json!("http1"),
-        );
+        let protocol = UpstreamProtocol::fields(f);
         let tls = f.optional(
             "tls",
             "TLS settings for connections to the endpoint. Default: plain HTTP.",
@@ -188,7 +183,16 @@ impl Mapping for Announcement {
             Boolean,
             json!(false),
         );
+        let allow = f.optional(
+            "allow",
+            "Client addresses or CIDR ranges that may use the route, 1 to 256. Default: all clients.",
+            AllowList::kind(),
+        );
+        let weight = Endpoint::weight(f);
         let check = f.required("check", "The endpoint's health check.", mapping::<Check>());
+        if protocol.is_some_and(UpstreamProtocol::is_passthrough) && matches!(tls, Some(Some(_))) {
+            f.refuse("tls", not_with_passthrough());
+        }
         if let Some(endpoint) = &endpoint
             && endpoint.value.ip().is_unspecified()
         {
@@ -201,6 +205,8 @@ impl Mapping for Announcement {
             protocol: protocol?,
             tls: tls?,
             shared: shared?,
+            allow: allow?,
+            weight: weight?,
             check: check?,
         })
     }

@@ -1,24 +1,24 @@
 //! The fields of a route file, and what must fit together in it.
 
 use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
 
+use super::endpoint::ShortOrLong;
 use super::{
-    EndpointCheck, HostMatch, Route, RouteFile, Upstream, UpstreamProtocol, UpstreamTls,
-    UpstreamTrust,
+    AllowList, Endpoint, EndpointCheck, HostMatch, Route, RouteFile, Upstream, UpstreamProtocol,
+    UpstreamTls, UpstreamTrust, not_with_passthrough,
 };
 use crate::document::Position;
 use crate::error::{InvalidValue, quoted};
 use crate::limits::TrafficLimits;
 use crate::net::HostName;
-use crate::net::kinds::{LABEL_PATTERN, check_label, duration, host_name, label, socket_address};
+use crate::net::kinds::{LABEL_PATTERN, check_label, duration, host_name, label};
 use crate::reader::kinds::{
-    Boolean, Choice, FilePath, Placed, Text, choice, integer, list, mapping, named, placed,
-    refuse_twice, text, values,
+    Boolean, FilePath, Placed, Text, choice, integer, list, mapping, named, placed, refuse_twice,
+    text, values,
 };
 use crate::reader::{Fields, Mapping};
 
@@ -68,6 +68,7 @@ impl Mapping for RouteFile {
             host: read.host.value,
             upstream: read.upstream.value,
             shared: read.shared,
+            allow: read.allow,
         });
         Some(Self {
             tenant: tenant?,
@@ -85,34 +86,23 @@ impl HostMatch {
     }
 }
 
-impl UpstreamProtocol {
-    /// A field that holds a protocol towards upstreams.
-    pub(crate) fn kind() -> Choice<Self> {
-        choice(&[("http1", Self::Http1), ("http2", Self::Http2)])
-    }
-}
-
 /// An upstream before it has its name, which is the key it stands under.
 struct ReadUpstream {
     protocol: UpstreamProtocol,
     tls: Option<UpstreamTls>,
-    endpoints: Vec<SocketAddr>,
+    endpoints: Vec<Endpoint>,
     check: Option<EndpointCheck>,
     limits: TrafficLimits,
 }
 
 impl Mapping for ReadUpstream {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let protocol = f.defaulted(
-            "protocol",
-            "The HTTP version for requests to the endpoints. Upgrade requests always use http1.",
-            UpstreamProtocol::kind(),
-            json!("http1"),
-        );
+        let protocol = UpstreamProtocol::fields(f);
         let endpoints = f.required(
             "endpoints",
-            "The addresses and ports that receive requests; at least one.",
-            list(placed(socket_address())).of_length(1..=usize::MAX),
+            "Where requests go; at least one. Each is an IP address or DNS name with a port, or a \
+             mapping of `address` and `weight`.",
+            list(placed(ShortOrLong)).of_length(1..=usize::MAX),
         );
         let tls = f.optional(
             "tls",
@@ -131,7 +121,19 @@ impl Mapping for ReadUpstream {
             mapping::<TrafficLimits>(),
         );
         if let Some(endpoints) = &endpoints {
-            refuse_twice(f, endpoints, "this endpoint", |address| *address);
+            refuse_twice(f, endpoints, "this endpoint", |it| it.address.clone());
+        }
+        if protocol.is_some_and(UpstreamProtocol::is_passthrough) {
+            if let Some(Some(_)) = tls {
+                f.refuse("tls", not_with_passthrough());
+            }
+            if let Some(Some(EndpointCheck { path: Some(_), .. })) = check {
+                let reason = InvalidValue::new("`path` cannot be used with `passthrough`");
+                f.refuse(
+                    "check",
+                    reason.help("remove it to check the TCP connection"),
+                );
+            }
         }
         Some(Self {
             protocol: protocol?,
@@ -242,6 +244,7 @@ struct ReadRoute {
     host: Placed<HostMatch>,
     upstream: Placed<String>,
     shared: bool,
+    allow: Option<AllowList>,
 }
 
 impl Mapping for ReadRoute {
@@ -263,6 +266,11 @@ impl Mapping for ReadRoute {
             Boolean,
             json!(false),
         );
+        let allow = f.optional(
+            "allow",
+            "Client addresses or CIDR ranges that may use the route, 1 to 256. Default: all clients.",
+            AllowList::kind(),
+        );
         if let (Some(host), Some(true)) = (&host, shared)
             && matches!(host.value, HostMatch::Exact(_))
         {
@@ -273,6 +281,7 @@ impl Mapping for ReadRoute {
             host: host?,
             upstream: upstream?,
             shared: shared?,
+            allow: allow?.as_deref().map(AllowList::new),
         })
     }
 }

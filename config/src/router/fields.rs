@@ -76,6 +76,13 @@ impl Mapping for RouterConfig {
             list(placed(ip_range())),
             json!([]),
         );
+        let name_servers = f.defaulted(
+            "name_servers",
+            "DNS servers, as IP address and port, for endpoints that are given by name. Default: \
+             those in /etc/resolv.conf.",
+            list(socket_address()).of_length(0..=8),
+            json!([]),
+        );
         let workers = f.optional(
             "workers",
             "Number of data plane threads. Default: one per available core.",
@@ -185,6 +192,7 @@ impl Mapping for RouterConfig {
             routes: values(routes?),
             trusted_proxies: values(trusted_proxies?),
             proxy_protocol: values(proxy_protocol?),
+            name_servers: name_servers?,
             workers: workers?.and_then(|count| NonZeroUsize::new(usize::try_from(count).ok()?)),
             admin: admin?.map(|admin| admin.value),
             readiness: readiness?.map(|readiness| readiness.value),
@@ -381,7 +389,7 @@ impl Mapping for Timeouts {
         );
         let upgraded_idle = f.defaulted(
             "upgraded_idle",
-            "How long an upgraded connection may stay idle.",
+            "Idle timeout of an upgraded connection, and of a TLS passthrough connection.",
             duration(),
             json!("1h"),
         );

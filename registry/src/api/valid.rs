@@ -1,13 +1,13 @@
 //! From what was sent to what it means, or why it means nothing.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 
 use certificates::pem::authorities;
 use config::announcement::{MOST_PEM_BYTES, MOST_ROUTES, TTL_SECONDS};
 use config::net::IpRange;
 use config::net::kinds::check_label;
-use config::route::HostMatch;
+use config::route::{AllowList, Endpoint, HostMatch};
 use registry_client::types::{
     AnnouncedRoute, Announcement, MAX_ENDPOINTS, RouteSpec, TokenSpec, ZoneSpec,
 };
@@ -16,7 +16,7 @@ use rustls::pki_types::ServerName;
 use crate::auth::scope::OutsideScope;
 use crate::auth::{Caller, Role};
 use crate::problem::{Problem, reason};
-use crate::record::{Check, RouteSource, Scope, Tls, Trust, Zone};
+use crate::record::{Check, Protocol, RouteSource, Scope, Tls, Trust, Zone};
 
 /// Address ranges of a zone.
 const MAX_RANGES: usize = 256;
@@ -140,7 +140,16 @@ pub(super) fn route(host: &HostMatch, spec: RouteSpec) -> Result<RouteSource, Pr
     }
     let tls = spec.tls.map(|given| tls("tls", given)).transpose()?;
     shared("shared", host, spec.shared)?;
-    Ok(RouteSource {
+    let mut weights = BTreeMap::new();
+    for (given, value) in spec.weights {
+        let address = endpoint("weights", given)?;
+        if !endpoints.contains(&address) {
+            let detail = format!("weights: {given} is not in `endpoints`");
+            return Err(Problem::invalid(detail));
+        }
+        weights.extend(weight("weights", address, value)?);
+    }
+    let source = RouteSource {
         endpoints,
         protocol: spec.protocol,
         tls,
@@ -148,7 +157,13 @@ pub(super) fn route(host: &HostMatch, spec: RouteSpec) -> Result<RouteSource, Pr
         check: spec.check,
         ttl: spec.ttl,
         credential: None,
-    })
+        passthrough: spec.passthrough,
+        proxy_protocol: spec.proxy_protocol,
+        allow: spec.allow,
+        weights,
+    };
+    restrictions("", &source)?;
+    Ok(source)
 }
 
 /// Everything that an instance announces.
@@ -172,15 +187,25 @@ pub(super) fn announcement(given: &Announcement) -> Result<Vec<(HostMatch, Route
         match routes.iter_mut().find(|it| it.0 == host) {
             None => routes.push((host, source)),
             Some((_, known)) => {
-                let same = (known.protocol, &known.tls, known.shared)
-                    == (source.protocol, &source.tls, source.shared);
+                let same = (
+                    known.upstream_protocol(),
+                    &known.tls,
+                    known.shared,
+                    &known.allow,
+                ) == (
+                    source.upstream_protocol(),
+                    &source.tls,
+                    source.shared,
+                    &source.allow,
+                );
                 if !same {
                     let detail = format!(
-                        "{field}: another route for this host differs in protocol, tls or shared"
+                        "{field}: another route for this host differs in protocol, tls, shared, passthrough or allow"
                     );
                     return Err(Problem::invalid(detail).about(host));
                 }
                 known.endpoints.extend(source.endpoints);
+                known.weights.extend(source.weights);
             }
         }
     }
@@ -270,16 +295,71 @@ fn announced(
         None => None,
     };
     shared(&format!("{field}.shared"), &host, given.shared)?;
+    let address = endpoint(&format!("{field}.endpoint"), given.endpoint)?;
+    let weights = weight(
+        &format!("{field}.weight"),
+        address,
+        given.weight.unwrap_or(1),
+    )?;
     let source = RouteSource {
-        endpoints: vec![endpoint(&format!("{field}.endpoint"), given.endpoint)?],
+        endpoints: vec![address],
         protocol: given.protocol,
         tls,
         shared: given.shared,
         check: None,
         ttl: Some(ttl),
         credential: None,
+        passthrough: given.passthrough,
+        proxy_protocol: given.proxy_protocol,
+        allow: given.allow.clone(),
+        weights: weights.into_iter().collect(),
     };
+    restrictions(&format!("{field}."), &source)?;
     Ok((host, source))
+}
+
+/// The entry to store for a weight; none for the default.
+fn weight(
+    field: &str,
+    address: SocketAddr,
+    weight: u16,
+) -> Result<Option<(SocketAddr, u16)>, Problem> {
+    if !(1..=Endpoint::MAX_WEIGHT).contains(&weight) {
+        let detail = format!("{field}: must be from 1 to {}", Endpoint::MAX_WEIGHT);
+        return Err(Problem::invalid(detail));
+    }
+    Ok((weight != 1).then_some((address, weight)))
+}
+
+/// Checks `allow`, and that the other fields go with `passthrough`.
+fn restrictions(prefix: &str, source: &RouteSource) -> Result<(), Problem> {
+    let wrong = |rule: &str| Err(Problem::invalid(format!("{prefix}{rule}")));
+    let most = AllowList::MAX_RANGES;
+    if source
+        .allow
+        .as_ref()
+        .is_some_and(|it| !(1..=most).contains(&it.len()))
+    {
+        return wrong(&format!(
+            "allow: must have 1 to {most} ranges; omit it to allow all clients"
+        ));
+    }
+    if source.proxy_protocol && !source.passthrough {
+        return wrong("proxy_protocol: requires `passthrough`");
+    }
+    for (field, is_set) in [
+        ("protocol", source.protocol != Protocol::Http1),
+        ("tls", source.tls.is_some()),
+        (
+            "check.path",
+            source.check.iter().any(|it| it.path.is_some()),
+        ),
+    ] {
+        if is_set && source.passthrough {
+            return wrong(&format!("{field}: cannot be used with `passthrough`"));
+        }
+    }
+    Ok(())
 }
 
 /// IPv4 in one form, so that no address has two spellings.
@@ -363,5 +443,39 @@ fn tls(field: &str, given: Tls) -> Result<Tls, Problem> {
             ..given
         }),
         Err(problem) => wrong(&problem.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn options_that_do_not_fit_are_rejected() {
+        let check = json!({"path": "/", "interval": 5, "timeout": 2, "failures": 2});
+        let tls = json!({"server_name": "a", "trust": "system"});
+        for (mut spec, field) in [
+            (json!({"allow": []}), "allow:"),
+            (json!({"allow": vec!["10.0.0.1"; 257]}), "allow:"),
+            (json!({"proxy_protocol": true}), "proxy_protocol:"),
+            (
+                json!({"passthrough": true, "protocol": "http2"}),
+                "protocol:",
+            ),
+            (json!({"passthrough": true, "tls": tls}), "tls:"),
+            (json!({"passthrough": true, "check": check}), "check.path:"),
+            (json!({"weights": {"10.0.0.1:1": 0}}), "weights: must"),
+            (
+                json!({"weights": {"10.0.0.2:1": 2}}),
+                "is not in `endpoints`",
+            ),
+        ] {
+            spec["endpoints"] = json!(["10.0.0.1:1"]);
+            let spec = serde_json::from_value(spec).unwrap();
+            let problem = route(&host("a.example.org").unwrap(), spec).unwrap_err();
+            assert!(problem.detail.contains(field), "{problem:?}");
+        }
     }
 }

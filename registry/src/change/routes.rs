@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use config::route::{HostMatch, UpstreamProtocol};
+use config::route::HostMatch;
 use registry_client::hex::to_hex;
 use registry_client::types;
 
@@ -13,7 +13,7 @@ use super::{Decision, FileNames, judge, of_newer_version, refuse_wide, transact}
 use crate::claims::{Basis, Claim};
 use crate::keys::{self, API_SOURCE};
 use crate::problem::Problem;
-use crate::record::{Protocol, RouteSource, Trust, is_newer};
+use crate::record::{Protocol, RouteSource, Trust};
 use crate::shared::RouteRegistry;
 use crate::store::{KeyValue, LeaseId, Listing, Put, Revision, Transaction};
 use crate::view::{Source, View, resolve};
@@ -100,7 +100,7 @@ pub async fn put_route(
         let before = of_host(listing, host);
         present.extend(request.expect.check(host, &sources(&before, host))?);
         let replaced = before.iter().find(|it| it.key == put.key);
-        if replaced.is_some_and(|it| is_newer(&it.value)) {
+        if replaced.is_some_and(|it| RouteSource::is_newer(&it.value)) {
             return Err(of_newer_version());
         }
         let transaction = Transaction {
@@ -232,14 +232,15 @@ pub fn represent(host: &HostMatch, sources: &[Source]) -> Option<types::Route> {
         .collect();
     theirs.sort_by(|a, b| a.name.cmp(&b.name));
     let newest = theirs.iter().map(|it| it.modified).max()?;
+    let (protocol, passthrough, proxy_protocol) = Protocol::split(route.protocol);
     Some(types::Route {
         host: host.to_string(),
         tenant: route.tenant.to_string(),
         endpoints: route.endpoints.iter().map(|it| it.address).collect(),
-        protocol: match route.protocol {
-            UpstreamProtocol::Http1 => Protocol::Http1,
-            UpstreamProtocol::Http2 => Protocol::Http2,
-        },
+        protocol,
+        passthrough,
+        proxy_protocol,
+        allow: route.allow.map(|it| it.ranges().to_vec()),
         shared: route.shared,
         check: route.check,
         sources: theirs.into_iter().map(source).collect(),
@@ -276,6 +277,10 @@ fn source(source: &Source) -> types::Source {
         source: source.name.to_string(),
         endpoints: source.spec.endpoints.clone(),
         protocol: source.spec.protocol,
+        passthrough: source.spec.passthrough,
+        proxy_protocol: source.spec.proxy_protocol,
+        allow: source.spec.allow.clone(),
+        weights: source.spec.weights.clone(),
         tls,
         ttl: source.spec.ttl,
         credential: source.spec.credential.as_deref().map(str::to_owned),

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use config::route::{HostMatch, UpstreamProtocol};
+use config::route::{AllowList, HostMatch, UpstreamProtocol};
 
-use crate::record::{Protocol, RouteSource, Tls};
+use crate::record::{RouteSource, Tls};
 use crate::route::{RegistryEndpoint, RegistryRoute};
 use crate::store::{LeaseId, Revision};
 
@@ -38,37 +38,56 @@ pub struct Source {
 /// Claims let no second tenant in; should one stand in the store all the same, it gets no traffic.
 /// Where sources differ in what is spoken, the larger group of endpoints serves (of equal ones the
 /// one that changed last) until the others follow: a tenant moves its instances one by one.
+/// Protection is not decided by majority: one passthrough source makes the route passthrough, and a
+/// client must be in the allow list of every source that has one.
 pub fn resolve(host: &HostMatch, sources: &[Source]) -> Option<RegistryRoute> {
     let oldest = sources.iter().min_by_key(|it| it.created)?;
     let tenant = Arc::clone(&oldest.tenant);
     let sources: Vec<_> = sources.iter().filter(|it| it.tenant == tenant).collect();
-    let weight = |protocol: Protocol| {
-        let group = sources.iter().filter(|it| it.spec.protocol == protocol);
+    let size = |protocol: &UpstreamProtocol| {
+        let group = sources
+            .iter()
+            .filter(|it| it.spec.upstream_protocol() == *protocol);
         group.fold((0, Revision::default()), |(count, newest), it| {
             (count + it.spec.endpoints.len(), newest.max(it.modified))
         })
     };
-    let protocol = if weight(Protocol::Http2) > weight(Protocol::Http1) {
-        Protocol::Http2
-    } else {
-        Protocol::Http1
+    // Of equal ones the last wins.
+    let candidates = match sources.iter().any(|it| it.spec.passthrough) {
+        true => {
+            [true, false].map(|proxy_protocol| UpstreamProtocol::Passthrough { proxy_protocol })
+        }
+        false => [UpstreamProtocol::Http2, UpstreamProtocol::Http1],
     };
-    let speaking = sources.iter().filter(|it| it.spec.protocol == protocol);
-    let mut by_address: HashMap<SocketAddr, (Revision, Option<Arc<Tls>>)> = HashMap::new();
+    let protocol = candidates.into_iter().max_by_key(size)?;
+    let speaking = sources
+        .iter()
+        .filter(|it| it.spec.upstream_protocol() == protocol);
+    let mut by_address: HashMap<SocketAddr, &Source> = HashMap::new();
     for source in speaking.clone() {
         for address in &source.spec.endpoints {
             // Two sources may name one address; the newer knows better how to speak to it.
             let known = by_address.get(address);
-            if known.is_none_or(|(modified, _)| *modified < source.modified) {
-                by_address.insert(*address, (source.modified, source.tls.clone()));
+            if known.is_none_or(|known| known.modified < source.modified) {
+                by_address.insert(*address, source);
             }
         }
     }
-    let mut endpoints: Vec<_> = by_address
-        .into_iter()
-        .map(|(address, (_, tls))| RegistryEndpoint { address, tls })
-        .collect();
+    let endpoint = |(address, source): (SocketAddr, &Source)| RegistryEndpoint {
+        address,
+        tls: source.tls.clone(),
+        weight: source
+            .spec
+            .weights
+            .get(&address)
+            .map_or(1, |it| *it.max(&1)),
+    };
+    let mut endpoints: Vec<_> = by_address.into_iter().map(endpoint).collect();
     endpoints.sort();
+    let lists = sources.iter().filter_map(|it| it.spec.allow.as_deref());
+    let allow = lists
+        .map(AllowList::new)
+        .reduce(|all, it| all.intersection(&it));
     let newest_check = speaking
         .filter(|it| it.spec.check.is_some())
         .max_by_key(|it| it.modified);
@@ -76,10 +95,8 @@ pub fn resolve(host: &HostMatch, sources: &[Source]) -> Option<RegistryRoute> {
         host: host.clone(),
         tenant,
         shared: sources.iter().any(|it| it.spec.shared),
-        protocol: match protocol {
-            Protocol::Http1 => UpstreamProtocol::Http1,
-            Protocol::Http2 => UpstreamProtocol::Http2,
-        },
+        protocol,
+        allow,
         endpoints,
         check: newest_check.and_then(|it| it.spec.check.clone()),
     })

@@ -42,6 +42,7 @@ pub(super) fn wanted(
     });
     let needs_one = |target: &&Arc<RouteTarget>| {
         matches!(target.host, HostMatch::Exact(_))
+            && target.needs_certificate()
             && !files.covers_all(&target.host)
             && !config.dns_covers(&target.host)
             && (target.origin != Origin::Registry || in_zone(&target.upstream.tenant, &target.host))

@@ -22,7 +22,7 @@ pub(super) struct ExplainArgs {
     /// connection that it opened for another name
     #[arg(long, value_name = "NAME")]
     sni: Option<String>,
-    /// Client address; determines whether the request's forwarding headers are trusted
+    /// The client's address, for allow lists and `trusted_proxies` [default: 192.0.2.1]
     #[arg(long, value_name = "ADDRESS")]
     client: Option<IpAddr>,
     /// Request method
@@ -58,7 +58,7 @@ pub(super) fn explain(args: &ExplainArgs) -> anyhow::Result<u8> {
     })?;
     mention_left_out(&built);
     mention_registry(&built);
-    if let Outcome::HandshakeRefused { .. } = explanation.outcome {
+    if let (Outcome::HandshakeRefused { .. }, None) = (&explanation.outcome, &explanation.rule) {
         let help = match built.router.acme {
             Some(_) => "/acme on a running router's admin listener shows the state of each order",
             None => FIRST_CERTIFICATE,

@@ -61,7 +61,11 @@ fn listed(routes: &[ListedRoute]) -> String {
 
 fn row(route: &ListedRoute) -> [String; 6] {
     let endpoints: Vec<_> = route.endpoints.iter().map(ToString::to_string).collect();
-    let security = if route.tls { "+tls" } else { "" };
+    let security = match (route.tls, route.options.proxy_protocol) {
+        (true, _) => "+tls",
+        (_, true) => "+proxy",
+        _ => "",
+    };
     let from = match (&route.file, route.line) {
         (Some(file), Some(line)) => format!("{}:{line}", file.display()),
         _ => route.source.to_owned(),
@@ -83,6 +87,8 @@ mod tests {
     #[test]
     fn columns_are_aligned() {
         let route = |host: &str, tls| ListedRoute {
+            options: Default::default(),
+            allow: None,
             host: host.into(),
             tenant: "acme".into(),
             upstream: "web".into(),

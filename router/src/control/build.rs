@@ -21,6 +21,8 @@ use super::files::FileRules;
 use super::intern::Interner;
 use super::last_good::{LastGood, Unit, digest_of, pair_unit, routes_unit};
 use super::load::{self, LoadedConfig, LoadedRoutes};
+use super::names;
+use super::resolver::Addresses;
 use super::standing::{self, Authorities, Before, Candidate, Ended};
 use super::uncovered;
 use crate::observe::metrics::SnapshotSize;
@@ -92,6 +94,8 @@ pub(super) struct Read {
     pairs: Vec<Unit>,
     routes: Vec<ReadRoutes>,
     authorities: Authorities,
+    /// Of the DNS names that no active file had.
+    addresses: Addresses,
 }
 
 /// A route file without its text.
@@ -105,6 +109,7 @@ struct ReadRoutes {
 pub(super) struct Previous<'a> {
     pub(super) router: &'a RouterConfig,
     pub(super) snapshot: &'a Snapshot,
+    pub(super) addresses: &'a Addresses,
 }
 
 /// A table with the rules of the files that were read in place of those before.
@@ -206,6 +211,10 @@ pub(super) fn read(
         file,
     } = loaded;
     let mut warnings: Vec<String> = ignored.iter().map(ToString::to_string).collect();
+    let known = match &basis {
+        Basis::Running(previous) => Some(previous.addresses),
+        Basis::Ended(_) => None,
+    };
     let certificates = router
         .as_ref()
         .and_then(|router| certificates(router, basis, now, &mut warnings, &mut errors));
@@ -249,6 +258,7 @@ pub(super) fn read(
     if contents.all(|content| content.routes.is_empty()) && router.registry.is_none() {
         warnings.push("the route files contain no routes: every request gets a 404".into());
     }
+    let addresses = names::resolve(&routes, known, &router.name_servers, &mut warnings);
     let routes = routes
         .into_iter()
         .map(|file| ReadRoutes::new(file, &authorities))
@@ -268,6 +278,7 @@ pub(super) fn read(
         pairs,
         routes,
         authorities,
+        addresses,
     })
 }
 
@@ -312,6 +323,7 @@ pub(super) fn merge(
     interner: &mut Interner,
 ) -> Merged {
     interner.forget_system_authorities();
+    interner.addresses.extend(read.addresses.clone());
     let candidates: Vec<_> = read
         .routes
         .iter()
@@ -319,7 +331,7 @@ pub(super) fn merge(
         .collect();
     let (made, refused) =
         standing::choose(&candidates, &read.authorities, &table, before, interner);
-    let files = FileRules::new(made);
+    let files = FileRules::new(made, &mut interner.addresses);
     interner
         .tenants
         .set_file_limits(&read.router.limits, files.limits());
@@ -416,6 +428,7 @@ pub(super) fn settings(router: &RouterConfig) -> Settings {
         http2: router.https.http2,
         trusted_proxies: router.trusted_proxies.clone(),
         proxy_protocol: router.proxy_protocol.clone(),
+        name_servers: router.name_servers.clone(),
         upgrades: router
             .upgrades
             .iter()
@@ -525,6 +538,7 @@ fn certificates(
             Basis::Running(Previous {
                 router: before,
                 snapshot,
+                ..
             }) if before == router && same_certificates(&snapshot.certificates, &store) => {
                 Arc::clone(&snapshot.certificates)
             }

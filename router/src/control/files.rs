@@ -14,6 +14,7 @@ use config::limits::TrafficLimits;
 use config::route::HostMatch;
 use hashbrown::HashMap;
 
+use super::resolver::Addresses;
 use super::standing::Made;
 use crate::route::{Origin, RouteTable, RouteTarget};
 use crate::upstream::Upstream;
@@ -31,6 +32,8 @@ pub(super) struct FileRules {
     pub(super) tenants: usize,
     /// Number of files.
     pub(super) files: usize,
+    /// The DNS names among their endpoints.
+    pub(super) addresses: Addresses,
     parts: Vec<Part>,
     within: OnceLock<HashMap<Box<str>, Within, foldhash::fast::RandomState>>,
 }
@@ -77,7 +80,8 @@ pub struct FileRule {
 }
 
 impl FileRules {
-    pub(super) fn new(made: Vec<Made>) -> Self {
+    /// Afterwards `addresses` has the names that the files use, and no others.
+    pub(super) fn new(made: Vec<Made>, addresses: &mut Addresses) -> Self {
         let tenants: HashSet<Arc<str>> = made.iter().map(|it| Arc::clone(&it.tenant)).collect();
         let mut rules = Self {
             tenants: tenants.len(),
@@ -101,6 +105,10 @@ impl FileRules {
             });
         }
         rules.unused_upstreams = unused.min(all.len());
+        let names = rules.upstreams.iter().flat_map(|it| it.names());
+        let known = |name| addresses.get(name).cloned().unwrap_or_default();
+        rules.addresses = names.map(|name| (name.clone(), known(name))).collect();
+        addresses.clone_from(&rules.addresses);
         rules
     }
 
@@ -128,14 +136,23 @@ impl FileRules {
     /// What one file has in force.
     pub(super) fn by_file(&self, file: &Path) -> Option<Made> {
         let part = self.parts.iter().find(|part| *part.file == *file)?;
-        Some(Made {
+        Some(self.made(part))
+    }
+
+    /// The same for every file.
+    pub(super) fn all_made(&self) -> Vec<Made> {
+        self.parts.iter().map(|part| self.made(part)).collect()
+    }
+
+    fn made(&self, part: &Part) -> Made {
+        Made {
             file: Arc::clone(&part.file),
             tenant: Arc::clone(&part.tenant),
             targets: self.targets[part.targets.clone()].to_vec(),
             upstreams: self.upstreams[part.upstreams.clone()].to_vec(),
             unused: part.unused,
             limits: part.limits,
-        })
+        }
     }
 
     /// Whether a rule of the registry goes with the files' rules, which `table` must hold. Costs a

@@ -12,14 +12,16 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use config::limits::TrafficLimits;
-use config::route::UpstreamProtocol;
+use config::route::{self, UpstreamProtocol};
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 use registry_client::types::Check;
 
+use super::names::expand;
+use super::resolver::Addresses;
 use crate::limits::{Tenants, Usage};
 use crate::tls::{ClientConfigs, Trust, UpstreamTls, UpstreamTlsError};
-use crate::upstream::{Endpoint, Retired, Upstream};
+use crate::upstream::{Endpoint, Named, Retired, Upstream};
 
 /// Upstreams, endpoints and TLS configurations by everything that they are made of. The tenant is
 /// part of it: tenants share no connection, even to the same address.
@@ -33,12 +35,24 @@ pub(super) struct Interner {
     configs: ClientConfigs,
     hasher: RandomState,
     pub(super) tenants: Arc<Tenants>,
+    /// What the DNS names of endpoints resolve to.
+    pub(super) addresses: Addresses,
 }
 
 /// An endpoint as it is asked for.
 pub(super) struct Wanted {
     pub(super) address: SocketAddr,
     pub(super) tls: Option<TlsHandle>,
+    pub(super) weight: u16,
+}
+
+/// An upstream as it is asked for, apart from its endpoints.
+pub(super) struct Spec<'a> {
+    pub(super) tenant: &'a Arc<str>,
+    pub(super) name: &'a Arc<str>,
+    pub(super) protocol: UpstreamProtocol,
+    pub(super) check: Option<&'a Check>,
+    pub(super) limits: TrafficLimits,
 }
 
 /// A TLS configuration that [`Interner::tls`] has found or made.
@@ -130,17 +144,66 @@ impl Interner {
         Ok(TlsHandle { made, hash })
     }
 
+    /// [`Interner::upstream`] for the endpoints of a route file, which may be DNS names.
+    pub(super) fn of_file(
+        &mut self,
+        spec: Spec<'_>,
+        listed: &[route::Endpoint],
+        tls: Option<TlsHandle>,
+    ) -> Arc<Upstream> {
+        let wanted = |(address, weight)| Wanted {
+            address,
+            tls: tls.clone(),
+            weight,
+        };
+        let wanted: Vec<_> = expand(listed, &self.addresses)
+            .into_iter()
+            .map(wanted)
+            .collect();
+        let named = listed.iter().any(|it| it.name().is_some()).then(|| Named {
+            endpoints: listed.to_vec(),
+            tls: tls.map(|it| (it.made, it.hash)),
+        });
+        self.upstream(spec, &wanted, named)
+    }
+
+    /// The same upstream with the addresses that its names have now. Counts as a use.
+    pub(super) fn with_current_addresses(&mut self, upstream: &Arc<Upstream>) -> Arc<Upstream> {
+        let Some(named) = &upstream.named else {
+            self.use_again(upstream);
+            return Arc::clone(upstream);
+        };
+        let spec = Spec {
+            tenant: &upstream.tenant,
+            name: &upstream.name,
+            protocol: upstream.protocol,
+            check: upstream.check.as_ref(),
+            limits: upstream.limits,
+        };
+        let tls = named
+            .tls
+            .clone()
+            .map(|(made, hash)| TlsHandle { made, hash });
+        self.of_file(spec, &named.endpoints, tls)
+    }
+
     /// An upstream, the same object as before if there is one that is made of the same. Counts as a
     /// use, to be given back by [`Interner::release`].
     pub(super) fn upstream(
         &mut self,
-        tenant: &Arc<str>,
-        name: &Arc<str>,
-        protocol: UpstreamProtocol,
-        check: Option<&Check>,
-        limits: TrafficLimits,
+        spec: Spec<'_>,
         wanted: &[Wanted],
+        named: Option<Named>,
     ) -> Arc<Upstream> {
+        let Spec {
+            tenant,
+            name,
+            protocol,
+            check,
+            limits,
+        } = spec;
+        let weights = wanted.iter().map(|it| it.weight);
+        let weights = (weights.clone().min() != weights.clone().max()).then(|| weights.collect());
         let endpoints: Vec<_> = wanted
             .iter()
             .map(|wanted| self.endpoint(tenant, protocol, wanted))
@@ -152,6 +215,8 @@ impl Interner {
                 && value.protocol == protocol
                 && value.check.as_ref() == check
                 && value.limits == limits
+                && value.weights == weights
+                && value.named.as_deref().map(identity) == named.as_ref().map(identity)
                 && value.endpoints.len() == endpoints.len()
                 && value.endpoints.iter().zip(&endpoints).all(same)
         });
@@ -171,6 +236,8 @@ impl Interner {
             name: Arc::clone(name),
             protocol,
             endpoints,
+            weights,
+            named: named.map(Box::new),
             check: check.cloned(),
             unhealthy: OnceLock::new(),
             retired: Retired::default(),
@@ -314,6 +381,13 @@ fn let_go<T>(table: &mut HashTable<Used<T>>, hash: u64, is_it: impl Fn(&Used<T>)
 
 fn same((a, b): (&Arc<Endpoint>, &Arc<Endpoint>)) -> bool {
     Arc::ptr_eq(a, b)
+}
+
+fn identity(named: &Named) -> (&[route::Endpoint], Option<*const UpstreamTls>) {
+    (
+        &named.endpoints,
+        named.tls.as_ref().map(|it| Arc::as_ptr(&it.0)),
+    )
 }
 
 fn hash_upstream(

@@ -4,11 +4,13 @@ use std::cmp::Reverse;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use config::route::{HostMatch, UpstreamProtocol};
+use config::net::IpRange;
+use config::route::HostMatch;
 use serde::Serialize;
 
 use crate::route::{Origin, RouteTarget};
 use crate::snapshot::Snapshot;
+use crate::upstream::Upstream;
 
 /// One rule and where it leads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -19,12 +21,18 @@ pub struct ListedRoute {
     pub tenant: String,
     /// Name of the upstream.
     pub upstream: String,
-    /// http1 or http2.
+    /// http1, http2 or passthrough.
     pub protocol: &'static str,
     /// Whether TLS is spoken to the endpoints.
     pub tls: bool,
     /// The endpoints.
     pub endpoints: Vec<SocketAddr>,
+    /// More about them.
+    #[serde(flatten)]
+    pub options: EndpointOptions,
+    /// The clients that may use it; all when absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub allow: Option<Vec<IpRange>>,
     /// file or registry.
     pub source: &'static str,
     /// The route file, if it comes from one.
@@ -33,6 +41,31 @@ pub struct ListedRoute {
     /// Line in it, from 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub line: Option<usize>,
+}
+
+/// What only some upstreams have.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct EndpointOptions {
+    /// The weight of each endpoint; empty if all are equal.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub weights: Vec<u16>,
+    /// The DNS names that endpoints come from.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<String>,
+    /// Whether connections begin with a PROXY protocol header.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub proxy_protocol: bool,
+}
+
+impl EndpointOptions {
+    /// Those of `upstream`.
+    pub fn of(upstream: &Upstream) -> Self {
+        Self {
+            weights: upstream.weights.as_deref().unwrap_or_default().to_vec(),
+            names: upstream.names().map(ToString::to_string).collect(),
+            proxy_protocol: upstream.protocol.sends_proxy_header(),
+        }
+    }
 }
 
 /// Every rule in the order of matching: exact names, then suffixes, the longest first; by name
@@ -70,12 +103,11 @@ fn listed(target: &RouteTarget) -> ListedRoute {
         host: target.host.to_string(),
         tenant: upstream.tenant.to_string(),
         upstream: upstream.name.to_string(),
-        protocol: match upstream.protocol {
-            UpstreamProtocol::Http1 => "http1",
-            UpstreamProtocol::Http2 => "http2",
-        },
+        protocol: upstream.protocol.label(),
         tls: upstream.is_tls(),
         endpoints: upstream.endpoints.iter().map(|it| it.address).collect(),
+        options: EndpointOptions::of(upstream),
+        allow: target.allow.as_ref().map(|it| it.ranges().to_vec()),
         source,
         file,
         line,

@@ -25,7 +25,9 @@ use super::intern::Interner;
 use super::last_good::Keeping;
 use super::load::load;
 use super::log;
+use super::names::readdress;
 use super::registry::{Edit, EditOutcome, LeftOut, RegistryRules};
+use super::resolver::Addresses;
 use super::standing::Before;
 use super::superseded::Superseded;
 use super::uncovered::{self, Uncovered};
@@ -213,7 +215,9 @@ impl Control {
         let loaded = load(&self.file);
         let mut sources = loaded.sources();
         let before = self.published.load_full();
+        let files = self.files();
         let previous = Previous {
+            addresses: &files.addresses,
             router: &loads.router,
             snapshot: &before,
         };
@@ -258,6 +262,30 @@ impl Control {
                 Err(errors)
             }
         }
+    }
+
+    /// Gives DNS names of endpoints other addresses. Reads no file.
+    pub(super) fn apply_addresses(&self, changed: &Addresses) {
+        let mut state = lock(&self.state);
+        let (before, old_files) = (Arc::clone(&state.snapshot), Arc::clone(&state.files));
+        let mut routes = before.routes.clone();
+        let (files, replaced) = readdress(changed, &old_files, &mut routes, &mut state.interner);
+        state.files = Arc::new(files);
+        let snapshot = Snapshot {
+            generation: before.generation + 1,
+            routes,
+            ..Snapshot::clone(&before)
+        };
+        self.publish(&mut state, snapshot);
+        self.files.store(Arc::clone(&state.files));
+        self.order_checks(checks::orders(&old_files, &state.files));
+        state.release(&replaced);
+        self.metrics.control.registry_size(state.registry_size());
+    }
+
+    /// The rules of the active route files.
+    pub(super) fn files(&self) -> Arc<FileRules> {
+        self.files.load_full()
     }
 
     /// Replaces the traffic limits from the registry.

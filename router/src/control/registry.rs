@@ -18,7 +18,7 @@ use registry::route::{RegistryEndpoint, RegistryRoute, RegistryUpdate, RouteChan
 
 use super::checks;
 use super::files::{FileConflict, FileRules};
-use super::intern::{Interner, Wanted};
+use super::intern::{Interner, Spec, Wanted};
 use crate::route::{Origin, RouteTable, RouteTarget};
 use crate::tls::{Trust, UpstreamTlsError};
 use crate::upstream::Upstream;
@@ -374,14 +374,23 @@ impl Edit<'_> {
     fn endpoints(&mut self, route: &RegistryRoute) -> (Vec<Wanted>, Vec<UnusableEndpoint>) {
         let mut wanted = Vec::with_capacity(route.endpoints.len());
         let mut unusable = Vec::new();
-        for RegistryEndpoint { address, tls } in &route.endpoints {
-            let address = *address;
+        for RegistryEndpoint {
+            address,
+            tls,
+            weight,
+        } in &route.endpoints
+        {
+            let (address, weight) = (*address, *weight);
             let made = tls.as_deref().map(|tls| {
                 let trust = trust(&tls.trust);
                 self.interner.tls(&route.tenant, &tls.server_name, trust)
             });
             match made.transpose() {
-                Ok(tls) => wanted.push(Wanted { address, tls }),
+                Ok(tls) => wanted.push(Wanted {
+                    address,
+                    tls,
+                    weight,
+                }),
                 Err(error) => unusable.push(UnusableEndpoint::new(address, &error)),
             }
         }
@@ -399,17 +408,18 @@ impl Edit<'_> {
         // What the checks of one route say is not said of another's, so it has its own upstream.
         let own = route.check.as_ref().map(|_| registry_upstream(&route.host));
         let name = own.as_ref().unwrap_or(name);
-        let upstream = self.interner.upstream(
-            &route.tenant,
+        let spec = Spec {
+            tenant: &route.tenant,
             name,
-            route.protocol,
-            None,
-            TrafficLimits::default(),
-            endpoints,
-        );
+            protocol: route.protocol,
+            check: None,
+            limits: TrafficLimits::default(),
+        };
+        let upstream = self.interner.upstream(spec, endpoints, None);
         if let Some(before) = before
             && Arc::ptr_eq(&before.upstream, &upstream)
             && before.shared == route.shared
+            && before.allow == route.allow
         {
             // It has its use already.
             self.interner.release(&upstream);
@@ -419,6 +429,7 @@ impl Edit<'_> {
             host: route.host.clone(),
             upstream,
             shared: route.shared,
+            allow: route.allow.clone(),
             origin: Origin::Registry,
         })
     }

@@ -17,7 +17,7 @@ use registry_client::types::Check;
 
 use super::build::about;
 use super::files::FileRules;
-use super::intern::{Interner, Wanted};
+use super::intern::{Interner, Spec};
 use super::last_good::{LastGood, routes_unit};
 use super::load;
 use crate::route::{Origin, RouteTable, RouteTarget};
@@ -295,6 +295,7 @@ fn make(
             host: route.host.clone(),
             upstream: Arc::clone(upstream),
             shared: route.shared,
+            allow: route.allow.clone(),
             origin: Origin::File {
                 file: Arc::clone(file),
                 position: route.position,
@@ -320,6 +321,7 @@ fn make(
 fn is_same(known: &RouteTarget, wanted: &RouteTarget) -> bool {
     Arc::ptr_eq(&known.upstream, &wanted.upstream)
         && known.shared == wanted.shared
+        && known.allow == wanted.allow
         && known.origin == wanted.origin
 }
 
@@ -353,14 +355,6 @@ fn intern<'a>(
             Some(made.map_err(|error| Unusable::Tls(ca, error))?)
         }
     };
-    let wanted: Vec<_> = upstream
-        .endpoints
-        .iter()
-        .map(|&address| Wanted {
-            address,
-            tls: tls.clone(),
-        })
-        .collect();
     let name = upstream.name.as_str().into();
     let check = upstream.check.as_ref().map(|check| Check {
         path: check.path.clone(),
@@ -368,14 +362,14 @@ fn intern<'a>(
         timeout: check.timeout,
         failures: check.failures,
     });
-    Ok(interner.upstream(
+    let spec = Spec {
         tenant,
-        &name,
-        upstream.protocol,
-        check.as_ref(),
-        upstream.limits,
-        &wanted,
-    ))
+        name: &name,
+        protocol: upstream.protocol,
+        check: check.as_ref(),
+        limits: upstream.limits,
+    };
+    Ok(interner.of_file(spec, &upstream.endpoints, tls))
 }
 
 impl Unusable<'_> {

@@ -40,7 +40,7 @@ impl Uncovered {
     pub(super) fn of(snapshot: &Snapshot) -> Self {
         let (mut files, mut registry) = (Vec::new(), Vec::new());
         for target in snapshot.routes.iter() {
-            if !snapshot.covers_some(&target.host) {
+            if target.needs_certificate() && !snapshot.covers_some(&target.host) {
                 match target.origin {
                     Origin::File { .. } => files.push(&target.host),
                     Origin::Registry => registry.push(&target.host),
@@ -87,7 +87,9 @@ pub(super) fn warnings(
         None => FIRST_CERTIFICATE,
     };
     let uncovered = files.targets.iter().filter(|it| {
-        !certificates.covers_some(&it.host) && !acme.is_some_and(|acme| acme.provides_for(&it.host))
+        it.needs_certificate()
+            && !certificates.covers_some(&it.host)
+            && !acme.is_some_and(|acme| acme.provides_for(&it.host))
     });
     let rules = uncovered.filter_map(|target| FileRule::of(target));
     rules

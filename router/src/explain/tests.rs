@@ -209,3 +209,50 @@ fn urls_are_read_as_a_browser_would() {
     let mut question = question;
     assert!(question.field("no colon").is_err());
 }
+
+#[test]
+fn passthrough_and_allow_lists_are_explained() {
+    let files = files();
+    let text = "tenant: acme
+upstreams:
+  api: {endpoints: ['10.0.0.1:8443'], passthrough: true, proxy_protocol: true}
+  web: {endpoints: ['10.0.0.1:80', {address: '10.0.0.2:80', weight: 3}]}
+routes:
+  - {host: api.acme.example.org, upstream: api, allow: [192.0.2.0/24]}
+  - {host: www.acme.example.org, upstream: web, allow: [192.0.2.0/24]}
+  - {host: no-certificate.example.net, upstream: api}
+";
+    files.write("routes.d/acme.yaml", text);
+    let same = |_: &mut Question| {};
+    let outside = |it: &mut Question| it.client = [198, 51, 100, 1].into();
+    let coalesced = |it: &mut Question| it.sni = Some("www.acme.example.org".into());
+    for (host, change, says) in [
+        (
+            "api.acme.example.org",
+            same as fn(&mut Question),
+            "passthrough with a PROXY protocol v2",
+        ),
+        (
+            "no-certificate.example.net",
+            same,
+            "relayed to one of the endpoints",
+        ),
+        (
+            "api.acme.example.org",
+            outside,
+            "198.51.100.1 is not in [192.0.2.0/24]",
+        ),
+        (
+            "api.acme.example.org",
+            coalesced,
+            "421 (host-is-passthrough)",
+        ),
+        ("www.acme.example.org", same, "10.0.0.2:80 (weight 3)"),
+        ("www.acme.example.org", outside, "403 (client-not-allowed)"),
+    ] {
+        let text = ask(&files, host, change).to_string();
+        assert!(text.contains(says), "{text}");
+    }
+    let built = build_once(&files.config(), SystemTime::now()).unwrap();
+    assert!(!built.warnings.concat().contains("no-certificate"));
+}

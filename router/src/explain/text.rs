@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use super::{CertificateChoice, Explanation, FieldChanges, Outcome, UpstreamChoice};
+use super::{AllowCheck, CertificateChoice, Explanation, FieldChanges, Outcome, UpstreamChoice};
 
 impl Display for Explanation {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -11,6 +11,9 @@ impl Display for Explanation {
             write!(f, "{certificate}")?;
         }
         self.rules(f)?;
+        if let Some(allow) = &self.allow {
+            write!(f, "{allow}")?;
+        }
         if let Some(upstream) = &self.upstream {
             write!(f, "{upstream}")?;
         }
@@ -59,16 +62,45 @@ impl Display for CertificateChoice {
     }
 }
 
+impl Display for AllowCheck {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let ranges: Vec<_> = self.ranges.iter().map(ToString::to_string).collect();
+        let verb = if self.allowed { "is" } else { "is not" };
+        writeln!(
+            f,
+            "{:<13}client {} {verb} in [{}]",
+            "allow",
+            self.client,
+            ranges.join(", ")
+        )
+    }
+}
+
 impl Display for UpstreamChoice {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let security = match &self.tls_server_name {
             Some(name) => format!("over TLS with server name {name}"),
+            None if self.options.proxy_protocol => "with a PROXY protocol v2 header".to_owned(),
+            None if self.protocol == "passthrough" => "without the client's address".to_owned(),
             None => "without TLS".to_owned(),
         };
         let (name, protocol) = (&self.name, self.protocol);
         writeln!(f, "{:<13}{name}: {protocol} {security}", "upstream")?;
-        for endpoint in &self.endpoints {
-            writeln!(f, "{:<13}  {endpoint}", "")?;
+        for (at, endpoint) in self.endpoints.iter().enumerate() {
+            let weight = self
+                .options
+                .weights
+                .get(at)
+                .map(|it| format!(" (weight {it})"));
+            writeln!(f, "{:<13}  {endpoint}{}", "", weight.unwrap_or_default())?;
+        }
+        if !self.options.names.is_empty() {
+            writeln!(
+                f,
+                "{:<13}  DNS names: {}",
+                "",
+                self.options.names.join(", ")
+            )?;
         }
         Ok(())
     }
@@ -103,6 +135,9 @@ impl Display for Outcome {
                 f,
                 "forwarded to one of the endpoints, which may switch to {protocol}"
             ),
+            Self::PassedThrough => {
+                f.write_str("relayed to one of the endpoints, which terminates TLS")
+            }
             Self::Redirected { status, location } => {
                 write!(f, "{status} to {location}: plain HTTP is never forwarded")
             }

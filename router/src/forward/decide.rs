@@ -1,5 +1,6 @@
 //! The decision on one request, pure: the same function answers `router explain`.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::respond::Answer;
@@ -22,8 +23,30 @@ pub(crate) fn decide<'s>(
         // RFC 9110, section 15.5.20: clients may try again on another connection.
         return Err(Answer::new(421, "host-not-covered-by-certificate"));
     }
-    snapshot
-        .routes
-        .lookup(&host)
-        .ok_or(Answer::new(404, "unknown-host"))
+    match snapshot.routes.lookup(&host) {
+        None => Err(Answer::new(404, "unknown-host")),
+        // The connection was made for another name under the same wildcard certificate, or before the route changed.
+        Some(target) if target.upstream.protocol.is_passthrough() => {
+            Err(Answer::new(421, "host-is-passthrough"))
+        }
+        Some(target) => Ok(target),
+    }
+}
+
+/// The route of a ClientHello's server name, if it is a passthrough route.
+pub(crate) fn passthrough_route<'s>(
+    snapshot: &'s Snapshot,
+    sni: &str,
+) -> Option<&'s Arc<RouteTarget>> {
+    let target = snapshot.routes.lookup(&Host::parse(sni).ok()?)?;
+    target.upstream.protocol.is_passthrough().then_some(target)
+}
+
+/// Applies the route's allow list.
+#[inline]
+pub(crate) fn check_client(target: &RouteTarget, client: IpAddr) -> Result<(), Answer> {
+    match &target.allow {
+        Some(list) if !list.allows(client) => Err(Answer::new(403, "client-not-allowed")),
+        _ => Ok(()),
+    }
 }

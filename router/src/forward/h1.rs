@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufRead, AsyncWrite, AsyncWriteExt};
 
 use super::attempts::Attempts;
 use super::client::Client;
-use super::decide::decide;
+use super::decide::{check_client, decide};
 use super::failure::Failure;
 use super::flow::Announced;
 use super::h1_to_h1::{Exchange, Request, flows};
@@ -245,6 +245,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         let admitted =
             decide(&snapshot, &self.client.certificate, request.host.name).and_then(|target| {
                 log.routed(target);
+                check_client(target, self.client.peer.ip())?;
                 Ok(self.worker.pools.admit(&target.upstream, &settings)?)
             });
         let admitted = match admitted {

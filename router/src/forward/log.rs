@@ -48,6 +48,16 @@ impl Transaction {
         self.record = Some(Box::new(record));
     }
 
+    /// The client and server name of a passthrough connection, if requests are logged.
+    pub(crate) fn passed(&mut self, peer: SocketAddr, name: &str) {
+        let line = RequestLine {
+            host: name.as_bytes(),
+            ..RequestLine::default()
+        };
+        let record = Record::new(SystemTime::now(), peer, self.protocol, None, line);
+        self.record = Some(Box::new(record));
+    }
+
     /// The time since its head arrived.
     pub(crate) fn age(&self) -> Duration {
         self.started.elapsed()

@@ -17,7 +17,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use super::abandoned::{Answered, Answering};
 use super::attempts::Attempts;
 use super::client::Client;
-use super::decide::decide;
+use super::decide::{check_client, decide};
 use super::failure::Failure;
 use super::h2_request::{authority, fields, framing, path, request_line, write_head};
 use super::h2_to_h1::{Ended, StreamExchange};
@@ -127,6 +127,7 @@ async fn forward(
     let path = path(parts)?;
     let target = decide(&snapshot, &client.certificate, authority.name)?;
     log.routed(target);
+    check_client(target, client.peer.ip())?;
     let admitted = worker
         .pools
         .admit(&target.upstream, settings)

@@ -1,18 +1,21 @@
-//! The HTTPS listener: handshake, then the protocol that ALPN chose.
+//! The HTTPS listener: passthrough, or a handshake and then the protocol that ALPN chose.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use rustls::server::ClientHello;
 use rustls::{HandshakeKind, ProtocolVersion};
 use tokio::net::TcpStream;
 
 use super::{proxied, refused_names};
-use crate::forward::{self, Batched, Client};
+use crate::forward::passthrough::{self, Passing};
+use crate::forward::{self, Batched, Client, passthrough_route};
 use crate::observe::access_log::Tls;
 use crate::observe::metrics::Handshake;
-use crate::tls::{AcceptError, accept};
+use crate::timers::Timer;
+use crate::tls::{AcceptError, Hello, accept};
 use crate::worker::Worker;
 
 /// A connection whose handshake is done.
@@ -34,29 +37,26 @@ async fn establish(mut tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) -> 
         Some(named) => (named.source, named.destination),
         None => (peer, tcp.local_addr().ok()?),
     };
-    let timeout = worker.snapshot().settings.timeouts.handshake;
+    timer.set(worker.snapshot().settings.timeouts.handshake);
+    let hello = step(Hello::read(&mut tcp), peer, &timer, &worker).await?;
+    let passthrough = hello.with_server_name(|name| {
+        passthrough_route(&worker.snapshot(), name).map(|it| (Arc::clone(it), name.into()))
+    });
+    if let Some((target, name)) = passthrough {
+        let hello = hello.bytes;
+        let client = Passing {
+            tcp,
+            peer,
+            local,
+            name,
+            hello,
+        };
+        return Some(Box::pin(passthrough::serve(client, target, worker)));
+    }
     let challenge = |hello: &ClientHello<'_>| worker.snapshot().challenges.for_hello(hello);
     let select = |sni: Option<&str>| worker.snapshot().select(sni);
-    let accepted = tokio::select! {
-        biased;
-        accepted = accept(tcp, challenge, select, timeout) => accepted,
-        // It has no deadline, so this is an eviction.
-        () = timer.expired() => Err(AcceptError::Timeout),
-    };
-    let accepted = match accepted {
-        Ok(accepted) => {
-            worker.metrics.handshake(Handshake::Ok);
-            accepted
-        }
-        Err(error) => {
-            worker.metrics.handshake(outcome(&error));
-            if let AcceptError::UnknownName(Some(name)) = &error {
-                refused_names::log(name, &worker.snapshot().routes);
-            }
-            tracing::debug!(%peer, %error, "TLS connection not established");
-            return None;
-        }
-    };
+    let accepted = step(accept(tcp, hello, challenge, select), peer, &timer, &worker).await?;
+    worker.metrics.handshake(Handshake::Ok);
     let session = accepted.stream.get_ref().1;
     let resumed = session.handshake_kind() == Some(HandshakeKind::Resumed);
     if resumed {
@@ -83,6 +83,28 @@ async fn establish(mut tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) -> 
     } else {
         Box::pin(forward::h1::serve(stream, client, worker))
     })
+}
+
+/// Runs a step of the handshake until the timeout or an eviction, and reports a failure.
+async fn step<T>(
+    step: impl Future<Output = Result<T, AcceptError>>,
+    peer: SocketAddr,
+    timer: &Timer,
+    worker: &Worker,
+) -> Option<T> {
+    let result = tokio::select! {
+        biased;
+        result = step => result,
+        () = timer.expired() => Err(AcceptError::Timeout),
+    };
+    let report = |error: &AcceptError| {
+        worker.metrics.handshake(outcome(error));
+        if let AcceptError::UnknownName(Some(name)) = error {
+            refused_names::log(name, &worker.snapshot().routes);
+        }
+        tracing::debug!(%peer, %error, "TLS connection not established");
+    };
+    result.inspect_err(report).ok()
 }
 
 fn outcome(error: &AcceptError) -> Handshake {

@@ -82,6 +82,8 @@ labels! {
         Http1 = "h1",
         /// HTTP/2.
         Http2 = "h2",
+        /// TLS that is relayed to the endpoint; a connection counts as a request.
+        Passthrough = "passthrough",
     }
 }
 
@@ -153,6 +155,8 @@ pub struct Shard {
     pub upgrades: Counter,
     /// Those still open.
     pub upgrades_open: Gauge,
+    /// Passthrough connections that are being relayed now.
+    pub passthrough_open: Gauge,
     /// HTTP/2 streams reset, by either side.
     pub h2_streams_reset: Counter,
     /// Access log records that were dropped because the log thread could not keep up.
@@ -195,7 +199,10 @@ impl Shard {
             _ => 0,
         };
         self.requests[protocol as usize][class].increment();
-        self.request_duration.record(duration);
+        // The length of a connection is no latency.
+        if protocol != ClientProtocol::Passthrough {
+            self.request_duration.record(duration);
+        }
     }
 
     /// An attempt to connect to an endpoint ended.
@@ -417,6 +424,11 @@ fn render_clients(page: &mut Page, shards: &[Arc<Shard>]) {
         "router_upgrades_open",
         "Open connections that switched protocols.",
         sum(shards, |s| s.upgrades_open.value()),
+    );
+    page.gauge(
+        "router_passthrough_connections_open",
+        "Open TLS passthrough connections.",
+        sum(shards, |s| s.passthrough_open.value()),
     );
     page.counter(
         "router_h2_streams_reset_total",

@@ -11,7 +11,7 @@ use config::announcement::MOST_PEM_BYTES;
 use config::error::InvalidValue;
 use config::net::kinds::check_label;
 use config::registrar::{Announcement, Credentials as ConfiguredCredentials, RegistrarConfig};
-use config::route::{UpstreamProtocol, UpstreamTls, UpstreamTrust};
+use config::route::{UpstreamTls, UpstreamTrust};
 use daemon::files;
 use registry_client::types::{AnnouncedRoute, Protocol, Tls, Trust};
 use registry_client::{Address, ClientError, Credentials, LoadedCredentials};
@@ -161,16 +161,19 @@ fn announced(announcement: Announcement) -> Result<Wanted, ConfigErrors> {
         }),
         None => None,
     };
+    let (protocol, passthrough, proxy_protocol) = Protocol::split(announcement.protocol);
     Ok(Wanted {
         route: AnnouncedRoute {
             host: announcement.host.to_string(),
             endpoint: announcement.endpoint,
-            protocol: match announcement.protocol {
-                UpstreamProtocol::Http1 => Protocol::Http1,
-                UpstreamProtocol::Http2 => Protocol::Http2,
-            },
+            protocol,
             tls,
             shared: announcement.shared,
+            passthrough,
+            proxy_protocol,
+            allow: announcement.allow,
+            // An older registry rejects the field.
+            weight: Some(announcement.weight).filter(|it| *it != 1),
         },
         check: announcement.check,
     })

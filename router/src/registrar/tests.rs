@@ -55,6 +55,10 @@ fn wanted(name: &str, endpoint: SocketAddr) -> Wanted {
             protocol: Default::default(),
             tls: None,
             shared: false,
+            passthrough: false,
+            proxy_protocol: false,
+            allow: None,
+            weight: None,
         },
         check: Check {
             probe: Probe::Tcp { address: None },

@@ -91,7 +91,8 @@ pub async fn try_out(loaded: &Loaded) -> Trial {
     let mut routes = in_order(checks).await;
     let answers = in_order(questions).await;
     if answers.iter().any(|it| it.ok) {
-        for route in &mut routes {
+        let with_wanted = routes.iter_mut().zip(&loaded.wanted);
+        for (route, _) in with_wanted.filter(|(_, it)| !it.route.passthrough) {
             route.has_certificate = registries.has_certificate(&route.host).await;
         }
     }

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use config::document::Position;
-use config::route::HostMatch;
+use config::route::{AllowList, HostMatch};
 use foldhash::fast::RandomState;
 
 use super::shards::Shards;
@@ -39,8 +39,17 @@ pub struct RouteTarget {
     pub upstream: Arc<Upstream>,
     /// Whether other tenants may hold narrower names beneath a suffix.
     pub shared: bool,
+    /// The clients that may use it; all when absent.
+    pub allow: Option<AllowList>,
     /// Where the rule comes from.
     pub origin: Origin,
+}
+
+impl RouteTarget {
+    /// Whether the router terminates TLS for its names.
+    pub fn needs_certificate(&self) -> bool {
+        !self.upstream.protocol.is_passthrough()
+    }
 }
 
 /// Where a rule comes from.

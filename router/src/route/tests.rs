@@ -25,6 +25,8 @@ fn upstream() -> Arc<Upstream> {
         check: None,
         unhealthy: Default::default(),
         retired: Retired::default(),
+        weights: None,
+        named: None,
     })
 }
 
@@ -53,6 +55,7 @@ fn target(pattern: &str, line: usize, upstream: &Arc<Upstream>) -> RouteTarget {
             file: Path::new("acme.yaml").into(),
             position: Position { line, column: 3 },
         },
+        allow: None,
     }
 }
 

@@ -3,8 +3,8 @@
 //! ```text
 //! first byte --not 22--> plain HTTP: 400 / else: close
 //!     |
-//! ClientHello --no certificate--> alert unrecognized_name
-//!     |
+//! ClientHello --passthrough route--> relayed by the caller
+//!     |       --no certificate--> alert unrecognized_name
 //! handshake with the configuration of that name
 //! ```
 
@@ -13,7 +13,6 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use rustls::server::{Acceptor, ClientHello, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -83,35 +82,49 @@ pub enum AcceptError {
     Io(#[source] io::Error),
 }
 
-/// Accepts TLS on a fresh connection.
+/// A client's ClientHello. Nothing has been sent to the client yet.
+pub struct Hello {
+    parsed: rustls::server::Accepted,
+    /// Every byte that was read from the connection. rustls limits a ClientHello to 64 KiB.
+    pub bytes: Vec<u8>,
+}
+
+impl Hello {
+    /// Reads it from a fresh connection. The caller sets the timeout.
+    ///
+    /// # Errors
+    /// If the client sends none. It has then been sent an alert or a plain HTTP response, where one applies.
+    pub async fn read<IO: AsyncRead + AsyncWrite + Unpin>(
+        io: &mut IO,
+    ) -> Result<Self, AcceptError> {
+        match read_hello(io).await {
+            Ok(hello) => Ok(hello),
+            Err((error, farewell)) => {
+                say_farewell(io, &farewell).await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Calls `with` with the server name, unless that is absent or an address.
+    pub fn with_server_name<T>(&self, with: impl FnOnce(&str) -> Option<T>) -> Option<T> {
+        self.parsed.client_hello().server_name().and_then(with)
+    }
+}
+
+/// Completes the handshake that `hello` began. The caller sets the timeout.
 ///
-/// `select` is asked once, when the ClientHello is there, with the server name it holds (none if it
-/// was absent or an address); usually it is [`CertificateStore::select`] of the newest snapshot.
+/// `select` is asked once, with the server name of the ClientHello (none if it was absent or an
+/// address); usually it is [`CertificateStore::select`] of the newest snapshot.
 /// Before it, `challenge` may take over the handshake (RFC 8737).
-/// `timeout` spans everything from the first byte on.
 ///
 /// # Errors
-/// When there is no connection to go on with. Whatever the client has to be told (an alert, an
-/// answer in plain HTTP) was sent; the connection is closed.
+/// When there is no connection to go on with. The client was sent an alert; the connection is closed.
 ///
 /// [`CertificateStore::select`]: super::CertificateStore::select
 pub async fn accept<IO, Select>(
-    io: IO,
-    challenge: impl FnOnce(&ClientHello<'_>) -> Option<Arc<ServerConfig>>,
-    select: Select,
-    timeout: Duration,
-) -> Result<Accepted<IO>, AcceptError>
-where
-    IO: AsyncRead + AsyncWrite + Unpin,
-    Select: FnOnce(Option<&str>) -> Option<Arc<CertEntry>>,
-{
-    tokio::time::timeout(timeout, handshake(io, challenge, select))
-        .await
-        .unwrap_or(Err(AcceptError::Timeout))
-}
-
-async fn handshake<IO, Select>(
     mut io: IO,
+    hello: Hello,
     challenge: impl FnOnce(&ClientHello<'_>) -> Option<Arc<ServerConfig>>,
     select: Select,
 ) -> Result<Accepted<IO>, AcceptError>
@@ -119,13 +132,8 @@ where
     IO: AsyncRead + AsyncWrite + Unpin,
     Select: FnOnce(Option<&str>) -> Option<Arc<CertEntry>>,
 {
-    let hello = match read_hello(&mut io).await {
-        Ok(hello) => hello,
-        Err((error, farewell)) => {
-            say_farewell(&mut io, &farewell).await;
-            return Err(error);
-        }
-    };
+    drop(hello.bytes);
+    let hello = hello.parsed;
     let client = hello.client_hello();
     if let Some(config) = challenge(&client) {
         let start = StartHandshake::from_parts(hello, io);
@@ -158,19 +166,19 @@ where
 ///
 /// Not tokio-rustls' `LazyConfigAcceptor`, because that answers anything with a TLS alert: somebody
 /// who speaks plain HTTP would see seven odd bytes.
-async fn read_hello<IO>(io: &mut IO) -> Result<rustls::server::Accepted, (AcceptError, Vec<u8>)>
+async fn read_hello<IO>(io: &mut IO) -> Result<Hello, (AcceptError, Vec<u8>)>
 where
     IO: AsyncRead + Unpin,
 {
     let silently = |error| (error, Vec::new());
     let mut acceptor = Acceptor::default();
-    let mut first = None;
+    let mut bytes = Vec::new();
     loop {
         let read = poll_fn(|context| {
             let mut reader = Reader {
                 io: &mut *io,
                 context,
-                first: &mut first,
+                bytes: &mut bytes,
             };
             match acceptor.read_tls(&mut reader) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
@@ -178,7 +186,7 @@ where
             }
         });
         match read.await {
-            Ok(0) if first.is_none() => return Err(silently(AcceptError::Empty)),
+            Ok(0) if bytes.is_empty() => return Err(silently(AcceptError::Empty)),
             Ok(0) => {
                 return Err(silently(AcceptError::Io(
                     io::ErrorKind::UnexpectedEof.into(),
@@ -187,7 +195,7 @@ where
             Ok(_) => {}
             Err(error) => return Err(silently(AcceptError::Io(error))),
         }
-        match first {
+        match bytes.first().copied() {
             Some(HANDSHAKE_RECORD) | None => {}
             Some(b'A'..=b'Z') => {
                 return Err((
@@ -198,7 +206,7 @@ where
             Some(_) => return Err(silently(AcceptError::NotTls { http: false })),
         }
         match acceptor.accept() {
-            Ok(Some(hello)) => return Ok(hello),
+            Ok(Some(parsed)) => return Ok(Hello { parsed, bytes }),
             Ok(None) => {}
             Err((error, mut alert)) => {
                 let mut record = Vec::new();
@@ -224,11 +232,11 @@ fn classify(error: io::Error) -> AcceptError {
     }
 }
 
-/// Lets rustls read straight into its own buffer, and remembers the very first byte.
+/// Lets rustls read straight into its own buffer, and keeps a copy.
 struct Reader<'a, 'b, IO> {
     io: &'a mut IO,
     context: &'a mut Context<'b>,
-    first: &'a mut Option<u8>,
+    bytes: &'a mut Vec<u8>,
 }
 
 impl<IO: AsyncRead + Unpin> io::Read for Reader<'_, '_, IO> {
@@ -239,9 +247,7 @@ impl<IO: AsyncRead + Unpin> io::Read for Reader<'_, '_, IO> {
             Poll::Ready(result) => result?,
         }
         let filled = buffer.filled();
-        if self.first.is_none() {
-            *self.first = filled.first().copied();
-        }
+        self.bytes.extend_from_slice(filled);
         Ok(filled.len())
     }
 }

@@ -1,4 +1,4 @@
-//! Choosing an endpoint. One small interface: what else may choose (round robin, hashing, weights,
+//! Choosing an endpoint. One small interface: what else may choose (round robin, hashing,
 //! zones) implements [`Balance`] and nothing else changes.
 
 /// What a choice may look at, for each endpoint of an upstream.
@@ -45,6 +45,23 @@ impl Balance for LeastOfTwo {
     }
 }
 
+/// A random endpoint, in proportion to its weight. Load plays no part, so that a canary gets exactly its share.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Weighted<'a>(pub &'a [u16]);
+
+impl Balance for Weighted<'_> {
+    fn choose(&self, count: usize, load: impl Fn(usize) -> Load, random: u64) -> Option<usize> {
+        let mut usable = (0..count).filter(|&i| !load(i).excluded);
+        let weight = |i: usize| u64::from(self.0[i]);
+        let draw = random.checked_rem(usable.clone().map(weight).sum())?;
+        let mut sum = 0;
+        usable.find(|&i| {
+            sum += weight(i);
+            draw < sum
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -60,6 +77,25 @@ mod tests {
             };
             assert_eq!(LeastOfTwo.choose(2, load, random), Some(1));
         }
+    }
+
+    #[test]
+    fn weights_divide_the_draws_among_those_that_are_not_excluded() {
+        let chosen = |excluded: &[usize], random| {
+            let load = |i: usize| Load {
+                active: i,
+                excluded: excluded.contains(&i),
+            };
+            Weighted(&[1, 5, 2]).choose(3, load, random)
+        };
+        let draws = |excluded| {
+            (0..8)
+                .filter_map(|it| chosen(excluded, it))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(draws(&[]), [0, 1, 1, 1, 1, 1, 2, 2]);
+        assert_eq!(draws(&[1]), [0, 2, 2, 0, 2, 2, 0, 2]);
+        assert_eq!(chosen(&[0, 1, 2], 7), None);
     }
 
     proptest! {

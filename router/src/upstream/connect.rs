@@ -3,7 +3,9 @@
 use std::io;
 use std::time::Duration;
 
+use config::route::UpstreamProtocol;
 use thiserror::Error;
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -11,6 +13,7 @@ use super::endpoint::Endpoint;
 use super::presence;
 use super::stream::Stream;
 use crate::limits::Limit;
+use crate::proxy_protocol;
 
 /// Why an endpoint could not be connected to.
 #[derive(Debug, Error)]
@@ -43,6 +46,28 @@ impl From<Limit> for ConnectError {
 pub(crate) enum Wanted {
     Http1,
     Http2,
+}
+
+impl From<UpstreamProtocol> for Wanted {
+    fn from(protocol: UpstreamProtocol) -> Self {
+        match protocol {
+            UpstreamProtocol::Http1 | UpstreamProtocol::Passthrough { .. } => Self::Http1,
+            UpstreamProtocol::Http2 => Self::Http2,
+        }
+    }
+}
+
+/// Connects on the router's own behalf, to see whether the endpoint is up.
+pub(crate) async fn connect_to_check(
+    endpoint: &Endpoint,
+    timeout: Duration,
+) -> Result<Stream, ConnectError> {
+    let mut stream = connect(endpoint, endpoint.protocol.into(), timeout).await?;
+    if endpoint.protocol.sends_proxy_header() {
+        let header = proxy_protocol::write(None);
+        stream.write_all(&header).await.map_err(ConnectError::Tcp)?;
+    }
+    Ok(stream)
 }
 
 /// Connects, TLS included, within `timeout`.

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use config::limits::TrafficLimits;
-use config::route::UpstreamProtocol;
+use config::net::HostName;
+use config::route::{self, UpstreamProtocol};
 use registry_client::types::Check;
 
 use super::health::Unhealthy;
@@ -33,8 +34,12 @@ pub struct Upstream {
     pub name: Arc<str>,
     /// What is spoken towards the endpoints.
     pub protocol: UpstreamProtocol,
-    /// At least one.
+    /// At least one, unless all are DNS names that have not resolved yet.
     pub endpoints: Vec<Arc<Endpoint>>,
+    /// The weight of each endpoint; `None` if all are equal.
+    pub weights: Option<Box<[u16]>>,
+    /// What `endpoints` were made from, if that includes a DNS name.
+    pub named: Option<Box<Named>>,
     /// How a route file wants the endpoints checked. The registry's checks are its routes' own.
     pub check: Option<Check>,
     /// What the router's checks say, once it makes any.
@@ -43,7 +48,22 @@ pub struct Upstream {
     pub retired: Retired,
 }
 
+/// The endpoints of an upstream as its route file lists them.
+#[derive(Debug)]
+pub struct Named {
+    /// Addresses and names.
+    pub endpoints: Vec<route::Endpoint>,
+    /// TLS to each of them, with the hash under which the control plane keeps it.
+    pub tls: Option<(Arc<UpstreamTls>, u64)>,
+}
+
 impl Upstream {
+    /// The DNS names among its endpoints.
+    pub fn names(&self) -> impl Iterator<Item = &HostName> {
+        let listed = self.named.iter().flat_map(|it| &it.endpoints);
+        listed.filter_map(route::Endpoint::name)
+    }
+
     /// Whether its endpoints are reached by TLS.
     pub fn is_tls(&self) -> bool {
         self.endpoints.iter().any(|endpoint| endpoint.tls.is_some())

@@ -19,7 +19,7 @@ use hashbrown::HashMap;
 use tokio::io::{AsyncRead, ReadBuf};
 
 use super::admission::{Admission, Admitted, Descriptor, Permit};
-use super::balance::{Balance, LeastOfTwo, Load};
+use super::balance::{Balance, LeastOfTwo, Load, Weighted};
 use super::connect::{ConnectError, Wanted, connect};
 use super::endpoint::{Endpoint, Upstream};
 use super::http2::{Http2Pool, Place};
@@ -257,7 +257,10 @@ impl Pools {
                 active: states[i].active.get(),
                 excluded: tried.has(&states[i]) || !is_candidate(i),
             };
-            LeastOfTwo.choose(states.len(), load, random)
+            match &upstream.weights {
+                None => LeastOfTwo.choose(states.len(), load, random),
+                Some(weights) => Weighted(weights).choose(states.len(), load, random),
+            }
         };
         // During slow start an endpoint takes part in only some of the choices.
         let draw = self.next_random() % 100;

@@ -12,6 +12,7 @@ mod limits;
 mod metrics;
 mod registrar;
 mod restore;
+mod route_options;
 mod single_router;
 mod stolen;
 mod store_suite;

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
 mod acme;
+mod allow_lists;
 mod binary_upgrade;
 mod cli;
 mod clocks;
@@ -10,6 +11,7 @@ mod connection_limit;
 mod deadlines;
 mod early_answers;
 mod ejection;
+mod endpoints;
 mod far_clients;
 mod first_checks;
 mod forwarding;
@@ -21,6 +23,7 @@ mod load_balancer;
 mod log_file;
 mod metrics;
 mod no_ipv6;
+mod passthrough;
 mod redirect;
 mod refusals;
 mod reload;

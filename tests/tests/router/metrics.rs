@@ -64,6 +64,9 @@ fn every_metric_can_move() {
     unmoved.remove("router_binary_upgrade_failed");
     // `acme` moves these.
     unmoved.retain(|name| !name.starts_with("router_acme_"));
+    // `passthrough` and `endpoints` test these.
+    unmoved.remove("router_passthrough_connections_open");
+    unmoved.remove("router_endpoint_names_failing");
     assert!(unmoved.len() > 40);
     let exchange = |client: &mut Connection, rest: &str| {
         client

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::anyhow;
 use clap::{Args, Subcommand, ValueEnum};
+use config::net::IpRange;
 use config::route::HostMatch;
 use daemon::output;
 use daemon::table::table;
@@ -82,6 +83,18 @@ pub(super) struct AddArgs {
     /// traffic
     #[arg(long, requires = "tls_server_name", conflicts_with = "tls_ca")]
     tls_insecure_accept_any_certificate: bool,
+    /// Relay TLS connections by server name (SNI) without decrypting them
+    #[arg(long, conflicts_with_all = ["protocol", "tls_server_name", "check_path"])]
+    passthrough: bool,
+    /// Send the client's address in a PROXY protocol version 2 header
+    #[arg(long, requires = "passthrough")]
+    proxy_protocol: bool,
+    /// Allow only clients with this address or in this CIDR range; repeatable [default: all clients]
+    #[arg(long, value_name = "RANGE")]
+    allow: Vec<IpRange>,
+    /// An endpoint's share of requests, 1 to 1000; repeatable [default: 1]
+    #[arg(long = "weight", value_name = "ADDRESS:PORT=WEIGHT", value_parser = weight)]
+    weights: Vec<(SocketAddr, u16)>,
     /// Expire the route after this time unless it is added again [default: never]
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     ttl: Option<u32>,
@@ -177,7 +190,7 @@ fn add(args: &AddArgs, session: &Session) -> anyhow::Result<()> {
     let put =
         session.ask(async |client| client.put_route(&host, tenant, &spec, &precondition).await)?;
     let covered = session.ask(async |client| Ok(client.has_certificate(&host).await));
-    if let Ok(Some(false)) = covered {
+    if !spec.passthrough && matches!(covered, Ok(Some(false))) {
         output::complain(&format!("warning: {}", without_certificate(&host)));
     }
     let done = if put.created { "added" } else { "replaced" };
@@ -224,7 +237,17 @@ pub(super) fn spec(args: &AddArgs) -> anyhow::Result<RouteSpec> {
         shared: args.shared,
         check,
         ttl: args.ttl,
+        passthrough: args.passthrough,
+        proxy_protocol: args.proxy_protocol,
+        allow: Some(args.allow.clone()).filter(|it| !it.is_empty()),
+        weights: args.weights.iter().copied().collect(),
     })
+}
+
+fn weight(text: &str) -> Result<(SocketAddr, u16), &'static str> {
+    let parts = text.split_once('=');
+    let parsed = parts.and_then(|(address, weight)| address.parse().ok().zip(weight.parse().ok()));
+    parsed.ok_or("write for example 10.0.0.1:8080=3")
 }
 
 pub(super) fn precondition(version: Option<&String>, new: bool) -> Precondition {
@@ -272,6 +295,10 @@ fn shown(found: &Tagged<Route>) -> String {
     if route.shared {
         text.push_str(", shared");
     }
+    if let Some(allow) = &route.allow {
+        let ranges: Vec<_> = allow.iter().map(ToString::to_string).collect();
+        text.push_str(&format!(", allows [{}]", ranges.join(", ")));
+    }
     if let Some(check) = &route.check {
         let what = check.path.as_deref().unwrap_or("TCP connect");
         let seconds = check.interval;
@@ -290,9 +317,16 @@ fn source(source: &Source) -> [String; 4] {
         SourceTrust::System => "verified with the system CAs",
         SourceTrust::InsecureAcceptAnyCertificate => "not verified",
     };
+    let endpoints = source
+        .endpoints
+        .iter()
+        .map(|it| match source.weights.get(it) {
+            Some(weight) => format!("{it}={weight}"),
+            None => it.to_string(),
+        });
     [
         source.source.clone(),
-        addresses(&source.endpoints),
+        endpoints.collect::<Vec<_>>().join(","),
         match &source.tls {
             Some(tls) => format!("{}, {}", tls.server_name, trust(tls)),
             None => "no".to_owned(),
@@ -306,12 +340,14 @@ fn source(source: &Source) -> [String; 4] {
 
 /// `http1+tls`, as in `router routes`.
 pub(super) fn spoken(route: &Route) -> String {
-    let protocol = match route.protocol {
-        Protocol::Http1 => "http1",
-        Protocol::Http2 => "http2",
+    let protocol = route.protocol.join(route.passthrough, route.proxy_protocol);
+    let tls = !route.passthrough && route.sources.iter().any(|source| source.tls.is_some());
+    let security = match (tls, route.proxy_protocol) {
+        (true, _) => "+tls",
+        (_, true) => "+proxy",
+        _ => "",
     };
-    let tls = route.sources.iter().any(|source| source.tls.is_some());
-    format!("{protocol}{}", if tls { "+tls" } else { "" })
+    format!("{}{security}", protocol.label())
 }
 
 pub(super) fn addresses(endpoints: &[SocketAddr]) -> String {

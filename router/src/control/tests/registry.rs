@@ -25,6 +25,7 @@ pub(super) fn route(tenant: &str, name: &str, endpoints: &[&str]) -> RegistryRou
         protocol: UpstreamProtocol::Http1,
         endpoints: endpoints.iter().map(|it| endpoint(it, None)).collect(),
         check: None,
+        allow: None,
     }
 }
 
@@ -32,6 +33,7 @@ fn endpoint(address: &str, tls: Option<Tls>) -> RegistryEndpoint {
     RegistryEndpoint {
         address: address.parse().unwrap(),
         tls: tls.map(Arc::new),
+        weight: 1,
     }
 }
 

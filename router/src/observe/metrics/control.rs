@@ -24,6 +24,7 @@ pub struct ControlMetrics {
     routes: AtomicU64,
     upstreams: AtomicU64,
     endpoints_unhealthy: AtomicU64,
+    names_failing: AtomicU64,
     /// 0 is none.
     ticket_epoch: AtomicU64,
     registry_routes: AtomicU64,
@@ -95,6 +96,11 @@ impl ControlMetrics {
     /// So many endpoints fail their checks now.
     pub fn endpoints_unhealthy(&self, count: u64) {
         self.endpoints_unhealthy.store(count, Relaxed);
+    }
+
+    /// So many DNS names of endpoints failed their last lookup.
+    pub fn names_failing(&self, count: u64) {
+        self.names_failing.store(count, Relaxed);
     }
 
     /// The epoch whose key encrypts session tickets from now on.
@@ -181,6 +187,11 @@ pub(super) fn render(page: &mut Page, control: &ControlMetrics) {
         "router_endpoints_unhealthy",
         "Endpoints that fail this router's health checks and are skipped.",
         load(&control.endpoints_unhealthy),
+    );
+    page.gauge(
+        "router_endpoint_names_failing",
+        "DNS names of endpoints whose last lookup failed.",
+        load(&control.names_failing),
     );
     page.gauge(
         "router_ticket_epoch",

@@ -13,6 +13,10 @@ pub(super) fn wanted(route: usize) -> Wanted {
             protocol: Default::default(),
             tls: None,
             shared: false,
+            passthrough: false,
+            proxy_protocol: false,
+            allow: None,
+            weight: None,
         },
         check: config::registrar::Check {
             probe: Probe::Tcp { address: None },

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::aws_lc_rs;
@@ -14,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::tls::{AcceptError, Accepted, CertificateStore, accept};
+use crate::tls::{AcceptError, Accepted, CertificateStore, Hello};
 
 pub(super) const TLS12: &[&SupportedProtocolVersion] = &[&version::TLS12];
 pub(super) const TLS13: &[&SupportedProtocolVersion] = &[&version::TLS13];
@@ -63,13 +62,7 @@ pub(super) async fn shake(
 ) -> (Served, Connected) {
     let (near, far) = tokio::io::duplex(64 * 1024);
     let server = async {
-        let mut served = accept(
-            near,
-            |_| None,
-            |sni| store.select(sni),
-            Duration::from_secs(20),
-        )
-        .await;
+        let mut served = accept(near, store).await;
         if let Ok(accepted) = &mut served {
             // A client that did not like the certificate is gone by now.
             let _ = accepted.stream.write_all(b"!").await;
@@ -143,4 +136,13 @@ impl ServerCertVerifier for Credulous {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.clone()
     }
+}
+
+/// The router's side of a handshake.
+pub(super) async fn accept(
+    mut io: DuplexStream,
+    store: &CertificateStore,
+) -> Result<Accepted<DuplexStream>, AcceptError> {
+    let hello = Hello::read(&mut io).await?;
+    crate::tls::accept(io, hello, |_| None, |sni| store.select(sni)).await
 }

@@ -1,18 +1,17 @@
 //! Versions, signatures, ALPN, and clients that must not be served.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use config::router::TlsVersion;
 use rustls::{AlertDescription, NamedGroup, ProtocolVersion, version};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::clients::{
-    ECDSA_SCHEMES, RSA_SCHEMES, TLS12, TLS13, client, client_of, client_with_alpn, shake, shown,
-    tls_error,
+    ECDSA_SCHEMES, RSA_SCHEMES, TLS12, TLS13, accept, client, client_of, client_with_alpn, shake,
+    shown, tls_error,
 };
 use super::pairs::{BOTH_VERSIONS, Directory, ECDSA, RSA};
-use crate::tls::{AcceptError, Accepted, TlsPolicy, accept};
+use crate::tls::{AcceptError, Accepted, TlsPolicy};
 
 #[tokio::test]
 async fn the_name_chooses_the_certificate() {
@@ -194,13 +193,7 @@ async fn answer_to(bytes: &[u8], close: bool) -> (AcceptError, Vec<u8>) {
     if close {
         far.shutdown().await.expect("an open pipe");
     }
-    let error = accept(
-        near,
-        |_| None,
-        |sni| store.select(sni),
-        Duration::from_millis(200),
-    )
-    .await;
+    let error = accept(near, &store).await;
     let mut answer = Vec::new();
     far.read_to_end(&mut answer)
         .await
@@ -250,29 +243,18 @@ async fn a_broken_hello_gets_an_alert() {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_or_stalls_is_told_apart() {
-    let part_of_a_hello = b"\x16\x03\x01\x02\x00\x01\x00\x01";
+async fn a_client_that_sends_nothing_is_told_from_one_that_leaves() {
     let (error, _) = answer_to(b"", true).await;
     assert!(matches!(error, AcceptError::Empty), "{error:?}");
-    let (error, _) = answer_to(part_of_a_hello, true).await;
+    let (error, _) = answer_to(b"\x16\x03\x01\x02\x00\x01\x00\x01", true).await;
     assert!(matches!(error, AcceptError::Io(_)), "{error:?}");
-    for bytes in [&b""[..], part_of_a_hello] {
-        let (error, answer) = answer_to(bytes, false).await;
-        assert!(matches!(error, AcceptError::Timeout), "{error:?}");
-        assert_eq!(answer, b"");
-    }
 }
 
 #[tokio::test]
 async fn a_hello_in_small_pieces_is_served() {
     let store = Directory::with(&["x.test"]).load();
     let (near, far) = tokio::io::duplex(16);
-    let server = accept(
-        near,
-        |_| None,
-        |sni| store.select(sni),
-        Duration::from_secs(20),
-    );
+    let server = accept(near, &store);
     let name = "x.test".try_into().expect("a name");
     let connector = tokio_rustls::TlsConnector::from(Arc::new(client()));
     let client = connector.connect(name, far);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::route::{HostMatch, UpstreamProtocol};
+use config::route::HostMatch;
 use http::{Request, StatusCode, header};
 use http_body_util::Empty;
 use hyper::client::conn::{http1, http2};
@@ -12,7 +12,7 @@ use registry_client::types::Check;
 
 use super::schedule::Job;
 use crate::upstream::Stream;
-use crate::upstream::connect::{ConnectError, Wanted, connect};
+use crate::upstream::connect::{ConnectError, Wanted, connect_to_check};
 
 /// Bytes that an answer's head may have.
 pub(crate) const HEAD_BYTES: usize = 32 << 10;
@@ -45,17 +45,13 @@ pub(super) enum ProbeError {
 pub(super) async fn probe(job: &Job) -> Result<(), ProbeError> {
     let check = &job.spec.check;
     let timeout = patience(check);
-    let wanted = match job.endpoint.protocol {
-        UpstreamProtocol::Http1 => Wanted::Http1,
-        UpstreamProtocol::Http2 => Wanted::Http2,
-    };
     let attempt = async {
-        let stream = connect(&job.endpoint, wanted, timeout).await?;
+        let stream = connect_to_check(&job.endpoint, timeout).await?;
         let Some(path) = &check.path else {
             return Ok(());
         };
         let host = host(&job.spec.host);
-        let status = match wanted {
+        let status = match job.endpoint.protocol.into() {
             Wanted::Http1 => ask_http1(stream, path, &host).await?,
             Wanted::Http2 => {
                 let scheme = if job.endpoint.tls.is_some() {

@@ -12,7 +12,7 @@ use crate::observe::metrics::Connect;
 use crate::settings::Settings;
 use crate::upstream::Upstream;
 use crate::upstream::admission::Gate;
-use crate::upstream::connect::{ConnectError, Wanted, connect};
+use crate::upstream::connect::{ConnectError, connect_to_check};
 
 /// What one attempt says about its endpoint. The texts are reasons for the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,10 +84,6 @@ impl Pools {
             return;
         };
         state.rest.look();
-        let wanted = match state.endpoint.protocol {
-            UpstreamProtocol::Http1 => Wanted::Http1,
-            UpstreamProtocol::Http2 => Wanted::Http2,
-        };
         let Timeouts {
             connect: within,
             endpoint_rest,
@@ -98,11 +94,11 @@ impl Pools {
         let state = Rc::clone(state);
         let (timers, metrics) = (Rc::clone(&self.timers), Arc::clone(&self.metrics));
         tokio::task::spawn_local(async move {
-            match connect(&state.endpoint, wanted, within).await {
+            match connect_to_check(&state.endpoint, within).await {
                 Ok(stream) => {
                     metrics.upstream_connect(Connect::Ok);
                     state.rest.end(timers.now(), slow_start);
-                    if matches!(wanted, Wanted::Http1) {
+                    if state.endpoint.protocol == UpstreamProtocol::Http1 {
                         let expires = timers.later(upstream_idle);
                         state.idle.borrow_mut().push(Idle {
                             stream,

@@ -47,7 +47,11 @@ impl Scene {
     }
 
     fn announce(&self, endpoints: &[SocketAddr]) -> Arc<Upstream> {
-        let endpoint = |&address| RegistryEndpoint { address, tls: None };
+        let endpoint = |&address| RegistryEndpoint {
+            address,
+            tls: None,
+            weight: 1,
+        };
         let route = RegistryRoute {
             host: "shop.example.org".parse().unwrap(),
             tenant: "globex".into(),
@@ -55,6 +59,7 @@ impl Scene {
             protocol: UpstreamProtocol::Http1,
             endpoints: endpoints.iter().map(endpoint).collect(),
             check: None,
+            allow: None,
         };
         let change = RouteChange::Set(Arc::new(route));
         self.control

@@ -1,0 +1,142 @@
+//! TLS passthrough: a client's connection is relayed to an endpoint, which terminates TLS itself.
+//!
+//! For limits, endpoint selection, metrics and the access log, one connection counts as one request.
+
+mod relay;
+
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use self::relay::relay;
+use super::attempts::Attempts;
+use super::decide::check_client;
+use super::failure::Failure;
+use super::log::Transaction;
+use super::respond::Answer;
+use super::verdict::verdict;
+use crate::observe::metrics::ClientProtocol;
+use crate::proxy_protocol::{self, Addresses};
+use crate::route::RouteTarget;
+use crate::settings::Settings;
+use crate::timers::Timer;
+use crate::upstream::{Admitted, Stream};
+use crate::worker::Worker;
+
+/// Fatal alerts, each a record of its own (RFC 8446, section 6).
+const ACCESS_DENIED: [u8; 7] = [21, 3, 3, 0, 2, 2, 49];
+const INTERNAL_ERROR: [u8; 7] = [21, 3, 3, 0, 2, 2, 80];
+
+/// The status of a connection that reached an endpoint, as in NGINX's stream log.
+const RELAYED: u16 = 200;
+
+/// A client whose ClientHello names a passthrough route.
+pub(crate) struct Passing {
+    pub(crate) tcp: TcpStream,
+    pub(crate) peer: SocketAddr,
+    pub(crate) local: SocketAddr,
+    /// The server name in the ClientHello.
+    pub(crate) name: Box<str>,
+    /// Everything that was read from the client so far.
+    pub(crate) hello: Vec<u8>,
+}
+
+/// Relays the connection until both sides have closed it, or it is idle for too long. A draining worker waits for it
+/// until the drain deadline: the router cannot see where a request ends.
+pub(crate) async fn serve(mut client: Passing, target: Arc<RouteTarget>, worker: Rc<Worker>) {
+    let settings = worker.settings();
+    let mut log = Transaction::begin(ClientProtocol::Passthrough);
+    if settings.access_log {
+        log.passed(client.peer, &client.name);
+    }
+    log.routed(&target);
+    let admitted = check_client(&target, client.peer.ip())
+        .and_then(|()| Ok(worker.pools.admit(&target.upstream, &settings)?));
+    drop(target);
+    let result = match admitted {
+        Ok(admitted) => forward(&mut client, &admitted, (&worker, &settings), &mut log).await,
+        Err(answer) => Err(answer),
+    };
+    if let Err(answer) = result {
+        let alert = match answer.status {
+            403 => ACCESS_DENIED,
+            _ => INTERNAL_ERROR,
+        };
+        // Nothing was sent before, so the socket has room.
+        let sent = client.tcp.try_write(&alert).unwrap_or(0);
+        log.answered(&worker, answer, sent);
+    }
+    log.end(&worker);
+}
+
+async fn forward(
+    client: &mut Passing,
+    admitted: &Admitted,
+    (worker, settings): (&Worker, &Settings),
+    log: &mut Transaction,
+) -> Result<(), Answer> {
+    let upstream = admitted.upstream();
+    let mut opening = std::mem::take(&mut client.hello);
+    let hello_bytes = opening.len() as u64;
+    if upstream.protocol.sends_proxy_header() {
+        let addresses = Addresses {
+            source: client.peer,
+            destination: client.local,
+        };
+        opening.splice(..0, proxy_protocol::write(Some(addresses)));
+    }
+    let timer = worker.timers.timer();
+    let mut attempts = Attempts::default();
+    let (mut lease, reply) = loop {
+        // Boxed: an open connection does not need the room.
+        let mut lease = Box::pin(attempts.lease(&worker.pools, upstream, settings)).await?;
+        log.attempted(worker, lease.address(), false);
+        timer.set(settings.timeouts.handshake);
+        let reply = open(&mut lease.stream, &opening, &timer).await;
+        // The client's bytes may be why the endpoint closed, so that counts only in a series.
+        let status = reply.is_ok().then_some(RELAYED);
+        let verdict = verdict(status, reply.as_ref().err(), true, || log.age());
+        let pools = &worker.pools;
+        pools.report(upstream, &lease.active, verdict, settings);
+        match reply {
+            Ok(reply) => break (lease, reply),
+            // Until the endpoint has replied, the client cannot tell which one got its ClientHello.
+            Err(failure)
+                if attempts.again((pools, settings), &lease, (&failure, false), (true, true)) =>
+            {
+                log.retried(worker);
+            }
+            Err(failure) => return Err(failure.answer()),
+        }
+    };
+    drop(opening);
+    let Stream::Plain(endpoint) = &mut lease.stream else {
+        return Err(Answer::new(502, "upstream-tls-failed"));
+    };
+    worker.metrics.passthrough_open.increment();
+    let [up, down] = relay(&mut client.tcp, endpoint, reply, &timer, &settings.timeouts).await;
+    worker.metrics.passthrough_open.decrement();
+    log.transferred(Some(RELAYED), hello_bytes + up, down);
+    Ok(())
+}
+
+/// Sends the beginning of the connection, and returns the first bytes of the endpoint's reply.
+async fn open(endpoint: &mut Stream, opening: &[u8], timer: &Timer) -> Result<Vec<u8>, Failure> {
+    let exchange = async {
+        endpoint.write_all(opening).await?;
+        let mut reply = Vec::with_capacity(relay::COPY_BYTES);
+        match endpoint.read_buf(&mut reply).await? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok(reply),
+        }
+    };
+    tokio::select! {
+        biased;
+        reply = exchange => reply.map_err(|error| Failure::of_upstream(&error)),
+        () = timer.expired() => Err(Failure::UpstreamStalled),
+    }
+}

@@ -1,0 +1,170 @@
+//! Moves bytes both ways between two TCP connections.
+//!
+//! Small amounts are copied, which takes fewer system calls; bulk goes through a pipe with splice(2). A worker has one
+//! buffer and one pipe for all of its connections, and both are empty between calls: what the receiver does not take at
+//! once moves to a buffer of that connection. So a connection needs no more descriptors, and no memory while it is idle.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::io::{self, PipeReader, PipeWriter, Read};
+use std::os::fd::AsFd;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes};
+use config::router::Timeouts;
+use nix::fcntl::SpliceFFlags;
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::net::TcpStream;
+
+use crate::fairness;
+use crate::timers::Timer;
+
+/// The most that one read copies. A read that fills it switches to splice.
+pub(super) const COPY_BYTES: usize = 16 << 10;
+
+/// The most that one splice moves, and so the most that is kept for a slow receiver.
+const SPLICE_BYTES: usize = 64 << 10;
+
+/// A splice that moves less switches back to copying; HAProxy has the same threshold.
+const LEAST_SPLICED: usize = 4 << 10;
+
+type Pipe = (PipeReader, PipeWriter);
+
+thread_local! {
+    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; COPY_BYTES]);
+    /// Taken out for use, and put back only when it is empty: its bytes can never reach another connection.
+    static PIPE: Cell<Option<Pipe>> = const { Cell::new(None) };
+}
+
+/// Relays until both directions have ended, a side resets, or nothing moves for too long. `reply` is what the endpoint has
+/// sent so far. Returns the bytes from the client and from the endpoint.
+pub(super) async fn relay(
+    client: &mut TcpStream,
+    endpoint: &mut TcpStream,
+    reply: Vec<u8>,
+    timer: &Timer,
+    timeouts: &Timeouts,
+) -> [u64; 2] {
+    let (mut up, mut down) = (Direction::new(Vec::new()), Direction::new(reply));
+    timer.set(timeouts.upgraded_idle);
+    poll_fn(|cx| {
+        loop {
+            // One step each, so that neither direction starves the other.
+            let steps = [
+                up.step(client, endpoint, cx),
+                down.step(endpoint, client, cx),
+            ];
+            if steps.iter().any(|it| matches!(it, Poll::Ready(Err(_)))) || (up.ended && down.ended)
+            {
+                return Poll::Ready(());
+            }
+            if steps.iter().all(Poll::is_pending) {
+                return timer.poll_expired(cx);
+            }
+            timer.set(match up.ended || down.ended {
+                true => timeouts.body_idle.min(timeouts.upgraded_idle),
+                false => timeouts.upgraded_idle,
+            });
+        }
+    })
+    .await;
+    [up.bytes, down.bytes]
+}
+
+struct Direction {
+    /// Read, and not yet taken by the receiver.
+    pending: Bytes,
+    is_bulk: bool,
+    ended: bool,
+    bytes: u64,
+}
+
+impl Direction {
+    fn new(pending: Vec<u8>) -> Self {
+        Self {
+            bytes: pending.len() as u64,
+            pending: pending.into(),
+            is_bulk: false,
+            ended: false,
+        }
+    }
+
+    /// Ready if anything happened. An error is the sender's.
+    fn step(
+        &mut self,
+        from: &mut TcpStream,
+        to: &mut TcpStream,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.ended {
+            return Poll::Pending;
+        }
+        if !self.pending.is_empty() {
+            match ready!(Pin::new(to).poll_write(cx, &self.pending)) {
+                Ok(sent) if sent == self.pending.len() => self.pending = Bytes::new(),
+                Ok(sent) => self.pending.advance(sent),
+                // The other direction goes on: the receiver may have sent something before it closed.
+                Err(_) => self.ended = true,
+            }
+            return Poll::Ready(Ok(()));
+        }
+        ready!(from.poll_read_ready(cx))?;
+        let pipe = || PIPE.take().or_else(|| io::pipe().ok());
+        let moved = match self.is_bulk.then(pipe).flatten() {
+            Some(pipe) => match self.splice(from, to, pipe) {
+                // The next step waits for more.
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    return Poll::Ready(Ok(()));
+                }
+                moved => moved?,
+            },
+            None => ready!(self.copy(from, to, cx))?,
+        };
+        self.is_bulk = moved >= COPY_BYTES || (self.is_bulk && moved >= LEAST_SPLICED);
+        self.bytes += moved as u64;
+        fairness::charge(moved, cx);
+        if moved == 0 {
+            self.ended = true;
+            // A receiver that is gone is noticed in the other direction.
+            let _ = Pin::new(to).poll_shutdown(cx);
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn copy(
+        &mut self,
+        from: &mut TcpStream,
+        to: &TcpStream,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
+        BUFFER.with_borrow_mut(|buffer| {
+            let mut buffer = ReadBuf::new(buffer);
+            ready!(Pin::new(from).poll_read(cx, &mut buffer))?;
+            let read = buffer.filled();
+            if !read.is_empty() {
+                // An error comes again when the rest is written.
+                let sent = to.try_write(read).unwrap_or(0);
+                self.pending = Bytes::copy_from_slice(&read[sent..]);
+            }
+            Poll::Ready(Ok(read.len()))
+        })
+    }
+
+    fn splice(&mut self, from: &TcpStream, to: &TcpStream, mut pipe: Pipe) -> io::Result<usize> {
+        let read = from.try_io(Interest::READABLE, || splice(from, &pipe.1, SPLICE_BYTES));
+        if let Ok(read @ 1..) = read {
+            let sent = to.try_io(Interest::WRITABLE, || splice(&pipe.0, to, read));
+            let mut rest = vec![0; read - sent.unwrap_or(0)];
+            pipe.0.read_exact(&mut rest)?;
+            self.pending = rest.into();
+        }
+        PIPE.set(Some(pipe));
+        read
+    }
+}
+
+fn splice(from: impl AsFd, to: impl AsFd, most: usize) -> io::Result<usize> {
+    let flags = SpliceFFlags::SPLICE_F_NONBLOCK;
+    Ok(nix::fcntl::splice(from, None, to, None, most, flags)?)
+}

@@ -1,0 +1,167 @@
+//! Endpoints with weights, and endpoints given by DNS name.
+
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use harness::address::Claim;
+use harness::edge::router::tool;
+use harness::edge::{Edge, HOST};
+use harness::servers::backend::{Backend, OK};
+use harness::wait;
+
+use crate::tenant_limits::get;
+
+const FAILING: &str = "router_endpoint_names_failing ";
+
+fn route(edge: &Edge, endpoints: &str) {
+    let text = format!(
+        "tenant: acme\nupstreams: {{web: {{endpoints: [{endpoints}], check: {{}}}}}}\nroutes: [{{host: {HOST}, upstream: web}}]\n"
+    );
+    edge.routes("acme", &text).unwrap();
+}
+
+/// A DNS server that gives every name these addresses with a TTL of 1 s, or SERVFAIL if there are none. It stops when
+/// the list is dropped.
+fn name_server(edge: &mut Edge, addresses: &[SocketAddr]) -> Arc<Mutex<Vec<SocketAddr>>> {
+    edge.more = format!("name_servers: ['{}']\n", edge.port(5353));
+    let socket = UdpSocket::bind(edge.port(5353)).unwrap();
+    socket
+        .set_read_timeout(Some(Duration::from_millis(100)))
+        .unwrap();
+    let list = Arc::new(Mutex::new(addresses.to_vec()));
+    let records = Arc::downgrade(&list);
+    std::thread::spawn(move || {
+        let mut query = [0; 512];
+        while let Some(records) = records.upgrade() {
+            if let Ok((_, client)) = socket.recv_from(&mut query) {
+                let response = respond(&query, &records.lock().unwrap());
+                socket.send_to(&response, client).unwrap();
+            }
+        }
+    });
+    list
+}
+
+/// RFC 1035, section 4.1.
+fn respond(query: &[u8], addresses: &[SocketAddr]) -> Vec<u8> {
+    let end = 12 + query[12..].iter().position(|it| *it == 0).unwrap() + 5;
+    let (code, is_a) = (
+        if addresses.is_empty() { 2 } else { 0 },
+        query[end - 3] == 1,
+    );
+    let addresses = if is_a { addresses } else { &[] };
+    let head = [
+        0x81,
+        0x80 | code,
+        0,
+        1,
+        0,
+        addresses.len() as u8,
+        0,
+        0,
+        0,
+        0,
+    ];
+    let mut response = [&query[..2], &head, &query[12..end]].concat();
+    for address in addresses {
+        let IpAddr::V4(ip) = address.ip() else {
+            panic!("{address}")
+        };
+        response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4]);
+        response.extend(ip.octets());
+    }
+    response
+}
+
+#[test]
+fn weights_divide_the_requests() {
+    let edge = Edge::with_backend("weights", 9001).unwrap();
+    let [light, heavy] = [9001, 9002].map(|it| Backend::answering(edge.port(it), OK).unwrap());
+    route(
+        &edge,
+        &format!(
+            "'{}', {{address: '{}', weight: 9}}",
+            light.address(),
+            heavy.address()
+        ),
+    );
+    let _router = edge.start().unwrap();
+    let mut client = edge.connect(HOST).unwrap();
+    let mut send = |count| {
+        for _ in 0..count {
+            let response = client.exchange(format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n"));
+            assert_eq!(response.unwrap().status, 200);
+        }
+    };
+    send(500);
+    assert!(
+        (20..90).contains(&light.count("GET")),
+        "{}",
+        light.count("GET")
+    );
+    heavy.cut();
+    drop(heavy);
+    send(20);
+}
+
+#[test]
+fn a_name_is_followed_by_ttl_and_keeps_its_last_good_addresses() {
+    let (mut edge, other) = (
+        Edge::with_backend("names", 9001).unwrap(),
+        Claim::new().unwrap(),
+    );
+    let [old, new] =
+        [edge.port(9001), other.port(9001)].map(|it| Backend::answering(it, OK).unwrap());
+    let records = name_server(&mut edge, &[old.address()]);
+    route(&edge, "'app.example.org:9001'");
+    let router = edge.start().unwrap();
+    assert_eq!(get(&edge, HOST).status, 200, "the first request");
+    let change_to = |addresses: &[SocketAddr]| {
+        *records.lock().unwrap() = addresses.to_vec();
+        let expected = addresses.iter().copied().collect();
+        wait::until_true("new endpoints", || {
+            assert_eq!(get(&edge, HOST).status, 200);
+            router.endpoints(HOST).unwrap() == expected
+        })
+        .unwrap();
+    };
+    change_to(&[old.address(), new.address()]);
+
+    // The last good state of a broken file is followed too.
+    edge.routes("acme", "tenant: [").unwrap();
+    wait::until_true("the file to be rejected", || {
+        router.admin("/readyz").unwrap().contains("acme.yaml")
+    })
+    .unwrap();
+    change_to(&[new.address()]);
+
+    records.lock().unwrap().clear();
+    router.wait_for_metric(FAILING, 1).unwrap();
+    let before = new.count("GET");
+    assert_eq!(get(&edge, HOST).status, 200);
+    assert_eq!(new.count("GET"), before + 1);
+    change_to(&[old.address()]);
+    router.wait_for_metric(FAILING, 0).unwrap();
+}
+
+#[test]
+fn a_name_that_does_not_resolve_yet_is_a_warning() {
+    let mut edge = Edge::with_backend("names-late", 9001).unwrap();
+    let backend = Backend::answering(edge.port(9001), OK).unwrap();
+    let records = name_server(&mut edge, &[]);
+    route(&edge, "'app.example.org:9001'");
+    let _router = edge.start().unwrap();
+    let checked = tool(&["check", "--config", "router.yaml"])
+        .unwrap()
+        .folder(edge.folder())
+        .run()
+        .unwrap();
+    assert!(
+        checked.status.success() && checked.stderr.contains("cannot resolve app.example.org"),
+        "{checked:?}"
+    );
+    assert_eq!(get(&edge, HOST).status, 503);
+    records.lock().unwrap().push(backend.address());
+    wait::until_true("200", || get(&edge, HOST).status == 200).unwrap();
+}
