@@ -3,6 +3,7 @@
 mod acme;
 mod fields;
 mod registry;
+mod tracing;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 pub use acme::{AcmeConfig, AcmeDns, AcmeLimits, ChallengeKind, ExternalAccount};
 pub use registry::{EtcdStore, EtcdTls, RegistryApi, RegistryConfig, RegistryStore};
+pub use tracing::Tracing;
 
 use crate::error::ConfigErrors;
 use crate::limits::TenantLimits;
@@ -54,6 +56,8 @@ pub struct RouterConfig {
     pub access_log: bool,
     /// File of the access log. Absent: standard output.
     pub access_log_file: Option<PathBuf>,
+    /// Request IDs and trace context.
+    pub tracing: Tracing,
     /// The route registry; absent: routes come from files alone.
     pub registry: Option<RegistryConfig>,
     /// Folder for what was last good of each file. [`RouterConfig::state`] has it when absent.

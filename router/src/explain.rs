@@ -25,7 +25,7 @@ pub use question::{InvalidQuestion, Question};
 use daemon::timestamp::date;
 
 use crate::control::listing::EndpointOptions;
-use crate::forward::{Answer, allowed_upgrade, check_client, decide, passthrough_route};
+use crate::forward::{Answer, Ids, allowed_upgrade, check_client, decide, passthrough_route};
 use crate::host::Host;
 use crate::http1::FieldSlots;
 use crate::http1::head::{RequestHead, parse_request};
@@ -250,6 +250,12 @@ impl Explanation {
         };
         let mut head = BytesMut::new();
         request_head(&request, &forwarding, upgrade, &mut head);
+        // Real ones are random.
+        let example = || std::array::from_fn(|at| at as u8);
+        let fields = request.end_to_end_fields();
+        if let Some(ids) = Ids::new(settings.tracing, forwarding.trusted, fields, example) {
+            ids.put_in_head(&mut head, 0);
+        }
         self.fields = Some(changes(&bytes, &head, forwarding.trusted));
         Outcome::Forwarded {
             upgrade: upgrade.map(str::to_owned),

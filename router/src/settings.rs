@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use config::net::IpRange;
-use config::router::{Limits, RedirectStatus, Timeouts};
+use config::router::{Limits, RedirectStatus, Timeouts, Tracing};
 
 use crate::http1::head::HeadLimits;
 
@@ -30,6 +30,8 @@ pub struct Settings {
     pub limits: Limits,
     /// Whether requests are logged.
     pub access_log: bool,
+    /// Which identifiers requests get.
+    pub tracing: Tracing,
 }
 
 impl Settings {

@@ -10,7 +10,7 @@ use super::acme::AcmeConfig;
 use super::registry::ReadRegistry;
 use super::{
     Certificates, HttpListener, HttpsListener, Limits, RedirectStatus, RouterConfig, Timeouts,
-    TlsVersion,
+    TlsVersion, Tracing,
 };
 use crate::error::{InvalidValue, quoted};
 use crate::limits::TenantLimits;
@@ -130,6 +130,12 @@ impl Mapping for RouterConfig {
              output.",
             FilePath,
         );
+        let tracing = f.defaulted(
+            "tracing",
+            "Identifiers that are sent to the endpoint, returned to the client and logged.",
+            mapping::<Tracing>(),
+            json!({}),
+        );
         let registry = f.optional(
             "registry",
             "The route registry that this router watches, and also serves if `api` is set. \
@@ -201,6 +207,7 @@ impl Mapping for RouterConfig {
             upgrades: values(upgrades?),
             access_log: access_log?,
             access_log_file: access_log_file?,
+            tracing: tracing?,
             registry: registry?.map(|read| read.config),
             state: state?,
         })

@@ -429,6 +429,7 @@ pub(super) fn settings(router: &RouterConfig) -> Settings {
         trusted_proxies: router.trusted_proxies.clone(),
         proxy_protocol: router.proxy_protocol.clone(),
         name_servers: router.name_servers.clone(),
+        tracing: router.tracing,
         upgrades: router
             .upgrades
             .iter()

@@ -242,6 +242,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         if settings.access_log {
             log.asked(&self.client, request_line(&request));
         }
+        log.identify(&settings, &self.client, request.end_to_end_fields());
         let admitted =
             decide(&snapshot, &self.client.certificate, request.host.name).and_then(|target| {
                 log.routed(target);
@@ -270,7 +271,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         let method = Method::from_bytes(request.method.as_bytes()).unwrap_or(Method::POST);
         // What switches protocols does so over HTTP/1.1, whatever the endpoint speaks otherwise.
         let http2 = if upstream.protocol == UpstreamProtocol::Http2 && upgrade.is_none() {
-            let parts = http2_upstream::head(
+            let mut parts = http2_upstream::head(
                 method.clone(),
                 request.path,
                 request.end_to_end_fields(),
@@ -278,6 +279,9 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
                 &forwarding,
                 upstream.is_tls(),
             )?;
+            if let Some(ids) = &log.ids {
+                ids.put_in_map(&mut parts.headers);
+            }
             Some(Box::new(parts))
         } else {
             if self.head.capacity() == 0 {
@@ -285,6 +289,9 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             }
             self.head.clear();
             rewrite::request_head(&request, &forwarding, upgrade, &mut self.head);
+            if let Some(ids) = &log.ids {
+                ids.put_in_head(&mut self.head, 0);
+            }
             None
         };
         let plan = Plan {
@@ -349,6 +356,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
                 settings,
                 &draining,
             );
+            exchange.ids = log.ids.as_deref();
             let result = exchange.run().await;
             let (status, heard) = (exchange.status, exchange.heard);
             let (mut request, mut response) = exchange.into_flows();
@@ -456,6 +464,9 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
     async fn answer(&mut self, answer: Answer, close: bool, log: &mut Transaction) -> bool {
         let mut out = self.worker.buffers.take();
         answer.write_http1(&self.worker.date(), self.head_only, close, &mut out);
+        if let Some(ids) = &log.ids {
+            ids.put_in_head(&mut out, 0);
+        }
         log.answered(&self.worker, answer, out.len());
         self.timer
             .set(self.worker.snapshot().settings.timeouts.body_idle);

@@ -19,6 +19,7 @@ use tokio::io::{AsyncBufRead, AsyncWrite};
 use super::deadline::{Awaited, Deadline};
 use super::failure::{Failure, is_early_close};
 use super::flow::{Announced, Flow};
+use super::ids::Ids;
 use crate::http1::FieldSlots;
 use crate::http1::body::BodyDecoder;
 use crate::http1::head::Version;
@@ -52,6 +53,8 @@ pub(crate) struct Exchange<'a, C> {
     pub(crate) settings: &'a Settings,
     pub(crate) request: Flow,
     pub(crate) response: Flow,
+    /// They go into the final head.
+    pub(crate) ids: Option<&'a Ids>,
     facts: Request,
     draining: &'a dyn Fn() -> bool,
     phase: Phase,
@@ -104,6 +107,7 @@ impl<'a, C: AsyncBufRead + AsyncWrite + Unpin> Exchange<'a, C> {
             request,
             response,
             facts,
+            ids: None,
             draining,
             phase: Phase::Head,
             request_broken: false,
@@ -328,7 +332,11 @@ impl<'a, C: AsyncBufRead + AsyncWrite + Unpin> Exchange<'a, C> {
             ClientPersistence::Close
         };
         let outbox = &mut self.response.outbox;
+        let start = outbox.len();
         rewrite::response_head(&head, version, framing, persistence, outbox);
+        if let Some(ids) = self.ids {
+            ids.put_in_head(outbox, start);
+        }
         let decoder = BodyDecoder::response(head.framing);
         self.status = Some(head.status);
         self.phase = Phase::Body;

@@ -103,6 +103,9 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> FromHttp1<'_, C> {
                 .entry(CONTENT_LENGTH)
                 .or_insert(0.into());
         }
+        if let Some(ids) = &log.ids {
+            ids.put_in_map(&mut arrived.head.headers);
+        }
         let head = &arrived.head;
         let length = head.headers.contains_key(CONTENT_LENGTH);
         let framed = Framed {

@@ -1,14 +1,17 @@
 //! What is counted and logged of one request. Without an access log nothing is copied.
 
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::client::Client;
 use super::failure::Failure;
+use super::ids::{self, Ids};
 use super::respond::Answer;
 use crate::observe::access_log::{Record, RequestLine};
 use crate::observe::metrics::{ClientProtocol, UpstreamConnection};
 use crate::route::RouteTarget;
+use crate::settings::Settings;
 use crate::worker::Worker;
 
 /// One request, from its head's last byte to its answer's.
@@ -16,6 +19,8 @@ pub(crate) struct Transaction {
     started: Instant,
     protocol: ClientProtocol,
     record: Option<Box<Record>>,
+    /// Its request ID and trace context, if the settings ask for them.
+    pub(crate) ids: Option<Rc<Ids>>,
     status: u16,
     reason: Option<&'static str>,
     request_bytes: u64,
@@ -29,6 +34,7 @@ impl Transaction {
             started: Instant::now(),
             protocol,
             record: None,
+            ids: None,
             status: 0,
             reason: None,
             request_bytes: 0,
@@ -46,6 +52,23 @@ impl Transaction {
             line,
         );
         self.record = Some(Box::new(record));
+    }
+
+    /// Gives the request its identifiers; `fields` are those of its head.
+    #[inline]
+    pub(crate) fn identify<'a>(
+        &mut self,
+        settings: &Settings,
+        client: &Client,
+        fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+    ) {
+        let Some(ids) = Ids::new(settings.tracing, client.trusted, fields, ids::random) else {
+            return;
+        };
+        if let Some(record) = &mut self.record {
+            record.identified(ids.request_id.as_deref(), ids.traceparent.as_deref());
+        }
+        self.ids = Some(Rc::new(ids));
     }
 
     /// The client and server name of a passthrough connection, if requests are logged.

@@ -23,6 +23,7 @@ use super::h2_request::{authority, fields, framing, path, request_line, write_he
 use super::h2_to_h1::{Ended, StreamExchange};
 use super::h2_to_h2;
 use super::http2_upstream;
+use super::ids::Ids;
 use super::log::Transaction;
 use super::respond::{self, Answer};
 use super::verdict::verdict;
@@ -53,6 +54,7 @@ pub(crate) async fn serve(
             .contains_key(CONTENT_LENGTH)
             .then_some(answered),
         answering: None,
+        ids: None,
         head_only: request.method() == Method::HEAD,
     };
     let (parts, body) = request.into_parts();
@@ -107,6 +109,7 @@ pub(crate) struct Reply {
     /// Present if the request has announced the length of its body.
     abandonable: Option<Answered>,
     answering: Option<Answering>,
+    ids: Option<Rc<Ids>>,
 }
 
 async fn forward(
@@ -122,6 +125,8 @@ async fn forward(
     if settings.access_log {
         log.asked(client, request_line(parts));
     }
+    log.identify(settings, client, fields(&parts.headers));
+    reply.ids.clone_from(&log.ids);
     let authority = authority(parts)?;
     let framing = framing(parts, &body)?;
     let path = path(parts)?;
@@ -141,7 +146,7 @@ async fn forward(
         trusted: client.trusted,
     };
     if upstream.protocol == UpstreamProtocol::Http2 {
-        let parts = http2_upstream::head(
+        let mut parts = http2_upstream::head(
             parts.method.clone(),
             path,
             fields(&parts.headers),
@@ -149,6 +154,9 @@ async fn forward(
             &forwarding,
             upstream.is_tls(),
         )?;
+        if let Some(ids) = &log.ids {
+            ids.put_in_map(&mut parts.headers);
+        }
         let body = (body, framing);
         let over = h2_to_h2::forward(&parts, body, reply, worker, settings, upstream, log);
         // Boxed, so that the usual stream's task stays small.
@@ -156,6 +164,9 @@ async fn forward(
     }
     let mut head = BytesMut::with_capacity(HEAD_BYTES);
     write_head(parts, path, framing, &forwarding, &mut head);
+    if let Some(ids) = &log.ids {
+        ids.put_in_head(&mut head, 0);
+    }
     let bodyless = framing.is_bodyless();
     let mut attempts = Attempts::default();
     let mut body = Some(body);
@@ -207,9 +218,12 @@ impl Reply {
     /// Sends the final head. `ends`: it is the whole answer.
     pub(crate) fn begin(
         &mut self,
-        response: Response<()>,
+        mut response: Response<()>,
         ends: bool,
     ) -> Result<&mut SendStream<Bytes>, Failure> {
+        if let Some(ids) = &self.ids {
+            ids.put_in_map(response.headers_mut());
+        }
         let answered = self.abandonable.take();
         self.answering = answered.map(|answered| answered.begin(self.respond.stream_id().into()));
         let sent = self.respond.send_response(response, ends);

@@ -102,6 +102,8 @@ struct Parts {
     user_agent: Part,
     tenant: Part,
     upstream: Part,
+    request_id: Part,
+    traceparent: Part,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -177,6 +179,16 @@ impl Record {
         }
     }
 
+    /// Notes the request's identifiers.
+    pub fn identified(&mut self, request_id: Option<&str>, traceparent: Option<&str>) {
+        let mut append = |value: Option<&str>| {
+            let bytes = value.unwrap_or_default().as_bytes();
+            Part::append(&mut self.text, bytes, NAME_LIMIT, &mut self.truncated)
+        };
+        self.parts.request_id = append(request_id);
+        self.parts.traceparent = append(traceparent);
+    }
+
     /// Notes which route the request took. Only the first call counts.
     ///
     /// The names are copied: sharing them would be a counter that every worker's core writes.
@@ -199,6 +211,7 @@ impl Record {
         );
         let (tenant, upstream) = (part(self.parts.tenant), part(self.parts.upstream));
         let user_agent = part(self.parts.user_agent);
+        let (request_id, traceparent) = (part(self.parts.request_id), part(self.parts.traceparent));
         let time = rfc3339(self.time);
         let microseconds = u64::try_from(self.duration.as_micros()).unwrap_or(u64::MAX);
         tracing::info!(
@@ -223,6 +236,8 @@ impl Record {
             reused = self.endpoint.map(|_| self.reused),
             retries = (self.retries != 0).then_some(self.retries),
             user_agent = user_agent.as_deref(),
+            request_id = request_id.as_deref(),
+            traceparent = traceparent.as_deref(),
             truncated = self.truncated.then_some(true),
         );
     }

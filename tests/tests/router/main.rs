@@ -27,6 +27,7 @@ mod passthrough;
 mod redirect;
 mod refusals;
 mod reload;
+mod request_ids;
 mod routing;
 mod separate_hosts;
 mod streaming;
