@@ -1,5 +1,6 @@
 //! `cluster.yaml`: what a cluster should be. The provisioner makes it so.
 
+mod edge;
 mod fields;
 mod image_pulls;
 mod ingress_config;
@@ -10,6 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use edge::{Edge, EdgeRoute};
 pub use image_pulls::ImagePulls;
 pub use ingress_config::IngressConfig;
 pub use ssh::Ssh;
@@ -42,6 +44,8 @@ pub struct ClusterSpec {
     pub dns: Dns,
     /// Edge routers, which are let in beside the cluster's nodes.
     pub routers: Vec<Router>,
+    /// How routers serve the cluster's public names.
+    pub edge: Edge,
     /// What is installed besides Kubernetes itself.
     pub components: Components,
     /// The operator's keys for the ingress controllers' ConfigMaps.

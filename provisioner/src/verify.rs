@@ -13,11 +13,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
+use config::cluster::EdgeRoute;
 use serde::Serialize;
 
 use self::fixture::Fixture;
 pub use self::router::Router;
 use crate::execute::{self, Site};
+use crate::render::registrar::api_name;
 use crate::stack::Stack;
 use crate::untrusted;
 
@@ -68,7 +70,13 @@ pub fn run(
             let started = fixture.start();
             checks.push(Check::of("pods", started));
             if !fixture.pods.is_empty() {
-                checks.extend(of_application(&fixture, router));
+                match fixture
+                    .passthrough_cas()
+                    .and_then(|it| router.trusting(&it))
+                {
+                    Ok(router) => checks.extend(of_application(&fixture, &router)),
+                    Err(error) => checks.push(Check::of("passthrough", Err(error))),
+                }
             }
             checks.push(Check::of("cleanup", fixture.remove()));
         }
@@ -84,14 +92,23 @@ fn of_application(fixture: &Fixture<'_>, router: &Router) -> Vec<Check> {
         .ingress
         .is_empty()
         .then_some("`components.ingress` is off");
-    let no_mesh = (!components.linkerd).then_some("`components.linkerd` is off");
+    let spec = fixture.site.spec;
+    let is_denied = |route: &EdgeRoute, host: &str| route.allow.is_some() && router.is_denied(host);
+    let no_api = is_denied(&spec.edge.api, &api_name(spec))
+        .then_some("this machine is not in `edge.api.allow`");
+    let denied_apps = is_denied(&spec.edge.apps, &fixture.hosts()[0])
+        .then_some("this machine is not in `edge.apps.allow`");
+    let no_ingress = no_ingress.or(denied_apps);
+    let no_mesh = (!components.linkerd)
+        .then_some("`components.linkerd` is off")
+        .or(denied_apps);
     let no_guard = (!components.nodeguard).then_some("`components.nodeguard` is off");
     let entries: [Entry<'_>; 12] = [
         ("pod-network", None, &inside::pod_network),
         ("api-to-pod", None, &inside::api_to_pod),
         ("dns", None, &inside::dns),
-        ("exec", None, &|it| outside::exec(it, router)),
-        ("logs", None, &|it| outside::logs(it, router)),
+        ("exec", no_api, &|it| outside::exec(it, router)),
+        ("logs", no_api, &|it| outside::logs(it, router)),
         ("ingress", no_ingress, &|it| outside::ingress(it, router)),
         ("ingress-websocket", no_ingress, &|it| {
             outside::websocket(it, router)

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::ssh::SshDefaults;
 use super::{
-    Backup, Blocked, ClusterSpec, Components, Dns, Eviction, Host, ImagePulls, Ingress,
+    Backup, Blocked, ClusterSpec, Components, Dns, Edge, Eviction, Host, ImagePulls, Ingress,
     IngressConfig, IngressController, NetworkBackend, Networks, ProxyMode, Registry, Resize,
     Runtime, Ssh, Version, Volumes,
 };
@@ -80,6 +80,12 @@ impl Mapping for ClusterSpec {
             "The edge routers, at least one. Like the cluster's nodes, they may reach isolated \
              ports.",
             list(mapping::<ReadRouter>()).of_length(1..=64),
+        );
+        let edge = f.defaulted(
+            "edge",
+            "TLS passthrough and IP allow lists for the cluster's routes.",
+            mapping::<Edge>(),
+            json!({}),
         );
         let components = f.defaulted(
             "components",
@@ -187,6 +193,18 @@ impl Mapping for ClusterSpec {
             refuse_long_names(f, name, dns);
         }
 
+        if let (Some(edge), Some(components), Some(registry)) = (&edge, &components, &registry)
+            && (edge.api.allow.is_some() || edge.apps.allow.is_some())
+            && !(components.registrar && registry.is_some())
+        {
+            let reason = InvalidValue::new(
+                "`allow` has no effect without `registry` and `components.registrar`",
+            );
+            f.refuse(
+                "edge",
+                reason.help("set `allow` in the routers' route file instead"),
+            );
+        }
         let ssh = ssh?;
         let host = |read: ReadHost| read.with(&ssh);
         Some(Self {
@@ -198,6 +216,7 @@ impl Mapping for ClusterSpec {
             networks: networks?.into(),
             dns: dns?,
             routers: routers?.into_iter().map(Router::from).collect(),
+            edge: edge?,
             components: components?,
             ingress_config: ingress_config?,
             image_pulls: image_pulls?,

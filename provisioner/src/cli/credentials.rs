@@ -1,6 +1,6 @@
 //! `provisioner credentials`: who may use a cluster's API through the router, as what, and until when.
 //!
-//! The router terminates TLS, so that client certificates never reach the API. People get tokens instead: each credential is a
+//! A client certificate cannot be revoked, and reaches the API only with TLS passthrough. Users get tokens instead: each credential is a
 //! ServiceAccount of its own, with one token that ends by itself, and is revoked by deleting it.
 
 mod accounts;
@@ -148,7 +148,7 @@ pub(super) fn hand_out(
     cluster: &ClusterSpec,
     kubectl: &mut Kubectl<'_>,
 ) -> anyhow::Result<u8> {
-    let kubeconfig = file.prepare()?;
+    let kubeconfig = file.prepare(cluster, kubectl)?;
     let issued = create(access, &moment(OffsetDateTime::now_utc()), kubectl)?;
     kubeconfig
         .finish(cluster, access, &issued.token)

@@ -17,6 +17,7 @@ use daemon::files::{self, Replacement};
 use daemon::output;
 
 use super::credentials::{self, Access, Kubectl, Role};
+use crate::render::admin;
 
 /// Longest file with authorities: the system's own bundles have some 250 KiB.
 const LONGEST_CA: u64 = 1024 * 1024;
@@ -74,8 +75,18 @@ pub(super) fn run(
 
 impl FileArgs {
     /// Everything that can go wrong without a credential, so that none is made in vain.
-    pub(super) fn prepare(&self) -> anyhow::Result<Kubeconfig> {
-        let ca = self.ca.as_deref().map(authorities).transpose()?;
+    pub(super) fn prepare(
+        &self,
+        cluster: &ClusterSpec,
+        kubectl: &mut Kubectl<'_>,
+    ) -> anyhow::Result<Kubeconfig> {
+        let ca = match (cluster.edge.api.passthrough, &self.ca) {
+            (false, file) => file.as_deref().map(authorities).transpose()?,
+            (true, None) => Some(admin::cluster_ca(&kubectl(&admin::CLUSTER_CA, "")?)?),
+            (true, Some(_)) => bail!(
+                "--ca does not apply with `edge.api.passthrough`: omit it, and the kubeconfig trusts the cluster's CA"
+            ),
+        };
         if self.merge {
             let (file, existing) = merge::open(self.output.clone())?;
             let (file, existing) = (Some(file), Some(existing));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use config::cluster::{ClusterSpec, Ingress};
-use registry_client::types::Instance;
+use registry_client::types::{Instance, Route};
 
 use crate::edge::Edge;
 use crate::phases::{poll, registry};
@@ -14,7 +14,7 @@ use crate::render::registrar;
 /// How long a registrar that has just started may take to check its endpoint and announce it.
 const GRACE: Duration = Duration::from_secs(12);
 
-/// One message for each route that a host does not announce.
+/// One message for each route that a host does not announce, or announces with other settings than `edge` has.
 ///
 /// # Errors
 /// If the registry does not answer.
@@ -22,6 +22,8 @@ pub fn problems(display: &Display, edge: &Edge, spec: &ClusterSpec) -> Result<Ve
     let mut problems = Vec::new();
     poll::until(display, GRACE, || {
         problems = missing(spec, &registry::instances(edge, &spec.name)?);
+        let routes = edge.ask(async |client| client.routes(Some(&spec.name)).await)?;
+        problems.extend(outdated(spec, &routes));
         Ok(problems.is_empty())
     })?;
     Ok(problems)
@@ -41,6 +43,30 @@ fn missing(spec: &ClusterSpec, instances: &[Instance]) -> Vec<String> {
                     "{name} does not announce {route}: run `provisioner apply`, or see `journalctl -u {unit}` there"
                 ));
             }
+        }
+    }
+    problems
+}
+
+/// A registrar from an older bundle rejects the `edge` settings, and goes on announcing the route without them.
+fn outdated(spec: &ClusterSpec, routes: &[Route]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (field, rule, wanted) in [
+        ("api", registrar::api_name(spec), &spec.edge.api),
+        ("apps", registrar::apps_pattern(spec), &spec.edge.apps),
+    ] {
+        let sources = routes
+            .iter()
+            .filter(|it| it.host == rule)
+            .flat_map(|it| &it.sources);
+        let ours = sources.filter(|it| spec.hosts().any(|(_, host)| host.name == it.source));
+        for source in
+            ours.filter(|it| it.passthrough != wanted.passthrough || it.allow != wanted.allow)
+        {
+            problems.push(format!(
+                "{} announces {rule} with other settings than `edge.{field}`: run `provisioner apply` with a bundle that has the current router",
+                source.source
+            ));
         }
     }
     problems
@@ -71,5 +97,24 @@ mod tests {
             problems[0].starts_with("h1 does not announce api-acme."),
             "{problems:?}"
         );
+    }
+
+    #[test]
+    fn a_route_must_have_the_settings_of_the_edge_section() {
+        let source =
+            |name: &str| serde_json::json!({"source": name, "endpoints": [], "protocol": "http1"});
+        let route = serde_json::json!({
+            "host": "api-acme.k8s.example.org", "tenant": "acme", "endpoints": [], "protocol": "http1",
+            "shared": false, "revision": 1, "sources": [source("h1"), source("@api")],
+        });
+        let mut routes: [Route; 1] = [serde_json::from_value(route).unwrap()];
+        let mut spec = spec(&[1], &[11]);
+        assert!(outdated(&spec, &routes).is_empty());
+        spec.edge.api.allow = Some(vec!["192.0.2.0/24".parse().unwrap()]);
+        assert_eq!(outdated(&spec, &routes).len(), 1);
+        routes[0].sources[0].allow.clone_from(&spec.edge.api.allow);
+        assert!(outdated(&spec, &routes).is_empty());
+        spec.edge.api.passthrough = true;
+        assert_eq!(outdated(&spec, &routes).len(), 1);
     }
 }

@@ -1,5 +1,9 @@
 //! What the cluster's administrator has on each master: `kubectl --kubeconfig /etc/kubernetes/admin.conf`.
 
+use anyhow::Context as _;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use certificates::pem;
 use config::cluster::Version;
 
 use super::{client, empty, item, kubeconfig, shared};
@@ -25,6 +29,24 @@ pub fn kubectl(arguments: &[&str]) -> Vec<String> {
     ];
     line.extend(arguments.iter().map(|&it| it.to_owned()));
     line
+}
+
+/// Arguments of kubectl that print the cluster's CA bundle from the master's disk; [`cluster_ca`] reads the output.
+pub const CLUSTER_CA: [&str; 4] = [
+    "config",
+    "view",
+    "--flatten",
+    "-o=jsonpath={.clusters[0].cluster.certificate-authority-data}",
+];
+
+/// The CA certificates in that output, as PEM.
+///
+/// # Errors
+/// If it holds none.
+pub fn cluster_ca(output: &str) -> anyhow::Result<String> {
+    let read =
+        || Ok::<_, anyhow::Error>(pem::authorities(&STANDARD.decode(output.trim())?)?.to_pem());
+    read().with_context(|| format!("cannot read the cluster's CA from {KUBECONFIG}"))
 }
 
 /// Arguments of kubectl that ask an API server for its version; [`version`] reads the answer.

@@ -1,7 +1,7 @@
 //! The registrar, which tells the edge what is healthy here.
 
-use config::cluster::{ClusterSpec, Ingress};
-use config::ports::{API_SERVER, INGRESS_HTTP};
+use config::cluster::{ClusterSpec, EdgeRoute, Ingress};
+use config::ports::{API_SERVER, INGRESS_HTTP, INGRESS_HTTPS};
 use serde_json::{Value, json};
 
 use super::{Context, at, authority, empty, item, live, text, unit, unit_file, yaml};
@@ -79,14 +79,19 @@ fn config(context: &Context<'_>) -> String {
     let (spec, host) = (context.spec, context.host);
     let mut routes: Vec<Value> = Vec::new();
     if context.role.is_worker() && spec.components.ingress != Ingress::Off {
-        routes.push(json!({
+        let port = match spec.edge.apps.passthrough {
+            true => INGRESS_HTTPS,
+            false => INGRESS_HTTP,
+        };
+        let route = json!({
             "host": apps_pattern(spec),
-            "endpoint": at(host.address, INGRESS_HTTP),
+            "endpoint": at(host.address, port),
             "check": check(&format!("http://{}/healthz", at(host.address, INGRESS_HTTP)), INGRESS_FAILURES),
-        }));
+        });
+        routes.push(with_options(route, &spec.edge.apps));
     }
     if context.role.is_master() {
-        routes.push(json!({
+        let route = json!({
             "host": api_name(spec),
             "endpoint": at(host.address, API_SERVER),
             "protocol": "http2",
@@ -95,7 +100,8 @@ fn config(context: &Context<'_>) -> String {
                 "ca": authority(Authority::Cluster),
             },
             "check": check(&format!("{}/readyz", super::api()), 3),
-        }));
+        });
+        routes.push(with_options(route, &spec.edge.api));
     }
     let mut config = json!({
         "tenant": spec.name,
@@ -108,6 +114,18 @@ fn config(context: &Context<'_>) -> String {
         config["ca"] = REGISTRY_CA.into();
     }
     yaml::document(&config)
+}
+
+/// Adds only what is set, so that other clusters keep their file, which older registrars can read.
+fn with_options(mut route: Value, options: &EdgeRoute) -> Value {
+    if let (true, Some(fields)) = (options.passthrough, route.as_object_mut()) {
+        fields.retain(|name, _| name != "protocol" && name != "tls");
+        fields.insert("passthrough".to_owned(), true.into());
+    }
+    if let Some(allow) = &options.allow {
+        route["allow"] = json!(allow);
+    }
+    route
 }
 
 /// Routers go past an endpoint that is gone by themselves. What a check is for is one that is up and does not work, and a busy

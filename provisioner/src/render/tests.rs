@@ -378,3 +378,53 @@ fn only_a_ctr_that_would_take_the_transfer_service_is_told_not_to() {
         assert_eq!(told, [is_told].into(), "{version}");
     }
 }
+
+#[test]
+fn the_edge_section_reaches_registrars_and_ingress_controllers() {
+    let routes = |cluster: &Cluster| {
+        let hosts = cluster.hosts();
+        let text = texts(&hosts[0].2)["/etc/gatehouse/registrar.yaml"];
+        let config = RegistrarConfig::parse(text, Path::new("/registrar.yaml")).expect("valid");
+        let routes = config.routes.into_iter();
+        let shown = routes.map(|it| (it.endpoint.port(), it.protocol.label(), it.allow.is_some()));
+        (text.to_owned(), shown.collect::<Vec<_>>())
+    };
+    let trusts_forwarded_fields = |cluster: &Cluster| {
+        crate::stack::ingress::ALL.map(|it| {
+            let manifest = ingress::controller(it, &cluster.spec, &cluster.stack, "image");
+            let text = serde_json::to_string(&manifest.objects).expect("JSON");
+            [
+                "real-ip",
+                "$http_x_forwarded",
+                r#""use-forwarded-headers":"true""#,
+            ]
+            .iter()
+            .any(|it| text.contains(it))
+        })
+    };
+    let base = format!(
+        "{SINGLE}registry: {{addresses: ['https://edge'], credentials: {{token: token}}}}\n"
+    );
+    let plain = Cluster::new(&base, 36, None);
+    let (text, shown) = routes(&plain);
+    assert_eq!(shown, [(31380, "http1", false), (8443, "http2", false)]);
+    assert!(!text.contains("passthrough") && !text.contains("allow"));
+    assert_eq!(trusts_forwarded_fields(&plain), [true, true]);
+
+    let edge =
+        "edge: {api: {passthrough: true, allow: [192.0.2.0/24]}, apps: {passthrough: true}}\n";
+    let passed = Cluster::new(&(base + edge), 36, None);
+    assert_eq!(
+        routes(&passed).1,
+        [(31390, "passthrough", false), (8443, "passthrough", true)]
+    );
+    assert_eq!(trusts_forwarded_fields(&passed), [false, false]);
+
+    let unannounced = ClusterSpec::parse(&format!("{SINGLE}{edge}"), Path::new("/cluster.yaml"));
+    assert!(
+        unannounced
+            .expect_err("no registry")
+            .to_string()
+            .contains("`allow` has no effect")
+    );
+}

@@ -13,7 +13,7 @@ use super::image::{self, Image};
 use super::none;
 use super::objects::{self, LABEL, Objects, PROBE};
 use crate::execute::{self, Site};
-use crate::render::admin::kubectl;
+use crate::render::admin::{self, kubectl};
 use crate::render::{images, registrar, volumes};
 use crate::stack::Stack;
 use crate::{layout, sha256};
@@ -40,6 +40,8 @@ pub(super) struct Fixture<'a> {
     failures: BTreeMap<String, String>,
     master: String,
     image: Image,
+    /// The self-signed certificate of the Ingresses, once they exist.
+    certificate: String,
 }
 
 /// A running pod.
@@ -68,6 +70,7 @@ impl<'a> Fixture<'a> {
             failures: BTreeMap::new(),
             master: site.master()?,
             image: Image::new()?,
+            certificate: String::new(),
         })
     }
 
@@ -113,6 +116,18 @@ impl<'a> Fixture<'a> {
     pub(super) fn hosts(&self) -> [String; 2] {
         let pattern = registrar::apps_pattern(self.site.spec);
         ["v", "t"].map(|it| pattern.replace('*', &format!("{it}{}", self.id)))
+    }
+
+    /// What a client must trust where the cluster terminates TLS itself, as PEM.
+    pub(super) fn passthrough_cas(&self) -> Result<String> {
+        let (edge, mut pem) = (&self.site.spec.edge, String::new());
+        if edge.api.passthrough {
+            pem += &admin::cluster_ca(&self.kubectl(&admin::CLUSTER_CA, "")?)?;
+        }
+        if edge.apps.passthrough {
+            pem += &self.certificate;
+        }
+        Ok(pem)
     }
 
     /// The volume's directory: beside the tenant's volumes if there are any, which may be a disk of their own.
@@ -217,9 +232,12 @@ impl<'a> Fixture<'a> {
         }
         if !self.stack.ingress.is_empty() {
             let [plain, secure] = self.hosts();
-            let pair = rcgen::generate_simple_self_signed([secure.clone()])?;
-            let pem = [&*pair.cert.pem(), &pair.signing_key.serialize_pem()];
-            let ingresses = objects.ingresses([&plain, &secure], pem, self.stack.linkerd);
+            let pair = rcgen::generate_simple_self_signed(self.hosts())?;
+            self.certificate = pair.cert.pem();
+            let pem = [&*self.certificate, &pair.signing_key.serialize_pem()];
+            let passthrough = self.site.spec.edge.apps.passthrough;
+            let ingresses =
+                objects.ingresses([&plain, &secure], pem, self.stack.linkerd, passthrough);
             results.push((INGRESSES, self.create(&ingresses)));
         }
         for (name, result) in results {

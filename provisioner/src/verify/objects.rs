@@ -95,12 +95,14 @@ impl Objects<'_> {
             .collect()
     }
 
-    /// Two Ingresses without class or annotations, as a tenant writes them; the second has `tls:`. `pem` is its certificate and key.
+    /// Two Ingresses without class or annotations, as a tenant writes them; the second has `tls:`, and with TLS passthrough both
+    /// do. `pem` is the certificate and key.
     pub(super) fn ingresses(
         &self,
         [plain, secure]: [&str; 2],
         pem: [&str; 2],
         is_meshed: bool,
+        passthrough: bool,
     ) -> Vec<Value> {
         let path = |path: &str, service: &str| {
             let backend = json!({"service": {"name": service, "port": {"number": PORT}}});
@@ -108,17 +110,18 @@ impl Objects<'_> {
         };
         let mut paths = vec![path("/", PROBE)];
         paths.extend(is_meshed.then(|| path(&format!("/{MESH_SERVER}"), MESH_SERVER)));
-        let ingress = |name: &str, host: &str| {
-            let spec = json!({"spec": {"rules": [{"host": host, "http": {"paths": paths}}]}});
+        let ingress = |name: &str, host: &str, has_tls: bool| {
+            let mut spec = json!({"spec": {"rules": [{"host": host, "http": {"paths": paths}}]}});
+            if has_tls {
+                spec["spec"]["tls"] = json!([{"hosts": [host], "secretName": "tls"}]);
+            }
             self.object("networking.k8s.io/v1", "Ingress", name, spec)
         };
-        let mut with_tls = ingress("tls", secure);
-        with_tls["spec"]["tls"] = json!([{"hosts": [secure], "secretName": "tls"}]);
         let secret = json!({"type": "kubernetes.io/tls", "stringData": {"tls.crt": pem[0], "tls.key": pem[1]}});
         vec![
             self.object("v1", "Secret", "tls", secret),
-            ingress("plain", plain),
-            with_tls,
+            ingress("plain", plain, passthrough),
+            ingress("tls", secure, true),
         ]
     }
 

@@ -13,6 +13,9 @@ use crate::render::registrar::api_name;
 const UPLOAD_MIB: usize = 8;
 /// Larger than NGINX's default buffers for request and response headers.
 const HEADER_BYTES: usize = 10_000;
+/// An address that no client has (RFC 5737).
+const FORGED: &str = "203.0.113.77";
+
 /// The header in which Linkerd's proxy names a client that used mutual TLS.
 const CLIENT_ID: &str = "l5d-client-id: ";
 
@@ -80,7 +83,19 @@ pub(super) fn ingress(fixture: &Fixture<'_>, router: &Router) -> Result<String> 
     let [host, _] = fixture.hosts();
     let received = get(fixture, router, &host, "/")?;
     let port = router.port().to_string();
-    for (name, expected) in [("x-forwarded-proto", "https"), ("x-forwarded-port", &port)] {
+    let mut fields = vec![("x-forwarded-proto", "https")];
+    if fixture.site.spec.edge.apps.passthrough {
+        let forged = router.request(&host, "/", &[("x-forwarded-for", FORGED)], Vec::new())?;
+        let is_believed =
+            |line: &str| line.starts_with("x-forwarded-for: ") && line.contains(FORGED);
+        ensure!(
+            !forged.body.lines().any(is_believed),
+            "the ingress controller passes on a client's X-Forwarded-For: check `ingress_config`"
+        );
+    } else {
+        fields.push(("x-forwarded-port", &port));
+    }
+    for (name, expected) in fields {
         let found = received
             .lines()
             .find_map(|it| it.strip_prefix(name)?.strip_prefix(": "));

@@ -22,6 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const LONGEST_BODY: usize = 256 << 10;
 
 /// Where the routers are, and which CAs their certificates come from.
+#[derive(Clone)]
 pub struct Router {
     addresses: Vec<SocketAddr>,
     /// Whether the address was given, so that no proxy of the environment may choose another.
@@ -54,6 +55,24 @@ impl Router {
             is_explicit: address.is_some(),
             cas: Certificate::from_pem_bundle(pem.as_bytes())?,
         })
+    }
+
+    /// The same routers, for clients that also trust the certificates in `pem`.
+    pub(super) fn trusting(&self, pem: &str) -> Result<Self> {
+        let mut router = self.clone();
+        router
+            .cas
+            .extend(Certificate::from_pem_bundle(pem.as_bytes())?);
+        Ok(router)
+    }
+
+    /// Whether a route's allow list rejects this machine.
+    pub(super) fn is_denied(&self, host: &str) -> bool {
+        match self.request(host, "/readyz", &[], Vec::new()) {
+            Ok(response) => response.body == "403 Forbidden\n",
+            // The TLS alert of a passthrough route, as rustls names it.
+            Err(error) => error.to_string().contains("AccessDenied"),
+        }
     }
 
     /// The port that clients use.

@@ -17,6 +17,7 @@ mod mutants;
 mod nft_floods;
 mod official;
 mod packages;
+mod passthrough;
 mod private_site;
 mod repairs;
 mod restored;

@@ -29,6 +29,8 @@ struct Api {
     objects: Vec<Value>,
     /// A kind that it refuses.
     refuses: &'static str,
+    /// The cluster's CA; it is only asked for with TLS passthrough.
+    ca: Option<String>,
 }
 
 impl Api {
@@ -89,6 +91,7 @@ impl Api {
                     json!({"token": "a.b.c", "expirationTimestamp": "2999-01-01T00:00:00Z"});
                 Ok(json!({"status": status}).to_string())
             }
+            ["config", "view", ..] => Ok(STANDARD.encode(self.ca.as_ref().unwrap())),
             _ => panic!("{arguments:?}"),
         }
     }
@@ -108,7 +111,8 @@ struct Line {
 fn credentials(line: &str, api: &mut Api) -> Result<(), String> {
     let words = ["credentials"].into_iter().chain(line.split(' '));
     let line = Line::try_parse_from(words).map_err(|error| error.to_string())?;
-    let cluster = ClusterSpec::parse(CLUSTER, Path::new("cluster.yaml")).unwrap();
+    let mut cluster = ClusterSpec::parse(CLUSTER, Path::new("cluster.yaml")).unwrap();
+    cluster.edge.api.passthrough = api.ca.is_some();
     run(&line.args, &cluster, &mut |arguments, input| {
         api.kubectl(arguments, input)
     })
@@ -318,4 +322,21 @@ fn administrators_get_an_account_of_their_own_each_time() {
         api.of("ClusterRoleBinding")
             .all(|it| it["roleRef"]["name"] == "cluster-admin")
     );
+}
+
+#[test]
+fn with_passthrough_a_kubeconfig_trusts_the_clusters_ca() {
+    let made = rcgen::generate_simple_self_signed(["cluster".to_owned()]).unwrap();
+    let ca = made.cert.pem();
+    let mut api = Api {
+        ca: Some(ca.clone()),
+        ..Api::default()
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let error = create_jane(" --ca router.pem", &folder, &mut api).unwrap_err();
+    assert!(error.contains("--ca does not apply"), "{error}");
+    assert!(api.objects.is_empty());
+    create_jane("", &folder, &mut api).unwrap();
+    let text = fs::read_to_string(folder.path().join("jane")).unwrap();
+    assert!(text.contains(&STANDARD.encode(ca)), "{text}");
 }

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use harness::cluster::watch::Objects;
 use serde_json::Value;
 
@@ -22,9 +24,40 @@ pub(crate) struct Cluster {
     pub(crate) endpoints: Arc<Objects>,
     /// ConfigMaps of the controller's own namespace.
     pub(crate) configs: Arc<Objects>,
+    pub(crate) secrets: Arc<Objects>,
 }
 
 impl Cluster {
+    /// The file and its content, certificate and key, for each host whose Ingress names a TLS secret that exists.
+    pub(crate) fn certificates(&self) -> BTreeMap<&str, (String, Vec<u8>)> {
+        let mut found = BTreeMap::new();
+        for ((namespace, _), ingress) in self.ingresses.iter() {
+            for tls in ingress["spec"]["tls"].as_array().into_iter().flatten() {
+                let name = tls["secretName"].as_str().unwrap_or_default();
+                let Some(secret) = self.secrets.get(&(namespace.clone(), name.to_owned())) else {
+                    continue;
+                };
+                let part = |key: &str| {
+                    let pem = STANDARD.decode(secret["data"][key].as_str()?).ok()?;
+                    pem.starts_with(b"-----BEGIN").then_some(pem)
+                };
+                let (Some(certificate), Some(key)) = (part("tls.crt"), part("tls.key")) else {
+                    continue;
+                };
+                let version = secret["metadata"]["resourceVersion"]
+                    .as_str()
+                    .unwrap_or_default();
+                let file = (
+                    format!("/tmp/secret-{version}.pem"),
+                    [certificate, key].join(&b'\n'),
+                );
+                let hosts = tls["hosts"].as_array().into_iter().flatten();
+                found.extend(hosts.filter_map(Value::as_str).map(|it| (it, file.clone())));
+            }
+        }
+        found
+    }
+
     /// The data of the controller's ConfigMap.
     pub(crate) fn config(&self, flags: &Flags) -> &Value {
         let mut configs = self.configs.iter();
@@ -95,6 +128,7 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
     }
     // Whatever no rule names.
     hosts.entry("_".to_owned()).or_default();
+    let certificates = cluster.certificates();
     for (host, locations) in &hosts {
         let default = if host == "_" { " default_server" } else { "" };
         let _ = writeln!(
@@ -102,6 +136,12 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
             "server {{ server_name {host}; listen {}{default}; listen {}{default} ssl;",
             flags.http_port, flags.https_port
         );
+        if let Some((file, _)) = certificates.get(host.as_str()) {
+            let _ = writeln!(
+                text,
+                "  ssl_certificate {file}; ssl_certificate_key {file};"
+            );
+        }
         if with_tls.contains(host.as_str()) {
             text.push_str(settings.tls);
         }
@@ -216,6 +256,7 @@ mod tests {
             services: Arc::new([(key("web"), service)].into()),
             endpoints: Arc::new([(key("web"), subsets)].into()),
             configs: Arc::default(),
+            secrets: Arc::default(),
         }
     }
 

@@ -76,14 +76,28 @@ async fn run(dash: &str, arguments: impl Iterator<Item = String>) -> Result<()> 
     let is_f5 = flags.is_f5;
     let template = is_f5.then(|| std::fs::read_to_string(&flags.template));
     let template = template.transpose().context("read the template")?;
-    let write = |cluster: &Cluster| configuration::write(&flags, template.as_deref(), cluster);
+    let write = |cluster: &Cluster| {
+        for (file, pem) in cluster.certificates().into_values() {
+            if !std::fs::exists(&file)? {
+                std::fs::write(file, pem)?;
+            }
+        }
+        std::io::Result::Ok(configuration::write(&flags, template.as_deref(), cluster))
+    };
     let mut endpoints = api.follow(if is_f5 {
         slices::PATH
     } else {
         "/api/v1/endpoints"
     });
     let mut configs = api.follow("/api/v1/namespaces/ingress-nginx/configmaps");
-    for list in [&mut ingresses, &mut services, &mut endpoints, &mut configs] {
+    let mut secrets = api.follow("/api/v1/secrets");
+    for list in [
+        &mut secrets,
+        &mut ingresses,
+        &mut services,
+        &mut endpoints,
+        &mut configs,
+    ] {
         list.wait_for(Option::is_some).await?;
     }
     if is_f5 {
@@ -98,9 +112,10 @@ async fn run(dash: &str, arguments: impl Iterator<Item = String>) -> Result<()> 
                 endpoints => endpoints,
             },
             configs: configs.borrow_and_update().clone()?,
+            secrets: secrets.borrow_and_update().clone()?,
         })
     };
-    let mut text = write(&cluster().context("lists that are there")?);
+    let mut text = write(&cluster().context("lists that are there")?)?;
     std::fs::write(CONFIGURATION, &text)?;
     let mut nginx = Command::new("/usr/sbin/nginx")
         .args(["-e", "stderr", "-c", CONFIGURATION])
@@ -123,7 +138,7 @@ async fn run(dash: &str, arguments: impl Iterator<Item = String>) -> Result<()> 
             bail!("NGINX has ended: {status}");
         }
         let Some(cluster) = cluster() else { continue };
-        let next = write(&cluster);
+        let next = write(&cluster)?;
         if next != text {
             std::fs::write(CONFIGURATION, &next)?;
             kill(pid(&nginx)?, Signal::SIGHUP)?;

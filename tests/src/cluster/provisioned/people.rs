@@ -58,7 +58,11 @@ impl Site {
         let ca = self.fleet.home().join("ca.pem");
         let authorities = ca.to_string_lossy();
         let file = ["--output", &path, "--ca", &authorities];
-        self.provision(&[command, &file].concat(), 0)?;
+        // With TLS passthrough the kubeconfig trusts the cluster's CA, and `--ca` is an error.
+        let settings = std::fs::read_to_string(self.home.join("cluster.yaml"));
+        let passthrough = settings.is_ok_and(|it| it.contains("api: {passthrough: true"));
+        let file = if passthrough { &file[..2] } else { &file };
+        self.provision(&[command, file].concat(), 0)?;
         let router = self.fleet.routers[0].host.v4;
         let hosts = self.home.join(format!("{label}.hosts"));
         let names =

@@ -73,6 +73,11 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         // The name that resolves to the routers in every cluster.
         "external-status-address": api_name(spec),
     });
+    let passthrough = spec.edge.apps.passthrough;
+    if let (true, Some(keys)) = (passthrough, defaults.as_object_mut()) {
+        // No router removes the fields that a client sends.
+        keys.retain(|key, _| !key.contains("real-ip"));
+    }
     let mut snippets = format!(
         "{}large_client_header_buffers 4 {HEAD_SIZE};\n\
          proxy_request_buffering off;\n\
@@ -80,7 +85,7 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
          underscores_in_headers on;\n\
          ignore_invalid_headers off;\n\
          absolute_redirect off;\n",
-        template::VARIABLES
+        template::variables(passthrough)
     );
     if stack.linkerd {
         // Linkerd's proxy accepts every connection and reports a dead pod by status. An application may send the same

@@ -50,6 +50,10 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         // By default a reload closes WebSockets after four minutes.
         "worker-shutdown-timeout": format!("{IDLE_SECONDS}s"),
     });
+    if spec.edge.apps.passthrough {
+        // No router removes the fields that a client sends.
+        defaults["use-forwarded-headers"] = "false".into();
+    }
     let version = stack.version(stack::ingress::image(IngressController::IngressNginx));
     if version.is_some_and(|it| (stack::at(1, 13, 0)..stack::at(1, 13, 3)).contains(&it)) {
         // These releases default to 8k, which NGINX rejects beside larger buffers.

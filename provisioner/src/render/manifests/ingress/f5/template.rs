@@ -40,12 +40,28 @@ const PATCHES: [Patch; 5] = [
 ];
 
 /// Defines the variables that the patches use. Requests from inside the cluster have no forwarded headers.
-pub(super) const VARIABLES: &str = "\
+const VARIABLES: &str = "\
 map $http_upgrade $gatehouse_connection { default upgrade; '' ''; }
 map $http_x_forwarded_for $gatehouse_forwarded_for { default $http_x_forwarded_for; '' $remote_addr; }
 map $http_x_forwarded_port $gatehouse_forwarded_port { default $http_x_forwarded_port; '' $server_port; }
 map $http_host $gatehouse_host { default $http_host; '' $host; }
 ";
+
+/// The same where requests come from clients directly, whose forwarded headers are untrusted.
+const PASSTHROUGH_VARIABLES: &str = "\
+map $http_upgrade $gatehouse_connection { default upgrade; '' ''; }
+map $remote_addr $gatehouse_forwarded_for { default $remote_addr; }
+map $server_port $gatehouse_forwarded_port { default $server_port; }
+map $http_host $gatehouse_host { default $http_host; '' $host; }
+";
+
+/// The definitions for a cluster whose applications use TLS passthrough, or do not.
+pub(super) fn variables(passthrough: bool) -> &'static str {
+    match passthrough {
+        true => PASSTHROUGH_VARIABLES,
+        false => VARIABLES,
+    }
+}
 
 /// Changes whenever the patches do.
 pub(super) fn revision() -> String {

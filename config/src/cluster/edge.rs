@@ -1,0 +1,67 @@
+//! The `edge` section of `cluster.yaml`: how routers serve the cluster's public names.
+
+use serde_json::json;
+
+use crate::net::IpRange;
+use crate::reader::kinds::{Boolean, mapping};
+use crate::reader::{Fields, Mapping};
+use crate::route::AllowList;
+
+/// How routers serve the cluster's two routes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Edge {
+    /// `api-NAME.ZONE`.
+    pub api: EdgeRoute,
+    /// `*-apps-NAME.ZONE`.
+    pub apps: EdgeRoute,
+}
+
+/// How routers serve one route.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EdgeRoute {
+    /// Whether the cluster terminates TLS, and not the routers. Off.
+    pub passthrough: bool,
+    /// The clients that may use the route; all when absent.
+    pub allow: Option<Vec<IpRange>>,
+}
+
+impl Mapping for Edge {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let api = f.defaulted(
+            "api",
+            "The route api-NAME.ZONE, to the API servers.",
+            mapping(),
+            json!({}),
+        );
+        let apps = f.defaulted(
+            "apps",
+            "The route *-apps-NAME.ZONE, to the ingress controller.",
+            mapping(),
+            json!({}),
+        );
+        Some(Self {
+            api: api?,
+            apps: apps?,
+        })
+    }
+}
+
+impl Mapping for EdgeRoute {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let passthrough = f.defaulted(
+            "passthrough",
+            "Routers relay TLS without decrypting it, and the cluster presents its own certificates.",
+            Boolean,
+            json!(false),
+        );
+        let allow = f.optional(
+            "allow",
+            "Client addresses or CIDR ranges that may use the route, 1 to 256. Default: all clients.",
+            AllowList::kind(),
+        );
+        Some(Self {
+            passthrough: passthrough?,
+            allow: allow?,
+        })
+    }
+}
