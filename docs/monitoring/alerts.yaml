@@ -47,6 +47,11 @@ groups:
         expr: router_binary_upgrade_failed == 1
         labels: {severity: warning}
         annotations: {summary: "A binary upgrade failed, so the next restart may fail too. The log has the reason."}
+      - alert: RouterEndpointNameFailing
+        expr: router_endpoint_names_failing > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "An endpoint's DNS name does not resolve, so its last good addresses are in use. The log has the name."}
       - alert: RouterAccessLogDropped
         expr: rate(router_access_log_dropped_total[5m]) > 0
         for: 10m

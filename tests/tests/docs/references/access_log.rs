@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use crate::manual::read;
 
 #[rustfmt::skip]
-const FIELDS: [(&str, &str); 22] = [
+const FIELDS: [(&str, &str); 24] = [
     ("time", "When the request's first byte arrived, in RFC 3339"),
     ("client", "The client's address and port; behind a load balancer, those from the PROXY protocol header"),
-    ("protocol", "The client's HTTP version"),
+    ("protocol", "The client's HTTP version, or `passthrough` for a [relayed connection](passthrough.md)"),
     ("tls", "`1.2` or `1.3`. Absent on the plain HTTP listener"),
     ("sni", "Whether the client sent a server name"),
     ("resumed", "Whether the TLS session was resumed"),
@@ -26,6 +26,8 @@ const FIELDS: [(&str, &str); 22] = [
     ("reused", "Whether the connection to the endpoint came from the pool"),
     ("retries", "How often the request was retried. Absent if never"),
     ("user_agent", "`User-Agent`"),
+    ("request_id", "The request's `X-Request-Id`, if [enabled](request-ids.md)"),
+    ("traceparent", "The request's `traceparent`, if [enabled](request-ids.md)"),
     ("truncated", "`true` if a value was [shortened](limits.md#requests-to-the-router). Absent otherwise"),
     ("target", "Always `access`"),
 ];
