@@ -442,7 +442,7 @@ fn one_instance_announces_at_most_32_routes_and_agrees_with_itself() {
         ", tls: {server_name: a.example, ca: ca.pem}",
     ] {
         let errors = parse(&format!("{REGISTRAR}{}", announcement(1, other))).unwrap_err();
-        let says = "10:5: routes[1]: `*-apps-7.example.org` is announced with different settings in line 7; endpoints of the same host must agree";
+        let says = "10:5: routes[1]: `*-apps-7.example.org` is announced with different settings in line 7; endpoints of one host may differ only";
         assert!(errors.to_string().contains(says), "{errors}");
         assert_eq!(errors.errors().len(), 1, "{errors}");
     }
