@@ -187,6 +187,12 @@ fn only_routes_without_a_certificate_file_are_ordered() {
     edge.certificate("filed", &["*.filed.example.org"], KeyKind::Ecdsa)
         .unwrap();
     route(&edge, "others", &[filed, "*.wild.example.org"]);
+    let passthrough = format!(
+        "tenant: own\nupstreams: {{api: {{endpoints: ['{}'], passthrough: true}}}}\n\
+         routes: [{{host: api.example.org, upstream: api}}]\n",
+        edge.port(9002)
+    );
+    edge.routes("own", &passthrough).unwrap();
     let router = edge.start().unwrap();
     pebble.wait_for(edge.https[0], HOST).unwrap();
     for unrouted in ["a.wild.example.org", "unknown.example.org"] {
@@ -194,6 +200,7 @@ fn only_routes_without_a_certificate_file_are_ordered() {
     }
     route(&edge, "later", &[later]);
     wait_for_state(&router, later, "valid");
+    assert_eq!(router.metric("router_routes ").unwrap(), 5);
     assert_eq!(status(&router)["names"].as_array().unwrap().len(), 2);
     assert_eq!(pebble.orders(), 2);
 
