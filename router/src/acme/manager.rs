@@ -24,6 +24,8 @@ use crate::observe::acme::{AcmeStatus, NameStatus};
 
 /// The least time between two plans. A plan over very many routes rests 20 times as long as it took.
 const TICK: Duration = Duration::from_millis(250);
+/// The longest such rest: a plan also takes long when the host stalls or is suspended.
+const LONGEST_REST: Duration = Duration::from_secs(5);
 /// The longest pause after a problem that concerns all names, in seconds.
 const LONGEST_PAUSE: u64 = 600;
 /// Between two prunings of the store.
@@ -84,8 +86,9 @@ impl Manager {
                 self.planned = inputs;
                 self.plan().await;
             }
+            let rest = (begun.elapsed() * 20).clamp(TICK, LONGEST_REST);
             // Jitter lets routers take turns instead of racing for every job.
-            tokio::time::sleep(TICK.max(begun.elapsed() * 20).mul_f64(1.0 + fraction())).await;
+            tokio::time::sleep(rest.mul_f64(1.0 + fraction())).await;
         }
         self.context.release_store().await;
     }
