@@ -33,6 +33,16 @@ groups:
         expr: router_certificate_soonest_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations: {summary: "A certificate expires within 14 days. The status page lists it first."}
+      - alert: RouterAcmeUnavailable
+        expr: router_acme_error == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "No automatic certificate can be ordered or renewed. The status page has the error."}
+      - alert: RouterAcmeOrdersFailing
+        expr: router_acme_names{state="failed"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "The certificate orders for {{ $value }} names fail. The status page has the errors."}
       - alert: RouterRoutesWithoutCertificate
         expr: router_routes_without_certificate > 0
         for: 15m

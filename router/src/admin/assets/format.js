@@ -76,7 +76,6 @@ const TONES = {
   "serving": "good",
   "connected": "good",
   "unchecked": "",
-  "pending": "",
   "degraded": "warn",
   "draining": "warn",
   "expires soon": "warn",

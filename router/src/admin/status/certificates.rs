@@ -1,5 +1,6 @@
 //! The table of certificates, the first to expire first.
 
+use std::collections::HashSet;
 use std::time::SystemTime;
 
 use daemon::timestamp::unix_seconds;
@@ -7,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::View;
 use super::table::Selection;
+use crate::observe::acme::NameState;
 use crate::tls::ServedCertificate;
 
 /// A certificate needs attention from this many seconds before it expires.
@@ -34,8 +36,24 @@ pub(super) fn entries<'a>(view: &'a View<'_>) -> impl Iterator<Item = Entry<'a>>
     };
     let files = view.snapshot.certificates.iter();
     let files = files.map(move |it| entry(Some(&**it), it.pair(), it.not_after()));
+    // They may be short-lived, so an early expiry matters only if the renewal is stuck.
+    let acme = view.admin.metrics.acme.status();
+    let stuck = acme
+        .names
+        .iter()
+        .filter(|it| matches!(it.state, NameState::Failed | NameState::Limited));
+    let stuck: HashSet<String> = stuck.map(|it| it.name.clone()).collect();
+    let automatic = view.snapshot.automatic.iter().map(move |it| {
+        let mut entry = entry(Some(&**it), "ACME", it.not_after());
+        if entry.expires >= now && !it.names().any(|name| stuck.contains(&name)) {
+            entry.state = "ok";
+        }
+        entry
+    });
     let api = view.admin.metrics.registry.api.certificate_expiry();
-    files.chain(api.map(|expires| entry(None, "registry.api.certificate", expires)))
+    files
+        .chain(automatic)
+        .chain(api.map(|expires| entry(None, "registry.api.certificate", expires)))
 }
 
 impl Entry<'_> {
@@ -62,7 +80,17 @@ pub(super) fn table(view: &View<'_>, selection: &Selection) -> Value {
             && (!selection.failing || entry.state != "ok")
     };
     let rows = entries(view).filter(is_wanted).collect();
-    selection.page(rows, |it| (it.expires, it.source), row)
+    selection.page(
+        rows,
+        |it| {
+            (
+                it.expires,
+                it.source,
+                it.certificate.and_then(|it| it.names().next()),
+            )
+        },
+        row,
+    )
 }
 
 fn row(entry: &Entry<'_>) -> Value {

@@ -1,4 +1,4 @@
-//! The table of problems with the configuration and the registry, errors first.
+//! The table of problems with the configuration, the registry and ACME, errors first.
 
 use config::ConfigErrors;
 use serde::Serialize;
@@ -8,6 +8,7 @@ use super::super::MAX_LEFT_OUT;
 use super::View;
 use super::table::Selection;
 use crate::control::Outcome;
+use crate::observe::acme::NameState;
 
 /// Errors of one file that a row lists.
 const SHOWN_ERRORS: usize = 3;
@@ -64,6 +65,18 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     for it in control.registry_status(MAX_LEFT_OUT).shown {
         let details = format!("tenant {}: {}", it.tenant, it.why);
         add(Warning, "Registry conflict", &it.host.to_string(), &details);
+    }
+    let acme = view.admin.metrics.acme.status();
+    if let Some(error) = &acme.error {
+        add(Error, "ACME unavailable", "", error);
+    }
+    for it in &acme.names {
+        let details = it.error.as_deref().unwrap_or_default();
+        match it.state {
+            NameState::Failed => add(Error, "ACME order failed", &it.name, details),
+            NameState::Limited => add(Warning, "ACME order delayed", &it.name, details),
+            NameState::Valid | NameState::Pending => {}
+        }
     }
     if view.admin.metrics.upgrade_failed.value() > 0 {
         let details = "The old binary is still running. The router's log has the reason.";

@@ -64,7 +64,7 @@ fn mentions(route: &RouteTarget, word: &str) -> bool {
 pub(super) fn state(view: &View<'_>, route: &RouteTarget) -> &'static str {
     let upstream = &route.upstream;
     let failing = view.health(upstream).filter(|it| it.is_failing()).count();
-    if route.needs_certificate() && !view.snapshot.certificates.covers_some(&route.host) {
+    if route.needs_certificate() && !view.snapshot.covers_some(&route.host) {
         "no certificate"
     } else if failing == upstream.endpoints.len() {
         "down"

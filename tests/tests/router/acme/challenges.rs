@@ -64,6 +64,10 @@ fn http_01_issues_a_certificate_that_survives_a_restart() {
         .wait_for_metric("router_routes_without_certificate ", 0)
         .unwrap();
 
+    let page = |table| router.admin(&format!("/status/{table}")).unwrap();
+    assert!(page("certificates").contains(r#""source":"ACME""#));
+    assert!(page("routes").contains(r#""state":"ok""#));
+
     // Other tokens are the tenant's, and are redirected like any path.
     let other = format!("GET /.well-known/acme-challenge/x HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
     let other = Connection::plain(edge.http[0]).unwrap().exchange(other);

@@ -90,6 +90,8 @@ fn a_failing_hook_is_reported_and_delays_no_other_name() {
             "{failed}"
         );
     }
+    let problems = router.admin("/status/problems?q=bad.example").unwrap();
+    assert!(problems.contains("zone not found"), "{problems}");
     assert!(
         router
             .metric("router_acme_orders_total{outcome=\"failed\"}")
@@ -106,6 +108,12 @@ fn an_untrusted_acme_server_is_not_used() {
     let error = wait_for_error(&router);
     assert!(error.contains("invalid peer certificate"), "{error}");
     assert_eq!(status(&router)["names"][0]["state"], "pending");
+    assert!(
+        router
+            .admin("/status/problems")
+            .unwrap()
+            .contains("invalid peer certificate")
+    );
     assert_eq!(pebble.accounts(), 0);
 }
 
