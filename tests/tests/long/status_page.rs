@@ -221,7 +221,12 @@ fn traffic_and_health_are_shown_and_readable_in_light_and_dark() {
         }
         edge.routes(tenant, &file).unwrap();
     }
-    let mut browser = Browser::start(1200, 712).unwrap();
+    let passthrough = format!(
+        "tenant: acme\nupstreams: {{api: {{passthrough: true, endpoints: ['{one}', {{address: '{two}', weight: 3}}]}}}}\n\
+         routes: [{{host: k8s.example.org, upstream: api, allow: [10.0.0.0/8]}}]\n"
+    );
+    edge.routes("acme-api", &passthrough).unwrap();
+    let mut browser = Browser::start(1200, 800).unwrap();
     let router = edge.start().unwrap();
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -241,7 +246,10 @@ fn traffic_and_health_are_shown_and_readable_in_light_and_dark() {
             ("#rows", &*format!("{dead} unhealthy")),
             ("#rows", &format!("{dead} ejected")),
             ("#endpoint-health", "2 failing"),
-            ("#endpoint-health", "3 healthy, 3 without a check"),
+            ("#endpoint-health", "3 healthy, 5 without a check"),
+            ("#rows", "passthrough"),
+            ("#rows", "allow list"),
+            ("#rows", "weight 3"),
             ("#registry", "Connected"),
             ("#connections .value", "4"),
             ("#latency .value", " ms"),

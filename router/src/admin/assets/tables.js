@@ -3,8 +3,8 @@
 import { element, endpointCounts, find, number, relative, tone } from "./format.js";
 
 /**
- * @typedef {{address: string, health: string, weight?: number}} Endpoint
- * @typedef {{state: string, host: string, tenant: string, tags: string[], endpoints: Endpoint[], more_endpoints: number, source: string}} Route
+ * @typedef {{address: string, health: string, weight: number | null}} Endpoint
+ * @typedef {{state: string, host: string, tenant: string, tags: string[], names: string[], endpoints: Endpoint[], more_endpoints: number, source: string}} Route
  * @typedef {{name: string, routes: number, failing_routes: number, endpoints: import("./format.js").EndpointCounts, connections: number, limited: number}} Tenant
  * @typedef {{state: string, names: string[], more_names: number, expires: number, key: string, source: string}} Certificate
  * @typedef {{severity: string, kind: string, subject: string, details: string}} Problem
@@ -22,9 +22,9 @@ const routes = {
   hint: "Search hosts, tenants, endpoints",
   columns: [
     ["State", "", (it) => badge(it.state)],
-    ["Host", "wide", (it) => list([hostLink(it.host), ...it.tags.map((tag) => element("span", "tag", tag))], 0)],
+    ["Host", "wide", (it) => list([hostLink(it.host), ...it.tags.map(tag)], 0)],
     ["Tenant", "", (it) => link(routesOf(it.tenant), it.tenant)],
-    ["Endpoints", "wider", (it) => list(it.endpoints.map(endpoint), it.more_endpoints)],
+    ["Endpoints", "wider", (it) => list([...it.names.map(tag), ...it.endpoints.map(endpoint)], it.more_endpoints)],
     ["Source", "muted", (it) => it.source],
   ],
 };
@@ -100,6 +100,11 @@ function update(row, cells) {
   });
 }
 
+/** @param {string} text */
+function tag(text) {
+  return element("span", "tag", text);
+}
+
 /** @param {string} state */
 function badge(state) {
   return element("span", `badge ${tone(state)}`, state);
@@ -133,7 +138,7 @@ function hostLink(host) {
 function endpoint({ address, health, weight }) {
   const made = element("span", `endpoint mono ${tone(health)}`, address);
   made.title = health;
-  if (weight !== undefined) made.append(element("span", "tag", `weight ${weight}`));
+  if (weight !== null) made.append(tag(`weight ${weight}`));
   // Color is never the only sign of a failure.
   if (tone(health) === "bad") made.append(` ${health}`);
   return made;

@@ -1,6 +1,6 @@
 //! The table of routes, by host name.
 
-use config::route::HostMatch;
+use config::route::{HostMatch, UpstreamProtocol};
 use serde_json::{Value, json};
 
 use super::table::{Selection, contains};
@@ -56,6 +56,8 @@ fn mentions(route: &RouteTarget, word: &str) -> bool {
     in_host
         || contains(&upstream.tenant, word)
         || contains(&upstream.name, word)
+        || word == upstream.protocol.label()
+        || upstream.names().any(|it| it.as_str().contains(word))
         || in_source()
         || (may_be_address() && addresses.any(|it| it.contains(word)))
 }
@@ -77,10 +79,12 @@ pub(super) fn state(view: &View<'_>, route: &RouteTarget) -> &'static str {
 
 fn row(view: &View<'_>, route: &RouteTarget) -> Value {
     let upstream = &route.upstream;
-    let mut endpoints: Vec<(Health, _)> = view.health(upstream).zip(&upstream.endpoints).collect();
-    endpoints.sort_by_key(|(health, _)| *health);
-    let shown = endpoints.iter().take(SHOWN_ENDPOINTS);
-    let shown = shown.map(|(health, it)| json!({ "address": it.address, "health": health }));
+    let mut endpoints: Vec<(Health, usize)> = view.health(upstream).zip(0..).collect();
+    endpoints.sort_unstable();
+    let shown = endpoints.iter().take(SHOWN_ENDPOINTS).map(|&(health, index)| {
+        let weight = upstream.weights.as_ref().map(|it| it[index]);
+        json!({ "address": upstream.endpoints[index].address, "health": health, "weight": weight })
+    });
     let source = match &route.origin {
         Origin::File { file, position } => {
             let name = file.file_name().unwrap_or_default();
@@ -88,18 +92,25 @@ fn row(view: &View<'_>, route: &RouteTarget) -> Value {
         }
         Origin::Registry => "registry".to_owned(),
     };
-    let mut tags = Vec::new();
-    if upstream.protocol == config::route::UpstreamProtocol::Http2 {
-        tags.push("http2");
-    }
-    if upstream.is_tls() {
-        tags.push("tls");
-    }
+    let tags = [
+        (
+            upstream.protocol != UpstreamProtocol::Http1,
+            upstream.protocol.label(),
+        ),
+        (upstream.is_tls(), "tls"),
+        (route.allow.is_some(), "allow list"),
+    ];
+    let tags = tags
+        .iter()
+        .filter(|(applies, _)| *applies)
+        .map(|(_, tag)| tag);
+    let names = upstream.names().take(SHOWN_ENDPOINTS).map(|it| it.as_str());
     json!({
         "host": route.host.to_string(),
         "state": state(view, route),
         "tenant": *upstream.tenant,
-        "tags": tags,
+        "tags": tags.collect::<Vec<_>>(),
+        "names": names.collect::<Vec<_>>(),
         "endpoints": shown.collect::<Vec<_>>(),
         "more_endpoints": endpoints.len().saturating_sub(SHOWN_ENDPOINTS),
         "source": source,
