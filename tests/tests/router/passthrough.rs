@@ -248,6 +248,8 @@ fn an_incomplete_hello_and_an_idle_connection_time_out() {
     stalled.send(&client_hello(&edge)[..99]).unwrap();
     let mut idle = begin(&edge, "");
     ping(&mut idle);
+    // Shorter than the timeout after which the endpoint closes by itself.
+    idle.set_patience(wait::PATIENCE * 2 / 3).unwrap();
     assert_eq!([stalled.rest().unwrap(), idle.rest().unwrap()], [b""; 2]);
     let timeouts = "router_tls_handshakes_total{outcome=\"timeout\"}";
     assert_eq!(router.metric(timeouts).unwrap(), 1);
