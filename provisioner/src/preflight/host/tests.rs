@@ -129,7 +129,7 @@ const HARMLESS_ONCE_INSTALLED: &[(&str, bool, &str, Change)] = &[
 #[rustfmt::skip]
 const ALWAYS_FATAL: &[(&str, &str, Change)] = &[
     ("w1", "install nftables", |it| it.setup.missing_programs = ["nft".into()].into()),
-    ("w1", "remove /var/lib/containerd/a", |it| place(it, "/var/lib/containerd").foreign = Some("/var/lib/containerd/a".into())),
+    ("w1", "existing /var/lib/containerd/a: stop the software that created it, and move it away", |it| place(it, "/var/lib/containerd").foreign = Some("/var/lib/containerd/a".into())),
     ("w1", "/gone, which is not a directory", |it| {
         let place = place(it, "/var/lib/kubelet");
         (place.link, place.foreign) = (Some("/gone".into()), Some("/var/lib/kubelet".into()));
