@@ -12,10 +12,11 @@
 
 #![forbid(unsafe_code)]
 
+pub use store;
+
 pub mod metrics;
 pub mod problem;
 pub mod record;
-pub mod store;
 pub mod tenant_locks;
 
 pub mod keys;

@@ -51,13 +51,13 @@ default_tier() {
 subject() {
     case $1 in
         router) needs='edge keepalived:keepalived pebble:pebble' crates=router binaries=router ;;
-        registry) needs='edge etcd hosts parts pebble:pebble' crates='registry registry-client' binaries=router ;;
+        registry) needs='edge etcd hosts parts pebble:pebble' crates='store registry registry-client' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
         provisioner) needs='edge hosts docker-registry:docker-registry' crates=provisioner binaries=provisioner ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
         docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner' ;;
-        fast) needs=openssl:openssl crates='config daemon certificates registry-client registry router nodeguard provisioner' binaries='' ;;
+        fast) needs=openssl:openssl crates='config daemon certificates store registry-client registry router nodeguard provisioner' binaries='' ;;
         *) wrong "test: unknown subject '$1'. Choose one of: $SUBJECTS fast long drills fresh" ;;
     esac
 }

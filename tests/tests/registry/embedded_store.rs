@@ -197,7 +197,7 @@ async fn a_file_of_another_kind_or_version_is_refused_and_left_alone() {
     set(0);
     let text = refused(folder.path()).await;
     assert!(
-        text.contains("has format 0, which this router cannot read"),
+        text.contains("has format 0, which this version cannot read"),
         "{text}"
     );
     set(1);
@@ -212,7 +212,7 @@ async fn a_file_of_another_kind_or_version_is_refused_and_left_alone() {
     begun.commit().unwrap();
     drop(database);
     let text = refused(&foreign).await;
-    assert!(text.contains("not a registry store"), "{text}");
+    assert!(text.contains("not a Gatehouse store"), "{text}");
 
     // Nothing in it: whoever made it meant one of ours.
     let empty = folder.path().join("empty");
@@ -226,7 +226,7 @@ async fn a_file_of_another_kind_or_version_is_refused_and_left_alone() {
     fs::write(text_file.join(FILE_NAME), &content).unwrap();
     let text = refused(&text_file).await;
     assert!(
-        text.contains("is corrupt or not a registry store"),
+        text.contains("is corrupt or not a Gatehouse store"),
         "{text}"
     );
     assert_eq!(

@@ -1,13 +1,15 @@
-//! Where the registry keeps its records: a small ordered map with revisions, leases and
+//! Where the route registry and the broker keep their records: a small ordered map with revisions, leases and
 //! transactions, as etcd has them.
 //!
 //! Keys are text without the prefix that a store may put before them. Two kinds exist: one file for
 //! a single router ([`embedded`]), and an etcd cluster for several ([`etcd`]). Replication is
 //! etcd's. Both keep to the same rules, and one suite of tests runs on both.
 
+#![forbid(unsafe_code)]
+
 pub mod embedded;
 pub mod etcd;
-#[cfg(test)]
+#[cfg(feature = "test-util")]
 pub mod faults;
 mod limits;
 
@@ -56,7 +58,7 @@ pub struct LeaseId(pub i64);
 pub struct KeyValue {
     /// Without the store's prefix.
     pub key: String,
-    /// JSON, see [`record`](super::record).
+    /// Opaque to the store.
     pub value: Bytes,
     /// When the key came into being.
     pub created: Revision,
@@ -239,9 +241,9 @@ impl Store {
     /// reads.
     pub async fn commit(&self, transaction: &Transaction) -> Result<Committed, StoreError> {
         limits::check(transaction)?;
-        #[cfg(test)]
+        #[cfg(feature = "test-util")]
         let fault = faults::of_this_commit();
-        #[cfg(test)]
+        #[cfg(feature = "test-util")]
         match &fault {
             Some(faults::Fault::Unreachable) => return Err(faults::unavailable()),
             Some(faults::Fault::ComesSecond(other)) => drop(self.make(other).await?),
@@ -249,7 +251,7 @@ impl Store {
             _ => {}
         }
         let committed = self.make(transaction).await;
-        #[cfg(test)]
+        #[cfg(feature = "test-util")]
         if fault == Some(faults::Fault::AnswerLost) {
             return Err(faults::unavailable());
         }

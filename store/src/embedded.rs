@@ -51,7 +51,7 @@ pub async fn look(state: &Path) -> Result<Option<(Listing, Vec<(LeaseId, Duratio
         if !there {
             return Ok(None);
         }
-        let (file, contents) = RecordFile::open(&state)?;
+        let (file, contents) = RecordFile::open(&state, FILE_NAME)?;
         file.takes_changes()?;
         Ok(Some((file.list()?, contents.leases)))
     })
@@ -66,12 +66,20 @@ impl Embedded {
     /// [`StoreError::Failed`] with the file's name: it is damaged, of a format whose records cannot be
     /// read, in use by another process, or cannot be read or written.
     pub async fn open(state: &Path) -> Result<Self, StoreError> {
-        let state = state.to_owned();
-        blocking(move || Self::open_blocking(&state)).await
+        Self::open_named(state, FILE_NAME).await
     }
 
-    fn open_blocking(state: &Path) -> Result<Self, StoreError> {
-        let (file, contents) = RecordFile::open(state)?;
+    /// As [`Embedded::open`], with another file name.
+    ///
+    /// # Errors
+    /// As [`Embedded::open`].
+    pub async fn open_named(state: &Path, name: &'static str) -> Result<Self, StoreError> {
+        let state = state.to_owned();
+        blocking(move || Self::open_blocking(&state, name)).await
+    }
+
+    fn open_blocking(state: &Path, name: &str) -> Result<Self, StoreError> {
+        let (file, contents) = RecordFile::open(state, name)?;
         let file = Arc::new(file);
         let (feed, log) = feed::new(contents.revision);
         let writer = Writer::start(Arc::clone(&file), feed, contents)?;

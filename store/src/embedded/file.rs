@@ -42,7 +42,7 @@ pub(super) const REVISION: &str = "revision";
 /// The highest number of a stored lease.
 pub(super) const LAST_LEASE: &str = "last-lease";
 
-const IN_USE: &str = "is in use by another process, possibly another router";
+const IN_USE: &str = "is in use by another process, possibly another router or broker";
 
 /// redb's cache; the system caches the file as well.
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
@@ -73,8 +73,8 @@ pub(super) struct Contents {
 
 impl RecordFile {
     /// Opens the file in a folder, or makes it.
-    pub(super) fn open(folder: &Path) -> Result<(Self, Contents), StoreError> {
-        let path = folder.join(super::FILE_NAME);
+    pub(super) fn open(folder: &Path, name: &str) -> Result<(Self, Contents), StoreError> {
+        let path = folder.join(name);
         let locked = lock_folder(folder).map_err(|error| failed(folder, &error))?;
         let Some(locked) = locked else {
             return Err(failed(&path, &IN_USE));
@@ -89,11 +89,10 @@ impl RecordFile {
                 %file,
                 format,
                 known = FORMAT_VERSION,
-                "a newer version created the registry's store: serving its routes read-only \
-                 until that version runs again"
+                "a newer version created the store: it is read-only until that version runs again"
             );
             format!(
-                "{file}: has format {format}, and this router can write only format \
+                "{file}: has format {format}, and this version can write only format \
                  {FORMAT_VERSION}"
             )
         });
@@ -297,7 +296,7 @@ fn open(path: &Path) -> Result<(Database, Contents), StoreError> {
     let database = open_database(path).map_err(|error| match error {
         DatabaseError::DatabaseAlreadyOpen => failed(path, &IN_USE),
         DatabaseError::Storage(StorageError::Io(error)) if is_damage(&error) => {
-            failed(path, &"is corrupt or not a registry store")
+            failed(path, &"is corrupt or not a Gatehouse store")
         }
         DatabaseError::Storage(StorageError::Corrupted(what)) => {
             failed(path, &format!("is corrupt: {what}"))
@@ -308,11 +307,11 @@ fn open(path: &Path) -> Result<(Database, Contents), StoreError> {
         Problem::Version(found) => failed(
             path,
             &format!(
-                "has format {found}, which this router cannot read: it supports format \
+                "has format {found}, which this version cannot read: it supports format \
                  {FORMAT_VERSION}"
             ),
         ),
-        Problem::Foreign => failed(path, &"is a redb database, but not a registry store"),
+        Problem::Foreign => failed(path, &"is a redb database, but not a Gatehouse store"),
         Problem::Redb(error) => failed(path, &error),
     })?;
     Ok((database, contents))

@@ -244,7 +244,7 @@ impl Rounds {
                 .map_err(|error| self.file.trouble(error))
         });
         if let Err(error) = &written {
-            error!(%error, "cannot write the registry's store");
+            error!(%error, "cannot write the store");
             self.broken_until = Some(Instant::now() + AFTER_FAILURE);
             return written;
         }
@@ -282,7 +282,7 @@ impl Rounds {
     /// Continues from whatever the other process left in the file.
     fn reclaim(&mut self) -> Result<(), StoreError> {
         let contents = self.file.reclaim().inspect_err(|error| {
-            error!(%error, "cannot reopen the registry's store");
+            error!(%error, "cannot reopen the store");
             self.ownership = Ownership::Reclaiming;
             self.broken_until = Some(Instant::now() + AFTER_FAILURE);
         })?;
@@ -296,13 +296,13 @@ impl Rounds {
     fn mend(&mut self) {
         if self.ownership == Ownership::Reclaiming {
             if self.reclaim().is_ok() {
-                info!("the registry's store is available again");
+                info!("the store is available again");
             }
             return;
         }
         match self.file.reopen() {
             Ok(contents) => {
-                info!("the registry's store is available again");
+                info!("the store is available again");
                 // What was being written may be in the file or not, and nobody was told of it.
                 self.feed.skip_to(contents.revision);
                 self.leases
@@ -312,7 +312,7 @@ impl Rounds {
                 self.broken_until = None;
             }
             Err(error) => {
-                error!(%error, "cannot reopen the registry's store");
+                error!(%error, "cannot reopen the store");
                 self.broken_until = Some(Instant::now() + AFTER_FAILURE);
             }
         }

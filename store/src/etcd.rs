@@ -106,7 +106,7 @@ impl Etcd {
     }
 
     /// See [`Store::list`](super::Store::list).
-    pub(in super::super) async fn list(&self) -> Result<Listing, StoreError> {
+    pub(super) async fn list(&self) -> Result<Listing, StoreError> {
         for _ in 0..LISTINGS {
             match self.list_once().await {
                 Err(StoreError::Compacted) => {}
