@@ -3,6 +3,7 @@
 mod approval;
 pub mod difference;
 pub mod names;
+mod text;
 pub mod view;
 
 #[cfg(test)]
@@ -18,6 +19,7 @@ use crate::phases::{self, Phase};
 
 pub use approval::Approval;
 pub use difference::{Change, Known};
+pub use text::shown;
 pub use view::{Seen, View};
 
 /// What has to happen, in this order. Empty: the hosts are as they should be.

@@ -6,13 +6,13 @@ use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use daemon::output;
 
-use super::plan::{DepartureArgs, shown, told};
+use super::plan::{DepartureArgs, told};
 use super::{ClusterArgs, FAILED, OK};
 use crate::execute::journal::Journal;
 use crate::execute::{self, Setbacks, Site};
 use crate::phases::etcd;
 use crate::pki::rotation::{self, Step};
-use crate::plan::{Approval, Plan, View};
+use crate::plan::{Approval, Plan, View, shown};
 use crate::progress::Display;
 use crate::survey::{Assessment, Wanted};
 use crate::{health, inventory, state_home};

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{CHANGES, ClusterArgs, FAILED, OK};
 use crate::execute::Site;
-use crate::plan::{Plan, names};
+use crate::plan::shown;
 use crate::preflight::Problem;
 use crate::progress::Display;
 use crate::survey::{Assessment, Wanted};
@@ -100,29 +100,5 @@ pub(super) fn told(problems: &[Problem]) -> String {
         // Writing to a String cannot fail.
         let _ = writeln!(text, "{kind}: {}: {}", line(host), line(what));
     }
-    text
-}
-
-/// A plan for people.
-pub(super) fn shown(plan: &Plan) -> String {
-    if plan.is_empty() {
-        return "Nothing to do: every host matches the cluster file.\n".to_owned();
-    }
-    let mut text = String::new();
-    let mut phase = "";
-    for step in &plan.steps {
-        if step.phase != phase {
-            phase = step.phase;
-            let _ = writeln!(text, "{}", names::standard(phase));
-        }
-        let _ = writeln!(text, "  {:16} {}", line(&step.host), line(&step.what));
-        for reason in &step.reasons {
-            let _ = writeln!(text, "  {:16}   because {}", "", line(reason));
-        }
-        if let Some(interrupted) = &step.interrupts {
-            let _ = writeln!(text, "  {:16}   interrupts {}", "", line(interrupted));
-        }
-    }
-    let _ = writeln!(text, "{} steps", plan.steps.len());
     text
 }

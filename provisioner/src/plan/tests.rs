@@ -2,6 +2,7 @@
 
 mod etcd;
 mod hostile;
+mod pinned;
 mod renewal;
 mod world;
 
