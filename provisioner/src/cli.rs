@@ -13,13 +13,12 @@ mod plan;
 mod reset;
 mod restore;
 mod status;
+mod terminal;
 mod verify;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
 
-use anyhow::Context as _;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use config::cluster::ClusterSpec;
 use daemon::documents::{CompletionsArgs, ManPagesArgs};
@@ -27,8 +26,6 @@ use daemon::output;
 
 use crate::balance::BalanceArgs;
 use crate::execute::Site;
-use crate::progress::Display;
-use crate::remote::{Client, Executable};
 use crate::survey::read_spec;
 
 /// Everything went well; for `plan`: nothing has to be done.
@@ -159,10 +156,10 @@ impl<T: Args> WithCluster<T> {
         command: fn(&T, &ClusterSpec, &mut credentials::Kubectl<'_>) -> anyhow::Result<u8>,
     ) -> anyhow::Result<u8> {
         let spec = read_spec(&self.cluster.file)?;
-        let display = Display::new(false)?;
+        let environment = self.cluster.environment()?;
         let mut masters = spec.clone();
         masters.workers.clear();
-        let site = self.cluster.masters(&masters, &display)?;
+        let site = Site::reach_masters(&masters, &environment)?;
         command(&self.command, &spec, &mut |arguments, input| {
             site.kubectl(arguments, input)
         })
@@ -178,29 +175,6 @@ struct SpecArgs {
     /// SSH configuration file to use instead of your own, as with `ssh -F`
     #[arg(long, value_name = "FILE", env = "GATEHOUSE_SSH_CONFIG")]
     ssh_config: Option<PathBuf>,
-}
-
-impl SpecArgs {
-    /// How hosts are reached.
-    fn client(&self) -> anyhow::Result<Client> {
-        let executable = Executable::own()
-            .context("read the provisioner's own binary, which is uploaded to the hosts")?;
-        Ok(Client {
-            executable: Arc::new(executable),
-            ssh_config: self.ssh_config.clone(),
-            is_here: false,
-        })
-    }
-
-    /// Those masters that can be reached, at least one. `spec` names no workers.
-    fn masters<'a>(&self, spec: &'a ClusterSpec, display: &'a Display) -> anyhow::Result<Site<'a>> {
-        let (site, unreachable) = Site::reach(spec, None, display, self.client()?)?;
-        if unreachable.len() == spec.masters.len() {
-            let reasons: Vec<String> = unreachable.into_values().collect();
-            anyhow::bail!("no master is reachable: {}", reasons.join("; "));
-        }
-        Ok(site)
-    }
 }
 
 /// Which cluster, and what it is made of.

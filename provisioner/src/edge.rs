@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result};
 use config::cluster::Registry;
 use registry_client::{Client, ClientError, ClientRuntime, Credentials, first_answer};
 
+use crate::error::Error;
 use crate::pki;
 
 /// Every registry of the edge; they share one store, so whichever answers will do.
@@ -54,6 +55,14 @@ impl Edge {
     pub fn ask<T>(&self, question: impl AsyncFn(&Client) -> Result<T, ClientError>) -> Result<T> {
         let runtime = self.runtime.lock().unwrap_or_else(PoisonError::into_inner);
         let answer = runtime.block_on(first_answer(&self.clients, question));
-        Ok(answer.context("the route registry")?.1)
+        let is_down = |it: &ClientError| matches!(it, ClientError::Unreachable { .. });
+        let name = "the route registry";
+        match answer {
+            Ok((_, answer)) => Ok(answer),
+            Err(error) if error.0.iter().all(is_down) => {
+                Err(error).context(Error::Unreachable(name.to_owned()))
+            }
+            Err(error) => Err(error).context(name),
+        }
     }
 }

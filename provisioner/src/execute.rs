@@ -5,14 +5,17 @@ mod setbacks;
 mod site;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 
 use self::setbacks::Consequence;
 pub use self::setbacks::Setbacks;
 pub use self::site::Site;
 pub(crate) use self::site::all;
 use crate::component::{Component, Content, File};
+use crate::environment::Event;
+use crate::error::Error;
 use crate::layout;
 use crate::phases::{addons, etcd, ingress, mesh, nodes, registry, sizes};
 use crate::plan::difference::unfinished;
@@ -33,80 +36,113 @@ pub fn execute(
     plan: &Plan,
     journal: &Journal,
     setbacks: &mut Setbacks,
-) -> Result<()> {
-    let _shown = site.display.run(plan);
-    let mut steps = plan.steps.as_slice();
-    while let Some(first) = steps.first() {
-        let together =
-            |step: &&Step| !step.alone && (step.phase, step.turn) == (first.phase, first.turn);
-        let count = match first.alone {
-            true => 1,
-            false => steps.iter().take_while(together).count(),
-        };
-        let (batch, rest) = steps.split_at(count);
-        let allowed = batch.iter().filter(|it| setbacks.allows(it));
-        let mut fatal = Vec::new();
-        for (step, error) in execute_batch(site, allowed, journal) {
-            let error = format!("{error:#}");
-            match setbacks.failed(plan, step, &error) {
-                Consequence::Stop => fatal.push(error),
-                _ if site.display.is_interrupted() => fatal.push(error),
-                Consequence::SkipHost => {
-                    let reason = error.strip_prefix(&format!("{}: ", step.host));
-                    site.skip(&step.host, reason.unwrap_or(&error));
-                }
-                Consequence::Continue => {}
-            }
-        }
-        if !fatal.is_empty() {
-            bail!("{}", fatal.join("\n"));
-        }
-        for step in batch.iter().filter(|it| site.is_skipped(&it.host)) {
-            setbacks.skipped(step);
-        }
-        steps = rest;
-    }
-    Ok(())
-}
-
-/// Returns the first failure of each host.
-fn execute_batch<'a>(
-    site: &Site<'_>,
-    batch: impl Iterator<Item = &'a Step>,
-    journal: &Journal,
-) -> Vec<(&'a Step, anyhow::Error)> {
-    let mut steps: BTreeMap<String, Vec<&Step>> = BTreeMap::new();
-    for step in batch {
-        steps.entry(step.host.clone()).or_default().push(step);
-    }
-    let hosts: Vec<String> = steps.keys().cloned().collect();
-    let failures = site.on_all(&hosts, |host| {
-        let mut steps = steps[host].iter();
-        steps.find_map(|step| Some((*step, one(site, step, journal).err()?)))
-    });
-    failures.into_iter().flatten().collect()
-}
-
-fn one(site: &Site<'_>, step: &Step, journal: &Journal) -> Result<()> {
-    let Step { host, what, .. } = step;
-    if site.display.is_interrupted() {
-        bail!("{host}: interrupted before: {what}");
-    }
-    if site.is_skipped(host) {
-        return Ok(());
-    }
-    site.display.begins(step);
-    journal.begins(step)?;
-    let end = act(site, step)
-        .map_err(|error| advise(site, step, error))
-        .with_context(|| format!("{host}: {what}"));
-    site.display.ends(step, end.as_ref().err());
-    journal.ends(step, end.is_ok())?;
+) -> Result<(), Error> {
+    let round = Round {
+        site,
+        plan,
+        journal,
+        started: AtomicUsize::new(0),
+    };
+    site.environment.emit(&Event::RoundStarted(plan));
+    let end = round.run(setbacks);
+    site.environment.emit(&Event::RoundFinished);
     end
 }
 
+/// One plan while it runs.
+struct Round<'a> {
+    site: &'a Site<'a>,
+    plan: &'a Plan,
+    journal: &'a Journal,
+    started: AtomicUsize,
+}
+
+impl Round<'_> {
+    fn run(&self, setbacks: &mut Setbacks) -> Result<(), Error> {
+        let Self { site, plan, .. } = self;
+        let is_cancelled = || site.environment.cancel.is_cancelled();
+        let mut steps = plan.steps.as_slice();
+        while let Some(first) = steps.first() {
+            let together =
+                |step: &&Step| !step.alone && (step.phase, step.turn) == (first.phase, first.turn);
+            let count = match first.alone {
+                true => 1,
+                false => steps.iter().take_while(together).count(),
+            };
+            let (batch, rest) = steps.split_at(count);
+            let allowed = batch.iter().filter(|it| setbacks.allows(it));
+            let mut fatal = Vec::new();
+            for (step, error) in self.run_batch(allowed) {
+                let message = error.to_string();
+                match setbacks.failed(plan, step, &message) {
+                    _ if is_cancelled() => fatal.push(Error::Cancelled(message)),
+                    Consequence::Stop => fatal.push(error),
+                    Consequence::SkipHost => {
+                        let reason = message.strip_prefix(&format!("{}: ", step.host));
+                        site.skip(&step.host, reason.unwrap_or(&message));
+                    }
+                    Consequence::Continue => {}
+                }
+            }
+            let join = |first: Error, next: Error| first.followed_by(&next.to_string());
+            if let Some(error) = fatal.into_iter().reduce(join) {
+                return Err(error);
+            }
+            for step in batch.iter().filter(|it| site.is_skipped(&it.host)) {
+                setbacks.skipped(step);
+            }
+            steps = rest;
+        }
+        Ok(())
+    }
+
+    /// Returns the first failure of each host.
+    fn run_batch<'a>(&self, batch: impl Iterator<Item = &'a Step>) -> Vec<(&'a Step, Error)> {
+        let mut steps: BTreeMap<String, Vec<&Step>> = BTreeMap::new();
+        for step in batch {
+            steps.entry(step.host.clone()).or_default().push(step);
+        }
+        let hosts: Vec<String> = steps.keys().cloned().collect();
+        let failures = self.site.on_all(&hosts, |host| {
+            let mut steps = steps[host].iter();
+            steps.find_map(|step| Some((*step, self.run_step(step).err()?)))
+        });
+        failures.into_iter().flatten().collect()
+    }
+
+    fn run_step(&self, step: &Step) -> Result<(), Error> {
+        let (site, Step { host, what, .. }) = (self.site, step);
+        if site.environment.cancel.is_cancelled() {
+            return Err(Error::Cancelled(format!(
+                "{host}: interrupted before: {what}"
+            )));
+        }
+        if site.is_skipped(host) {
+            return Ok(());
+        }
+        self.report(&Event::StepStarted {
+            step,
+            phase: names::standard(step.phase),
+            number: self.started.fetch_add(1, Ordering::Relaxed) + 1,
+            total: self.plan.steps.len(),
+        })?;
+        let end = act(site, step)
+            .with_context(|| format!("{host}: {what}"))
+            .map_err(|error| advise(site, step, error.into()));
+        let error = end.as_ref().err();
+        self.report(&Event::StepFinished { step, error })?;
+        end
+    }
+
+    /// Passes an event to both listeners: the caller's sink and the journal.
+    fn report(&self, event: &Event<'_>) -> Result<()> {
+        self.site.environment.emit(event);
+        self.journal.record(event)
+    }
+}
+
 /// Adds what to type next to an error.
-fn advise(site: &Site<'_>, step: &Step, error: anyhow::Error) -> anyhow::Error {
+fn advise(site: &Site<'_>, step: &Step, error: Error) -> Error {
     let Action::Component(component, change) = &step.action else {
         return error;
     };
@@ -126,7 +162,7 @@ fn advise(site: &Site<'_>, step: &Step, error: anyhow::Error) -> anyhow::Error {
             host.name
         );
     }
-    anyhow::anyhow!("{error:#}\n{advice}")
+    error.followed_by(&advice)
 }
 
 fn act(site: &Site<'_>, step: &Step) -> Result<()> {

@@ -4,95 +4,67 @@
 mod live;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::fmt::Write as _;
+use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use daemon::output;
 
 use self::live::Live;
-use crate::plan::{Plan, Step};
-use crate::untrusted;
+use crate::environment::{CancelToken, Event};
+use crate::error::Error;
+use crate::plan::{Plan, Step, shown};
+use crate::preflight::Problem;
+use crate::untrusted::line;
 
-/// Shows progress on standard error.
+/// Shows progress on standard error, and the result on standard output.
 pub struct Display {
     /// `None`: nobody looks.
     live: Option<Live>,
     /// When the step began that a host is at.
     busy: Mutex<BTreeMap<String, Instant>>,
-    interrupted: Arc<AtomicBool>,
-}
-
-/// While this lives, the steps of a plan are shown as parts of a whole.
-#[must_use = "dropping it ends what is shown"]
-pub struct Run<'a>(Option<&'a Live>);
-
-impl Drop for Run<'_> {
-    fn drop(&mut self) {
-        if let Some(live) = self.0 {
-            live.close();
-        }
-    }
 }
 
 impl Display {
-    /// `live`: standard error is a terminal. SIGINT and SIGTERM end a run after the steps that are under way; the second one
-    /// ends it at once.
-    ///
-    /// # Errors
-    /// If signals cannot be listened to.
-    pub fn new(live: bool) -> std::io::Result<Self> {
-        let interrupted = Arc::new(AtomicBool::new(false));
-        for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
-            // In this order: the first signal finds the flag unset.
-            signal_hook::flag::register_conditional_shutdown(
-                signal,
-                130,
-                Arc::clone(&interrupted),
-            )?;
-            signal_hook::flag::register(signal, Arc::clone(&interrupted))?;
-        }
-        Ok(Self {
-            live: live.then(|| Live::new(&interrupted)),
-            busy: Mutex::default(),
-            interrupted,
-        })
-    }
-
-    /// One that handles no signals, and is interrupted or not from the start.
-    #[cfg(test)]
-    pub(crate) fn fixed(interrupted: bool) -> Self {
-        Self {
-            live: None,
-            busy: Mutex::default(),
-            interrupted: Arc::new(AtomicBool::new(interrupted)),
-        }
-    }
-
-    /// Whether somebody wants us to end.
+    /// `live`: standard error is a terminal.
     #[must_use]
-    pub fn is_interrupted(&self) -> bool {
-        self.interrupted.load(Ordering::Relaxed)
+    pub fn new(live: bool, cancel: &CancelToken) -> Self {
+        Self {
+            live: live.then(|| Live::new(cancel)),
+            busy: Mutex::default(),
+        }
+    }
+
+    /// Shows an event.
+    pub fn show(&self, event: &Event<'_>) {
+        match *event {
+            Event::Problems(problems) => self.line(told(problems).trim_end()),
+            Event::RoundStarted(plan) => self.live.iter().for_each(|it| it.open(plan)),
+            Event::StepStarted { step, .. } => self.begins(step),
+            Event::Progress { host, text } => self.says(host, text),
+            Event::StepFinished { step, error } => self.ends(step, error),
+            Event::RoundFinished => self.live.iter().for_each(Live::close),
+            Event::Converged { rounds } => {
+                // The hosts are changed already, whether or not that can be reported.
+                let _ = output::print(&match rounds {
+                    0 => shown(&Plan::default()),
+                    _ => "Done: every host matches the cluster file.\n".to_owned(),
+                });
+            }
+            Event::Notice(text) => self.line(text),
+        }
     }
 
     /// A line that stays.
-    pub fn line(&self, text: &str) {
+    fn line(&self, text: &str) {
         match &self.live {
             Some(live) => live.line(&output::printable(text)),
             None => output::complain(&format!("{text}\n")),
         }
     }
 
-    /// The steps of a plan are about to begin.
-    pub fn run(&self, plan: &Plan) -> Run<'_> {
-        if let Some(live) = &self.live {
-            live.open(plan);
-        }
-        Run(self.live.as_ref())
-    }
-
     /// A step begins.
-    pub fn begins(&self, step: &Step) {
+    fn begins(&self, step: &Step) {
         self.lock().insert(step.host.clone(), Instant::now());
         if let Some(live) = &self.live {
             live.begins(step);
@@ -100,8 +72,8 @@ impl Display {
     }
 
     /// Something about the step that a host is at.
-    pub fn says(&self, host: &str, text: &str) {
-        let text = &untrusted::line(text);
+    fn says(&self, host: &str, text: &str) {
+        let text = &line(text);
         let shown = self.live.as_ref().is_some_and(|it| it.says(host, text));
         if !shown {
             self.line(&format!("  {host:16} {text}"));
@@ -109,7 +81,7 @@ impl Display {
     }
 
     /// A step has ended.
-    pub fn ends(&self, step: &Step, error: Option<&anyhow::Error>) {
+    fn ends(&self, step: &Step, error: Option<&Error>) {
         let began = self.lock().remove(&step.host);
         let seconds = began.map_or(0.0, |it| it.elapsed().as_secs_f64());
         if let Some(live) = &self.live {
@@ -125,4 +97,15 @@ impl Display {
         // Whole values are put in and taken out.
         self.busy.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Problems for people.
+pub(crate) fn told(problems: &[Problem]) -> String {
+    let mut text = String::new();
+    for Problem { host, what, fatal } in problems {
+        let kind = if *fatal { "error" } else { "warning" };
+        // Writing to a String cannot fail.
+        let _ = writeln!(text, "{kind}: {}: {}", line(host), line(what));
+    }
+    text
 }

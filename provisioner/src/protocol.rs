@@ -18,6 +18,9 @@ use crate::identity::Identity;
 pub use heartbeat::HEARTBEAT;
 pub(crate) use heartbeat::{Hearing, Peer};
 
+/// Part of the error with which an agent rejects [`Request::Lock`] while the lock has another holder.
+pub const LOCK_IS_HELD: &str = "holds the lock for";
+
 /// What the agent is to do. Everything may be asked again: what is done already is left alone.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -392,6 +392,9 @@ impl Remote {
             thread::sleep(Duration::from_millis(5));
         }
         // It has ended, or is stuck: there is nothing to be lost.
+        if matches!(self.ssh.try_wait(), Ok(None)) {
+            self.kill();
+        }
         let _ = self.ssh.kill();
         let _ = self.ssh.wait();
         self.is_closed = true;

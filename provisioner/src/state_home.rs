@@ -2,29 +2,52 @@
 
 use std::path::PathBuf;
 
+use crate::bundle::Checked;
 use crate::identity::Identity;
 
-/// Its folder: below `XDG_STATE_HOME`, or `~/.local/state`.
-fn folder() -> PathBuf {
-    let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
-    let home = || PathBuf::from(std::env::var_os("HOME").unwrap_or_else(|| "/root".into()));
-    let state = state
-        .filter(|path| path.is_absolute())
-        .unwrap_or_else(|| home().join(".local/state"));
-    state.join("gatehouse")
+/// Holds the journal and the inventory of each cluster. It is created when it is first written to.
+#[derive(Clone, Debug)]
+pub struct StateDirectory {
+    path: PathBuf,
+    checksums: PathBuf,
 }
 
-/// The journal of a cluster's last run.
-pub(crate) fn journal(cluster: &str) -> PathBuf {
-    folder().join(format!("{cluster}.journal"))
-}
+impl StateDirectory {
+    /// The directory at `path`, with the checksum cache inside it.
+    #[must_use]
+    pub fn new(path: PathBuf) -> Self {
+        let checksums = path.join("checked");
+        Self { path, checksums }
+    }
 
-/// The [`inventory`](crate::inventory) of a cluster.
-pub(crate) fn inventory(cluster: &Identity) -> PathBuf {
-    folder().join(format!("{}.{}.hosts.json", cluster.name, cluster.id))
-}
+    /// Keeps the checksums of verified bundle items elsewhere. Any number of operations may share that directory.
+    #[must_use]
+    pub fn with_checksum_cache(self, checksums: PathBuf) -> Self {
+        Self { checksums, ..self }
+    }
 
-/// The folder of [`Checked`](crate::bundle::Checked).
-pub(crate) fn checked() -> PathBuf {
-    folder().join("checked")
+    /// The current user's: below `XDG_STATE_HOME`, or `~/.local/state`.
+    pub(crate) fn of_user() -> Self {
+        let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
+        let home = || PathBuf::from(std::env::var_os("HOME").unwrap_or_else(|| "/root".into()));
+        let state = state
+            .filter(|path| path.is_absolute())
+            .unwrap_or_else(|| home().join(".local/state"));
+        Self::new(state.join("gatehouse"))
+    }
+
+    /// The journal of a cluster's last run.
+    pub(crate) fn journal(&self, cluster: &str) -> PathBuf {
+        self.path.join(format!("{cluster}.journal"))
+    }
+
+    /// The [`inventory`](crate::inventory) of a cluster.
+    pub(crate) fn inventory(&self, cluster: &Identity) -> PathBuf {
+        let Identity { name, id, .. } = cluster;
+        self.path.join(format!("{name}.{id}.hosts.json"))
+    }
+
+    pub(crate) fn checked(&self) -> Checked {
+        Checked::at(self.checksums.clone())
+    }
 }

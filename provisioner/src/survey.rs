@@ -23,7 +23,7 @@ use crate::preflight::{self, Problem};
 use crate::protocol::{Answer, Request};
 use crate::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::stack::{self, Stack};
-use crate::{inventory, pki, state_home};
+use crate::{inventory, pki};
 
 pub use sick_workers::Assessment;
 
@@ -54,6 +54,8 @@ pub struct Found {
     identity: Identity,
     inventory: Vec<Record>,
     now_ms: i64,
+    checked: Checked,
+    has_resizer: bool,
 }
 
 impl Wanted {
@@ -218,10 +220,12 @@ impl Wanted {
             identity: site.identity.clone(),
             inventory: [
                 &self.previous[..],
-                &inventory::read(&state_home::inventory(&site.identity))?,
+                &inventory::read(&site.environment.state.inventory(&site.identity))?,
             ]
             .concat(),
             now_ms,
+            checked: site.environment.state.checked(),
+            has_resizer: site.environment.resize.is_some(),
         })
     }
 
@@ -234,7 +238,7 @@ impl Wanted {
         problems.extend(preflight::members::problems(view));
         let bytes = |item: &str| self.bundle.item(item).map_or(0, |it| it.bytes);
         problems.extend(preflight::host_problems(view, &plan, &bytes));
-        problems.extend(self.damages(&plan));
+        problems.extend(self.damages(&plan, &found.checked));
         problems.extend(self.unusable_template(&plan));
         (plan, problems)
     }
@@ -265,7 +269,7 @@ impl Wanted {
     }
 
     /// What is wrong with the bundle, if anything has to be sent from it: before the first host is changed.
-    fn damages(&self, plan: &Plan) -> Vec<Problem> {
+    fn damages(&self, plan: &Plan, checked: &Checked) -> Vec<Problem> {
         let sent = |step: &Step| match &step.action {
             Action::Send(items) => items.clone(),
             _ => Vec::new(),
@@ -274,10 +278,9 @@ impl Wanted {
         if sent.is_empty() {
             return Vec::new();
         }
-        let checked = Checked::at(state_home::checked());
         let damages = self
             .bundle
-            .verify_those(|it| sent.contains(&it.name), &checked);
+            .verify_those(|it| sent.contains(&it.name), checked);
         damages
             .into_iter()
             .map(|damage| Problem {
@@ -296,6 +299,7 @@ impl Wanted {
         let facts = &found.facts;
         let mut view = View::new(&self.spec, &found.stack, &self.images, facts, items, now);
         view.registry.clone_from(&found.registry);
+        view.can_resize |= found.has_resizer;
         view.texts.clone_from(&self.texts);
         view.identity.clone_from(&found.identity);
         view.inventory.clone_from(&found.inventory);

@@ -138,7 +138,7 @@ fn settled(
     let began = Instant::now();
     loop {
         match check(fixture) {
-            Err(_) if fixture.site.display.is_interrupted() => bail!("interrupted"),
+            Err(_) if fixture.site.environment.cancel.is_cancelled() => bail!("interrupted"),
             Err(_) if began.elapsed() < SETTLE => thread::sleep(Duration::from_secs(1)),
             result => return result,
         }

@@ -92,7 +92,7 @@ pub fn take(
     recipients: &[Box<dyn Recipient + Send>],
     output: impl Write,
 ) -> Result<Manifest> {
-    let warn = |text: String| site.display.line(&format!("warning: {text}"));
+    let warn = |text: String| site.environment.notice(&format!("warning: {text}"));
     let mut kept = Vec::new();
     for master in site.masters() {
         match describe(site, master) {

@@ -167,6 +167,7 @@ struct Pieces<'a> {
 
 impl Pieces<'_> {
     fn next(&mut self) -> Result<Vec<u8>> {
+        self.site.environment.cancel.check()?;
         let piece = Request::Piece {
             path: self.path.to_owned(),
             offset: self.offset,

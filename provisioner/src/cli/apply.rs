@@ -1,21 +1,20 @@
 //! `provisioner apply`: makes hosts what the file says.
 
-use std::io::{self, IsTerminal as _, Write as _};
-
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use daemon::output;
 
-use super::plan::{DepartureArgs, told};
+use super::plan::DepartureArgs;
+use super::terminal::agreed;
 use super::{ClusterArgs, FAILED, OK};
+use crate::environment::Event;
 use crate::execute::journal::Journal;
 use crate::execute::{self, Setbacks, Site};
 use crate::phases::etcd;
 use crate::pki::rotation::{self, Step};
-use crate::plan::{Approval, Plan, View, shown};
-use crate::progress::Display;
+use crate::plan::{Approval, View, shown};
 use crate::survey::{Assessment, Wanted};
-use crate::{health, inventory, state_home};
+use crate::{health, inventory};
 
 /// How often hosts are looked at anew after everything was done. Only what was hidden by a part that did not run, such as
 /// etcd's members while none of them answered, is found later than at first.
@@ -90,22 +89,21 @@ impl ApplyArgs {
 pub(super) fn run(args: &ApplyArgs) -> Result<u8> {
     let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
     let wanted = wanted.after(args.departures.previous.as_deref())?;
-    let display = Display::new(io::stderr().is_terminal())?;
-    let place = state_home::journal(&wanted.spec.name);
+    let environment = args.cluster.spec.interruptible(true)?;
+    let place = environment.state.journal(&wanted.spec.name);
     if let Some(left) = Journal::left_at(&place) {
         let (host, what) = (&left.host, &left.what);
         let state = match left.state.as_str() {
             "begins" => "started",
             other => other,
         };
-        display.line(&format!(
+        environment.notice(&format!(
             "The previous run did not finish. Its last step was: {host}: {what} ({state}). \
              Resuming."
         ));
     }
-    let client = args.cluster.spec.client()?;
     let mut site =
-        Site::connect_skipping_workers(&wanted.spec, Some(&wanted.bundle), &display, client)?;
+        Site::connect_skipping_workers(&wanted.spec, Some(&wanted.bundle), &environment)?;
     // Before anything is looked at: what is agreed to is what is done.
     site.lock_skipping_workers("apply", args.force_lock)?;
     let mut setbacks = None;
@@ -119,10 +117,7 @@ pub(super) fn run(args: &ApplyArgs) -> Result<u8> {
     let left = left.join("\n");
     match end {
         Ok(OK) if left.is_empty() => {
-            output::print(&match rounds {
-                0 => shown(&Plan::default()),
-                _ => "Done: every host matches the cluster file.\n".to_owned(),
-            })?;
+            environment.emit(&Event::Converged { rounds });
             if args.checks_network {
                 health::network::wait(&site).context("all changes are applied")?;
             }
@@ -130,7 +125,7 @@ pub(super) fn run(args: &ApplyArgs) -> Result<u8> {
         }
         // Only masters take part in it, and its next step must follow.
         Ok(OK) if matches!(args.anew, Anew::Encryption(_)) => {
-            display.line(&left);
+            environment.notice(&left);
             Ok(OK)
         }
         Ok(OK) => {
@@ -149,6 +144,7 @@ fn converge(
     setbacks: &mut Option<Setbacks>,
     executed_rounds: &mut usize,
 ) -> Result<u8> {
+    let environment = site.environment;
     let mut journal = None;
     let mut approval = args.approval();
     let mut anew = args.anew;
@@ -179,10 +175,11 @@ fn converge(
                 .retain(|it| !known_before.contains_key(&it.host));
         }
         if !assessment.problems.is_empty() {
-            site.display.line(told(&assessment.problems).trim_end());
+            site.environment
+                .emit(&Event::Problems(&assessment.problems));
         }
         if assessment.is_blocked() {
-            site.display.line(match journal {
+            site.environment.notice(match journal {
                 None => "Nothing was changed.",
                 Some(_) => "The remaining steps were not run.",
             });
@@ -197,7 +194,7 @@ fn converge(
             site.skip(&problem.host, &problem.what);
         }
         let setbacks = setbacks.get_or_insert_with(|| Setbacks::new(expendable));
-        let inventory = || inventory::write(&state_home::inventory(&view.identity), &view);
+        let inventory = || inventory::write(&environment.state.inventory(&view.identity), &view);
         for step in plan.steps.iter().filter(|it| site.is_skipped(&it.host)) {
             setbacks.skipped(step);
         }
@@ -226,7 +223,9 @@ fn converge(
             )?;
         let journal = match &mut journal {
             Some(journal) => journal,
-            None => journal.insert(Journal::begin(&state_home::journal(&wanted.spec.name))?),
+            None => journal.insert(Journal::begin(
+                &environment.state.journal(&wanted.spec.name),
+            )?),
         };
         execute::execute(site, &plan, journal, setbacks)?;
         *executed_rounds += 1;
@@ -255,16 +254,4 @@ fn make_anew(anew: Anew, site: &Site<'_>, view: &mut View<'_>) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Whether somebody at the terminal agrees.
-pub(super) fn agreed(what: &str) -> Result<bool> {
-    if !io::stdin().is_terminal() {
-        bail!("cannot ask for confirmation, because standard input is not a terminal: use --yes");
-    }
-    output::complain(&format!("{what} Continue? [y/N] "));
-    io::stderr().flush()?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }

@@ -18,7 +18,6 @@ use crate::bundle::Bundle;
 use crate::execute::Site;
 use crate::layout;
 use crate::phases::etcd;
-use crate::progress::Display;
 use crate::render::backup::STAMP;
 use crate::survey::{read_as, read_spec};
 
@@ -155,15 +154,14 @@ fn create(args: &CreateArgs) -> Result<u8> {
             "refusing to write a backup to a terminal: use --output FILE, or pipe it to a command"
         );
     }
-    let display = Display::new(false)?;
+    let mut environment = args.cluster.interruptible(false)?;
     spec.workers.clear();
     let site = match &args.here {
-        None => args.cluster.masters(&spec, &display)?,
+        None => Site::reach_masters(&spec, &environment)?,
         Some(host) => {
             spec.masters.retain(|it| it.name == *host);
-            let mut client = args.cluster.client()?;
-            client.is_here = true;
-            let site = Site::connect(&spec, None, &display, client)?;
+            environment.client.is_here = true;
+            let site = Site::connect(&spec, None, &environment)?;
             if !etcd::is_led_by(&site, host)? {
                 output::complain(
                     "skipped: another master is the etcd leader and takes the backup\n",

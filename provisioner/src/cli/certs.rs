@@ -12,14 +12,14 @@ use daemon::timestamp::rfc3339;
 use daemon::{output, table};
 use serde::{Serialize, Serializer};
 
-use super::apply::{self, Anew, ApplyArgs, agreed};
+use super::apply::{self, Anew, ApplyArgs};
+use super::terminal::agreed;
 use super::{ClusterArgs, FAILED, OK};
 use crate::component::{Authority, Shared};
 use crate::execute::Site;
 use crate::phases::{addons, authorities, mesh};
 use crate::pki::rotation::Step;
 use crate::plan::View;
-use crate::progress::Display;
 use crate::survey::Wanted;
 use crate::{layout, pki, render};
 
@@ -189,10 +189,10 @@ impl ChangeArgs {
 
     fn on_masters(&self, action: impl FnOnce(&Site<'_>, &View<'_>) -> Result<()>) -> Result<()> {
         let wanted = Wanted::read(&self.cluster.spec.file, self.cluster.bundle.as_deref())?;
-        let display = Display::new(false)?;
+        let environment = self.cluster.spec.environment()?;
         let mut masters = wanted.spec.clone();
         masters.workers.clear();
-        let mut site = self.cluster.spec.masters(&masters, &display)?;
+        let mut site = Site::reach_masters(&masters, &environment)?;
         site.lock("certs", false)?;
         // By this it finds the keys that masters share, and makes no new ones.
         let found = wanted.look(&site)?;
@@ -204,8 +204,8 @@ impl ChangeArgs {
     /// Whether a master trusts two authorities where it needs one.
     fn is_replacing(&self) -> Result<bool> {
         let wanted = Wanted::read(&self.cluster.spec.file, self.cluster.bundle.as_deref())?;
-        let display = Display::new(false)?;
-        let site = Site::connect(&wanted.spec, None, &display, self.cluster.spec.client()?)?;
+        let environment = self.cluster.spec.environment()?;
+        let site = Site::connect(&wanted.spec, None, &environment)?;
         let found = wanted.look(&site)?;
         let view = wanted.view(&found);
         let mut authorities = view.masters().flat_map(|it| it.facts.authorities.values());
@@ -215,9 +215,8 @@ impl ChangeArgs {
 
 fn status(args: &StatusArgs) -> Result<u8> {
     let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
-    let display = Display::new(false)?;
-    let client = args.cluster.spec.client()?;
-    let (site, mut unreachable) = Site::reach(&wanted.spec, None, &display, client)?;
+    let environment = args.cluster.spec.environment()?;
+    let (site, mut unreachable) = Site::reach(&wanted.spec, None, &environment)?;
     let found = wanted.look(&site)?;
     unreachable.extend(site.skipped());
     let held = certificates(&wanted.view(&found));

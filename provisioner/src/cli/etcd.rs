@@ -3,10 +3,10 @@
 use anyhow::Result;
 use clap::{Args, Subcommand};
 
-use super::apply::agreed;
+use super::terminal::agreed;
 use super::{ClusterArgs, FAILED, OK};
+use crate::execute::Site;
 use crate::phases::etcd::defragment::Defragmentation;
-use crate::progress::Display;
 use crate::survey::Wanted;
 
 #[derive(Debug, Args)]
@@ -33,10 +33,10 @@ enum EtcdCommand {
 pub(super) fn run(args: &EtcdArgs) -> Result<u8> {
     let EtcdCommand::Defragment { cluster, yes } = &args.command;
     let wanted = Wanted::read(&cluster.spec.file, cluster.bundle.as_deref())?;
-    let display = Display::new(false)?;
+    let environment = cluster.spec.environment()?;
     let mut masters = wanted.spec.clone();
     masters.workers.clear();
-    let mut site = cluster.spec.masters(&masters, &display)?;
+    let mut site = Site::reach_masters(&masters, &environment)?;
     site.lock("etcd defragment", false)?;
     let found = wanted.look(&site)?;
     let defragmentation = Defragmentation::plan(&wanted.view(&found))?;
@@ -44,6 +44,6 @@ pub(super) fn run(args: &EtcdArgs) -> Result<u8> {
     {
         return Ok(FAILED);
     }
-    defragmentation.run(&site, |line| display.line(line))?;
+    defragmentation.run(&site, |line| environment.notice(line))?;
     Ok(OK)
 }

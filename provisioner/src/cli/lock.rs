@@ -9,7 +9,6 @@ use daemon::output;
 use super::{FAILED, OK, SpecArgs};
 use crate::execute::Site;
 use crate::facts::Query;
-use crate::progress::Display;
 use crate::survey::read_spec;
 
 #[derive(Debug, Args)]
@@ -34,8 +33,8 @@ enum LockCommand {
 pub(super) fn run(args: &LockArgs) -> Result<u8> {
     let (LockCommand::Show(cluster) | LockCommand::Break(cluster)) = &args.command;
     let spec = read_spec(&cluster.file)?;
-    let display = Display::new(false)?;
-    let mut site = Site::connect(&spec, None, &display, cluster.client()?)?;
+    let environment = cluster.environment()?;
+    let mut site = Site::connect(&spec, None, &environment)?;
     let queries: BTreeMap<String, Query> = spec
         .hosts()
         .map(|(_, host)| (host.name.clone(), Query::default()))

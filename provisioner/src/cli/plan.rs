@@ -1,6 +1,5 @@
 //! `provisioner plan`: what would be done.
 
-use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use anyhow::Result;
@@ -12,9 +11,8 @@ use super::{CHANGES, ClusterArgs, FAILED, OK};
 use crate::execute::Site;
 use crate::plan::shown;
 use crate::preflight::Problem;
-use crate::progress::Display;
+use crate::progress::told;
 use crate::survey::{Assessment, Wanted};
-use crate::untrusted::line;
 
 #[derive(Debug, Args)]
 pub(super) struct PlanArgs {
@@ -78,10 +76,8 @@ pub(super) fn run(args: &PlanArgs) -> Result<u8> {
 fn assess(args: &PlanArgs) -> Result<(Assessment, bool)> {
     let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
     let wanted = wanted.after(args.departures.previous.as_deref())?;
-    let display = Display::new(false)?;
-    let client = args.cluster.spec.client()?;
-    let site =
-        Site::connect_skipping_workers(&wanted.spec, Some(&wanted.bundle), &display, client)?;
+    let environment = args.cluster.spec.environment()?;
+    let site = Site::connect_skipping_workers(&wanted.spec, Some(&wanted.bundle), &environment)?;
     let found = wanted.look(&site)?;
     let mut view = wanted.view(&found);
     view.abandoned = args.departures.abandon.iter().cloned().collect();
@@ -90,15 +86,4 @@ fn assess(args: &PlanArgs) -> Result<(Assessment, bool)> {
         wanted.assess(&mut view, &found, &skipped),
         skipped.is_empty(),
     ))
-}
-
-/// Problems for people.
-pub(super) fn told(problems: &[Problem]) -> String {
-    let mut text = String::new();
-    for Problem { host, what, fatal } in problems {
-        let kind = if *fatal { "error" } else { "warning" };
-        // Writing to a String cannot fail.
-        let _ = writeln!(text, "{kind}: {}: {}", line(host), line(what));
-    }
-    text
 }

@@ -1,15 +1,12 @@
 //! `provisioner reset` and `destroy`: hosts become what they were before.
 
-use std::io::{self, IsTerminal as _};
-
 use anyhow::{Result, bail};
 use clap::Args;
 
-use super::apply::agreed;
+use super::terminal::agreed;
 use super::{FAILED, OK, SpecArgs};
 use crate::execute::Site;
 use crate::phases::registry;
-use crate::progress::Display;
 use crate::protocol::{Answer, Request};
 use crate::survey::read_spec;
 
@@ -55,8 +52,8 @@ pub(super) fn reset(args: &ResetArgs) -> Result<u8> {
     if !args.yes && !agreed(&question)? {
         return Ok(FAILED);
     }
-    let display = Display::new(io::stderr().is_terminal())?;
-    let mut site = Site::connect(&spec, None, &display, args.cluster.client()?)?;
+    let environment = args.cluster.interruptible(true)?;
+    let mut site = Site::connect(&spec, None, &environment)?;
     site.lock("reset", false)?;
     clear(&site, std::slice::from_ref(&args.host))
 }
@@ -72,10 +69,10 @@ pub(super) fn destroy(args: &DestroyArgs) -> Result<u8> {
     if !args.yes && !agreed(&question)? {
         return Ok(FAILED);
     }
-    let display = Display::new(io::stderr().is_terminal())?;
-    let (mut site, unreachable) = Site::reach(&spec, None, &display, args.cluster.client()?)?;
+    let environment = args.cluster.interruptible(true)?;
+    let (mut site, unreachable) = Site::reach(&spec, None, &environment)?;
     for (host, reason) in &unreachable {
-        display.line(&format!("{host}: {reason}"));
+        environment.notice(&format!("{host}: {reason}"));
     }
     if !unreachable.is_empty() && !args.skip_unreachable {
         bail!(
@@ -92,25 +89,29 @@ pub(super) fn destroy(args: &DestroyArgs) -> Result<u8> {
     let code = clear(&site, &hosts)?;
     if let Some(edge) = &site.edge {
         registry::forget_everything(edge, &spec.name)?;
-        display.line("Removed the cluster's names and tokens from the route registry.");
+        environment.notice("Removed the cluster's names and tokens from the route registry.");
     }
     Ok(code)
 }
 
 fn clear(site: &Site<'_>, hosts: &[String]) -> Result<u8> {
+    site.environment.cancel.check()?;
     let ends = site.on_all(hosts, |host| site.call(host, Request::Reset));
     let mut code = OK;
     for (host, end) in hosts.iter().zip(ends) {
         match end {
             Ok(Answer::Removed(removed)) => {
                 let count = removed.len();
-                site.display
-                    .line(&format!("  {host:16} reset: {count} items removed"));
+                site.environment
+                    .notice(&format!("  {host:16} reset: {count} items removed"));
             }
-            Ok(_) => site.display.line(&format!("  {host:16} nothing to remove")),
+            Ok(_) => site
+                .environment
+                .notice(&format!("  {host:16} nothing to remove")),
             Err(error) => {
                 code = FAILED;
-                site.display.line(&format!("  {host:16} FAILED: {error:#}"));
+                site.environment
+                    .notice(&format!("  {host:16} FAILED: {error:#}"));
             }
         }
     }

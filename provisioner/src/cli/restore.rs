@@ -1,24 +1,23 @@
 //! `provisioner restore`.
 
-use std::io::{self, IsTerminal as _};
-
 use anyhow::{Context as _, Result};
 use clap::Args;
 use config::cluster::ClusterSpec;
 
-use super::apply::{self, Anew, ApplyArgs, agreed};
+use super::apply::{self, Anew, ApplyArgs};
 use super::backup::BackupFile;
-use super::plan::{DepartureArgs, told};
+use super::plan::DepartureArgs;
+use super::terminal::agreed;
 use super::{FAILED, OK};
 use crate::backup::archive::Backup;
 use crate::backup::restore::{self, Restore};
 use crate::backup::{checks, trial};
+use crate::environment::{Environment, Event};
 use crate::execute::Site;
 use crate::facts::Facts;
 use crate::phases::{etcd, record};
 use crate::plan::View;
 use crate::preflight::Problem;
-use crate::progress::Display;
 use crate::survey::{Found, Wanted};
 
 #[derive(Debug, Args)]
@@ -45,11 +44,10 @@ pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
     let wanted = Wanted::read(&cluster.spec.file, cluster.bundle.as_deref())?;
     let wanted = wanted.after(args.departures.previous.as_deref())?;
     let backup = restore::check(file, identity, &wanted.spec.name)?;
-    let display = Display::new(io::stderr().is_terminal())?;
+    let environment = cluster.spec.interruptible(true)?;
     let mut masters = wanted.spec.clone();
     masters.workers.clear();
-    let client = cluster.spec.client()?;
-    let mut site = Site::connect(&masters, Some(&wanted.bundle), &display, client).context(
+    let mut site = Site::connect(&masters, Some(&wanted.bundle), &environment).context(
         "a restore needs every master in the cluster file; remove a dead master from the file \
          and pass it to --abandon",
     )?;
@@ -59,8 +57,8 @@ pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
     view.abandoned = args.departures.abandon.iter().cloned().collect();
     let problems = problems(&wanted, &found, &view, &backup);
     if !problems.is_empty() {
-        display.line(told(&problems).trim_end());
-        display.line("Nothing was changed.");
+        environment.emit(&Event::Problems(&problems));
+        environment.notice("Nothing was changed.");
         return Ok(FAILED);
     }
     site.add(&view.hosts_to_reset())
@@ -95,16 +93,16 @@ pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
         .context("the restore is incomplete: run it again")?;
     // With it goes the lock, which the next one takes.
     drop(site);
-    display.line("The backup is restored on the masters. Starting the cluster:");
+    environment.notice("The backup is restored on the masters. Starting the cluster:");
     let apply = ApplyArgs::agreed(cluster.clone(), Anew::Nothing, args.yes);
     let end = apply::run(&apply.with(args.departures.clone()));
     // API servers of a newer release would rewrite the restored data.
     let rolls_back = record::reached(&view).is_some_and(|it| it > wanted.spec.version.minor);
     if !matches!(end, Ok(OK)) {
         if !rolls_back {
-            start(args, &masters, &display);
+            start(&masters, &environment);
         }
-        display.line(
+        environment.notice(
             "The backup is restored. Fix the reported problems, then run `provisioner apply`.",
         );
     }
@@ -126,8 +124,8 @@ fn problems(wanted: &Wanted, found: &Found, view: &View<'_>, backup: &Backup) ->
 }
 
 /// `apply` may have failed before it reached the masters. Its error is the one to report.
-fn start(args: &RestoreArgs, masters: &ClusterSpec, display: &Display) {
-    if let Ok(site) = args.from.cluster.spec.masters(masters, display) {
+fn start(masters: &ClusterSpec, environment: &Environment<'_>) {
+    if let Ok(site) = Site::reach_masters(masters, environment) {
         restore::start(&site);
     }
 }

@@ -13,7 +13,6 @@ use crate::execute::Site;
 use crate::phases;
 use crate::phases::nodes::{self, Node};
 use crate::plan::{Seen, View, names};
-use crate::progress::Display;
 use crate::survey::Wanted;
 use crate::{health, render, untrusted};
 
@@ -90,13 +89,8 @@ struct HostStatus {
 
 pub(super) fn run(args: &StatusArgs) -> Result<u8> {
     let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
-    let display = Display::new(false)?;
-    let (site, mut unreachable) = Site::reach(
-        &wanted.spec,
-        Some(&wanted.bundle),
-        &display,
-        args.cluster.spec.client()?,
-    )?;
+    let environment = args.cluster.spec.environment()?;
+    let (site, mut unreachable) = Site::reach(&wanted.spec, Some(&wanted.bundle), &environment)?;
     let found = wanted.look(&site)?;
     unreachable.extend(site.skipped());
     let view = wanted.view(&found);
@@ -135,7 +129,13 @@ pub(super) fn run(args: &StatusArgs) -> Result<u8> {
         .edge
         .as_ref()
         .filter(|_| view.spec.components.registrar);
-    let routes = edge.map(|edge| Checked::of(health::routes::problems(&display, edge, view.spec)));
+    let routes = edge.map(|edge| {
+        Checked::of(health::routes::problems(
+            &environment.cancel,
+            edge,
+            view.spec,
+        ))
+    });
     let linkerd = view.spec.components.linkerd.then(|| mesh(&site, &view));
     let status = Status {
         well: hosts.iter().all(|host| host.problems.is_empty())

@@ -10,7 +10,6 @@ use serde_json::json;
 
 use super::{ClusterArgs, FAILED, OK};
 use crate::execute::Site;
-use crate::progress::Display;
 use crate::survey::Wanted;
 use crate::verify::{self, Check, Outcome, Router};
 
@@ -32,12 +31,11 @@ pub(super) struct VerifyArgs {
 pub(super) fn run(args: &VerifyArgs) -> Result<u8> {
     let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
     let router = Router::new(&wanted.spec, args.router, args.ca.as_deref())?;
-    let display = Display::new(false)?;
-    let (mut site, unreachable) =
-        Site::reach(&wanted.spec, None, &display, args.cluster.spec.client()?)?;
+    let environment = args.cluster.spec.interruptible(false)?;
+    let (mut site, unreachable) = Site::reach(&wanted.spec, None, &environment)?;
     site.lock("verify", false)?;
     if !args.json {
-        display.line("Deploying a test application; this takes about a minute.");
+        environment.notice("Deploying a test application; this takes about a minute.");
     }
     let checks = verify::run(&site, &wanted.stack, &router, &unreachable);
     let passed = checks.iter().all(|it| it.result != Outcome::Failed);

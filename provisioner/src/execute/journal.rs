@@ -11,6 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
+use crate::environment::Event;
 use crate::plan::Step;
 
 /// The journal of one run.
@@ -73,20 +74,17 @@ impl Journal {
         })
     }
 
-    /// A step begins.
+    /// Records the start or the end of a step, and ignores other events.
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn begins(&self, step: &Step) -> Result<()> {
-        self.note("begins", Some(step))
-    }
-
-    /// A step has ended.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
-    pub fn ends(&self, step: &Step, well: bool) -> Result<()> {
-        self.note(if well { "done" } else { "failed" }, Some(step))
+    pub fn record(&self, event: &Event<'_>) -> Result<()> {
+        match *event {
+            Event::StepStarted { step, .. } => self.note("begins", Some(step)),
+            Event::StepFinished { step, error: None } => self.note("done", Some(step)),
+            Event::StepFinished { step, .. } => self.note("failed", Some(step)),
+            _ => Ok(()),
+        }
     }
 
     /// Everything is done.
@@ -127,7 +125,13 @@ mod tests {
         assert_eq!(Journal::left_at(&path), None);
         let step = Step::new("etcd", "master-1", "join etcd", "", Action::Reset);
         let journal = Journal::begin(&path).unwrap();
-        journal.begins(&step).unwrap();
+        let started = Event::StepStarted {
+            step: &step,
+            phase: "etcd",
+            number: 1,
+            total: 1,
+        };
+        journal.record(&started).unwrap();
         let left = Journal::left_at(&path).unwrap();
         assert_eq!(
             (left.state.as_str(), left.what.as_str()),
@@ -141,7 +145,11 @@ mod tests {
         .unwrap();
         assert_eq!(Journal::left_at(&path).unwrap(), left);
         let journal = Journal::begin(&path).unwrap();
-        journal.ends(&step, true).unwrap();
+        let finished = Event::StepFinished {
+            step: &step,
+            error: None,
+        };
+        journal.record(&finished).unwrap();
         journal.finish().unwrap();
         assert_eq!(Journal::left_at(&path), None);
     }

@@ -11,19 +11,20 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail};
 use config::cluster::{ClusterSpec, Host};
 
-use crate::bundle::{Bundle, Checked};
+use crate::bundle::Bundle;
 use crate::component::{Probe, Shared};
 use crate::edge::Edge;
+use crate::environment::{Environment, Event};
+use crate::error::Error;
 use crate::facts::{CommandFact, Facts, Machine, Query};
 use crate::identity::Identity;
 use crate::pki::{Keyring, KeyringError};
 use crate::plan::Known;
-use crate::progress::Display;
 use crate::protocol::{Answer, Command, NewFile, Request, Told, UnitAction};
-use crate::remote::{Client, Failure, Remote};
+use crate::remote::{Failure, Remote};
 use crate::render::admin::{self, kubectl};
 use crate::render::etcd::etcdctl;
-use crate::{state_home, untrusted};
+use crate::untrusted;
 
 /// How long API servers may be too busy to answer.
 const API_PATIENCE: Duration = Duration::from_secs(60);
@@ -39,13 +40,12 @@ pub struct Site<'a> {
     pub bundle: Option<&'a Bundle>,
     /// The route registry of the edge, if the file names one.
     pub edge: Option<Edge>,
-    /// What people see.
-    pub display: &'a Display,
+    /// The caller's SSH client, state directory, cancel token and callbacks.
+    pub environment: &'a Environment<'a>,
     /// What the plan was made with.
     pub known: Known,
     /// The cluster that all connected hosts belong to, unless they are new.
     pub identity: Identity,
-    client: Client,
     hosts: BTreeMap<String, Connected>,
     locked: BTreeSet<String>,
     /// How locks are taken, once one was.
@@ -68,10 +68,9 @@ impl<'a> Site<'a> {
     pub fn connect(
         spec: &'a ClusterSpec,
         bundle: Option<&'a Bundle>,
-        display: &'a Display,
-        client: Client,
+        environment: &'a Environment<'a>,
     ) -> Result<Self> {
-        let (site, unreachable) = Self::reach(spec, bundle, display, client)?;
+        let (site, unreachable) = Self::reach(spec, bundle, environment)?;
         refuse(&unreachable)?;
         Ok(site)
     }
@@ -83,15 +82,13 @@ impl<'a> Site<'a> {
     pub fn reach(
         spec: &'a ClusterSpec,
         bundle: Option<&'a Bundle>,
-        display: &'a Display,
-        client: Client,
+        environment: &'a Environment<'a>,
     ) -> Result<(Self, BTreeMap<String, String>)> {
         let mut site = Self {
             spec,
             bundle,
             edge: spec.registry.as_ref().map(Edge::new).transpose()?,
-            display,
-            client,
+            environment,
             known: Known::default(),
             identity: Identity::generate(spec)?,
             hosts: BTreeMap::new(),
@@ -119,7 +116,7 @@ impl<'a> Site<'a> {
             .iter()
             .filter(|host| !self.hosts.contains_key(&host.name))
             .collect();
-        let ends = all(&new, |host| Remote::connect(host, &self.client));
+        let ends = all(&new, |host| Remote::connect(host, &self.environment.client));
         let mut unreachable = BTreeMap::new();
         for (host, end) in new.into_iter().zip(ends) {
             match end {
@@ -151,7 +148,7 @@ impl<'a> Site<'a> {
         let found = self.connected(name)?;
         // With the old connection ends its lock.
         held(&found.remote).take();
-        let remote = Remote::connect(&found.host, &self.client)?;
+        let remote = Remote::connect(&found.host, &self.environment.client)?;
         *held(&found.remote) = Some(Arc::new(remote));
         match &self.lock {
             Some(lock) if self.locked.contains(name) => self.call(name, lock.clone()).map(drop),
@@ -255,7 +252,7 @@ impl<'a> Site<'a> {
             }
             let (master, error) = last.context("there is no master")?;
             if began.elapsed() > API_PATIENCE {
-                return Err(error.context("no API server is ready"));
+                return Err(error.context(Error::Unreachable("no API server is ready".to_owned())));
             }
             self.say(master, &format!("waiting for an API server: {error:#}"));
             thread::sleep(Duration::from_secs(1));
@@ -278,12 +275,18 @@ impl<'a> Site<'a> {
                 self.say(host, &format!("waiting for {what} ({seconds} s): {error}"));
             }
         });
-        answer.map_err(|Failure { error, log }| anyhow!(error + &untrusted::quoted(&log)))
+        answer.map_err(|Failure { error, log }| {
+            let message = error + &untrusted::quoted(&log);
+            match remote.is_lost() {
+                true => anyhow!(Error::Unreachable(message)),
+                false => anyhow!(message),
+            }
+        })
     }
 
     /// Tells people something about a host.
     pub fn say(&self, host: &str, text: &str) {
-        self.display.says(host, text);
+        self.environment.emit(&Event::Progress { host, text });
     }
 
     /// Puts files in place.
@@ -423,7 +426,7 @@ impl<'a> Site<'a> {
         let Answer::Lacks(lacking) = self.call(host, Request::Lacks(hashes))? else {
             bail!("{host} did not report which items its store lacks");
         };
-        let checked = Checked::at(state_home::checked());
+        let checked = self.environment.state.checked();
         for (index, name) in items.iter().enumerate() {
             let item = bundle.item(name);
             let item = item.with_context(|| format!("the bundle lacks {name}"))?;
@@ -515,7 +518,7 @@ fn refuse(unreachable: &BTreeMap<String, String>) -> Result<()> {
         .iter()
         .map(|(host, reason)| format!("{host}: {reason}"))
         .collect();
-    bail!("{}", lines.join("\n"))
+    bail!(Error::Unreachable(lines.join("\n")))
 }
 
 /// Does something with each of them at the same time; results in their order.

@@ -85,7 +85,7 @@ pub fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
 /// With the likely cause, if it does not work in time.
 pub fn wait(site: &Site<'_>) -> Result<()> {
     let mut last = Vec::new();
-    let works = poll::until(site.display, SETTLE, || {
+    let works = poll::until(&site.environment.cancel, SETTLE, || {
         last = problems(site, &site.master()?)?;
         Ok(last.is_empty())
     })?;

@@ -7,8 +7,8 @@ use config::cluster::{ClusterSpec, Ingress};
 use registry_client::types::{Instance, Route};
 
 use crate::edge::Edge;
+use crate::environment::CancelToken;
 use crate::phases::{poll, registry};
-use crate::progress::Display;
 use crate::render::registrar;
 
 /// How long a registrar that has just started may take to check its endpoint and announce it.
@@ -18,9 +18,9 @@ const GRACE: Duration = Duration::from_secs(12);
 ///
 /// # Errors
 /// If the registry does not answer.
-pub fn problems(display: &Display, edge: &Edge, spec: &ClusterSpec) -> Result<Vec<String>> {
+pub fn problems(cancel: &CancelToken, edge: &Edge, spec: &ClusterSpec) -> Result<Vec<String>> {
     let mut problems = Vec::new();
-    poll::until(display, GRACE, || {
+    poll::until(cancel, GRACE, || {
         problems = missing(spec, &registry::instances(edge, &spec.name)?);
         let routes = edge.ask(async |client| client.routes(Some(&spec.name)).await)?;
         problems.extend(outdated(spec, &routes));

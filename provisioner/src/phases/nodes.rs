@@ -302,7 +302,9 @@ fn hear(site: &Site<'_>, host: &str) -> Result<()> {
     const HEARD: &str = r#"jsonpath={.status.conditions[?(@.type=="Ready")].lastHeartbeatTime}"#;
     let began = site.run(host, &["sh", "-c", BEGAN], "")?;
     let heard = || site.kubectl(&["get", "node", host, "-o", HEARD], "");
-    if !poll::until(site.display, SETTLE, || Ok(heard()?.trim() >= began.trim()))? {
+    if !poll::until(&site.environment.cancel, SETTLE, || {
+        Ok(heard()?.trim() >= began.trim())
+    })? {
         site.say(
             host,
             "continuing, although kubelet has not sent a heartbeat yet",
@@ -337,7 +339,7 @@ pub(super) fn ingress_leaves(site: &Site<'_>, host: &str) -> Result<()> {
     let namespace = format!("--namespace={}", ingress::NAME);
     let pods = ["get", "pods", &namespace, &here, "-o", "name"];
     let have_left = || Ok(site.kubectl(&pods, "")?.trim().is_empty());
-    if !poll::until(site.display, SETTLE, have_left)? {
+    if !poll::until(&site.environment.cancel, SETTLE, have_left)? {
         site.say(
             host,
             "continuing, although its ingress pod has not terminated yet",
@@ -356,7 +358,7 @@ fn ingress_serves(site: &Site<'_>, host: &str) -> Result<()> {
     let here = format!("--field-selector=spec.nodeName={host}");
     let pods = ["get", "pods", "--namespace", ingress::NAME, &here, READY];
     let is_ready = || Ok(site.kubectl(&pods, "")?.lines().any(|it| it == "True"));
-    if !poll::until(site.display, START, is_ready)? {
+    if !poll::until(&site.environment.cancel, START, is_ready)? {
         site.say(
             host,
             "its ingress pod is not ready; routers skip it until it is",
@@ -374,7 +376,7 @@ fn replicas_return(site: &Site<'_>, host: &str) -> Result<()> {
     ];
     for selector in ours {
         let list = ["get", "deployments", "--all-namespaces", selector, COUNTS];
-        if !poll::until(site.display, START, || {
+        if !poll::until(&site.environment.cancel, START, || {
             Ok(site.kubectl(&list, "")?.is_empty())
         })? {
             site.say(

@@ -3,21 +3,21 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
-use crate::progress::Display;
+use crate::environment::CancelToken;
 
 /// Asks until the condition holds or the time is over, and says whether it holds.
 ///
 /// Ctrl-C is an error, not a timeout: some callers continue after a timeout.
 pub(crate) fn until(
-    display: &Display,
+    cancel: &CancelToken,
     timeout: Duration,
     mut holds: impl FnMut() -> Result<bool>,
 ) -> Result<bool> {
     let start = Instant::now();
     while !holds()? {
-        ensure!(!display.is_interrupted(), "interrupted");
+        cancel.check()?;
         if start.elapsed() > timeout {
             return Ok(false);
         }
@@ -32,7 +32,8 @@ mod tests {
 
     #[test]
     fn an_interrupt_ends_the_wait_and_does_not_pass_for_a_timeout() {
-        let (calm, interrupted) = (Display::fixed(false), Display::fixed(true));
+        let (calm, interrupted) = (CancelToken::default(), CancelToken::default());
+        interrupted.cancel();
         let timeout = Duration::from_secs(5);
         let error = until(&interrupted, timeout, || Ok(false)).unwrap_err();
         assert_eq!(error.to_string(), "interrupted");

@@ -11,6 +11,7 @@ use config::cluster::Host;
 use super::nodes;
 use super::{Phase, etcd};
 use crate::component::{Component, Content, File};
+use crate::error::Error;
 use crate::execute::Site;
 use crate::facts::FileFact;
 use crate::layout::{self, MASTER_UNITS};
@@ -38,7 +39,7 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         let note = component(seen.host);
         let noted = matches!(seen.facts.files.get(&path()), Some(FileFact::File { .. }));
         let changes = noted && difference::of(&note, seen.facts, &view.known).is_some();
-        let is_resized = !view.spec.resize.command.is_empty() || !lacks(seen).is_empty();
+        let is_resized = view.can_resize || !lacks(seen).is_empty();
         if changes && is_resized {
             // Its pods need the worker that is left out of this plan.
             if seen.role.is_worker() && view.workers().count() < view.spec.workers.len() {
@@ -96,9 +97,13 @@ pub fn run(site: &Site<'_>, host: &str) -> Result<()> {
         nodes::ingress_leaves(site, host)?;
     }
     let size = own.size;
-    match site.spec.resize.command.split_first() {
-        Some((program, arguments)) => ask_platform(own, program, arguments)?,
-        None => site.say(
+    match (
+        &site.environment.resize,
+        site.spec.resize.command.split_first(),
+    ) {
+        (Some(resize), _) => resize(own)?,
+        (None, Some((program, arguments))) => ask_platform(own, program, arguments)?,
+        (None, None) => site.say(
             host,
             &format!("resize the host to {size} now; waiting for it"),
         ),
@@ -162,8 +167,10 @@ fn wait_until_back(site: &Site<'_>, host: &str) -> Result<()> {
                 limit.as_secs()
             );
         }
-        if site.display.is_interrupted() {
-            bail!("interrupted while waiting for the resize: {lacks}");
+        if site.environment.cancel.is_cancelled() {
+            bail!(Error::Cancelled(format!(
+                "interrupted while waiting for the resize: {lacks}"
+            )));
         }
         site.say(host, &format!("waiting for the resize: {lacks}"));
         thread::sleep(Duration::from_secs(2));

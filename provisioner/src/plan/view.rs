@@ -43,6 +43,8 @@ pub struct View<'a> {
     pub abandoned: BTreeSet<String>,
     /// Whether an ingress controller may take over that answers otherwise.
     pub accepts_answers: bool,
+    /// Whether a command or a callback resizes hosts.
+    pub can_resize: bool,
     /// Whom guards let in.
     pub peers: Vec<Peer>,
     /// What the routers' registry holds for this cluster, if there is one.
@@ -110,6 +112,7 @@ impl<'a> View<'a> {
             identity: Identity::default(),
             abandoned: BTreeSet::new(),
             accepts_answers: false,
+            can_resize: !spec.resize.command.is_empty(),
             peers,
             registry: None,
             known: Known {

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressState, ProgressStyle};
 
+use crate::environment::CancelToken;
 use crate::plan::{Plan, Step, names};
 use crate::{phases, untrusted};
 
@@ -30,7 +30,7 @@ const IDLE: &str = "  {prefix:.dim} {wide_msg:.dim}";
 pub(super) struct Live {
     all: MultiProgress,
     since: Instant,
-    interrupted: Arc<AtomicBool>,
+    cancel: CancelToken,
     colours: bool,
     board: Mutex<Board>,
 }
@@ -57,11 +57,11 @@ struct Line {
 }
 
 impl Live {
-    pub(super) fn new(interrupted: &Arc<AtomicBool>) -> Self {
+    pub(super) fn new(cancel: &CancelToken) -> Self {
         Self {
             all: MultiProgress::new(),
             since: Instant::now(),
-            interrupted: Arc::clone(interrupted),
+            cancel: cancel.clone(),
             colours: std::env::var_os("NO_COLOR").is_none(),
             board: Mutex::default(),
         }
@@ -185,9 +185,9 @@ impl Live {
             // Writing to a String cannot fail.
             let _ = write!(to, "{}:{:02}", seconds / 60, seconds % 60);
         };
-        let interrupted = Arc::clone(&self.interrupted);
+        let cancel = self.cancel.clone();
         let notice = move |_: &ProgressState, to: &mut dyn Write| {
-            if interrupted.load(Ordering::Relaxed) {
+            if cancel.is_cancelled() {
                 let _ = write!(
                     to,
                     "\n  stopping after the running steps; press Ctrl-C again to exit now"
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn finished_steps_stand_in_columns_that_a_terminal_has() {
-        let mut live = Live::new(&Arc::default());
+        let mut live = Live::new(&CancelToken::default());
         live.colours = false;
         for (host, what) in [
             ("m1", "install etcd"),
@@ -252,13 +252,13 @@ mod tests {
 
     #[test]
     fn templates_and_their_keys_are_known() {
-        let live = Live::new(&Arc::default());
+        let live = Live::new(&CancelToken::default());
         let _ = (live.head(), busy(), template(IDLE));
     }
 
     #[test]
     fn a_step_brings_no_escape_sequence_to_the_terminal() {
-        let mut live = Live::new(&Arc::default());
+        let mut live = Live::new(&CancelToken::default());
         live.colours = false;
         let step = Step::new("etcd", "m1", "remove \x1b[2J", "", Action::Reset);
         assert!(!live.finished(&step, 1.0, true, 8).contains('\x1b'));

@@ -274,7 +274,7 @@ impl<'a> Fixture<'a> {
                     None => waiting.push((name, text(&pod["spec"]["nodeName"]))),
                 }
             }
-            if self.site.display.is_interrupted() {
+            if self.site.environment.cancel.is_cancelled() {
                 bail!("interrupted");
             }
             if waiting.is_empty() || began.elapsed() > START {

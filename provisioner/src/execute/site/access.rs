@@ -7,15 +7,15 @@ use config::cluster::{ClusterSpec, Host};
 
 use super::{Site, refuse};
 use crate::bundle::Bundle;
+use crate::environment::Environment;
+use crate::error::Error;
 use crate::identity::Identity;
-use crate::progress::Display;
-use crate::protocol::{Answer, Request};
-use crate::remote::Client;
+use crate::protocol::{Answer, LOCK_IS_HELD, Request};
 
 impl<'a> Site<'a> {
     /// What an operator types to run a command on a host as root.
     pub(crate) fn ssh_line(&self, host: &Host, command: &str) -> String {
-        self.client.ssh_line(host, command)
+        self.environment.client.ssh_line(host, command)
     }
 
     /// Connects to all masters and to the workers that can be used. The others are [skipped](Site::skipped).
@@ -25,15 +25,29 @@ impl<'a> Site<'a> {
     pub fn connect_skipping_workers(
         spec: &'a ClusterSpec,
         bundle: Option<&'a Bundle>,
-        display: &'a Display,
-        client: Client,
+        environment: &'a Environment<'a>,
     ) -> Result<Self> {
-        let (site, unreachable) = Self::reach(spec, bundle, display, client)?;
+        let (site, unreachable) = Self::reach(spec, bundle, environment)?;
         if !unreachable.keys().all(|it| site.is_worker(it)) {
             refuse(&unreachable)?;
         }
         for (host, reason) in &unreachable {
             site.skip(host, reason);
+        }
+        Ok(site)
+    }
+
+    /// Connects to the masters that can be reached. `spec` names no workers.
+    ///
+    /// # Errors
+    /// If none can.
+    pub fn reach_masters(spec: &'a ClusterSpec, environment: &'a Environment<'a>) -> Result<Self> {
+        let (site, unreachable) = Self::reach(spec, None, environment)?;
+        if unreachable.len() == spec.masters.len() {
+            let reasons = Vec::from_iter(unreachable.into_values()).join("; ");
+            bail!(Error::Unreachable(format!(
+                "no master is reachable: {reasons}"
+            )));
         }
         Ok(site)
     }
@@ -91,12 +105,9 @@ impl<'a> Site<'a> {
     }
 
     fn take_locks(&mut self, command: &str, force: bool, skips_workers: bool) -> Result<()> {
-        let user = std::env::var("USER").unwrap_or_else(|_| "somebody".to_owned());
-        let machine = nix::unistd::gethostname().unwrap_or_default();
-        let process = std::process::id();
         let lock = Request::Lock {
             cluster: self.identity.clone(),
-            holder: format!("{user}@{} (pid {process})", machine.to_string_lossy()),
+            holder: self.environment.holder.clone(),
             command: command.to_owned(),
             force,
         };
@@ -108,6 +119,9 @@ impl<'a> Site<'a> {
                 Ok(_) => drop(self.locked.insert(host)),
                 Err(error) if skips_workers && self.is_worker(&host) => {
                     self.skip(&host, &format!("{error:#}"));
+                }
+                Err(error) if error.to_string().contains(LOCK_IS_HELD) => {
+                    return Err(error).context(Error::Locked(host));
                 }
                 Err(error) => return Err(error).context(host),
             }

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::replacements::{self, Workloads};
 use super::{VACATED, WAS_CORDONED, announces, exists, take_back};
+use crate::error::Error;
 use crate::execute::Site;
 use crate::phases::poll;
 use crate::render::admin::kubectl;
@@ -38,17 +39,18 @@ pub(super) fn vacate(site: &Site<'_>, host: &str) -> Result<bool> {
         Ok(_) => error,
         Err(other) => error.context(format!("{other:#}")),
     };
-    if site.display.is_interrupted() {
+    if site.environment.cancel.is_cancelled() {
         return Err(error);
     }
     if site.spec.eviction.blocked == Blocked::Skip {
         site.skip(host, &format!("{error:#}"));
         return Ok(false);
     }
-    Err(error.context(
+    Err(error.context(Error::Blocked(
         "the drain was aborted and the worker is still in service; fix the cause (disruption \
-         budget, finalizer, webhook), or set `eviction: {blocked: force}`",
-    ))
+         budget, finalizer, webhook), or set `eviction: {blocked: force}`"
+            .to_owned(),
+    )))
 }
 
 /// A mark that an interrupted run has left knows better whose cordon it is.
@@ -137,7 +139,7 @@ fn resolved(
     mut problems: impl FnMut() -> Result<Vec<String>>,
 ) -> Result<()> {
     let mut last = Vec::new();
-    let is_resolved = poll::until(site.display, timeout, || {
+    let is_resolved = poll::until(&site.environment.cancel, timeout, || {
         last = problems()?;
         Ok(last.is_empty())
     })?;
@@ -186,7 +188,7 @@ fn controllers_lead(site: &Site<'_>) -> Result<()> {
     let lease = "lease/kube-controller-manager";
     let renewed = || site.kubectl(&["get", namespace, lease, "-o", RENEWED], "");
     let first = renewed()?;
-    if !poll::until(site.display, LEAD, || Ok(renewed()? != first))? {
+    if !poll::until(&site.environment.cancel, LEAD, || Ok(renewed()? != first))? {
         bail!(
             "kube-controller-manager has no leader, so a drain would leave stale Service \
              endpoints: check its journal on the masters"

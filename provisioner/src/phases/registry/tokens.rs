@@ -107,7 +107,7 @@ pub(super) fn switch(site: &Site<'_>, edge: &Edge, host: &str) -> Result<()> {
         let now = Held::of(edge, tenant)?;
         Ok(!old.iter().any(|it| is_in_use(&now, it)))
     };
-    if !poll::until(site.display, ANNOUNCEMENT, has_switched)? {
+    if !poll::until(&site.environment.cancel, ANNOUNCEMENT, has_switched)? {
         bail!(
             "the registrar does not announce with its new token, so the old one stays valid: see `journalctl -u {}` on the host",
             registrar::UNIT

@@ -1,0 +1,72 @@
+//! The environment of an operation that runs from the command line: terminal output, confirmations and signals.
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use anyhow::{Context as _, Result, bail};
+use daemon::output;
+
+use super::SpecArgs;
+use crate::environment::{CancelToken, Environment};
+use crate::progress::Display;
+use crate::remote::{Client, Executable};
+use crate::state_home::StateDirectory;
+
+impl SpecArgs {
+    /// For a command that a signal may kill at any moment. Progress is printed as plain lines.
+    pub(super) fn environment(&self) -> Result<Environment<'static>> {
+        self.environment_with(false, CancelToken::default())
+    }
+
+    /// For a command that stops in an orderly way at the first SIGINT or SIGTERM. The second one exits at once.
+    /// `is_live`: draw progress bars if standard error is a terminal.
+    pub(super) fn interruptible(&self, is_live: bool) -> Result<Environment<'static>> {
+        let interrupted = Arc::new(AtomicBool::new(false));
+        for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
+            // In this order: the first signal finds the flag unset.
+            signal_hook::flag::register_conditional_shutdown(
+                signal,
+                130,
+                Arc::clone(&interrupted),
+            )?;
+            signal_hook::flag::register(signal, Arc::clone(&interrupted))?;
+        }
+        self.environment_with(is_live && io::stderr().is_terminal(), interrupted.into())
+    }
+
+    fn environment_with(&self, is_live: bool, cancel: CancelToken) -> Result<Environment<'static>> {
+        let executable = Executable::own()
+            .context("read the provisioner's own binary, which is uploaded to the hosts")?;
+        let client = Client {
+            executable: Arc::new(executable),
+            ssh_config: self.ssh_config.clone(),
+            is_here: false,
+        };
+        let display = Display::new(is_live, &cancel);
+        Ok(Environment {
+            cancel,
+            events: Box::new(move |event| display.show(event)),
+            ..Environment::new(client, holder(), StateDirectory::of_user())
+        })
+    }
+}
+
+fn holder() -> String {
+    let user = std::env::var("USER").unwrap_or_else(|_| "somebody".to_owned());
+    let machine = nix::unistd::gethostname().unwrap_or_default();
+    let process = std::process::id();
+    format!("{user}@{} (pid {process})", machine.to_string_lossy())
+}
+
+/// Whether somebody at the terminal agrees.
+pub(super) fn agreed(what: &str) -> Result<bool> {
+    if !io::stdin().is_terminal() {
+        bail!("cannot ask for confirmation, because standard input is not a terminal: use --yes");
+    }
+    output::complain(&format!("{what} Continue? [y/N] "));
+    io::stderr().flush()?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+}

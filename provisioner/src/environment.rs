@@ -1,0 +1,153 @@
+//! What an operation takes from its caller in place of process-wide state: the SSH client, the lock holder's name, the state
+//! directory, the cancel token and the callbacks.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::Result;
+use config::cluster::Host;
+
+use crate::error::Error;
+use crate::plan::{Plan, Step};
+use crate::preflight::Problem;
+use crate::remote::Client;
+use crate::state_home::StateDirectory;
+
+/// Receives progress. Steps on different hosts call it from different threads.
+pub type EventSink<'a> = Box<dyn Fn(&Event<'_>) + Send + Sync + 'a>;
+
+/// Decides whether a change may go ahead. `false` ends the operation with [`Error::Declined`].
+pub type Approver<'a> = Box<dyn Fn(&Proposal<'_>) -> Result<bool> + Send + Sync + 'a>;
+
+/// Gives a host the `size` that it has in the spec.
+pub type Resizer<'a> = Box<dyn Fn(&Host) -> Result<()> + Send + Sync + 'a>;
+
+/// The surroundings of one operation.
+pub struct Environment<'a> {
+    /// How hosts are reached.
+    pub client: Client,
+    /// The name under which hosts are locked.
+    pub holder: String,
+    /// Where the journal and the inventory are kept.
+    pub state: StateDirectory,
+    /// Stops the operation after the running steps.
+    pub cancel: CancelToken,
+    /// Receives progress.
+    pub events: EventSink<'a>,
+    /// Called before every round that has steps, and before a restore or the end of a CA rotation. The hosts are locked.
+    pub approve: Approver<'a>,
+    /// Replaces `resize.command`.
+    pub resize: Option<Resizer<'a>>,
+}
+
+impl Environment<'_> {
+    /// An environment that discards events and approves everything.
+    #[must_use]
+    pub fn new(client: Client, holder: String, state: StateDirectory) -> Self {
+        Self {
+            client,
+            holder,
+            state,
+            cancel: CancelToken::default(),
+            events: Box::new(|_| {}),
+            approve: Box::new(|_| Ok(true)),
+            resize: None,
+        }
+    }
+
+    pub(crate) fn emit(&self, event: &Event<'_>) {
+        (self.events)(event);
+    }
+
+    pub(crate) fn notice(&self, text: &str) {
+        self.emit(&Event::Notice(text));
+    }
+}
+
+/// Cancels an operation from another thread or from a signal handler. Clones share their state.
+#[derive(Clone, Debug, Default)]
+pub struct CancelToken(Arc<AtomicBool>);
+
+impl CancelToken {
+    /// Requests cancellation. Running steps finish, but their waits for pods are cut short.
+    pub fn cancel(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether cancellation was requested.
+    #[must_use]
+    pub fn is_cancelled(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Fails if cancellation was requested.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        match self.is_cancelled() {
+            true => Err(Error::Cancelled("interrupted".to_owned())),
+            false => Ok(()),
+        }
+    }
+}
+
+impl From<Arc<AtomicBool>> for CancelToken {
+    fn from(flag: Arc<AtomicBool>) -> Self {
+        Self(flag)
+    }
+}
+
+/// Progress of an operation. Its text may come from an untrusted host.
+#[derive(Clone, Copy, Debug)]
+pub enum Event<'a> {
+    /// The preflight checks found errors or warnings.
+    Problems(&'a [Problem]),
+    /// An approved plan starts. The hosts are inspected again after each round, so another may follow.
+    RoundStarted(&'a Plan),
+    /// A step starts.
+    StepStarted {
+        /// The step.
+        step: &'a Step,
+        /// The standard name of its phase.
+        phase: &'a str,
+        /// How many steps of this round have started, including this one.
+        number: usize,
+        /// How many steps this round has.
+        total: usize,
+    },
+    /// What a host is doing or waiting for.
+    Progress {
+        /// The host.
+        host: &'a str,
+        /// One line.
+        text: &'a str,
+    },
+    /// A step has ended.
+    StepFinished {
+        /// The step.
+        step: &'a Step,
+        /// Why it failed, if it did.
+        error: Option<&'a Error>,
+    },
+    /// The round has ended, successfully or not.
+    RoundFinished,
+    /// Every host matches the spec. A rotation gets here once for each of its stages.
+    Converged {
+        /// How many rounds it took; 0 if there was nothing to do.
+        rounds: usize,
+    },
+    /// A message for the operator.
+    Notice(&'a str),
+}
+
+/// A change that needs approval.
+#[derive(Clone, Copy, Debug)]
+pub enum Proposal<'a> {
+    /// One round of steps.
+    Plan(&'a Plan),
+    /// The cluster's data is replaced with a backup.
+    Restore {
+        /// When the backup was taken: `2026-12-23T14:00:00Z`.
+        taken: &'a str,
+    },
+    /// The old CAs are removed.
+    FinishCaRotation,
+}
