@@ -25,7 +25,8 @@ use daemon::documents::{CompletionsArgs, ManPagesArgs};
 use daemon::output;
 
 use crate::balance::BalanceArgs;
-use crate::execute::Site;
+use crate::operations::credentials::{Kubectl, with_kubectl};
+use crate::operations::{Error, Wanted};
 use crate::survey::read_spec;
 
 /// Everything went well; for `plan`: nothing has to be done.
@@ -153,15 +154,12 @@ impl<T: Args> WithCluster<T> {
     /// Runs the command with `kubectl` on a master that answers.
     fn run(
         &self,
-        command: fn(&T, &ClusterSpec, &mut credentials::Kubectl<'_>) -> anyhow::Result<u8>,
+        command: fn(&T, &ClusterSpec, &mut Kubectl<'_>) -> anyhow::Result<u8>,
     ) -> anyhow::Result<u8> {
         let spec = read_spec(&self.cluster.file)?;
         let environment = self.cluster.environment()?;
-        let mut masters = spec.clone();
-        masters.workers.clear();
-        let site = Site::reach_masters(&masters, &environment)?;
-        command(&self.command, &spec, &mut |arguments, input| {
-            site.kubectl(arguments, input)
+        with_kubectl(&spec, &environment, |kubectl| {
+            command(&self.command, &spec, kubectl)
         })
     }
 }
@@ -185,6 +183,21 @@ struct ClusterArgs {
     /// Bundle to install from, a directory or a tar archive; default: `bundle` in the cluster file
     #[arg(long, value_name = "BUNDLE", env = "GATEHOUSE_BUNDLE")]
     bundle: Option<PathBuf>,
+}
+
+impl ClusterArgs {
+    fn wanted(&self) -> Result<Wanted, Error> {
+        Wanted::read(&self.spec.file, self.bundle.as_deref())
+    }
+}
+
+/// The exit code of an operation. Preflight problems and a declined confirmation are on the terminal already.
+fn exit_code<T>(result: Result<T, Error>) -> anyhow::Result<u8> {
+    match result {
+        Ok(_) => Ok(OK),
+        Err(Error::Preflight(_) | Error::Declined) => Ok(FAILED),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Runs the program.

@@ -62,6 +62,12 @@ impl Environment<'_> {
     pub(crate) fn notice(&self, text: &str) {
         self.emit(&Event::Notice(text));
     }
+
+    pub(crate) fn propose(&self, proposal: &Proposal<'_>) -> Result<(), Error> {
+        (self.approve)(proposal)?
+            .then_some(())
+            .ok_or(Error::Declined)
+    }
 }
 
 /// Cancels an operation from another thread or from a signal handler. Clones share their state.

@@ -45,6 +45,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Reports any error as invalid input.
+    pub(crate) fn invalid(error: impl Into<anyhow::Error>) -> Self {
+        Self::Invalid(format!("{:#}", error.into()))
+    }
+
     /// The same variant with another message, if it carries one.
     pub(crate) fn with_message(mut self, text: String) -> Self {
         match &mut self {

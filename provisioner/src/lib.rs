@@ -20,6 +20,7 @@ pub mod health;
 pub mod identity;
 mod inventory;
 pub mod layout;
+pub mod operations;
 pub mod phases;
 pub mod pki;
 pub mod plan;

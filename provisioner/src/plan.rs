@@ -109,7 +109,10 @@ impl Step {
                 Action::Reset
                     | Action::Resize
                     | Action::Node(
-                        nodes::Change::Vacate | nodes::Change::Drain | nodes::Change::Delete
+                        nodes::Change::Vacate
+                            | nodes::Change::Drain
+                            | nodes::Change::Delete
+                            | nodes::Change::DeleteUnlisted
                     )
                     | Action::Etcd(etcd::Change::Leave { .. } | etcd::Change::Prune(_))
                     | Action::Ingress(ingress::Change::Remove(_))

@@ -12,6 +12,7 @@ use config::ConfigErrors;
 use config::cluster::{ClusterSpec, IngressController};
 
 use crate::bundle::{Bundle, Checked};
+use crate::error::Error;
 use crate::execute::Site;
 use crate::facts::{Facts, Query};
 use crate::identity::Identity;
@@ -64,10 +65,23 @@ impl Wanted {
     /// # Errors
     /// Everything that is wrong with the file; a bundle that cannot be read, lacks something, or holds versions that do
     /// not go together.
-    pub fn read(file: &Path, bundle: Option<&Path>) -> Result<Self> {
-        let (spec, cluster) = read_as(file, |text, file| {
-            Ok((ClusterSpec::parse(text, file)?, text.to_owned()))
-        })?;
+    pub fn read(file: &Path, bundle: Option<&Path>) -> Result<Self, Error> {
+        let text = read_as(file, |text, _| Ok(text.to_owned())).map_err(Error::invalid)?;
+        Self::parse(&text, file, bundle)
+    }
+
+    /// As [`Wanted::read`], from the text of `cluster.yaml`. `file` need not exist: errors name it, and relative paths are
+    /// resolved against its directory.
+    ///
+    /// # Errors
+    /// As [`Wanted::read`].
+    pub fn parse(text: &str, file: &Path, bundle: Option<&Path>) -> Result<Self, Error> {
+        let spec = ClusterSpec::parse(text, file)
+            .map_err(|errors| Error::Invalid(errors.report().trim_end().to_owned()))?;
+        Self::new(spec, text.to_owned(), bundle).map_err(Error::invalid)
+    }
+
+    fn new(spec: ClusterSpec, cluster: String, bundle: Option<&Path>) -> Result<Self> {
         let recipients = match &spec.backup {
             Some(backup) => read_as(&backup.recipients, |text, _| Ok(text.to_owned()))?,
             None => String::new(),
@@ -115,24 +129,18 @@ impl Wanted {
         Ok(wanted)
     }
 
-    /// Also knows the hosts of an earlier version of `cluster.yaml`, if there is one.
+    /// Also knows the hosts of an earlier spec, so that those that were removed since can be drained and reset.
     ///
     /// # Errors
-    /// If that cannot be read, or is another cluster's.
-    pub fn after(mut self, previous: Option<&Path>) -> Result<Self> {
-        let Some(file) = previous else {
-            return Ok(self);
-        };
-        let earlier = read_spec(file)?;
+    /// If that spec is another cluster's.
+    pub fn with_previous(mut self, earlier: &ClusterSpec) -> Result<Self, Error> {
         if earlier.name != self.spec.name {
-            bail!(
-                "{} describes the cluster {}, not {}",
-                file.display(),
-                earlier.name,
-                self.spec.name
-            );
+            return Err(Error::Invalid(format!(
+                "the previous spec describes the cluster {}, not {}",
+                earlier.name, self.spec.name
+            )));
         }
-        self.previous = Record::all(&earlier);
+        self.previous.extend(Record::all(earlier));
         Ok(self)
     }
 

@@ -1,24 +1,17 @@
 //! `provisioner backup`.
 
-use std::io::{self, IsTerminal as _, Write};
-use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::io::{self, IsTerminal as _};
+use std::path::PathBuf;
 
-use age::secrecy::ExposeSecret as _;
-use age::{Recipient, pq};
 use anyhow::{Context as _, Result, bail};
 use clap::{Args, Subcommand};
 use config::cluster::ClusterSpec;
 use daemon::output;
 
 use super::{ClusterArgs, OK};
-use crate::backup::archive::Manifest;
-use crate::backup::{destination, kept, take, trial};
+use crate::backup::destination;
 use crate::bundle::Bundle;
-use crate::execute::Site;
-use crate::layout;
-use crate::phases::etcd;
-use crate::render::backup::STAMP;
+use crate::operations::backup::{self, BackupOptions, Destination, KeyPair, Manifest, Recipients};
 use crate::survey::{read_as, read_spec};
 
 const EXAMPLES: &str = "\
@@ -106,7 +99,7 @@ pub(super) fn run(args: &BackupArgs) -> Result<u8> {
             let bundle =
                 bundle.context("verification needs the etcd from a bundle: use --bundle")?;
             let (manifest, secrets) =
-                trial::verify(&args.backup, &args.identity, &Bundle::open(&bundle)?)?;
+                backup::verify(&args.backup, &args.identity, &Bundle::open(&bundle)?)?;
             let (described, count) = (told(&manifest), secrets.readable);
             output::print(&format!(
                 "verified: {described}; {count} secrets decrypted\n"
@@ -120,7 +113,7 @@ pub(super) fn run(args: &BackupArgs) -> Result<u8> {
             Ok(OK)
         }
         BackupCommand::Key { output } => {
-            let key = pq::Identity::generate();
+            let key = KeyPair::generate();
             let name = || output.display().to_string();
             if output.symlink_metadata().is_ok() {
                 bail!(
@@ -129,25 +122,21 @@ pub(super) fn run(args: &BackupArgs) -> Result<u8> {
                     name()
                 );
             }
-            let text = format!(
-                "# {}\n{}\n",
-                key.to_public(),
-                key.to_string().expose_secret()
-            );
             destination::file(output, |it| {
-                it.write_all(text.as_bytes()).with_context(name)
+                it.write_all(key.identity.as_bytes()).with_context(name)
             })?;
-            output::print(&format!("{}\n", key.to_public()))?;
+            output::print(&format!("{}\n", key.recipient))?;
             Ok(OK)
         }
     }
 }
 
 fn create(args: &CreateArgs) -> Result<u8> {
-    let (mut spec, text) = read_as(&args.cluster.file, |text, file| {
+    let (spec, text) = read_as(&args.cluster.file, |text, file| {
         Ok((ClusterSpec::parse(text, file)?, text.to_owned()))
     })?;
-    let recipients = recipients(&args.recipients)?;
+    let recipients = read_as(&args.recipients, |text, _| Ok(text.to_owned()))?;
+    let recipients = Recipients::parse(&recipients, &args.recipients.display().to_string())?;
     let has_destination = args.output.is_some() || args.folder.is_some() || args.to_command;
     if !has_destination && io::stdout().is_terminal() {
         bail!(
@@ -155,75 +144,28 @@ fn create(args: &CreateArgs) -> Result<u8> {
         );
     }
     let mut environment = args.cluster.interruptible(false)?;
-    spec.workers.clear();
-    let site = match &args.here {
-        None => Site::reach_masters(&spec, &environment)?,
-        Some(host) => {
-            spec.masters.retain(|it| it.name == *host);
-            environment.client.is_here = true;
-            let site = Site::connect(&spec, None, &environment)?;
-            if !etcd::is_led_by(&site, host)? {
-                output::complain(
-                    "skipped: another master is the etcd leader and takes the backup\n",
-                );
-                return Ok(OK);
-            }
-            site
-        }
+    environment.client.is_here = args.here.is_some();
+    let mut stdout = io::stdout();
+    let options = BackupOptions {
+        spec_text: &text,
+        recipients: &recipients,
+        destination: match (&args.output, &args.folder) {
+            (Some(file), _) => Destination::File(file),
+            (None, Some(directory)) => Destination::Directory(directory),
+            (None, None) if args.to_command => Destination::Command,
+            (None, None) => Destination::Stream(&mut stdout),
+        },
+        pre_change: args.kept,
     };
-    let take = |output: &mut dyn Write| match args.kept {
-        true => kept::take(&site, text, &recipients, output),
-        false => take::take(&site, text, &recipients, output),
+    let manifest = match &args.here {
+        None => Some(backup::create(&spec, options, &environment)?),
+        Some(host) => backup::create_on_leader(spec, host, options, &environment)?,
     };
-    let manifest = if let Some(file) = &args.output {
-        destination::file(file, take)?
-    } else if let Some(folder) = &args.folder {
-        destination::folder(folder, &spec.name, SystemTime::now(), take)?
-    } else if args.to_command {
-        let command = spec.backup.as_ref().map_or(&[][..], |it| &it.command);
-        destination::program(command, Path::new(layout::STATE), take)?
-    } else {
-        take(&mut io::stdout().lock())?
-    };
-    if args.here.is_some() {
-        std::fs::write(STAMP, format!("{}\n", manifest.taken)).context(STAMP)?;
-    }
-    output::complain(&format!("{}\n", told(&manifest)));
+    output::complain(&match manifest {
+        Some(manifest) => format!("{}\n", told(&manifest)),
+        None => "skipped: another master is the etcd leader and takes the backup\n".to_owned(),
+    });
     Ok(OK)
-}
-
-fn recipients(file: &Path) -> Result<Vec<Box<dyn Recipient + Send>>> {
-    let name = file.display();
-    let text = read_as(file, |text, _| Ok(text.to_owned()))?;
-    let mut found: Vec<Box<dyn Recipient + Send>> = Vec::new();
-    for (number, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
-        let line = line.trim();
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        match line.parse::<pq::Recipient>() {
-            Ok(recipient) => found.push(Box::new(recipient)),
-            Err(_) if is_classic(line) => bail!(
-                "{name}:{}: classic (X25519) age recipients are not supported: create a post-quantum key with \
-                 `provisioner backup key` or `age-keygen -pq`",
-                number + 1
-            ),
-            // It may be the key, which nobody is to read in a log.
-            Err(_) => bail!(
-                "{name}:{}: not an age recipient: `provisioner backup key` prints one",
-                number + 1
-            ),
-        }
-    }
-    if found.is_empty() {
-        bail!("{name} contains no recipients: `provisioner backup key` prints one");
-    }
-    Ok(found)
-}
-
-/// Whether it has the form of what `age-keygen` prints without `-pq`.
-fn is_classic(recipient: &str) -> bool {
-    recipient.starts_with("age1") && recipient.len() == 62
 }
 
 fn told(manifest: &Manifest) -> String {
@@ -236,22 +178,4 @@ fn told(manifest: &Manifest) -> String {
         ..
     } = manifest;
     format!("{cluster} as of {taken}: {keys} keys at revision {revision}, {bytes} bytes")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_classic_age_recipient_is_rejected_with_the_cause() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let error = |line: &str| {
-            std::fs::write(file.path(), format!("# mine\n{line}\n")).unwrap();
-            recipients(file.path()).map(drop).unwrap_err().to_string()
-        };
-        let classic = error("age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p");
-        assert!(classic.contains(":2: classic (X25519) age"), "{classic}");
-        let other = error("age1pq1truncated");
-        assert!(other.contains(":2: not an age recipient"), "{other}");
-    }
 }

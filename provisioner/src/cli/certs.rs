@@ -5,22 +5,19 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
 use daemon::files::Replacement;
 use daemon::timestamp::rfc3339;
 use daemon::{output, table};
 use serde::{Serialize, Serializer};
 
-use super::apply::{self, Anew, ApplyArgs};
-use super::terminal::agreed;
-use super::{ClusterArgs, FAILED, OK};
+use super::terminal::{agreed, approver};
+use super::{ClusterArgs, FAILED, OK, exit_code};
 use crate::component::{Authority, Shared};
 use crate::execute::Site;
-use crate::phases::{addons, authorities, mesh};
-use crate::pki::rotation::Step;
-use crate::plan::View;
-use crate::survey::Wanted;
+use crate::operations::{self, Environment, Error, Wanted};
+use crate::plan::{Approval, View};
 use crate::{layout, pki, render};
 
 const DAY: i64 = 24 * 60 * 60;
@@ -115,7 +112,7 @@ pub(super) fn run(args: &CertsArgs) -> Result<u8> {
         CertsCommand::Status(args) => status(args),
         CertsCommand::Renew(change) => {
             let question = "Every component restarts, one master at a time.";
-            change.steps(question, &[Anew::Certificates])
+            change.ask_and_run(question, operations::renew)
         }
         CertsCommand::RotateCa {
             finish: false,
@@ -123,12 +120,8 @@ pub(super) fn run(args: &CertsArgs) -> Result<u8> {
         } => {
             let question = "Every component restarts, one master at a time, to trust the new CAs as well as \
                  the old ones.";
-            let end = change.steps(question, &[Anew::Authorities(Step::Trust)])?;
+            let end = change.ask_and_run(question, operations::start_ca_rotation)?;
             if end == OK {
-                change.on_masters(|site, view| {
-                    mesh::rotate(site, view, Step::Trust)?;
-                    addons::restart(site, &render::manifests(view.spec, view.stack, view.images))
-                })?;
                 output::complain(
                     "The new CAs are trusted, but sign nothing yet. Restart the pods that use \
                      the Kubernetes API, then run:\n  provisioner certs rotate-ca --finish\n",
@@ -139,82 +132,34 @@ pub(super) fn run(args: &CertsArgs) -> Result<u8> {
         CertsCommand::RotateCa {
             finish: true,
             change,
-        } => {
-            if !change.is_replacing()? {
-                bail!("no CA rotation is in progress: run `provisioner certs rotate-ca` first");
-            }
-            let steps = [Step::Use, Step::Forget].map(Anew::Authorities);
-            let question = "Pods that started before the new CAs were trusted will lose access to the \
-                 Kubernetes API.";
-            let end = change.steps(question, &steps)?;
-            if end == OK {
-                change.on_masters(|site, view| {
-                    authorities::forget_published(site)?;
-                    mesh::rotate(site, view, Step::Use)
-                })?;
-            }
-            Ok(end)
-        }
+        } => change.run(operations::finish_ca_rotation),
         CertsCommand::RotateEncryption(change) => {
             let question = "The API servers restart three times, one master at a time.";
-            let steps = [Step::Trust, Step::Use].map(Anew::Encryption);
-            let end = change.steps(question, &steps)?;
-            if end != OK {
-                return Ok(end);
-            }
-            change.on_masters(|site, _| authorities::encrypt_anew(site))?;
-            change.apply(Anew::Encryption(Step::Forget))
+            change.ask_and_run(question, operations::rotate_encryption)
         }
     }
 }
 
-impl ChangeArgs {
-    fn apply(&self, anew: Anew) -> Result<u8> {
-        apply::run(&ApplyArgs::agreed(self.cluster.clone(), anew, self.yes))
-    }
+type Operation = fn(&Wanted, &Environment<'_>) -> Result<(), Error>;
 
-    /// Each begins when all hosts are through with the one before.
-    fn steps(&self, question: &str, steps: &[Anew]) -> Result<u8> {
+impl ChangeArgs {
+    fn ask_and_run(&self, question: &str, operation: Operation) -> Result<u8> {
         if !self.yes && !agreed(question)? {
             return Ok(FAILED);
         }
-        for step in steps {
-            let end = self.apply(*step)?;
-            if end != OK {
-                return Ok(end);
-            }
-        }
-        Ok(OK)
+        self.run(operation)
     }
 
-    fn on_masters(&self, action: impl FnOnce(&Site<'_>, &View<'_>) -> Result<()>) -> Result<()> {
-        let wanted = Wanted::read(&self.cluster.spec.file, self.cluster.bundle.as_deref())?;
-        let environment = self.cluster.spec.environment()?;
-        let mut masters = wanted.spec.clone();
-        masters.workers.clear();
-        let mut site = Site::reach_masters(&masters, &environment)?;
-        site.lock("certs", false)?;
-        // By this it finds the keys that masters share, and makes no new ones.
-        let found = wanted.look(&site)?;
-        let view = wanted.view(&found);
-        site.known = view.known.clone();
-        action(&site, &view)
-    }
-
-    /// Whether a master trusts two authorities where it needs one.
-    fn is_replacing(&self) -> Result<bool> {
-        let wanted = Wanted::read(&self.cluster.spec.file, self.cluster.bundle.as_deref())?;
-        let environment = self.cluster.spec.environment()?;
-        let site = Site::connect(&wanted.spec, None, &environment)?;
-        let found = wanted.look(&site)?;
-        let view = wanted.view(&found);
-        let mut authorities = view.masters().flat_map(|it| it.facts.authorities.values());
-        Ok(authorities.any(|ends| ends.len() > 1))
+    fn run(&self, operation: Operation) -> Result<u8> {
+        let wanted = self.cluster.wanted()?;
+        let mut environment = self.cluster.spec.interruptible(true)?;
+        environment.approve = approver(&wanted.spec, Approval::of_harmless_steps(), self.yes);
+        exit_code(operation(&wanted, &environment))
     }
 }
 
 fn status(args: &StatusArgs) -> Result<u8> {
-    let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
+    let wanted = args.cluster.wanted()?;
     let environment = args.cluster.spec.environment()?;
     let (site, mut unreachable) = Site::reach(&wanted.spec, None, &environment)?;
     let found = wanted.look(&site)?;

@@ -1,33 +1,22 @@
 //! `provisioner credentials`: who may use a cluster's API through the router, as what, and until when.
-//!
-//! A client certificate cannot be revoked, and reaches the API only with TLS passthrough. Users get tokens instead: each credential is a
-//! ServiceAccount of its own, with one token that ends by itself, and is revoked by deleting it.
 
-mod accounts;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use config::cluster::ClusterSpec;
 use config::net;
 use daemon::{output, table};
 use time::OffsetDateTime;
 
-use accounts::{Held, create, list, moment, revoke, undo};
-
 use super::kubeconfig::FileArgs;
-
-/// Runs kubectl as the cluster's administrator: its arguments, and what it reads. Gives what it writes; a failure has its
-/// last words.
-pub(super) type Kubectl<'a> = dyn FnMut(&[&str], &str) -> anyhow::Result<String> + 'a;
-
-/// Kubernetes issues no shorter ones.
-const SHORTEST: Duration = Duration::from_secs(10 * 60);
-/// A credential that lasts longer is one that nobody remembers.
-const LONGEST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+use crate::operations::credentials::accounts::{list, moment, revoke, undo};
+use crate::operations::credentials::{
+    Access, Held, Kubectl, Role, check_label, check_lifetime, check_name, issue,
+};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -77,37 +66,6 @@ struct CreateArgs {
     file: FileArgs,
 }
 
-/// What somebody may do: ClusterRoles that every cluster has.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(super) enum Role {
-    /// Read everything except secrets
-    #[default]
-    View,
-    /// Change workloads and read secrets; across all namespaces this is close to cluster-admin
-    Edit,
-    /// Full access
-    ClusterAdmin,
-}
-
-impl Role {
-    fn name(self) -> &'static str {
-        match self {
-            Self::View => "view",
-            Self::Edit => "edit",
-            Self::ClusterAdmin => "cluster-admin",
-        }
-    }
-}
-
-/// Who may do what, and for how long.
-#[derive(Clone, Debug)]
-pub(super) struct Access {
-    pub(super) name: String,
-    pub(super) role: Role,
-    pub(super) namespace: Option<String>,
-    pub(super) expires: Duration,
-}
-
 /// Runs it; gives the exit status.
 pub(super) fn run(
     args: &CredentialsArgs,
@@ -149,9 +107,9 @@ pub(super) fn hand_out(
     kubectl: &mut Kubectl<'_>,
 ) -> anyhow::Result<u8> {
     let kubeconfig = file.prepare(cluster, kubectl)?;
-    let issued = create(access, &moment(OffsetDateTime::now_utc()), kubectl)?;
+    let issued = issue(cluster, access, kubeconfig.ca.as_deref(), kubectl)?;
     kubeconfig
-        .finish(cluster, access, &issued.token)
+        .finish(&issued.kubeconfig)
         .map_err(|error| undo(&access.name, error, kubectl))?;
     let place = access.namespace.as_deref().map_or_else(
         || "all namespaces".to_owned(),
@@ -208,21 +166,13 @@ pub(super) fn own_name() -> anyhow::Result<String> {
 /// How long a credential may last.
 pub(super) fn expiry(text: &str) -> Result<Duration, String> {
     let expires = net::parse_duration(text).map_err(|error| error.to_string())?;
-    if (SHORTEST..=LONGEST).contains(&expires) {
-        Ok(expires)
-    } else {
-        Err("must be between 10m and 365d".to_owned())
-    }
+    check_lifetime(expires).map(|()| expires)
 }
 
 fn name(text: &str) -> Result<String, String> {
-    match text {
-        "default" => Err("reserved: every namespace has a ServiceAccount of that name".to_owned()),
-        _ => label(text),
-    }
+    check_name(text).map(|()| text.to_owned())
 }
 
 fn label(text: &str) -> Result<String, String> {
-    net::kinds::check_label(text).map_err(|error| error.to_string())?;
-    Ok(text.to_owned())
+    check_label(text).map(|()| text.to_owned())
 }

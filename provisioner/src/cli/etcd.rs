@@ -7,7 +7,6 @@ use super::terminal::agreed;
 use super::{ClusterArgs, FAILED, OK};
 use crate::execute::Site;
 use crate::phases::etcd::defragment::Defragmentation;
-use crate::survey::Wanted;
 
 #[derive(Debug, Args)]
 pub(super) struct EtcdArgs {
@@ -32,11 +31,9 @@ enum EtcdCommand {
 
 pub(super) fn run(args: &EtcdArgs) -> Result<u8> {
     let EtcdCommand::Defragment { cluster, yes } = &args.command;
-    let wanted = Wanted::read(&cluster.spec.file, cluster.bundle.as_deref())?;
+    let wanted = cluster.wanted()?;
     let environment = cluster.spec.environment()?;
-    let mut masters = wanted.spec.clone();
-    masters.workers.clear();
-    let mut site = Site::reach_masters(&masters, &environment)?;
+    let mut site = Site::reach_masters(&wanted.spec, &environment)?;
     site.lock("etcd defragment", false)?;
     let found = wanted.look(&site)?;
     let defragmentation = Defragmentation::plan(&wanted.view(&found))?;

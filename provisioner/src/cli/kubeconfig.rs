@@ -2,22 +2,19 @@
 
 mod merge;
 
-use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use certificates::pem;
 use clap::Args;
 use config::cluster::ClusterSpec;
 use daemon::files::{self, Replacement};
 use daemon::output;
 
-use super::credentials::{self, Access, Kubectl, Role};
-use crate::render::admin;
+use super::credentials;
+use crate::operations::credentials::kubeconfig::{cluster_ca, router_ca};
+use crate::operations::credentials::{Access, Kubectl, Role};
 
 /// Longest file with authorities: the system's own bundles have some 250 KiB.
 const LONGEST_CA: u64 = 1024 * 1024;
@@ -52,7 +49,7 @@ pub(super) struct FileArgs {
 /// A kubeconfig with everything but its token.
 #[derive(Debug)]
 pub(super) struct Kubeconfig {
-    ca: Option<String>,
+    pub(super) ca: Option<String>,
     file: Option<Replacement>,
     /// The kubeconfig that it is merged into.
     existing: Option<serde_json::Value>,
@@ -82,7 +79,7 @@ impl FileArgs {
     ) -> anyhow::Result<Kubeconfig> {
         let ca = match (cluster.edge.api.passthrough, &self.ca) {
             (false, file) => file.as_deref().map(authorities).transpose()?,
-            (true, None) => Some(admin::cluster_ca(&kubectl(&admin::CLUSTER_CA, "")?)?),
+            (true, None) => Some(cluster_ca(kubectl)?),
             (true, Some(_)) => bail!(
                 "--ca does not apply with `edge.api.passthrough`: omit it, and the kubeconfig trusts the cluster's CA"
             ),
@@ -112,16 +109,11 @@ impl FileArgs {
 
 impl Kubeconfig {
     /// Writes it down. Others than its owner cannot read the file at any time.
-    pub(super) fn finish(
-        self,
-        cluster: &ClusterSpec,
-        access: &Access,
-        token: &str,
-    ) -> anyhow::Result<()> {
-        let mut text = text(cluster, self.ca.as_deref(), access, token);
-        if let Some(existing) = self.existing {
-            text = merge::into(existing, &text);
-        }
+    pub(super) fn finish(self, text: &str) -> anyhow::Result<()> {
+        let text = match self.existing {
+            Some(existing) => merge::into(existing, text),
+            None => text.to_owned(),
+        };
         let Some(mut file) = self.file else {
             return Ok(output::print(&text)?);
         };
@@ -134,57 +126,8 @@ impl Kubeconfig {
 
 /// The certificates of a PEM file.
 fn authorities(file: &Path) -> anyhow::Result<String> {
-    let name = || file.display().to_string();
-    let text = files::read_bounded(file, LONGEST_CA)?;
-    // Whoever gets the kubeconfig would get the key as well.
-    if String::from_utf8_lossy(&text).contains("PRIVATE KEY-----") {
-        bail!(
-            "{} contains a private key: pass a file with only the certificate",
-            name()
-        );
-    }
-    Ok(pem::authorities(&text).with_context(name)?.to_pem())
-}
-
-/// The file's text: YAML with every value in quotes, which YAML reads as JSON does.
-fn text(cluster: &ClusterSpec, ca: Option<&str>, access: &Access, token: &str) -> String {
-    let quoted = |text: &str| serde_json::Value::from(text).to_string();
-    let server = format!("https://api-{}.{}", cluster.name, cluster.dns.zone);
-    let (name, user) = (
-        quoted(&cluster.name),
-        quoted(&format!("{}-{}", cluster.name, access.name)),
-    );
-    let mut text = format!(
-        "apiVersion: v1\n\
-         kind: Config\n\
-         clusters:\n\
-         - name: {name}\n  \
-           cluster:\n    \
-             server: {}\n",
-        quoted(&server)
-    );
-    if let Some(ca) = ca {
-        let _ = writeln!(
-            text,
-            "    certificate-authority-data: {}",
-            quoted(&STANDARD.encode(ca))
-        );
-    }
-    let _ = write!(
-        text,
-        "users:\n\
-         - name: {user}\n  \
-           user:\n    \
-             token: {}\n\
-         contexts:\n\
-         - name: {name}\n  \
-           context:\n    \
-             cluster: {name}\n    \
-             user: {user}\n",
-        quoted(token)
-    );
-    if let Some(namespace) = &access.namespace {
-        let _ = writeln!(text, "    namespace: {}", quoted(namespace));
-    }
-    text + "current-context: " + &name + "\n"
+    router_ca(
+        &files::read_bounded(file, LONGEST_CA)?,
+        &file.display().to_string(),
+    )
 }

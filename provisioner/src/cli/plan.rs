@@ -2,17 +2,16 @@
 
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use clap::Args;
 use daemon::output;
 use serde_json::json;
 
 use super::{CHANGES, ClusterArgs, FAILED, OK};
-use crate::execute::Site;
+use crate::operations::{self, Departures, Preview, Problem, Wanted};
 use crate::plan::shown;
-use crate::preflight::Problem;
 use crate::progress::told;
-use crate::survey::{Assessment, Wanted};
+use crate::survey::read_spec;
 
 #[derive(Debug, Args)]
 pub(super) struct PlanArgs {
@@ -26,18 +25,50 @@ pub(super) struct PlanArgs {
 }
 
 /// What happens to hosts that were taken out of the file.
-#[derive(Clone, Debug, Default, Args)]
+#[derive(Debug, Args)]
 pub(super) struct DepartureArgs {
     /// Remove this host without resetting it, if it is no longer in the cluster file and is unreachable. May be repeated
     #[arg(long, value_name = "HOST")]
-    pub(super) abandon: Vec<String>,
+    abandon: Vec<String>,
     /// An earlier cluster.yaml that has the hosts to remove. Needed if it was never applied from this machine
     #[arg(long, value_name = "FILE")]
-    pub(super) previous: Option<PathBuf>,
+    previous: Option<PathBuf>,
+}
+
+impl DepartureArgs {
+    /// Reads the cluster file, the bundle and the earlier file.
+    pub(super) fn wanted(&self, cluster: &ClusterArgs) -> Result<Wanted> {
+        let wanted = cluster.wanted()?;
+        let Some(file) = &self.previous else {
+            return Ok(wanted);
+        };
+        let earlier = read_spec(file)?;
+        if earlier.name != wanted.spec.name {
+            bail!(
+                "{} describes the cluster {}, not {}",
+                file.display(),
+                earlier.name,
+                wanted.spec.name
+            );
+        }
+        Ok(wanted.with_previous(&earlier)?)
+    }
+
+    pub(super) fn departures(&self) -> Departures {
+        Departures {
+            abandon: self.abandon.iter().cloned().collect(),
+            abandon_all: false,
+        }
+    }
 }
 
 pub(super) fn run(args: &PlanArgs) -> Result<u8> {
-    let (Assessment { plan, problems, .. }, is_complete) = match assess(args) {
+    let Preview {
+        plan,
+        problems,
+        is_complete,
+        ..
+    } = match preview(args) {
         Err(error) if args.json => {
             let problem = Problem {
                 host: args.cluster.spec.file.display().to_string(),
@@ -72,18 +103,12 @@ pub(super) fn run(args: &PlanArgs) -> Result<u8> {
     })
 }
 
-/// Also says whether every host could be asked.
-fn assess(args: &PlanArgs) -> Result<(Assessment, bool)> {
-    let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
-    let wanted = wanted.after(args.departures.previous.as_deref())?;
+fn preview(args: &PlanArgs) -> Result<Preview> {
+    let wanted = args.departures.wanted(&args.cluster)?;
     let environment = args.cluster.spec.environment()?;
-    let site = Site::connect_skipping_workers(&wanted.spec, Some(&wanted.bundle), &environment)?;
-    let found = wanted.look(&site)?;
-    let mut view = wanted.view(&found);
-    view.abandoned = args.departures.abandon.iter().cloned().collect();
-    let skipped = site.skipped();
-    Ok((
-        wanted.assess(&mut view, &found, &skipped),
-        skipped.is_empty(),
-    ))
+    Ok(operations::plan(
+        &wanted,
+        &args.departures.departures(),
+        &environment,
+    )?)
 }

@@ -5,9 +5,7 @@ use clap::Args;
 
 use super::terminal::agreed;
 use super::{FAILED, OK, SpecArgs};
-use crate::execute::Site;
-use crate::phases::registry;
-use crate::protocol::{Answer, Request};
+use crate::operations::{self, DestroyOptions, Destroyed};
 use crate::survey::read_spec;
 
 #[derive(Debug, Args)]
@@ -35,10 +33,8 @@ pub(super) struct DestroyArgs {
 
 /// One host, whatever state it is in.
 pub(super) fn reset(args: &ResetArgs) -> Result<u8> {
-    let mut spec = read_spec(&args.cluster.file)?;
-    spec.masters.retain(|host| host.name == args.host);
-    spec.workers.retain(|host| host.name == args.host);
-    if spec.hosts().next().is_none() {
+    let spec = read_spec(&args.cluster.file)?;
+    if spec.hosts().all(|(_, host)| host.name != args.host) {
         bail!(
             "{} has no host named {}",
             args.cluster.file.display(),
@@ -53,9 +49,7 @@ pub(super) fn reset(args: &ResetArgs) -> Result<u8> {
         return Ok(FAILED);
     }
     let environment = args.cluster.interruptible(true)?;
-    let mut site = Site::connect(&spec, None, &environment)?;
-    site.lock("reset", false)?;
-    clear(&site, std::slice::from_ref(&args.host))
+    Ok(code(&operations::reset(&spec, &args.host, &environment)?))
 }
 
 /// All hosts. No API server and no etcd has to answer for it.
@@ -70,50 +64,17 @@ pub(super) fn destroy(args: &DestroyArgs) -> Result<u8> {
         return Ok(FAILED);
     }
     let environment = args.cluster.interruptible(true)?;
-    let (mut site, unreachable) = Site::reach(&spec, None, &environment)?;
-    for (host, reason) in &unreachable {
-        environment.notice(&format!("{host}: {reason}"));
-    }
-    if !unreachable.is_empty() && !args.skip_unreachable {
-        bail!(
-            "some hosts are unreachable, so nothing was changed: use --skip-unreachable to \
-             destroy the cluster on the others"
-        );
-    }
-    site.lock("destroy", false)?;
-    let hosts: Vec<String> = spec
-        .hosts()
-        .map(|(_, host)| host.name.clone())
-        .filter(|name| !unreachable.contains_key(name))
-        .collect();
-    let code = clear(&site, &hosts)?;
-    if let Some(edge) = &site.edge {
-        registry::forget_everything(edge, &spec.name)?;
-        environment.notice("Removed the cluster's names and tokens from the route registry.");
-    }
-    Ok(code)
+    let options = DestroyOptions {
+        skip_unreachable: args.skip_unreachable,
+        skip_locked_workers: false,
+    };
+    Ok(code(&operations::destroy(&spec, options, &environment)?))
 }
 
-fn clear(site: &Site<'_>, hosts: &[String]) -> Result<u8> {
-    site.environment.cancel.check()?;
-    let ends = site.on_all(hosts, |host| site.call(host, Request::Reset));
-    let mut code = OK;
-    for (host, end) in hosts.iter().zip(ends) {
-        match end {
-            Ok(Answer::Removed(removed)) => {
-                let count = removed.len();
-                site.environment
-                    .notice(&format!("  {host:16} reset: {count} items removed"));
-            }
-            Ok(_) => site
-                .environment
-                .notice(&format!("  {host:16} nothing to remove")),
-            Err(error) => {
-                code = FAILED;
-                site.environment
-                    .notice(&format!("  {host:16} FAILED: {error:#}"));
-            }
-        }
+fn code(destroyed: &Destroyed) -> u8 {
+    if destroyed.failed.is_empty() {
+        OK
+    } else {
+        FAILED
     }
-    Ok(code)
 }

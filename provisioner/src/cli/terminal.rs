@@ -1,14 +1,16 @@
 //! The environment of an operation that runs from the command line: terminal output, confirmations and signals.
 
 use std::io::{self, IsTerminal as _, Write as _};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context as _, Result, bail};
+use config::cluster::ClusterSpec;
 use daemon::output;
 
 use super::SpecArgs;
-use crate::environment::{CancelToken, Environment};
+use crate::environment::{Approver, CancelToken, Environment, Proposal};
+use crate::plan::{Approval, shown};
 use crate::progress::Display;
 use crate::remote::{Client, Executable};
 use crate::state_home::StateDirectory;
@@ -57,6 +59,30 @@ fn holder() -> String {
     let machine = nix::unistd::gethostname().unwrap_or_default();
     let process = std::process::id();
     format!("{user}@{} (pid {process})", machine.to_string_lossy())
+}
+
+/// Prints every plan, and asks for confirmation unless `yes` or `approval` covers it.
+pub(super) fn approver(spec: &ClusterSpec, approval: Approval, yes: bool) -> Approver<'static> {
+    let (cluster, approval) = (spec.name.clone(), Mutex::new(approval));
+    Box::new(move |proposal| {
+        let question = match *proposal {
+            Proposal::Plan(plan) => {
+                output::print(&shown(plan))?;
+                let mut approval = approval.lock().unwrap_or_else(PoisonError::into_inner);
+                approval.question(plan).map(str::to_owned)
+            }
+            Proposal::Restore { taken } => Some(format!(
+                "All changes to {cluster} since {taken} will be lost. Its API is unavailable \
+                 during the restore."
+            )),
+            Proposal::FinishCaRotation => Some(
+                "Pods that started before the new CAs were trusted will lose access to the \
+                 Kubernetes API."
+                    .to_owned(),
+            ),
+        };
+        question.filter(|_| !yes).map_or(Ok(true), |it| agreed(&it))
+    })
 }
 
 /// Whether somebody at the terminal agrees.

@@ -10,7 +10,6 @@ use serde_json::json;
 
 use super::{ClusterArgs, FAILED, OK};
 use crate::execute::Site;
-use crate::survey::Wanted;
 use crate::verify::{self, Check, Outcome, Router};
 
 #[derive(Debug, Args)]
@@ -29,7 +28,7 @@ pub(super) struct VerifyArgs {
 }
 
 pub(super) fn run(args: &VerifyArgs) -> Result<u8> {
-    let wanted = Wanted::read(&args.cluster.spec.file, args.cluster.bundle.as_deref())?;
+    let wanted = args.cluster.wanted()?;
     let router = Router::new(&wanted.spec, args.router, args.ca.as_deref())?;
     let environment = args.cluster.spec.interruptible(false)?;
     let (mut site, unreachable) = Site::reach(&wanted.spec, None, &environment)?;

@@ -84,7 +84,18 @@ impl<'a> Site<'a> {
         bundle: Option<&'a Bundle>,
         environment: &'a Environment<'a>,
     ) -> Result<(Self, BTreeMap<String, String>)> {
-        let mut site = Self {
+        let mut site = Self::new(spec, bundle, environment)?;
+        let hosts: Vec<Host> = spec.hosts().map(|(_, host)| host.clone()).collect();
+        let unreachable = site.admit(&hosts)?;
+        Ok((site, unreachable))
+    }
+
+    fn new(
+        spec: &'a ClusterSpec,
+        bundle: Option<&'a Bundle>,
+        environment: &'a Environment<'a>,
+    ) -> Result<Self> {
+        Ok(Self {
             spec,
             bundle,
             edge: spec.registry.as_ref().map(Edge::new).transpose()?,
@@ -96,11 +107,14 @@ impl<'a> Site<'a> {
             lock: None,
             skipped: Mutex::default(),
             keyring: Mutex::new(None),
-        };
-        let hosts: Vec<Host> = spec.hosts().map(|(_, host)| host.clone()).collect();
-        let mut unreachable = site.join(&hosts);
-        unreachable.extend(site.identify()?);
-        Ok((site, unreachable))
+        })
+    }
+
+    /// Connects to hosts of the file. Returns those that cannot be used, with the reasons.
+    fn admit(&mut self, hosts: &[Host]) -> Result<BTreeMap<String, String>> {
+        let mut unreachable = self.join(hosts);
+        unreachable.extend(self.identify()?);
+        Ok(unreachable)
     }
 
     /// Connects to more hosts, such as those that leave.
@@ -109,6 +123,17 @@ impl<'a> Site<'a> {
     /// Every host that cannot be reached, with the reason.
     pub fn add(&mut self, hosts: &[Host]) -> Result<()> {
         refuse(&self.join(hosts))
+    }
+
+    /// Checks that hosts outside the file can be reached, and disconnects from them again.
+    ///
+    /// # Errors
+    /// As [`Site::add`].
+    pub fn probe(&mut self, hosts: &[Host]) -> Result<()> {
+        let result = self.add(hosts);
+        self.hosts
+            .retain(|name, _| hosts.iter().all(|it| it.name != *name));
+        result
     }
 
     fn join(&mut self, hosts: &[Host]) -> BTreeMap<String, String> {
@@ -170,6 +195,12 @@ impl<'a> Site<'a> {
     /// Leaves a host as it is; the plan's other steps for it are not taken.
     pub fn skip(&self, host: &str, reason: &str) {
         held(&self.skipped).insert(host.to_owned(), reason.to_owned());
+    }
+
+    /// Starts the next stage of an operation: only these hosts are skipped, and the keys are read again.
+    pub fn start_stage(&self, skipped: BTreeMap<String, String>) {
+        *held(&self.skipped) = skipped;
+        *held(&self.keyring) = None;
     }
 
     /// Whether a host is left as it is.

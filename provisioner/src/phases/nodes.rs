@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use config::cluster::{Ingress, Version};
+use config::cluster::{ClusterSpec, Ingress, Version};
 use serde_json::Value;
 
 use self::drain::vacate;
@@ -54,6 +54,8 @@ pub enum Change {
     Drain,
     /// It is deleted: nobody is there who could end its pods.
     Delete,
+    /// Every node that is not in the cluster file is deleted.
+    DeleteUnlisted,
 }
 
 /// A node as Kubernetes sees it.
@@ -159,6 +161,32 @@ fn lost_with(view: &View<'_>, node: &str) -> String {
     }
 }
 
+/// Deletes the nodes that restored data has and the file does not. It precedes the add-ons, whose rollouts would wait for them.
+pub(super) fn plan_unlisted(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+    let Some(first) = view.masters().next().filter(|_| view.deletes_unlisted) else {
+        return;
+    };
+    let may_exist = match are_known(view) {
+        true => nodes(view).keys().any(|it| is_unlisted(view.spec, it)),
+        false => etcd::exists(view),
+    };
+    if may_exist {
+        let (what, reason) = (
+            "delete the nodes of former hosts",
+            "they are not in the cluster file",
+        );
+        let action = Action::Node(Change::DeleteUnlisted);
+        let step = Step::new(phase.name, &first.host.name, what, reason, action);
+        plan.steps.push(step.alone().interrupting(
+            "their pods, if they are still running, and deletes their local volumes",
+        ));
+    }
+}
+
+fn is_unlisted(spec: &ClusterSpec, node: &str) -> bool {
+    spec.hosts().all(|(_, host)| host.name != node)
+}
+
 /// Adds a wait for every worker that is not ready.
 pub(super) fn plan_ready(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let nodes = nodes(view);
@@ -260,6 +288,16 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             false => Ok(()),
         },
         Change::Delete => delete(site, host),
+        Change::DeleteUnlisted => {
+            let names = site.kubectl(
+                &["get", "nodes", "-o=jsonpath={.items[*].metadata.name}"],
+                "",
+            )?;
+            let mut unlisted = names
+                .split_whitespace()
+                .filter(|it| is_unlisted(site.spec, it));
+            unlisted.try_for_each(|it| delete(site, it))
+        }
     }
 }
 

@@ -80,6 +80,15 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         return;
     };
     lease(phase, view, held, plan);
+    if view.deletes_unlisted {
+        let is_leaving = |host: &str| view.leaving.iter().any(|it| it.name == host);
+        let is_listed = |host: &str| view.spec.hosts().any(|(_, it)| it.name == host);
+        let former = tokens::hosts(held)
+            .into_iter()
+            .filter(|it| !is_listed(it) && !is_leaving(it));
+        plan.steps
+            .extend(former.map(|host| revocation(phase, host)));
+    }
     for seen in &view.hosts {
         let due = tokens::due(held, seen, &view.known);
         if let Some(reason) = due {
@@ -126,12 +135,14 @@ pub(super) fn plan_departures(phase: &Phase, view: &View<'_>, after: &View<'_>, 
     lease(phase, after, held, plan);
     for record in &view.leaving {
         if tokens::of(held, &record.name).next().is_some() {
-            let reason = "the host was removed";
-            let what = "revoke its tokens";
-            plan.steps
-                .push(step(phase, &record.name, what, reason, Change::Forget));
+            plan.steps.push(revocation(phase, &record.name));
         }
     }
+}
+
+fn revocation(phase: &Phase, host: &str) -> Step {
+    let (what, reason) = ("revoke its tokens", "the host was removed");
+    step(phase, host, what, reason, Change::Forget)
 }
 
 /// Whoever leaves or moves still announces where it was: that address goes in the end.

@@ -14,6 +14,7 @@ pub fn questions(stack: &Stack) -> BTreeMap<String, Vec<String>> {
 }
 
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+    nodes::plan_unlisted(phase, view, plan);
     let nodes = nodes::nodes(view);
     let node = |seen: &&Seen<'_>| {
         let node = nodes.get(&seen.host.name);

@@ -211,3 +211,25 @@ fn a_dead_master_that_was_given_up_leaves_etcd_before_anybody_joins() {
     settle(&mut world, &[1, 2, 4], &[11]).unwrap();
     assert_eq!(world.voters(), ["h1", "h2", "h4"]);
 }
+
+/// As after a restore onto new hosts: the data has a node that no master lists.
+#[test]
+fn a_node_that_only_the_data_mentions_is_deleted_on_request() {
+    let mut world = World::default();
+    settle(&mut world, &[1], &[11, 12]).unwrap();
+    let spec = spec(&[1], &[11]);
+    let deletion = |world: &mut World, is_requested: bool| {
+        let plan = world.look(&spec, |view| {
+            view.leaving.clear();
+            view.deletes_unlisted = is_requested;
+            crate::plan::of(view)
+        });
+        plan.steps
+            .into_iter()
+            .find(|it| it.is_destructive() && it.phase == "workers")
+    };
+    assert!(deletion(&mut world, false).is_none());
+    let step = deletion(&mut world, true).unwrap();
+    world.simulate(&step).unwrap();
+    assert!(deletion(&mut world, true).is_none());
+}

@@ -41,6 +41,8 @@ pub struct View<'a> {
     pub identity: Identity,
     /// Names of those among the leaving that are given up: nothing is done on them.
     pub abandoned: BTreeSet<String>,
+    /// Whether nodes and route registry tokens of hosts outside the file are deleted, even if no master lists those hosts.
+    pub deletes_unlisted: bool,
     /// Whether an ingress controller may take over that answers otherwise.
     pub accepts_answers: bool,
     /// Whether a command or a callback resizes hosts.
@@ -111,6 +113,7 @@ impl<'a> View<'a> {
             inventory: Vec::new(),
             identity: Identity::default(),
             abandoned: BTreeSet::new(),
+            deletes_unlisted: false,
             accepts_answers: false,
             can_resize: !spec.resize.command.is_empty(),
             peers,

@@ -12,6 +12,7 @@ mod etcd;
 mod floods;
 mod grows;
 mod killed;
+mod library;
 mod monitoring;
 mod mutants;
 mod nft_floods;

@@ -28,21 +28,50 @@ impl<'a> Site<'a> {
         environment: &'a Environment<'a>,
     ) -> Result<Self> {
         let (site, unreachable) = Self::reach(spec, bundle, environment)?;
-        if !unreachable.keys().all(|it| site.is_worker(it)) {
-            refuse(&unreachable)?;
-        }
-        for (host, reason) in &unreachable {
-            site.skip(host, reason);
-        }
+        site.skip_workers(&unreachable)?;
         Ok(site)
     }
 
-    /// Connects to the masters that can be reached. `spec` names no workers.
+    /// Connects to all masters, and to no worker until [`Site::add_workers`].
+    ///
+    /// # Errors
+    /// Every master that cannot be used, with the reason.
+    pub fn connect_masters(
+        spec: &'a ClusterSpec,
+        bundle: Option<&'a Bundle>,
+        environment: &'a Environment<'a>,
+    ) -> Result<Self> {
+        let mut site = Self::new(spec, bundle, environment)?;
+        refuse(&site.admit(&spec.masters)?)?;
+        Ok(site)
+    }
+
+    /// Connects to the workers that can be used, and skips the others.
+    ///
+    /// # Errors
+    /// As [`Site::connect_skipping_workers`].
+    pub fn add_workers(&mut self) -> Result<()> {
+        let unreachable = self.admit(&self.spec.workers)?;
+        self.skip_workers(&unreachable)
+    }
+
+    fn skip_workers(&self, unreachable: &BTreeMap<String, String>) -> Result<()> {
+        if !unreachable.keys().all(|it| self.is_worker(it)) {
+            refuse(unreachable)?;
+        }
+        for (host, reason) in unreachable {
+            self.skip(host, reason);
+        }
+        Ok(())
+    }
+
+    /// Connects to the masters that can be reached, and to no worker.
     ///
     /// # Errors
     /// If none can.
     pub fn reach_masters(spec: &'a ClusterSpec, environment: &'a Environment<'a>) -> Result<Self> {
-        let (site, unreachable) = Self::reach(spec, None, environment)?;
+        let mut site = Self::new(spec, None, environment)?;
+        let unreachable = site.admit(&spec.masters)?;
         if unreachable.len() == spec.masters.len() {
             let reasons = Vec::from_iter(unreachable.into_values()).join("; ");
             bail!(Error::Unreachable(format!(

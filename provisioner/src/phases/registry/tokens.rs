@@ -1,6 +1,7 @@
 //! A host's token is replaced without losing its routes: write the new one, restart the registrar, see it announce with the new
 //! one, and only then revoke the old one.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -22,6 +23,16 @@ const ANNOUNCEMENT: Duration = Duration::from_secs(30);
 
 fn note(host: &str) -> String {
     format!("registrar of {host}")
+}
+
+/// The hosts that have valid tokens.
+pub(super) fn hosts(held: &Held) -> BTreeSet<&str> {
+    let prefix = note("");
+    let hosts = held
+        .tokens
+        .iter()
+        .filter_map(|it| it.note.strip_prefix(&prefix));
+    hosts.collect()
 }
 
 /// The valid tokens of a host.

@@ -397,6 +397,9 @@ impl World {
             Action::Node(nodes::Change::Drain | nodes::Change::Delete) => {
                 self.nodes.remove(host);
             }
+            Action::Node(nodes::Change::DeleteUnlisted) => {
+                self.nodes.retain(|name, _| self.file.contains(name));
+            }
             Action::Ingress(_) => ensure(self.answers_etcd(), "no API server")?,
             Action::Mesh(_) => return Err("nobody asked for a service mesh".to_owned()),
             Action::Stop(unit) => return Err(format!("nobody has switched off {unit}")),

@@ -35,11 +35,11 @@ pub(super) fn create(
             // Its token is worth nothing any more; the account and its rights are cleared away.
             revoke(&held.name, kubectl)?;
         } else if held.name == name && !held.expires.is_empty() {
-            bail!(
+            bail!(crate::error::Error::Invalid(format!(
                 "the credential {name} already exists and expires at {}: revoke it first, or \
                  choose another name",
                 held.expires
-            );
+            )));
         }
     }
     // What is left of a creation that was interrupted: its rights must not come with the name.
@@ -48,7 +48,7 @@ pub(super) fn create(
 }
 
 /// Takes back what nobody will use, and gives the reason for it.
-pub(super) fn undo(name: &str, reason: Error, kubectl: &mut Kubectl<'_>) -> Error {
+pub(crate) fn undo(name: &str, reason: Error, kubectl: &mut Kubectl<'_>) -> Error {
     match revoke(name, kubectl) {
         Ok(_) => reason,
         Err(error) => reason.context(format!(
@@ -80,7 +80,7 @@ fn bring_about(access: &Access, kubectl: &mut Kubectl<'_>) -> anyhow::Result<Iss
 }
 
 /// Ends a credential. `false`: there is none.
-pub(super) fn revoke(name: &str, kubectl: &mut Kubectl<'_>) -> anyhow::Result<bool> {
+pub(crate) fn revoke(name: &str, kubectl: &mut Kubectl<'_>) -> anyhow::Result<bool> {
     let label = format!("{LABEL}={name}");
     // By label: the namespace has an account of its own, which is nobody's credential.
     let deleted = kubectl(
@@ -183,16 +183,18 @@ fn issued(answer: &str) -> anyhow::Result<Issued> {
 
 /// A credential that a cluster knows.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Held {
-    pub(super) name: String,
-    pub(super) role: String,
+pub struct Held {
+    /// Its name.
+    pub name: String,
+    /// The name of its ClusterRole.
+    pub role: String,
     /// Empty: all.
-    pub(super) namespace: String,
+    pub namespace: String,
     /// Empty: its creation was interrupted.
-    pub(super) expires: String,
+    pub expires: String,
 }
 
-pub(super) fn list(kubectl: &mut Kubectl<'_>) -> anyhow::Result<Vec<Held>> {
+pub(crate) fn list(kubectl: &mut Kubectl<'_>) -> anyhow::Result<Vec<Held>> {
     let answer = kubectl(
         &[
             "get",
@@ -231,7 +233,7 @@ pub(super) fn list(kubectl: &mut Kubectl<'_>) -> anyhow::Result<Vec<Held>> {
 }
 
 /// A moment as Kubernetes writes it, so that two of them compare as texts.
-pub(super) fn moment(time: OffsetDateTime) -> String {
+pub(crate) fn moment(time: OffsetDateTime) -> String {
     let (date, clock) = (time.date(), time.time());
     format!(
         "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}Z",

@@ -1,0 +1,31 @@
+//! The provisioner as a library: everything that can be done to a cluster.
+//!
+//! An operation takes a parsed spec, its options and an [`Environment`], and blocks until it returns a value or an [`Error`].
+//! It connects to the hosts once, and one that changes them holds their locks throughout. It prints nothing and has no
+//! process-wide state, so one process may run operations on many clusters at the same time.
+
+mod apply;
+pub mod backup;
+mod certificates;
+pub mod credentials;
+mod destroy;
+mod plan;
+mod restore;
+pub(crate) mod status;
+
+pub use self::apply::{Applied, ApplyOptions, apply};
+pub use self::certificates::{finish_ca_rotation, renew, rotate_encryption, start_ca_rotation};
+pub use self::destroy::{DestroyOptions, Destroyed, clean_registry, destroy, reset};
+pub use self::plan::{Departures, Preview, plan};
+pub use self::restore::{RestoreOptions, restore};
+pub use self::status::{NodeState, Status, StatusOptions, status};
+pub use crate::bundle::Bundle;
+pub use crate::environment::{
+    Approver, CancelToken, Environment, Event, EventSink, Proposal, Resizer,
+};
+pub use crate::error::Error;
+pub use crate::plan::{Plan, Step};
+pub use crate::preflight::Problem;
+pub use crate::remote::{Client, Executable};
+pub use crate::state_home::StateDirectory;
+pub use crate::survey::Wanted;

@@ -1,0 +1,267 @@
+//! The reconcile loop: inspect the hosts, plan, execute, and repeat until nothing is left to do.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result, bail};
+
+use super::Departures;
+use crate::environment::{Environment, Event, Proposal};
+use crate::error::Error;
+use crate::execute::journal::Journal;
+use crate::execute::{self, Setbacks, Site};
+use crate::phases::etcd;
+use crate::pki::rotation::{self, Step};
+use crate::plan::View;
+use crate::survey::{Assessment, Wanted};
+use crate::{health, inventory};
+
+/// How often hosts are looked at anew after everything was done. Only what was hidden by a part that did not run, such as
+/// etcd's members while none of them answered, is found later than at first.
+const MOST_ROUNDS: usize = 6;
+
+/// Options of [`apply`].
+#[derive(Clone, Debug, Default)]
+pub struct ApplyOptions {
+    /// What happens to hosts that are no longer in the spec.
+    pub departures: Departures,
+    /// Take over the hosts' locks even if their holder is still active.
+    pub force_lock: bool,
+    /// Switch to another ingress controller even if its responses differ from the current one's.
+    pub accept_response_changes: bool,
+}
+
+/// The result of [`apply`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Applied {
+    /// How many rounds of steps ran; 0 if there was nothing to do.
+    pub rounds: usize,
+}
+
+/// What changes beside that which is not as the file says.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Anew {
+    #[default]
+    Nothing,
+    /// Every certificate, with its key.
+    Certificates,
+    /// The authorities, by a step.
+    Authorities(Step),
+    /// The key that encrypts secrets, by a step.
+    Encryption(Step),
+}
+
+/// Makes the hosts match the spec, then checks the pod network.
+///
+/// # Errors
+/// Any [`Error`]. A worker that already belongs to the cluster and fails, or whose drain is blocked, is skipped, which ends in
+/// [`Error::Incomplete`].
+pub fn apply(
+    wanted: &Wanted,
+    options: &ApplyOptions,
+    environment: &Environment<'_>,
+) -> Result<Applied, Error> {
+    let mut reconciler = Reconciler::connect(wanted, options.clone(), environment)?;
+    let applied = reconciler.run(Anew::Nothing)?;
+    // Not after a rotation or a restore, which it must not cut short.
+    health::network::wait(&reconciler.site).context("all changes are applied")?;
+    Ok(applied)
+}
+
+/// Locked hosts, which an operation reconciles once or in several stages.
+pub(super) struct Reconciler<'a> {
+    pub(super) site: Site<'a>,
+    wanted: &'a Wanted,
+    options: ApplyOptions,
+    /// Workers that could not be reached or locked. Every stage skips them, and retries the workers that an earlier stage skipped.
+    unavailable: BTreeMap<String, String>,
+}
+
+impl<'a> Reconciler<'a> {
+    pub(super) fn connect(
+        wanted: &'a Wanted,
+        options: ApplyOptions,
+        environment: &'a Environment<'a>,
+    ) -> Result<Self> {
+        report_unfinished_run(wanted, environment);
+        let mut site =
+            Site::connect_skipping_workers(&wanted.spec, Some(&wanted.bundle), environment)?;
+        // Before anything is looked at: what is agreed to is what is done.
+        site.lock_skipping_workers("apply", options.force_lock)?;
+        Ok(Self::new(wanted, options, site))
+    }
+
+    /// `site` must be locked.
+    pub(super) fn new(wanted: &'a Wanted, options: ApplyOptions, site: Site<'a>) -> Self {
+        Self {
+            unavailable: site.skipped(),
+            site,
+            wanted,
+            options,
+        }
+    }
+
+    /// Runs one stage.
+    pub(super) fn run(&mut self, anew: Anew) -> Result<Applied, Error> {
+        self.site.start_stage(self.unavailable.clone());
+        let mut setbacks = None;
+        let end = self.converge(anew, &mut setbacks);
+        let skipped = self.site.skipped();
+        let mut left: Vec<String> = skipped
+            .iter()
+            .map(|(host, reason)| format!("{host} is skipped: {reason}"))
+            .collect();
+        left.extend(setbacks.iter().flat_map(Setbacks::report));
+        let left = left.join("\n");
+        match end {
+            Ok(rounds) if left.is_empty() => {
+                self.site.environment.emit(&Event::Converged { rounds });
+                Ok(Applied { rounds })
+            }
+            // Only masters take part in it, and its next step must follow.
+            Ok(rounds) if matches!(anew, Anew::Encryption(_)) => {
+                self.site.environment.notice(&left);
+                Ok(Applied { rounds })
+            }
+            Ok(_) => Err(Error::Incomplete {
+                skipped,
+                message: format!(
+                    "{left}\nEverything else is done. Fix the above, then run: provisioner apply"
+                ),
+            }),
+            Err(error) if left.is_empty() => Err(error),
+            Err(error) => Err(error.followed_by(&left)),
+        }
+    }
+
+    /// Plans and executes until no step is left that may be taken. Returns the number of rounds.
+    fn converge(
+        &mut self,
+        requested: Anew,
+        setbacks: &mut Option<Setbacks>,
+    ) -> Result<usize, Error> {
+        let Self {
+            site,
+            wanted,
+            options,
+            ..
+        } = self;
+        let environment = site.environment;
+        let mut journal = None;
+        let mut anew = requested;
+        let mut renew_before = None;
+        for round in 0..MOST_ROUNDS {
+            let found = wanted.look(site)?;
+            let mut view = options.departures.view(wanted, &found);
+            view.accepts_answers = options.accept_response_changes;
+            site.known = view.known.clone();
+            // What is asleep is woken first.
+            if !etcd::is_asleep(&view) {
+                if matches!(anew, Anew::Certificates) {
+                    renew_before = Some(view.known.now);
+                }
+                make_anew(std::mem::take(&mut anew), site, &mut view)?;
+            }
+            view.known.renew_before = view.known.renew_before.max(renew_before);
+            let known_before = site.skipped();
+            let mut assessment = wanted.assess(&mut view, &found, &known_before);
+            if matches!(requested, Anew::Authorities(_)) {
+                // A worker that misses a step would be cut off by the next.
+                assessment.expendable.clear();
+            }
+            if setbacks.is_some() {
+                assessment
+                    .problems
+                    .retain(|it| !known_before.contains_key(&it.host));
+            }
+            if !assessment.problems.is_empty() {
+                environment.emit(&Event::Problems(&assessment.problems));
+            }
+            if assessment.is_blocked() {
+                environment.notice(match journal {
+                    None => "Nothing was changed.",
+                    Some(_) => "The remaining steps were not run.",
+                });
+                return Err(Error::Preflight(assessment.problems));
+            }
+            let Assessment {
+                mut plan,
+                problems,
+                expendable,
+            } = assessment;
+            for problem in problems.iter().filter(|it| it.fatal) {
+                site.skip(&problem.host, &problem.what);
+            }
+            let setbacks = setbacks.get_or_insert_with(|| Setbacks::new(expendable));
+            let inventory =
+                || inventory::write(&environment.state.inventory(&view.identity), &view);
+            for step in plan.steps.iter().filter(|it| site.is_skipped(&it.host)) {
+                setbacks.skipped(step);
+            }
+            plan.steps
+                .retain(|it| !site.is_skipped(&it.host) && setbacks.allows(it));
+            if plan.is_empty() {
+                if let Some(journal) = &journal {
+                    Journal::finish(journal)?;
+                }
+                inventory()?;
+                return Ok(round);
+            }
+            environment.propose(&Proposal::Plan(&plan))?;
+            inventory()?;
+            site.known = view.known.clone();
+            site.add(&view.hosts_to_reset())
+                .and_then(|()| site.lock("apply", options.force_lock))
+                .context(
+                    "cannot reset a removed host (if it is gone for good, use `--abandon HOST` to \
+                     remove it without a reset)",
+                )?;
+            let journal = match &mut journal {
+                Some(journal) => journal,
+                None => journal.insert(Journal::begin(
+                    &environment.state.journal(&wanted.spec.name),
+                )?),
+            };
+            execute::execute(site, &plan, journal, setbacks)?;
+            if !plan.is_partial {
+                renew_before = None;
+            }
+        }
+        Err(Error::StepFailed(
+            "the hosts still do not match the cluster file: run `provisioner plan` to see the \
+             remaining steps"
+                .to_owned(),
+        ))
+    }
+}
+
+/// Reports where the journal of the previous run ends, unless that run finished.
+pub(super) fn report_unfinished_run(wanted: &Wanted, environment: &Environment<'_>) {
+    let Some(left) = Journal::left_at(&environment.state.journal(&wanted.spec.name)) else {
+        return;
+    };
+    let (host, what) = (&left.host, &left.what);
+    let state = match left.state.as_str() {
+        "begins" => "started",
+        other => other,
+    };
+    environment.notice(&format!(
+        "The previous run did not finish. Its last step was: {host}: {what} ({state}). Resuming."
+    ));
+}
+
+fn make_anew(anew: Anew, site: &Site<'_>, view: &mut View<'_>) -> Result<()> {
+    if !matches!(anew, Anew::Nothing) && view.known.shared.is_empty() {
+        bail!("no master has the cluster's CAs and keys: run `provisioner apply` first");
+    }
+    let name = &site.spec.name;
+    match anew {
+        Anew::Nothing | Anew::Certificates => {}
+        Anew::Authorities(step) => {
+            view.known.shared = site.change_keyring(|it| rotation::authorities(it, step, name))?;
+        }
+        Anew::Encryption(step) => {
+            view.known.shared = site.change_keyring(|it| rotation::encryption(it, step))?;
+        }
+    }
+    Ok(())
+}

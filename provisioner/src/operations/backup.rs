@@ -1,0 +1,189 @@
+//! Creates and verifies encrypted backups. Neither takes a lock or asks for approval.
+
+use std::io::Write;
+use std::path::Path;
+use std::time::SystemTime;
+
+use age::secrecy::ExposeSecret as _;
+use age::{Recipient, pq};
+use anyhow::{Context as _, Result};
+use config::cluster::ClusterSpec;
+use zeroize::Zeroizing;
+
+pub use crate::backup::archive::Manifest;
+pub use crate::backup::secrets::Tally;
+use crate::backup::{destination, kept, take, trial};
+use crate::bundle::Bundle;
+use crate::environment::Environment;
+use crate::error::Error;
+use crate::execute::Site;
+use crate::layout;
+use crate::phases::etcd;
+use crate::render::backup::STAMP;
+
+/// Options of [`create`].
+pub struct BackupOptions<'a> {
+    /// The text of `cluster.yaml`, which the backup includes.
+    pub spec_text: &'a str,
+    /// Who can decrypt the backup.
+    pub recipients: &'a Recipients,
+    /// Where it goes.
+    pub destination: Destination<'a>,
+    /// Use the snapshot that `apply` saved before the last upgrade or etcd membership change, not the current state.
+    pub pre_change: bool,
+}
+
+/// Where a backup goes.
+pub enum Destination<'a> {
+    /// A file with mode 0600, which appears only once it is complete.
+    File(&'a Path),
+    /// A new file in this directory, which keeps the cluster's newest seven.
+    Directory(&'a Path),
+    /// The standard input of `backup.command`. Only on a master.
+    Command,
+    /// A stream, which gets a partial backup in case of a failure.
+    Stream(&'a mut dyn Write),
+}
+
+/// The public keys to which a backup is encrypted; at least one.
+pub struct Recipients(Vec<Box<dyn Recipient + Send>>);
+
+/// A key pair for backups.
+pub struct KeyPair {
+    /// The text of an identity file.
+    pub identity: Zeroizing<String>,
+    /// The public key, for [`Recipients::parse`].
+    pub recipient: String,
+}
+
+/// Backs up etcd, the masters' CAs and keys, and `cluster.yaml`.
+///
+/// # Errors
+/// If no master is reachable or can take a snapshot, or the destination cannot be written.
+pub fn create(
+    spec: &ClusterSpec,
+    options: BackupOptions<'_>,
+    environment: &Environment<'_>,
+) -> Result<Manifest, Error> {
+    write(&Site::reach_masters(spec, environment)?, options)
+}
+
+/// The scheduled backup, which every master runs locally. Returns `None` unless `host` is the etcd leader.
+pub(crate) fn create_on_leader(
+    mut spec: ClusterSpec,
+    host: &str,
+    options: BackupOptions<'_>,
+    environment: &Environment<'_>,
+) -> Result<Option<Manifest>> {
+    spec.masters.retain(|it| it.name == host);
+    let site = Site::connect_masters(&spec, None, environment)?;
+    if !etcd::is_led_by(&site, host)? {
+        return Ok(None);
+    }
+    let manifest = write(&site, options)?;
+    std::fs::write(STAMP, format!("{}\n", manifest.taken)).context(STAMP)?;
+    Ok(Some(manifest))
+}
+
+fn write(site: &Site<'_>, options: BackupOptions<'_>) -> Result<Manifest, Error> {
+    let (text, recipients) = (options.spec_text.to_owned(), &options.recipients.0);
+    let take = |output: &mut dyn Write| match options.pre_change {
+        true => kept::take(site, text, recipients, output),
+        false => take::take(site, text, recipients, output),
+    };
+    let written = match options.destination {
+        Destination::File(file) => destination::file(file, take),
+        Destination::Directory(directory) => {
+            destination::folder(directory, &site.spec.name, SystemTime::now(), take)
+        }
+        Destination::Command => {
+            let command = site.spec.backup.as_ref().map_or(&[][..], |it| &it.command);
+            destination::program(command, Path::new(layout::STATE), take)
+        }
+        Destination::Stream(output) => take(output),
+    };
+    // The archive's writer turns a cancellation into an I/O error.
+    written.map_err(|error| {
+        site.environment
+            .cancel
+            .check()
+            .err()
+            .unwrap_or_else(|| error.into())
+    })
+}
+
+/// Restores a backup to a temporary etcd on this machine, and decrypts its secrets. `identity` is a file with a private key.
+///
+/// # Errors
+/// If the backup cannot be decrypted or restored, or is incomplete.
+pub fn verify(backup: &Path, identity: &Path, bundle: &Bundle) -> Result<(Manifest, Tally), Error> {
+    Ok(trial::verify(backup, identity, bundle)?)
+}
+
+impl KeyPair {
+    /// Generates a post-quantum age key.
+    #[must_use]
+    pub fn generate() -> Self {
+        let key = pq::Identity::generate();
+        let recipient = key.to_public().to_string();
+        let identity = format!("# {recipient}\n{}\n", key.to_string().expose_secret());
+        Self {
+            identity: Zeroizing::new(identity),
+            recipient,
+        }
+    }
+}
+
+impl Recipients {
+    /// Parses public keys, one per line. `name` is the source that errors name.
+    ///
+    /// # Errors
+    /// If a line is not a post-quantum age recipient, or there is none.
+    pub fn parse(text: &str, name: &str) -> Result<Self, Error> {
+        let mut found: Vec<Box<dyn Recipient + Send>> = Vec::new();
+        for (number, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
+            let line = line.trim();
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+            // It may be the key, which nobody is to read in a log.
+            let recipient = line.parse::<pq::Recipient>().map_err(|_| {
+                let reason = match is_classic(line) {
+                    true => "classic (X25519) age recipients are not supported: create a post-quantum key with \
+                             `provisioner backup key` or `age-keygen -pq`",
+                    false => "not an age recipient: `provisioner backup key` prints one",
+                };
+                Error::Invalid(format!("{name}:{}: {reason}", number + 1))
+            })?;
+            found.push(Box::new(recipient));
+        }
+        if found.is_empty() {
+            return Err(Error::Invalid(format!(
+                "{name} contains no recipients: `provisioner backup key` prints one"
+            )));
+        }
+        Ok(Self(found))
+    }
+}
+
+/// Whether it has the form of what `age-keygen` prints without `-pq`.
+fn is_classic(recipient: &str) -> bool {
+    recipient.starts_with("age1") && recipient.len() == 62
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_classic_age_recipient_is_rejected_with_the_cause() {
+        let error = |line: &str| {
+            let parsed = Recipients::parse(&format!("# mine\n{line}\n"), "backup.pub");
+            parsed.map(drop).unwrap_err().to_string()
+        };
+        let classic = error("age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p");
+        assert!(classic.contains(":2: classic (X25519) age"), "{classic}");
+        let other = error("age1pq1truncated");
+        assert!(other.contains(":2: not an age recipient"), "{other}");
+    }
+}

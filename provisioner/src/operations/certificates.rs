@@ -1,0 +1,92 @@
+//! Renewal of certificates, and rotation of the CAs and of the key that encrypts secrets.
+//!
+//! A rotation has stages, and each begins when all hosts have finished the one before.
+
+use anyhow::Result;
+
+use super::apply::{Anew, ApplyOptions, Reconciler, report_unfinished_run};
+use crate::environment::{Environment, Proposal};
+use crate::error::Error;
+use crate::execute::Site;
+use crate::phases::{addons, authorities, mesh};
+use crate::pki::rotation::Step;
+use crate::plan::View;
+use crate::render;
+use crate::survey::Wanted;
+
+/// Renews every certificate, each with a new key. Like every operation here, it also applies whatever else is pending.
+///
+/// # Errors
+/// As [`apply`](fn@super::apply).
+pub fn renew(wanted: &Wanted, environment: &Environment<'_>) -> Result<(), Error> {
+    let mut reconciler = Reconciler::connect(wanted, ApplyOptions::default(), environment)?;
+    reconciler.run(Anew::Certificates).map(drop)
+}
+
+/// Makes the cluster trust new CAs as well as the old ones. Pods that use the API must restart before [`finish_ca_rotation`].
+///
+/// # Errors
+/// As [`apply`](fn@super::apply), but no worker is skipped.
+pub fn start_ca_rotation(wanted: &Wanted, environment: &Environment<'_>) -> Result<(), Error> {
+    let mut reconciler = Reconciler::connect(wanted, ApplyOptions::default(), environment)?;
+    reconciler.run(Anew::Authorities(Step::Trust))?;
+    inspected(wanted, &mut reconciler.site, |site, view| {
+        mesh::rotate(site, view, Step::Trust)?;
+        addons::restart(site, &render::manifests(view.spec, view.stack, view.images))
+    })
+}
+
+/// Signs with the new CAs, and removes the old ones.
+///
+/// # Errors
+/// As [`start_ca_rotation`]; [`Error::Invalid`] if no rotation is in progress.
+pub fn finish_ca_rotation(wanted: &Wanted, environment: &Environment<'_>) -> Result<(), Error> {
+    let mut site = Site::connect(&wanted.spec, Some(&wanted.bundle), environment)?;
+    site.lock_skipping_workers("apply", false)?;
+    if !inspected(wanted, &mut site, |_, view| Ok(is_replacing(view)))? {
+        let message = "no CA rotation is in progress: run `provisioner certs rotate-ca` first";
+        return Err(Error::Invalid(message.to_owned()));
+    }
+    environment.propose(&Proposal::FinishCaRotation)?;
+    report_unfinished_run(wanted, environment);
+    let mut reconciler = Reconciler::new(wanted, ApplyOptions::default(), site);
+    reconciler.run(Anew::Authorities(Step::Use))?;
+    reconciler.run(Anew::Authorities(Step::Forget))?;
+    inspected(wanted, &mut reconciler.site, |site, view| {
+        authorities::forget_published(site)?;
+        mesh::rotate(site, view, Step::Use)
+    })
+}
+
+/// Replaces the key that encrypts secrets in etcd, and re-encrypts them.
+///
+/// # Errors
+/// As [`apply`](fn@super::apply), but skipped workers are only reported in a notice.
+pub fn rotate_encryption(wanted: &Wanted, environment: &Environment<'_>) -> Result<(), Error> {
+    let mut reconciler = Reconciler::connect(wanted, ApplyOptions::default(), environment)?;
+    reconciler.run(Anew::Encryption(Step::Trust))?;
+    reconciler.run(Anew::Encryption(Step::Use))?;
+    inspected(wanted, &mut reconciler.site, |site, _| {
+        authorities::encrypt_anew(site)
+    })?;
+    reconciler.run(Anew::Encryption(Step::Forget)).map(drop)
+}
+
+/// Inspects the hosts, and runs `action` with what they report.
+fn inspected<T>(
+    wanted: &Wanted,
+    site: &mut Site<'_>,
+    action: impl FnOnce(&Site<'_>, &View<'_>) -> Result<T>,
+) -> Result<T, Error> {
+    // By this it finds the keys that masters share, and makes no new ones.
+    let found = wanted.look(site)?;
+    let view = wanted.view(&found);
+    site.known = view.known.clone();
+    Ok(action(site, &view)?)
+}
+
+/// Whether a master trusts two authorities where it needs one.
+fn is_replacing(view: &View<'_>) -> bool {
+    let mut authorities = view.masters().flat_map(|it| it.facts.authorities.values());
+    authorities.any(|ends| ends.len() > 1)
+}

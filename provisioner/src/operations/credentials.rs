@@ -1,0 +1,175 @@
+//! Expiring credentials for a cluster's API. These operations take no lock and do not ask for approval.
+//!
+//! A client certificate cannot be revoked, and reaches the API only with TLS passthrough. Users get tokens instead: each credential is a
+//! ServiceAccount of its own, with one token that ends by itself, and is revoked by deleting it.
+
+pub(crate) mod accounts;
+pub(crate) mod kubeconfig;
+
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::ValueEnum;
+use config::cluster::ClusterSpec;
+use config::net;
+use time::OffsetDateTime;
+
+pub use self::accounts::Held;
+use crate::environment::Environment;
+use crate::error::Error;
+use crate::execute::Site;
+
+/// Runs kubectl as the cluster's administrator: its arguments, and what it reads. Gives what it writes; a failure has its
+/// last words.
+pub(crate) type Kubectl<'a> = dyn FnMut(&[&str], &str) -> Result<String> + 'a;
+
+/// Kubernetes issues no shorter ones.
+const SHORTEST: Duration = Duration::from_secs(10 * 60);
+/// A credential that lasts longer is one that nobody remembers.
+const LONGEST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// What somebody may do: ClusterRoles that every cluster has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum Role {
+    /// Read everything except secrets
+    #[default]
+    View,
+    /// Change workloads and read secrets; across all namespaces this is close to cluster-admin
+    Edit,
+    /// Full access
+    ClusterAdmin,
+}
+
+impl Role {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::View => "view",
+            Self::Edit => "edit",
+            Self::ClusterAdmin => "cluster-admin",
+        }
+    }
+}
+
+/// Who may do what, and for how long.
+#[derive(Clone, Debug)]
+pub struct Access {
+    /// The credential's name: a DNS label other than `default`.
+    pub name: String,
+    /// The role to grant.
+    pub role: Role,
+    /// The namespace to which the role is limited, which must exist; `None`: all namespaces.
+    pub namespace: Option<String>,
+    /// The lifetime: 10 minutes to 365 days.
+    pub expires: Duration,
+}
+
+/// A new credential. It has no `Debug`, which would put the token into logs.
+pub struct Credential {
+    /// The bearer token.
+    pub token: String,
+    /// When it expires: `2026-12-18T01:54:58Z`.
+    pub expires: String,
+    /// A kubeconfig that includes the token.
+    pub kubeconfig: String,
+}
+
+/// Creates a credential. `router_ca` is the PEM of the CAs that sign the router's certificate; `None`: the system's. With
+/// `edge.api.passthrough` it is ignored, and the kubeconfig trusts the cluster's CA.
+///
+/// # Errors
+/// [`Error::Invalid`] for an invalid argument, or if an unexpired credential has that name; others if the API cannot be used.
+pub fn create(
+    spec: &ClusterSpec,
+    access: &Access,
+    router_ca: Option<&str>,
+    environment: &Environment<'_>,
+) -> Result<Credential, Error> {
+    let invalid = |field: &'static str| {
+        move |reason| Error::Invalid(format!("the credential's {field}: {reason}"))
+    };
+    check_name(&access.name).map_err(invalid("name"))?;
+    check_lifetime(access.expires).map_err(invalid("lifetime"))?;
+    access
+        .namespace
+        .as_deref()
+        .map_or(Ok(()), check_label)
+        .map_err(invalid("namespace"))?;
+    let router_ca =
+        router_ca.map(|it| kubeconfig::router_ca(it.as_bytes(), "the router's CA bundle"));
+    let router_ca = router_ca.transpose().map_err(Error::invalid)?;
+    Ok(with_kubectl(spec, environment, |kubectl| {
+        let ca = match spec.edge.api.passthrough {
+            true => Some(kubeconfig::cluster_ca(kubectl)?),
+            false => router_ca,
+        };
+        issue(spec, access, ca.as_deref(), kubectl)
+    })?)
+}
+
+/// Lists the credentials, including expired ones.
+///
+/// # Errors
+/// If the API cannot be used.
+pub fn list(spec: &ClusterSpec, environment: &Environment<'_>) -> Result<Vec<Held>, Error> {
+    Ok(with_kubectl(spec, environment, accounts::list)?)
+}
+
+/// Revokes a credential. Returns whether it existed.
+///
+/// # Errors
+/// If the name is invalid, or the API cannot be used.
+pub fn revoke(
+    spec: &ClusterSpec,
+    name: &str,
+    environment: &Environment<'_>,
+) -> Result<bool, Error> {
+    check_name(name)
+        .map_err(|reason| Error::Invalid(format!("the credential's name: {reason}")))?;
+    Ok(with_kubectl(spec, environment, |kubectl| {
+        accounts::revoke(name, kubectl)
+    })?)
+}
+
+/// Runs `action` with kubectl on a master whose API server responds.
+pub(crate) fn with_kubectl<T>(
+    spec: &ClusterSpec,
+    environment: &Environment<'_>,
+    action: impl FnOnce(&mut Kubectl<'_>) -> Result<T>,
+) -> Result<T> {
+    let site = Site::reach_masters(spec, environment)?;
+    action(&mut |arguments, input| site.kubectl(arguments, input))
+}
+
+/// `ca`: the PEM that the kubeconfig trusts.
+pub(crate) fn issue(
+    spec: &ClusterSpec,
+    access: &Access,
+    ca: Option<&str>,
+    kubectl: &mut Kubectl<'_>,
+) -> Result<Credential> {
+    let now = accounts::moment(OffsetDateTime::now_utc());
+    let issued = accounts::create(access, &now, kubectl)?;
+    Ok(Credential {
+        kubeconfig: kubeconfig::text(spec, ca, access, &issued.token),
+        token: issued.token,
+        expires: issued.expires,
+    })
+}
+
+pub(crate) fn check_lifetime(lifetime: Duration) -> Result<(), String> {
+    match (SHORTEST..=LONGEST).contains(&lifetime) {
+        true => Ok(()),
+        false => Err("must be between 10m and 365d".to_owned()),
+    }
+}
+
+pub(crate) fn check_name(text: &str) -> Result<(), String> {
+    match text {
+        "default" => Err("reserved: every namespace has a ServiceAccount of that name".to_owned()),
+        _ => check_label(text),
+    }
+}
+
+pub(crate) fn check_label(text: &str) -> Result<(), String> {
+    net::kinds::check_label(text).map_err(|error| error.to_string())
+}

@@ -1,0 +1,98 @@
+//! What `apply` would do.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::environment::Environment;
+use crate::error::Error;
+use crate::execute::Site;
+use crate::plan::{Plan, View};
+use crate::preflight::Problem;
+use crate::survey::{Found, Wanted};
+
+/// The steps that would make the hosts match the spec, and the preflight problems.
+#[derive(Clone, Debug)]
+pub struct Preview {
+    /// The first round of steps.
+    pub plan: Plan,
+    /// Errors and warnings, including those of workers that would be skipped.
+    pub problems: Vec<Problem>,
+    /// Whether every host could be inspected.
+    pub is_complete: bool,
+    /// Whether `apply` would fail with [`Error::Preflight`].
+    pub is_blocked: bool,
+}
+
+/// What happens to hosts that are no longer in the spec. By default they are drained and reset, so they must be reachable.
+#[derive(Clone, Debug, Default)]
+pub struct Departures {
+    /// These are removed from the cluster without a connection to them.
+    pub abandon: BTreeSet<String>,
+    /// All of them are, and so are the nodes and route registry tokens of hosts that no master lists, as after a restore to new
+    /// hosts.
+    pub abandon_all: bool,
+}
+
+/// Inspects the hosts and plans. Changes nothing and takes no lock.
+///
+/// # Errors
+/// If a master or the route registry cannot be reached.
+pub fn plan(
+    wanted: &Wanted,
+    departures: &Departures,
+    environment: &Environment<'_>,
+) -> Result<Preview, Error> {
+    let site = Site::connect_skipping_workers(&wanted.spec, Some(&wanted.bundle), environment)?;
+    let found = wanted.look(&site)?;
+    Ok(Preview::of(wanted, &found, departures, &site.skipped()))
+}
+
+impl Preview {
+    /// `unreachable`: the hosts that were not inspected, with the reasons.
+    pub(super) fn of(
+        wanted: &Wanted,
+        found: &Found,
+        departures: &Departures,
+        unreachable: &BTreeMap<String, String>,
+    ) -> Self {
+        // A plan without a master's facts could take its data for missing.
+        if wanted
+            .spec
+            .masters
+            .iter()
+            .any(|it| unreachable.contains_key(&it.name))
+        {
+            let problem = |(host, what)| Problem {
+                host,
+                what,
+                fatal: true,
+            };
+            return Self {
+                plan: Plan::default(),
+                problems: unreachable.clone().into_iter().map(problem).collect(),
+                is_complete: false,
+                is_blocked: true,
+            };
+        }
+        let mut view = departures.view(wanted, found);
+        let assessment = wanted.assess(&mut view, found, unreachable);
+        Self {
+            is_blocked: assessment.is_blocked(),
+            is_complete: unreachable.is_empty(),
+            plan: assessment.plan,
+            problems: assessment.problems,
+        }
+    }
+}
+
+impl Departures {
+    pub(super) fn view<'a>(&self, wanted: &'a Wanted, found: &'a Found) -> View<'a> {
+        let mut view = wanted.view(found);
+        view.abandoned.clone_from(&self.abandon);
+        if self.abandon_all {
+            view.abandoned
+                .extend(view.leaving.iter().map(|it| it.name.clone()));
+            view.deletes_unlisted = true;
+        }
+        view
+    }
+}

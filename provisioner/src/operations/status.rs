@@ -1,0 +1,348 @@
+//! The health of a cluster.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result};
+use serde::{Serialize, Serializer};
+
+use super::{Departures, Preview};
+use crate::environment::Environment;
+use crate::error::Error;
+use crate::execute::Site;
+use crate::phases;
+use crate::phases::nodes::{self, Node};
+use crate::plan::{Seen, View, names};
+use crate::survey::Wanted;
+use crate::{health, render, untrusted};
+
+/// A certificate that ends sooner is told of.
+const SOON_DAYS: i64 = 30;
+
+/// Options of [`status`].
+#[derive(Clone, Debug, Default)]
+pub struct StatusOptions {
+    /// Also plan from the same facts, with these departures.
+    pub plan: Option<Departures>,
+}
+
+/// The health of a cluster. It serializes to the output of `provisioner status --json`.
+#[derive(Debug, Serialize)]
+pub struct Status {
+    /// Whether there are no [problems](Status::problems).
+    #[serde(flatten, serialize_with = "health_keys")]
+    pub healthy: bool,
+    /// The node of each host that runs pods, whether or not the host is reachable.
+    #[serde(skip)]
+    pub nodes: BTreeMap<String, NodeState>,
+    /// What `apply` would do, if [`StatusOptions::plan`] asked for it. It does not affect `healthy`.
+    #[serde(skip)]
+    pub pending: Option<Preview>,
+    pub(crate) etcd: health::etcd::Report,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) backups: Option<health::backups::Report>,
+    pub(crate) hosts: Vec<HostStatus>,
+    pub(crate) network: Checked,
+    pub(crate) addons: Checked,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) routes: Option<Checked>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ingress: Option<Checked>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) linkerd: Option<Mesh>,
+}
+
+impl Status {
+    /// Every problem, as one line that starts with its host or subject.
+    #[must_use]
+    pub fn problems(&self) -> Vec<String> {
+        let hosts = self
+            .hosts
+            .iter()
+            .map(|it| (it.name.as_str(), Some(&it.problems)));
+        let subjects = hosts.chain([
+            ("etcd", Some(&self.etcd.problems)),
+            ("backups", self.backups.as_ref().map(|it| &it.problems)),
+            ("pod network", Some(&self.network.problems)),
+            ("add-ons", Some(&self.addons.problems)),
+            ("routes", self.routes.as_ref().map(|it| &it.problems)),
+            ("ingress", self.ingress.as_ref().map(|it| &it.problems)),
+            ("linkerd", self.linkerd.as_ref().map(|it| &it.problems)),
+        ]);
+        let mut lines = Vec::new();
+        for (subject, problems) in subjects {
+            let line = |problem: &String| format!("{subject}: {}", untrusted::line(problem));
+            lines.extend(problems.into_iter().flatten().map(line));
+        }
+        lines
+    }
+
+    /// The days until the first certificate expires, among those that were reported.
+    #[must_use]
+    pub fn certificate_days(&self) -> Option<i64> {
+        let hosts = self.hosts.iter().filter_map(|it| it.certificate_days);
+        hosts
+            .chain(self.linkerd.iter().filter_map(|it| it.issuer_days))
+            .min()
+    }
+}
+
+/// A worker's node, according to the API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeState {
+    /// It is Ready.
+    Ready,
+    /// It is NotReady, or not registered.
+    NotReady,
+    /// No API server responds.
+    Unknown,
+}
+
+/// `well` is the key of earlier releases.
+fn health_keys<S: Serializer>(healthy: &bool, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map([("healthy", healthy), ("well", healthy)])
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Checked {
+    pub(crate) problems: Vec<String>,
+}
+
+impl Checked {
+    fn of(found: Result<Vec<String>>) -> Self {
+        Self {
+            problems: found.unwrap_or_else(|error| vec![format!("not checked: {error:#}")]),
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Mesh {
+    pub(crate) version: String,
+    pub(crate) problems: Vec<String>,
+    /// Days until the certificate ends that signs those of the proxies.
+    pub(crate) issuer_days: Option<i64>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct HostStatus {
+    pub(crate) name: String,
+    pub(crate) role: &'static str,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) problems: Vec<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) components: BTreeMap<&'static str, String>,
+    /// Days until the first of its certificates ends.
+    pub(crate) certificate_days: Option<i64>,
+    pub(crate) cpus: u32,
+    pub(crate) memory_bytes: u64,
+    pub(crate) free_bytes: u64,
+}
+
+/// Checks hosts, components, etcd, backups, the pod network, add-ons and routes. Changes nothing and takes no lock.
+///
+/// # Errors
+/// If the route registry cannot be reached, or a master fails while it is inspected. An unreachable host is only a problem in
+/// the result.
+pub fn status(
+    wanted: &Wanted,
+    options: &StatusOptions,
+    environment: &Environment<'_>,
+) -> Result<Status, Error> {
+    let (site, mut unreachable) = Site::reach(&wanted.spec, Some(&wanted.bundle), environment)?;
+    let found = wanted.look(&site)?;
+    unreachable.extend(site.skipped());
+    let view = wanted.view(&found);
+    let nodes = nodes::nodes(&view);
+    let mut hosts: Vec<HostStatus> = view
+        .hosts
+        .iter()
+        .map(|seen| of_host(&view, seen, &nodes))
+        .collect();
+    for (role, host) in wanted.spec.hosts() {
+        if let Some(reason) = unreachable.get(&host.name) {
+            hosts.push(HostStatus {
+                name: host.name.clone(),
+                role: role.as_str(),
+                problems: vec![format!("unreachable: {reason}")],
+                components: BTreeMap::new(),
+                certificate_days: None,
+                cpus: 0,
+                memory_bytes: 0,
+                free_bytes: 0,
+            });
+        }
+    }
+    let etcd = health::etcd::Report::of(&view);
+    let backups = health::backups::Report::of(&site, &view);
+    let network = check(&view, |master| health::network::problems(&site, master));
+    let ingress = (!view.stack.ingress.is_empty()).then(|| {
+        check(&view, |master| {
+            health::ingresses::problems(&site, master, &view)
+        })
+    });
+    let addons = Checked {
+        problems: health::addons::problems(&view),
+    };
+    let edge = site
+        .edge
+        .as_ref()
+        .filter(|_| view.spec.components.registrar);
+    let routes = edge.map(|edge| {
+        Checked::of(health::routes::problems(
+            &environment.cancel,
+            edge,
+            view.spec,
+        ))
+    });
+    let linkerd = view.spec.components.linkerd.then(|| mesh(&site, &view));
+    let node_state = |name: &String| match nodes.get(name) {
+        Some(node) if node.ready => NodeState::Ready,
+        None if !nodes::are_known(&view) => NodeState::Unknown,
+        _ => NodeState::NotReady,
+    };
+    let workers = wanted.spec.hosts().filter(|(role, _)| role.is_worker());
+    let mut status = Status {
+        healthy: false,
+        nodes: workers
+            .map(|(_, it)| (it.name.clone(), node_state(&it.name)))
+            .collect(),
+        pending: options
+            .plan
+            .as_ref()
+            .map(|it| Preview::of(wanted, &found, it, &unreachable)),
+        etcd,
+        backups,
+        hosts,
+        network,
+        addons,
+        routes,
+        ingress,
+        linkerd,
+    };
+    status.healthy = status.problems().is_empty();
+    Ok(status)
+}
+
+fn of_host(view: &View<'_>, seen: &Seen<'_>, nodes: &BTreeMap<String, Node>) -> HostStatus {
+    let mut problems = Vec::new();
+    let mut components = BTreeMap::new();
+    for component in render::components(&view.context(seen)) {
+        let Some(unit) = component.unit else { continue };
+        let state = seen.facts.units.get(unit);
+        let state = state.map_or("missing", |unit| unit.state.as_str());
+        if state != "active" {
+            problems.push(format!("{} is {state}", names::standard(component.name)));
+        }
+        components.insert(component.name, state.to_owned());
+    }
+    if seen.role.is_worker() {
+        match nodes.get(&seen.host.name) {
+            Some(node) if node.vacated => {
+                problems.push(
+                    "the node is cordoned by an unfinished drain: run `provisioner apply`"
+                        .to_owned(),
+                );
+            }
+            Some(node) if node.ready => {}
+            Some(_) => problems.push("the node is NotReady".to_owned()),
+            None if !nodes::are_known(view) => {
+                problems.push("the node's state is unknown: no API server responds".to_owned());
+            }
+            None => problems.push("the node is not registered in Kubernetes".to_owned()),
+        }
+    }
+    let ends = seen.facts.certificates.values().map(|it| it.not_after);
+    let certificate_days = ends.min().map(|end| (end - view.known.now) / 86_400);
+    if let Some(days) = certificate_days
+        && days < SOON_DAYS
+    {
+        problems.push(format!(
+            "a certificate expires in {days} days: run `provisioner apply` to renew it"
+        ));
+    }
+    let machine = &seen.facts.machine;
+    HostStatus {
+        name: seen.host.name.clone(),
+        role: seen.role.as_str(),
+        problems,
+        components,
+        certificate_days,
+        cpus: machine.cpus,
+        memory_bytes: machine.memory_bytes,
+        free_bytes: machine.free_bytes,
+    }
+}
+
+/// Runs a check on a master whose API server answers. A check that cannot run has not passed.
+fn check(view: &View<'_>, problems: impl FnOnce(&str) -> Result<Vec<String>>) -> Checked {
+    let master = view.masters().find(|it| it.facts.answer("nodes").is_some());
+    let master = master.context("no API server responds");
+    Checked::of(master.and_then(|it| problems(&it.host.name)))
+}
+
+fn mesh(site: &Site<'_>, view: &View<'_>) -> Mesh {
+    let mut problems = match phases::mesh::not_ready(view) {
+        Some(names) => names
+            .iter()
+            .map(|it| format!("{it} has pods that are not ready"))
+            .chain(
+                phases::mesh::missing(view)
+                    .iter()
+                    .map(|it| format!("{it} is missing: run `provisioner apply`")),
+            )
+            .chain(check(view, |master| health::mesh::problems(site, master)).problems)
+            .collect(),
+        None => vec!["state unknown: no API server responds".to_owned()],
+    };
+    let end = phases::mesh::issuer_end(view);
+    let issuer_days = end.map(|end| (end - view.known.now) / 86_400);
+    if issuer_days.is_some_and(|days| days < SOON_DAYS) {
+        problems.push(
+            "the issuer certificate expires soon: run `provisioner apply` to renew it".to_owned(),
+        );
+    }
+    Mesh {
+        version: view
+            .stack
+            .versions
+            .get("linkerd")
+            .cloned()
+            .unwrap_or_default(),
+        problems,
+        issuer_days,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_has_the_standard_and_the_old_keys() {
+        let status = Status {
+            healthy: true,
+            nodes: BTreeMap::new(),
+            pending: None,
+            etcd: health::etcd::Report {
+                voters: 3,
+                answering: 2,
+                tolerates: 0,
+                alarms: None,
+                databases: Vec::new(),
+                problems: Vec::new(),
+            },
+            backups: None,
+            hosts: Vec::new(),
+            network: Checked::of(Ok(Vec::new())),
+            addons: Checked::of(Ok(Vec::new())),
+            routes: None,
+            ingress: None,
+            linkerd: None,
+        };
+        let json = serde_json::to_value(status).unwrap();
+        assert_eq!(json["healthy"], true);
+        assert_eq!(json["well"], true);
+        assert_eq!(json["etcd"]["responding"], 2);
+        assert_eq!(json["etcd"]["answering"], 2);
+    }
+}
