@@ -106,7 +106,10 @@ impl Etcd {
     }
 
     /// See [`Store::list`](super::Store::list).
-    pub(super) async fn list(&self) -> Result<Listing, StoreError> {
+    ///
+    /// # Errors
+    /// As [`Store::list`](super::Store::list).
+    pub async fn list(&self) -> Result<Listing, StoreError> {
         for _ in 0..LISTINGS {
             match self.list_once().await {
                 Err(StoreError::Compacted) => {}
