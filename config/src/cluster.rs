@@ -15,6 +15,7 @@ pub use edge::{Edge, EdgeRoute};
 pub use image_pulls::ImagePulls;
 pub use ingress_config::IngressConfig;
 pub use ssh::Ssh;
+pub(crate) use ssh::SshDefaults;
 pub use version::Version;
 
 use crate::error::ConfigErrors;

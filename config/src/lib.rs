@@ -11,6 +11,7 @@
 #![warn(missing_docs)]
 
 pub mod announcement;
+pub mod broker;
 pub mod cluster;
 pub mod document;
 pub mod error;
@@ -18,6 +19,7 @@ pub mod guard;
 pub mod limits;
 pub mod net;
 pub mod plans;
+pub mod pool;
 pub mod ports;
 pub mod reader;
 pub mod registrar;
@@ -44,6 +46,10 @@ pub fn fuzz_parse(text: &str) {
     let _ = guard::PeerFile::parse(text, file).map_err(report);
     let _ = registrar::RegistrarConfig::parse(text, file).map_err(report);
     let _ = cluster::ClusterSpec::parse(text, file).map_err(report);
+    let _ = broker::BrokerConfig::parse(text, file).map_err(report);
+    let _ = broker::PlansFile::parse(text, file).map_err(report);
+    let _ = pool::PoolFile::parse(text, file).map_err(report);
+    let _ = broker::Window::parse(text);
     match route::RouteFile::parse(text, file) {
         Ok(routes) => {
             let _ = route::owners([(file, &routes), (file, &routes)]).map_err(report);

@@ -3,8 +3,13 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
+use serde::{Deserialize, Serialize};
+
+use crate::reader::kinds::{Choice, choice};
+
 /// How many hosts a cluster has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Plan {
     /// One host with both roles.
     Single,
@@ -13,6 +18,11 @@ pub enum Plan {
 }
 
 impl Plan {
+    /// Reads it from a file.
+    pub(crate) fn kind() -> Choice<Self> {
+        choice(&[("single", Self::Single), ("clustered", Self::Clustered)])
+    }
+
     /// The plan's name in files.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -49,7 +59,8 @@ impl fmt::Display for Plan {
 }
 
 /// The size of a host: what it must have at least.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Size {
     /// 2 CPUs, 4 GiB.
     Small,
@@ -60,6 +71,18 @@ pub enum Size {
 }
 
 impl Size {
+    /// Every size, smallest first.
+    pub const ALL: [Self; 3] = [Self::Small, Self::Medium, Self::Large];
+
+    /// Reads it from a file.
+    pub(crate) fn kind() -> Choice<Self> {
+        choice(&[
+            ("small", Self::Small),
+            ("medium", Self::Medium),
+            ("large", Self::Large),
+        ])
+    }
+
     /// The size's name in files.
     #[must_use]
     pub fn as_str(self) -> &'static str {

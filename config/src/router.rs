@@ -13,6 +13,7 @@ use std::time::Duration;
 
 pub use acme::{AcmeConfig, AcmeDns, AcmeLimits, ChallengeKind, ExternalAccount};
 pub use registry::{EtcdStore, EtcdTls, RegistryApi, RegistryConfig, RegistryStore};
+pub(crate) use registry::{StoreKind, StoreUser};
 pub use tracing::Tracing;
 
 use crate::error::ConfigErrors;

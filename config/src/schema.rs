@@ -2,8 +2,10 @@
 
 use serde_json::Value;
 
+use crate::broker::{BrokerConfig, PlansFile};
 use crate::cluster::ClusterSpec;
 use crate::guard::{GuardConfig, PeerFile};
+use crate::pool::PoolFile;
 use crate::reader::schema;
 use crate::registrar::RegistrarConfig;
 use crate::route::RouteFile;
@@ -49,6 +51,21 @@ pub fn all() -> Vec<(&'static str, Value)> {
         (
             "cluster",
             schema::<ClusterSpec>("cluster.yaml", "The desired state of a cluster."),
+        ),
+        (
+            "broker",
+            schema::<BrokerConfig>("broker.yaml", "The settings of `provisioner serve`."),
+        ),
+        (
+            "plans",
+            schema::<PlansFile>("plans.yaml", "The plans and releases that a broker offers."),
+        ),
+        (
+            "pool",
+            schema::<PoolFile>(
+                "pool.yaml",
+                "The hosts that `provisioner pool` leases to clusters.",
+            ),
         ),
     ]
 }

@@ -6,8 +6,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use config::broker::{BrokerConfig, PlansFile};
 use config::cluster::ClusterSpec;
 use config::guard::{GuardConfig, PeerFile};
+use config::pool::PoolFile;
 use config::registrar::RegistrarConfig;
 use config::roles::Role;
 use config::route::{HostMatch, RouteFile, UpstreamTrust};
@@ -47,6 +49,9 @@ fn kind(path: &Path) -> &'static str {
     match name {
         "router.yaml" | "router-minimal.yaml" | "router-registry.yaml" => "router",
         "nodeguard.yaml" => "nodeguard",
+        "broker.yaml" => "broker",
+        "plans.yaml" => "plans",
+        "pool.yaml" => "pool",
         "registrar.yaml" => "registrar",
         "cluster.yaml" | "cluster-single.yaml" => "cluster",
         _ if name.starts_with("routes.d/") => "routes",
@@ -62,6 +67,9 @@ fn check(kind: &str, text: &str, file: &Path) -> Result<(), ConfigErrors> {
         "nodeguard" => GuardConfig::parse(text, file).map(drop),
         "peers" => PeerFile::parse(text, file).map(drop),
         "registrar" => RegistrarConfig::parse(text, file).map(drop),
+        "broker" => BrokerConfig::parse(text, file).map(drop),
+        "plans" => PlansFile::parse(text, file).map(drop),
+        "pool" => PoolFile::parse(text, file).map(drop),
         "cluster" => ClusterSpec::parse(text, file).map(drop),
         _ => panic!("no parser for {kind}"),
     }

@@ -21,6 +21,9 @@ A file is one YAML document of at most 1 MiB and 64 nesting levels, without tags
 /// Where files of a kind usually stand.
 fn place(kind: &str) -> &'static str {
     match kind {
+        "broker" => "broker.yaml",
+        "plans" => "plans.yaml",
+        "pool" => "pool.yaml",
         "cluster" => "cluster.yaml",
         "nodeguard" => "nodeguard.yaml",
         "peers" => "peers.d/*.yaml",

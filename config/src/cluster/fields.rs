@@ -39,16 +39,12 @@ impl Mapping for ClusterSpec {
             "plan",
             "Topology. `single`: one host with both roles. `clustered`: 1 to 3 masters and 1 to \
              5 workers.",
-            choice(&[("single", Plan::Single), ("clustered", Plan::Clustered)]),
+            Plan::kind(),
         );
         let version = f.required(
             "version",
             "The Kubernetes version, including the patch number.",
-            text(
-                "a version",
-                Some("^v?[0-9]+\\.[0-9]+\\.[0-9]+$"),
-                Version::parse,
-            ),
+            Version::kind(),
         );
         let masters = f.required(
             "masters",
@@ -286,11 +282,7 @@ impl Mapping for ReadHost {
             "size",
             "Minimum resources: `small` is 2 CPUs and 4 GiB, `medium` 4 CPUs and 8 GiB, `large` \
              8 CPUs and 16 GiB.",
-            choice(&[
-                ("small", Size::Small),
-                ("medium", Size::Medium),
-                ("large", Size::Large),
-            ]),
+            Size::kind(),
             json!("small"),
         );
         let ssh = f.defaulted(

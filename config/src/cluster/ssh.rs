@@ -3,6 +3,7 @@
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::error::{InvalidValue, quoted};
@@ -11,25 +12,31 @@ use crate::reader::kinds::{FilePath, Text, text};
 use crate::reader::{Fields, Mapping};
 
 /// How a host is reached by SSH. What is absent is left to the user's SSH configuration.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Ssh {
     /// Name or address; the host's `address` when absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     /// Port.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
     /// User; becomes root by sudo where it is not. `root` unless the SSH configuration names one.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// Private key.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
     /// `[user@]host[:port]` of a jump host, or several with commas between them (`ssh -J`).
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub bastion: Option<String>,
 }
 
 /// The settings that hosts share: all but the address.
-pub(super) struct SshDefaults(Ssh);
+pub(crate) struct SshDefaults(Ssh);
 
 impl SshDefaults {
-    pub(super) fn complete(&self, own: Ssh) -> Ssh {
+    pub(crate) fn complete(&self, own: Ssh) -> Ssh {
         let shared = self.0.clone();
         Ssh {
             address: own.address,

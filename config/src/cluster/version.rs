@@ -2,10 +2,14 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::error::{InvalidValue, quoted};
+use crate::reader::kinds::{Text, text};
 
 /// A version such as `1.20.2`, ordered as versions are.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
 pub struct Version {
     /// Always 1 so far.
     pub major: u16,
@@ -16,6 +20,12 @@ pub struct Version {
 }
 
 impl Version {
+    /// Reads it from a file.
+    pub(crate) fn kind() -> Text<Self> {
+        let pattern = "^v?[0-9]+\\.[0-9]+\\.[0-9]+$";
+        text("a version", Some(pattern), Self::parse)
+    }
+
     /// Reads `1.34.3` or `v1.34.3`.
     ///
     /// # Errors
@@ -35,6 +45,20 @@ impl Version {
             }),
             _ => Err(wrong()),
         }
+    }
+}
+
+impl TryFrom<String> for Version {
+    type Error = InvalidValue;
+
+    fn try_from(text: String) -> Result<Self, InvalidValue> {
+        Self::parse(&text)
+    }
+}
+
+impl From<Version> for String {
+    fn from(version: Version) -> Self {
+        version.to_string()
     }
 }
 

@@ -3,6 +3,8 @@
 
 mod fields;
 
+pub(crate) use fields::{StoreKind, StoreUser};
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;

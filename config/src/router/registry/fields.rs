@@ -1,5 +1,6 @@
 //! The fields of `registry:` in `router.yaml`.
 
+use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ impl Mapping for ReadRegistry {
             "store",
             "Where routes, zones and tokens are stored: `embedded` (a file in `state`, for a \
              single router) or `etcd`.",
-            StoreKind::default(),
+            StoreKind::<RegistryConfig>::default(),
             json!("embedded"),
         );
         let state = f.defaulted(
@@ -190,13 +191,22 @@ impl Mapping for ReadApi {
     }
 }
 
-/// The word `embedded`, or a mapping with `etcd`.
-struct StoreKind {
-    word: Choice<RegistryStore>,
-    mapping: MappingKind<ReadStore>,
+/// A service that has a store. Each has its own default prefix, so that they can share an etcd.
+pub(crate) trait StoreUser {
+    const PREFIX: &str;
 }
 
-impl Default for StoreKind {
+impl StoreUser for RegistryConfig {
+    const PREFIX: &str = "/gatehouse/";
+}
+
+/// The word `embedded`, or a mapping with `etcd`.
+pub(crate) struct StoreKind<U> {
+    word: Choice<RegistryStore>,
+    mapping: MappingKind<ReadStore<U>>,
+}
+
+impl<U: StoreUser> Default for StoreKind<U> {
     fn default() -> Self {
         Self {
             word: choice(&[("embedded", RegistryStore::Embedded)]),
@@ -205,7 +215,7 @@ impl Default for StoreKind {
     }
 }
 
-impl Kind for StoreKind {
+impl<U: StoreUser> Kind for StoreKind<U> {
     type Value = RegistryStore;
 
     fn read(&self, node: &Node, reader: &mut Reader) -> Option<RegistryStore> {
@@ -231,25 +241,27 @@ impl Kind for StoreKind {
 }
 
 /// `registry.store` as a mapping.
-struct ReadStore(RegistryStore);
+struct ReadStore<U>(RegistryStore, PhantomData<U>);
 
-impl Mapping for ReadStore {
+impl<U: StoreUser> Mapping for ReadStore<U> {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let etcd = f.required(
             "etcd",
             "An etcd cluster, reached over mutual TLS or on loopback.",
-            mapping::<EtcdStore>(),
+            mapping::<ReadEtcd<U>>(),
         );
-        Some(Self(RegistryStore::Etcd(etcd?)))
+        Some(Self(RegistryStore::Etcd(etcd?.0), PhantomData))
     }
 }
 
-impl Mapping for EtcdStore {
+struct ReadEtcd<U>(EtcdStore, PhantomData<U>);
+
+impl<U: StoreUser> Mapping for ReadEtcd<U> {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let endpoints = f.required(
             "endpoints",
             "The https:// URLs of the etcd members. http:// is allowed only on loopback and is \
-             meant for testing: every local user could then change any route.",
+             meant for testing: every local user could then change any record.",
             list(placed(https_or_loopback_url())).of_length(1..=16),
         );
         let is_plain = |it: &Vec<Placed<String>>| it.iter().all(|it| it.value.starts_with("http:"));
@@ -263,7 +275,7 @@ impl Mapping for EtcdStore {
         let certificate = f.required_if(
             !is_plain,
             "certificate",
-            "PEM file of this router's client certificate.",
+            "PEM file of the client certificate.",
             FilePath,
         );
         let key = f.required_if(
@@ -276,11 +288,11 @@ impl Mapping for EtcdStore {
             "prefix",
             "Prefix for all etcd keys.",
             key_prefix(),
-            json!("/gatehouse/"),
+            json!(U::PREFIX),
         );
         let compaction = f.defaulted(
             "compaction",
-            "Interval at which one of the routers compacts etcd, up to the revision seen one \
+            "Interval at which etcd is compacted, up to the revision seen one \
              interval earlier; 1m to 24h. Use 0 if something else compacts etcd.",
             duration()
                 .within(SHORTEST_COMPACTION, MAX_DURATION)
@@ -317,12 +329,13 @@ impl Mapping for EtcdStore {
                 return None;
             }
         };
-        Some(Self {
+        let store = EtcdStore {
             endpoints: values(endpoints?),
             tls,
             prefix: prefix?,
             compaction: compaction?,
-        })
+        };
+        Some(Self(store, PhantomData))
     }
 }
 

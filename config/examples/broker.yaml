@@ -1,0 +1,30 @@
+# yaml-language-server: $schema=../schemas/broker.json
+# The settings of `provisioner serve`. Relative paths are resolved against this file's directory.
+listen: 0.0.0.0:8445
+certificate: broker.crt
+key: broker.key
+admin: 127.0.0.1:9445     # the fleet page and /metrics
+plans: plans.yaml
+
+accounts:
+  - name: cloud-foundry   # a platform: each of its organizations is a tenant
+    password_file: secrets/cloud-foundry
+  - name: acme            # a tenant that orders with curl
+    password_file: secrets/acme
+    tenant: acme
+
+quota: {clusters: 5, hosts: 20}
+tenants:
+  acme: {clusters: 20, hosts: 100}
+
+provider:
+  command: [provisioner, pool, --file, pool.yaml]
+
+backups:
+  key: secrets/backup.key # from `provisioner backup key`
+  every: 24h
+  undelete_within: 7d
+
+maintenance:
+  window: Sat,Sun 02:00-06:00   # UTC; tenants can choose their own
+  replace_after: 10m

@@ -1,0 +1,325 @@
+//! `plans.yaml`: the catalog of a broker.
+
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::template::{Template, TemplateKind};
+use crate::cluster::Version;
+use crate::error::{ConfigErrors, InvalidValue};
+use crate::net::kinds::label;
+use crate::plans::{Plan, Size};
+use crate::reader::kinds::{
+    FilePath, Text, integer, list, mapping, number_choice, placed, refuse_twice, text, values,
+};
+use crate::reader::{self, Fields, Mapping};
+
+/// Everything in `plans.yaml`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PlansFile {
+    /// The catalog's only service.
+    pub service: Service,
+    /// At least one, oldest first.
+    pub releases: Vec<Release>,
+    /// The fields of `cluster.yaml` that all clusters share.
+    pub cluster: Template,
+    /// At least one.
+    pub plans: Vec<ServicePlan>,
+}
+
+/// The service, as the catalog shows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Service {
+    /// Its ID.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// Its description.
+    pub description: String,
+}
+
+/// A version of Kubernetes with its bundle.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    /// `maintenance_info.version` in the API.
+    pub version: Version,
+    /// The version of Kubernetes.
+    pub kubernetes: Version,
+    /// The bundle.
+    pub bundle: PathBuf,
+}
+
+/// What a tenant can order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServicePlan {
+    /// Its ID.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// Its description.
+    pub description: String,
+    /// The topology.
+    pub topology: Plan,
+    /// The number of masters.
+    pub masters: usize,
+    /// The default number of workers; zero with the single topology.
+    pub workers: usize,
+    /// The most workers that a tenant may choose.
+    pub max_workers: usize,
+    /// The size of dedicated masters.
+    pub master_size: Size,
+    /// The sizes that a tenant may choose for hosts that run pods. The first is the default.
+    pub sizes: Vec<Size>,
+    /// Fields of `cluster.yaml` that replace the shared ones.
+    pub cluster: Template,
+}
+
+impl PlansFile {
+    /// Reads `plans.yaml`. `file` names the text in errors, and relative paths are resolved against its directory.
+    ///
+    /// # Errors
+    /// Everything that is wrong with the file, at once.
+    pub fn parse(text: &str, file: &Path) -> Result<Self, ConfigErrors> {
+        reader::read(text, file)
+    }
+
+    /// The release of new clusters, and the target of upgrades.
+    #[must_use]
+    pub fn latest(&self) -> &Release {
+        self.releases.last().expect("the parser requires a release")
+    }
+
+    /// A plan by its ID.
+    #[must_use]
+    pub fn plan(&self, id: &str) -> Option<&ServicePlan> {
+        self.plans.iter().find(|it| it.id == id)
+    }
+}
+
+impl Mapping for PlansFile {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let service = f.defaulted(
+            "service",
+            "How the catalog shows the service.",
+            mapping::<Service>(),
+            json!({}),
+        );
+        let releases = f.required(
+            "releases",
+            "Kubernetes versions with their bundles, oldest first. New clusters get the last. \
+             An upgrade passes through the newest release of each minor version on the way.",
+            list(placed(mapping::<Release>())).of_length(1..=1000),
+        );
+        let cluster = f.required(
+            "cluster",
+            "Fields of cluster.yaml for all clusters. `dns`, `routers` and `registry` are \
+             required. The broker sets `name`, `plan`, `version`, `masters`, `workers`, `bundle` \
+             and `resize`.",
+            TemplateKind::Shared,
+        );
+        let plans = f.required(
+            "plans",
+            "The plans that tenants can order.",
+            list(placed(mapping::<ServicePlan>())).of_length(1..=100),
+        );
+        for pair in releases.iter().flat_map(|it| it.windows(2)) {
+            if let Err(reason) = follows(&pair[0].value, &pair[1].value) {
+                f.refuse_item(&pair[1], reason);
+            }
+        }
+        if let Some(plans) = &plans {
+            refuse_twice(f, plans, "this plan's name", |it| it.name.clone());
+            refuse_twice(f, plans, "this plan's ID", |it| it.id.clone());
+        }
+        Some(Self {
+            service: service?,
+            releases: values(releases?),
+            cluster: cluster?,
+            plans: values(plans?),
+        })
+    }
+}
+
+fn follows(before: &Release, release: &Release) -> Result<(), InvalidValue> {
+    let (from, to) = (before.kubernetes, release.kubernetes);
+    if to < from || release.version <= before.version {
+        let message = format!("{} is not newer than {}", release.version, before.version);
+        let help = "list releases oldest first; a new bundle of the same Kubernetes needs a \
+                    higher `version`";
+        return Err(InvalidValue::new(message).help(help));
+    }
+    if to.minor.saturating_sub(from.minor) > 1 {
+        let message = format!("Kubernetes cannot be upgraded from {from} directly to {to}");
+        return Err(InvalidValue::new(message).help("add a release of each minor version"));
+    }
+    Ok(())
+}
+
+fn id() -> Text<String> {
+    text("an ID", Some("^[A-Za-z0-9._~-]{1,255}$"), |it| {
+        let is_unreserved = |it: u8| it.is_ascii_alphanumeric() || b"._~-".contains(&it);
+        if (1..=255).contains(&it.len()) && it.bytes().all(is_unreserved) {
+            return Ok(it.to_owned());
+        }
+        Err(InvalidValue::new(
+            "must be 1 to 255 letters, digits, dots, dashes, underscores or tildes",
+        ))
+    })
+}
+
+fn description() -> Text<String> {
+    text("a description", Some("\\S"), |it| match it.trim() {
+        "" => Err(InvalidValue::new("must not be empty")),
+        text => Ok(text.to_owned()),
+    })
+}
+
+impl Mapping for Service {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let id = f.defaulted(
+            "id",
+            "`service_id` in the API. Never change it, and keep it unique among a platform's brokers.",
+            id(),
+            json!("gatehouse-kubernetes"),
+        );
+        let name = f.defaulted(
+            "name",
+            "The name in the marketplace.",
+            label(),
+            json!("kubernetes"),
+        );
+        let description = f.defaulted(
+            "description",
+            "The description in the marketplace.",
+            description(),
+            json!("A dedicated Kubernetes cluster"),
+        );
+        Some(Self {
+            id: id?,
+            name: name?,
+            description: description?,
+        })
+    }
+}
+
+impl Mapping for Release {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let kubernetes = f.required("kubernetes", "The Kubernetes version.", Version::kind());
+        let bundle = f.required(
+            "bundle",
+            "The bundle. Keep it, unchanged, while any cluster or restorable backup is on this release.",
+            FilePath,
+        );
+        let version = f.optional(
+            "version",
+            "`maintenance_info.version` in the API. Default: the Kubernetes version.",
+            Version::kind(),
+        );
+        Some(Self {
+            version: version?.or(kubernetes)?,
+            kubernetes: kubernetes?,
+            bundle: bundle?,
+        })
+    }
+}
+
+impl Mapping for ServicePlan {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let name = f.required("name", "The name in the marketplace.", label());
+        let id = f.optional(
+            "id",
+            "`plan_id` in the API. Never change it, and keep it unique among a platform's \
+             brokers. Default: the name.",
+            id(),
+        );
+        let description = f.required(
+            "description",
+            "The description in the marketplace.",
+            description(),
+        );
+        let topology = f.required(
+            "topology",
+            "`single`: one host with both roles. `clustered`: dedicated masters and workers.",
+            Plan::kind(),
+        );
+        let masters = f.inherited(
+            "masters",
+            "Number of masters of a clustered plan: 1 or 3.",
+            number_choice(&[(1, 1), (3, 3)]),
+            &json!(3),
+        );
+        let most = *Plan::Clustered.workers().end();
+        let workers = f.inherited(
+            "workers",
+            "Number of workers of a clustered plan, unless the tenant chooses another.",
+            integer(1..=most as u64),
+            &json!(2),
+        );
+        let max_workers = f.inherited(
+            "max_workers",
+            "The most workers that a tenant may choose.",
+            integer(1..=most as u64),
+            &json!(most),
+        );
+        let master_size = f.inherited(
+            "master_size",
+            "Size of the masters of a clustered plan.",
+            Size::kind(),
+            &json!("small"),
+        );
+        let sizes = f.defaulted(
+            "sizes",
+            "The sizes that a tenant may choose for the workers or the single host. The first is \
+             the default.",
+            list(Size::kind()).of_length(1..=3),
+            json!(["small"]),
+        );
+        let cluster = f.defaulted(
+            "cluster",
+            "Fields of cluster.yaml that replace those of the shared `cluster`, except `dns`, \
+             `routers`, `registry`, `networks` and `runtime`. A cluster gets them when it is \
+             created or updated.",
+            TemplateKind::OfPlan,
+            json!({}),
+        );
+        let (masters, workers, max_workers) = (masters?, workers?, max_workers?);
+        let (topology, master_size) = (topology?, master_size?);
+        let counts = match topology {
+            Plan::Single => {
+                let given = [
+                    ("masters", masters.is_some()),
+                    ("workers", workers.is_some()),
+                    ("max_workers", max_workers.is_some()),
+                    ("master_size", master_size.is_some()),
+                ];
+                for (field, _) in given.into_iter().filter(|it| it.1) {
+                    let reason = InvalidValue::new("does not apply to the single topology");
+                    f.refuse(field, reason.help("remove it"));
+                }
+                (1, 0, 0)
+            }
+            Plan::Clustered => {
+                let max_workers = max_workers.map_or(most, |it| it as usize);
+                let workers = workers.map_or(max_workers.min(2), |it| it as usize);
+                if workers > max_workers {
+                    f.refuse("workers", InvalidValue::new("is more than `max_workers`"));
+                }
+                (masters.unwrap_or(3), workers, max_workers)
+            }
+        };
+        let name = name?;
+        Some(Self {
+            id: id?.unwrap_or_else(|| name.clone()),
+            name,
+            description: description?,
+            topology,
+            masters: counts.0,
+            workers: counts.1,
+            max_workers: counts.2,
+            master_size: master_size.unwrap_or(Size::Small),
+            sizes: sizes?,
+            cluster: cluster?,
+        })
+    }
+}

@@ -1,0 +1,149 @@
+//! `pool.yaml`: the hosts that `provisioner pool` leases to clusters.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+
+use crate::broker::Program;
+use crate::cluster::{Ssh, SshDefaults};
+use crate::error::{ConfigErrors, InvalidValue};
+use crate::net::kinds::{ip_address, label};
+use crate::plans::Size;
+use crate::reader::kinds::{FilePath, list, mapping, placed, refuse_twice, text};
+use crate::reader::{self, Fields, Mapping};
+
+/// Everything in `pool.yaml`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PoolFile {
+    /// The directory of the leases.
+    pub state: PathBuf,
+    /// Reinstalls a released host. `None`: released hosts are quarantined.
+    pub reimage: Option<Program>,
+    /// Gives a host another size. `None`: hosts keep theirs.
+    pub resize: Option<Program>,
+    /// The hosts.
+    pub hosts: Vec<PoolHost>,
+}
+
+/// A host of the pool.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PoolHost {
+    /// Its name in the pool.
+    pub name: String,
+    /// The address that nodes and routers use.
+    pub address: IpAddr,
+    /// Its size.
+    pub size: Size,
+    /// How it is reached.
+    pub ssh: Ssh,
+    /// Its public SSH key.
+    pub host_key: Option<String>,
+}
+
+impl PoolFile {
+    /// Reads `pool.yaml`. `file` names the text in errors, and relative paths are resolved against its directory.
+    ///
+    /// # Errors
+    /// Everything that is wrong with the file, at once.
+    pub fn parse(text: &str, file: &Path) -> Result<Self, ConfigErrors> {
+        reader::read(text, file)
+    }
+}
+
+/// Reads a public SSH key as `TYPE BASE64`, and drops its comment.
+///
+/// # Errors
+/// If it has another form.
+pub fn parse_host_key(text: &str) -> Result<String, InvalidValue> {
+    let is_of = |word: &str, extra: &[u8]| {
+        word.bytes()
+            .all(|it| it.is_ascii_alphanumeric() || extra.contains(&it))
+    };
+    let mut words = text.split_whitespace();
+    match (words.next(), words.next()) {
+        (Some(kind), Some(key))
+            if is_of(kind, b"-@.") && key.starts_with("AAAA") && is_of(key, b"+/=") =>
+        {
+            Ok(format!("{kind} {key}"))
+        }
+        _ => Err(InvalidValue::new("is not a public SSH key")
+            .help("use the content of /etc/ssh/ssh_host_ed25519_key.pub")),
+    }
+}
+
+impl Mapping for PoolFile {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let state = f.defaulted(
+            "state",
+            "Directory for the leases.",
+            FilePath,
+            json!("/var/lib/gatehouse/pool"),
+        );
+        let reimage = f.optional(
+            "reimage",
+            "The command that reinstalls a released host. Default: none, and every released host \
+             is quarantined.",
+            mapping::<Program>(),
+        );
+        let resize = f.optional(
+            "resize",
+            "The command that gives a host another size. Default: none, and a host serves only \
+             sizes up to its own.",
+            mapping::<Program>(),
+        );
+        let ssh = f.defaulted(
+            "ssh",
+            "SSH settings for all hosts. A host's own `ssh` overrides them field by field.",
+            mapping::<SshDefaults>(),
+            json!({}),
+        );
+        let hosts = f.required("hosts", "The hosts.", list(placed(mapping::<PoolHost>())));
+        if let Some(hosts) = &hosts {
+            refuse_twice(f, hosts, "this host's name", |it| it.name.clone());
+            refuse_twice(f, hosts, "this host's address", |it| it.address);
+        }
+        let ssh = ssh?;
+        let hosts = hosts?.into_iter().map(|it| PoolHost {
+            ssh: ssh.complete(it.value.ssh),
+            ..it.value
+        });
+        Some(Self {
+            state: state?,
+            reimage: reimage?,
+            resize: resize?,
+            hosts: hosts.collect(),
+        })
+    }
+}
+
+impl Mapping for PoolHost {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let name = f.required("name", "The host's name in the pool.", label());
+        let address = f.required(
+            "address",
+            "The IP address at which other nodes and the routers reach this host.",
+            ip_address(),
+        );
+        let size = f.defaulted("size", "The host's size.", Size::kind(), json!("small"));
+        let ssh = f.defaulted(
+            "ssh",
+            "SSH settings for this host.",
+            mapping::<Ssh>(),
+            json!({}),
+        );
+        let host_key = f.optional(
+            "host_key",
+            "The host's public SSH key, until `reimage` reports another. Default: the key in the \
+             broker's known_hosts.",
+            text("a public SSH key", None, parse_host_key),
+        );
+        Some(Self {
+            name: name?,
+            address: address?,
+            size: size?,
+            ssh: ssh?,
+            host_key: host_key?,
+        })
+    }
+}

@@ -1,0 +1,71 @@
+//! What `broker.yaml`, `plans.yaml` and `pool.yaml` reject, and the defaults that depend on other fields.
+#![allow(clippy::unwrap_used)]
+
+use std::path::Path;
+
+use config::broker::{BrokerConfig, PlansFile};
+use config::pool::PoolFile;
+use config::router::RegistryStore;
+
+const BROKER: &str = include_str!("../examples/broker.yaml");
+const PLANS: &str = include_str!("../examples/plans.yaml");
+const POOL: &str = include_str!("../examples/pool.yaml");
+
+/// Each case replaces a part of the file, and expects one error in a line that has `marker`.
+fn assert_rejected<T: std::fmt::Debug>(
+    parse: fn(&str, &Path) -> Result<T, config::ConfigErrors>,
+    file: &str,
+    cases: &[(&str, &str, &str, &str)],
+) {
+    for (old, new, marker, message) in cases {
+        let text = file.replacen(old, new, 1);
+        let errors = parse(&text, Path::new("file.yaml")).unwrap_err();
+        let [error] = errors.errors() else {
+            panic!("{new}: {errors}");
+        };
+        let line = text.lines().nth(error.position.line - 1).unwrap();
+        assert!(error.message.contains(message), "{new}: {error}");
+        assert!(line.contains(marker), "{new}: {error}");
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_mistake_in_the_plans_is_reported_at_its_line() {
+    assert_rejected(PlansFile::parse, PLANS, &[
+        ("count: 4", "count: 400", "volumes", "400"),
+        ("zone: k8s.example.org", "zone: k8s..org", "dns", "k8s..org"),
+        ("  dns:", "  name: mine\n  dns:", "mine", "the broker sets `name`"),
+        ("      volumes", "      runtime: docker\n      volumes", "runtime", "the same in all plans"),
+        ("topology: single", "topology: single\n    workers: 1", "workers", "does not apply"),
+        ("workers: 2", "workers: 2\n    max_workers: 1", "workers: 2", "more than `max_workers`"),
+        ("masters: 3", "masters: 2", "masters", "2"),
+        ("name: clustered", "name: other\n    id: single", "other", "listed twice"),
+        ("\ncluster:", "  - {kubernetes: 1.34.3, bundle: b}\ncluster:", "bundle: b", "not newer"),
+        ("\ncluster:", "  - {kubernetes: 1.36.0, bundle: b}\ncluster:", "bundle: b", "directly"),
+    ]);
+    let (before, after) = (PLANS.find("  registry:").unwrap(), PLANS.find("\nplans:").unwrap());
+    let without = [(&PLANS[before..after], "", "dns", "missing field `registry`")];
+    assert_rejected(PlansFile::parse, PLANS, &without);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_mistake_in_the_settings_or_the_pool_is_reported_at_its_line() {
+    assert_rejected(BrokerConfig::parse, BROKER, &[
+        ("127.0.0.1:9445", "0.0.0.0:9445", "admin", "not a loopback address"),
+        ("name: acme ", "name: cloud-foundry ", "curl", "listed twice"),
+        ("Sat,Sun", "weekends", "window", "not a maintenance window"),
+    ]);
+    assert_rejected(PoolFile::parse, POOL, &[
+        ("10.0.7.12", "10.0.7.11", "rack1-02", "listed twice"),
+        ("size: large", "host_key: SHA256:abc", "rack1-03", "not a public SSH key"),
+    ]);
+}
+
+#[test]
+fn a_broker_does_not_share_the_registrys_etcd_prefix() {
+    let text = format!("{BROKER}store: {{etcd: {{endpoints: ['http://127.0.0.1:2379']}}}}");
+    let config = BrokerConfig::parse(&text, Path::new("broker.yaml")).unwrap();
+    assert!(matches!(config.store, RegistryStore::Etcd(it) if it.prefix == "/gatehouse-broker/"));
+}
