@@ -3,7 +3,7 @@
 # .config/nextest.toml says how tests share the machine.
 set -eu
 
-SUBJECTS='router registry guard provisioner clusters harness docs'
+SUBJECTS='router registry guard provisioner broker clusters harness docs'
 SCENARIOS=tests/tests/long/scenarios.txt
 CLUSTER='edge hosts parts kubernetes'
 
@@ -54,10 +54,11 @@ subject() {
         registry) needs='edge etcd hosts parts pebble:pebble' crates='store registry registry-client' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
         provisioner) needs='edge hosts docker-registry:docker-registry' crates=provisioner binaries=provisioner ;;
+        broker) needs='edge etcd' crates=broker binaries='provisioner simulated-broker' ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
         docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner' ;;
-        fast) needs=openssl:openssl crates='config daemon certificates store registry-client registry router nodeguard provisioner' binaries='' ;;
+        fast) needs=openssl:openssl crates='config daemon certificates store registry-client registry router nodeguard broker provisioner' binaries='' ;;
         *) wrong "test: unknown subject '$1'. Choose one of: $SUBJECTS fast long drills fresh" ;;
     esac
 }

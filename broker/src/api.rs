@@ -1,0 +1,131 @@
+//! The Open Service Broker API, version 2.17.
+
+mod bindings;
+mod instances;
+pub(crate) mod listener;
+mod request;
+mod response;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONNECTION, WWW_AUTHENTICATE};
+use axum::http::{HeaderValue, StatusCode};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{get, put};
+use axum::{Json, Router};
+
+use self::response::error;
+use crate::accounts::Accounts;
+use crate::catalog;
+use crate::shared::Broker;
+
+const MAX_BODY_BYTES: usize = 64 * 1024;
+/// Platforms give up after 60 s.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const VERSION: &str = "x-broker-api-version";
+const REQUEST_IDENTITY: &str = "x-broker-api-request-identity";
+
+pub(crate) fn routes(broker: &Arc<Broker>, accounts: Accounts) -> Router {
+    let instance = "/v2/service_instances/{instance}";
+    let binding = format!("{instance}/service_bindings/{{binding}}");
+    let catalog = async |State(broker): State<Arc<Broker>>| Json(catalog::catalog(&broker.plans));
+    Router::new()
+        .route("/v2/catalog", get(catalog))
+        .route(
+            instance,
+            put(instances::provision)
+                .get(instances::fetch)
+                .patch(instances::update)
+                .delete(instances::deprovision),
+        )
+        .route(
+            &format!("{instance}/last_operation"),
+            get(instances::last_operation),
+        )
+        .route(
+            &binding,
+            put(bindings::bind)
+                .get(bindings::fetch)
+                .delete(bindings::unbind),
+        )
+        .route(
+            &format!("{binding}/last_operation"),
+            get(bindings::last_operation),
+        )
+        .fallback(async || error(StatusCode::NOT_FOUND, "unknown path: the API is under /v2/"))
+        .method_not_allowed_fallback(async || {
+            error(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "this path does not support the method",
+            )
+        })
+        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
+        .layer(from_fn_with_state(
+            (Arc::clone(broker), Arc::new(accounts)),
+            every_request,
+        ))
+        .with_state(Arc::clone(broker))
+}
+
+async fn every_request(
+    State((broker, accounts)): State<(Arc<Broker>, Arc<Accounts>)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let identity = request.headers().get(REQUEST_IDENTITY).cloned();
+    let mut response = admit(&accounts, request, next).await;
+    let headers = response.headers_mut();
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    if let Some(identity) = identity {
+        headers.insert(REQUEST_IDENTITY, identity);
+    }
+    broker.responses.increment(response.status().as_u16());
+    response
+}
+
+async fn admit(accounts: &Accounts, mut request: Request, next: Next) -> Response {
+    let headers = request.headers();
+    let header = |name| headers.get(name).and_then(|it| it.to_str().ok());
+    let Some(account) = header(AUTHORIZATION.as_str()).and_then(|it| accounts.authenticate(it))
+    else {
+        let headers = [
+            (WWW_AUTHENTICATE, "Basic realm=\"gatehouse\""),
+            (CONNECTION, "close"),
+        ];
+        return (
+            headers,
+            error(
+                StatusCode::UNAUTHORIZED,
+                "the user name or password is missing or wrong",
+            ),
+        )
+            .into_response();
+    };
+    // Minor versions only add to the API.
+    match header(VERSION).map(|it| it.strip_prefix("2.").map(str::parse::<u16>)) {
+        Some(Some(Ok(_))) => {}
+        Some(_) => {
+            return error(
+                StatusCode::PRECONDITION_FAILED,
+                "unsupported X-Broker-API-Version: send 2.17",
+            );
+        }
+        None => {
+            return error(
+                StatusCode::BAD_REQUEST,
+                "the header X-Broker-API-Version is missing: send 2.17",
+            );
+        }
+    }
+    request.extensions_mut().insert(account);
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await;
+    response.unwrap_or_else(|_| {
+        error(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the request timed out: repeat it",
+        )
+    })
+}

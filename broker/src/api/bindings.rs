@@ -1,0 +1,128 @@
+//! `/v2/service_instances/ID/service_bindings/ID`.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::extract::rejection::BytesRejection;
+use axum::response::{IntoResponse as _, Response};
+use serde_json::{Value, json};
+
+use super::request::{Body, Call};
+use super::response::{accepted, polled, state};
+use crate::bindings::{self, Address, UNKNOWN, Wanted};
+use crate::clock::rfc3339;
+use crate::parameters::Access;
+use crate::record::{Binding, OperationKind};
+use crate::rejection::Rejection;
+use crate::shared::Broker;
+
+fn address(call: &Call) -> Address<'_> {
+    Address {
+        account: &call.account.name,
+        instance_id: &call.instance_id,
+        binding_id: &call.binding_id,
+    }
+}
+
+pub(super) async fn bind(
+    State(broker): State<Arc<Broker>>,
+    call: Call,
+    body: Result<Bytes, BytesRejection>,
+) -> Result<Response, Rejection> {
+    let body = Body::parse(body)?;
+    let wanted = match body.optional("predecessor_binding_id")? {
+        Some(id) => Wanted::Rotation(id),
+        None => {
+            body.check_service(&broker.plans)?;
+            body.required("plan_id")?;
+            Wanted::Access(Access::parse(&body.parameters()?)?)
+        }
+    };
+    call.query.require_async()?;
+    let binding = bindings::bind(&broker, &address(&call), &wanted).await?;
+    Ok(match binding.encrypted {
+        Some(_) => credentials(broker, binding).await?.into_response(),
+        None => accepted(&binding.operation, json!({})),
+    })
+}
+
+pub(super) async fn unbind(
+    State(broker): State<Arc<Broker>>,
+    call: Call,
+) -> Result<Response, Rejection> {
+    call.query.require_ids()?;
+    call.query.require_async()?;
+    let binding = bindings::unbind(&broker, &address(&call)).await?;
+    Ok(accepted(&binding.operation, json!({})))
+}
+
+pub(super) async fn fetch(
+    State(broker): State<Arc<Broker>>,
+    call: Call,
+) -> Result<Json<Value>, Rejection> {
+    let binding = bindings::find(&mut broker.transaction(), &address(&call)).await?;
+    credentials(
+        broker,
+        binding.ok_or_else(|| Rejection::NotFound(UNKNOWN.to_owned()))?,
+    )
+    .await
+}
+
+pub(super) async fn last_operation(
+    State(broker): State<Arc<Broker>>,
+    call: Call,
+) -> Result<Response, Rejection> {
+    let binding = bindings::find(&mut broker.transaction(), &address(&call)).await?;
+    let operation = binding
+        .ok_or_else(|| Rejection::Gone(UNKNOWN.to_owned()))?
+        .operation;
+    if call.query.operation.is_none_or(|id| id == operation.id) {
+        return Ok(polled(&operation, state(&operation, None)));
+    }
+    match operation.kind {
+        OperationKind::Unbind => Ok(Json(
+            json!({"state": "failed", "description": "The binding is being deleted"}),
+        )
+        .into_response()),
+        _ => Err(Rejection::Invalid(
+            "the binding has no operation with this ID".to_owned(),
+        )),
+    }
+}
+
+async fn credentials(broker: Arc<Broker>, binding: Binding) -> Result<Json<Value>, Rejection> {
+    let (Some(encrypted), Some(expires)) = (binding.encrypted, binding.expires) else {
+        return Err(Rejection::NotFound(
+            "the binding has no credentials: see its last_operation".to_owned(),
+        ));
+    };
+    let decrypt = move || {
+        anyhow::Ok(serde_json::from_slice::<Value>(
+            &broker.key.decrypt(&encrypted)?,
+        )?)
+    };
+    let decrypted = tokio::task::spawn_blocking(decrypt).await;
+    let credentials = decrypted.map_err(Into::into).flatten().map_err(|error| {
+        tracing::error!(
+            cluster = binding.cluster,
+            error = format!("{error:#}"),
+            "cannot decrypt a binding"
+        );
+        Rejection::NotFound(
+            "the binding's credentials cannot be decrypted: create a new binding".to_owned(),
+        )
+    })?;
+    // With a fifth of the lifetime left. The API server may have shortened it.
+    let renew_before = expires - expires.saturating_sub(binding.operation.started) / 5;
+    Ok(Json(json!({
+        "credentials": credentials,
+        "metadata": {"expires_at": timestamp(expires), "renew_before": timestamp(renew_before)},
+    })))
+}
+
+/// The specification's pattern has one decimal: `2026-12-31T23:59:59.0Z`.
+fn timestamp(moment: u64) -> String {
+    format!("{:.21}Z", rfc3339(moment))
+}

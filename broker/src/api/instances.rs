@@ -1,0 +1,141 @@
+//! `/v2/service_instances/ID`.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::extract::rejection::BytesRejection;
+use axum::response::{IntoResponse as _, Response};
+use config::broker::Account;
+use serde_json::{Value, json};
+
+use super::request::{Body, Call, check_id};
+use super::response::{accepted, polled, state};
+use crate::catalog;
+use crate::instances::{self, UNKNOWN};
+use crate::orders::{Change, Order};
+use crate::parameters::Parameters;
+use crate::record::{Cluster, OperationKind, OperationState, Phase};
+use crate::rejection::Rejection;
+use crate::shared::Broker;
+
+pub(super) async fn provision(
+    State(broker): State<Arc<Broker>>,
+    call: Call,
+    body: Result<Bytes, BytesRejection>,
+) -> Result<Response, Rejection> {
+    let body = Body::parse(body)?;
+    body.check_service(&broker.plans)?;
+    body.required("space_guid")?;
+    let organization = body.required("organization_guid")?;
+    Account::check_tenant(&organization)
+        .map_err(|reason| Rejection::Invalid(format!("organization_guid {reason}")))?;
+    body.asks_for_latest(&broker.plans)?;
+    let order = Order {
+        account: call.account.name.clone(),
+        instance_id: call.instance_id,
+        tenant: call.account.tenant.clone().unwrap_or(organization),
+        plan_id: body.required("plan_id")?,
+        parameters: Parameters::parse(&body.parameters()?)?,
+    };
+    order
+        .parameters
+        .restore
+        .as_deref()
+        .map_or(Ok(()), check_id)?;
+    call.query.require_async()?;
+    let cluster = instances::provision(&broker, &order).await?;
+    let body = json!({"metadata": metadata(&cluster)});
+    Ok(match cluster.phase {
+        Phase::Running => Json(body).into_response(),
+        _ => accepted(&cluster.operation, body),
+    })
+}
+
+pub(super) async fn update(
+    State(broker): State<Arc<Broker>>,
+    call: Call,
+    body: Result<Bytes, BytesRejection>,
+) -> Result<Response, Rejection> {
+    let body = Body::parse(body)?;
+    body.check_service(&broker.plans)?;
+    let change = Change {
+        plan_id: body.optional("plan_id")?,
+        parameters: Parameters::parse(&body.parameters()?)?,
+        upgrades: body.asks_for_latest(&broker.plans)?,
+    };
+    call.query.require_async()?;
+    let cluster =
+        instances::update(&broker, &call.account.name, &call.instance_id, &change).await?;
+    Ok(match cluster.operation.is_in_progress() {
+        true => accepted(&cluster.operation, json!({})),
+        false => Json(json!({})).into_response(),
+    })
+}
+
+pub(super) async fn deprovision(
+    State(broker): State<Arc<Broker>>,
+    call: Call,
+) -> Result<Response, Rejection> {
+    call.query.require_ids()?;
+    call.query.require_async()?;
+    let cluster = instances::deprovision(&broker, &call.account.name, &call.instance_id).await?;
+    Ok(accepted(&cluster.operation, json!({})))
+}
+
+pub(super) async fn fetch(
+    State(broker): State<Arc<Broker>>,
+    call: Call,
+) -> Result<Json<Value>, Rejection> {
+    let cluster = instances::live(
+        &mut broker.transaction(),
+        &call.account.name,
+        &call.instance_id,
+    )
+    .await?;
+    let cluster = cluster.ok_or_else(|| Rejection::NotFound(UNKNOWN.to_owned()))?;
+    if cluster.phase != Phase::Running {
+        return Err(Rejection::NotFound(
+            "the instance is not provisioned: see its last_operation".to_owned(),
+        ));
+    }
+    if cluster.operation.is_doing(OperationKind::Update) {
+        return Err(Rejection::Busy);
+    }
+    Ok(Json(json!({
+        "service_id": broker.plans.service.id,
+        "plan_id": cluster.shape.plan_id,
+        "parameters": cluster.shape.parameters,
+        "maintenance_info": catalog::maintenance_info(&cluster.release),
+        "metadata": metadata(&cluster),
+    })))
+}
+
+pub(super) async fn last_operation(
+    State(broker): State<Arc<Broker>>,
+    call: Call,
+) -> Result<Response, Rejection> {
+    let cluster = broker
+        .transaction()
+        .instance(&call.account.name, &call.instance_id)
+        .await?;
+    let cluster = cluster.ok_or_else(|| Rejection::Gone(UNKNOWN.to_owned()))?;
+    let mut known = [&cluster.operation].into_iter().chain(&cluster.history);
+    let operation = known.find(|it| call.query.operation.as_ref().is_none_or(|id| *id == it.id));
+    let operation = operation.ok_or_else(|| {
+        Rejection::Invalid("the instance has no recent operation with this ID".to_owned())
+    })?;
+    let mut body = state(operation, cluster.progress.as_deref());
+    if operation.state == OperationState::Failed && operation.kind != OperationKind::Create {
+        body["instance_usable"] = json!(cluster.phase == Phase::Running);
+        if operation.kind == OperationKind::Update {
+            body["update_repeatable"] = json!(cluster.phase == Phase::Running);
+        }
+    }
+    Ok(polled(operation, body))
+}
+
+fn metadata(cluster: &Cluster) -> Value {
+    json!({"attributes": {"cluster": cluster.name}})
+}

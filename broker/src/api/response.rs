@@ -1,0 +1,75 @@
+//! Errors and operation states, as the specification spells them.
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::http::header::RETRY_AFTER;
+use axum::response::{IntoResponse, Response};
+use serde_json::{Value, json};
+
+use crate::record::{Operation, OperationKind, OperationState};
+use crate::rejection::Rejection;
+
+/// How long a platform should wait before it polls again.
+const POLL_SECONDS: &str = "5";
+
+pub(super) fn error(status: StatusCode, description: &str) -> Response {
+    (status, Json(json!({"description": description}))).into_response()
+}
+
+impl IntoResponse for Rejection {
+    fn into_response(self) -> Response {
+        let (status, code) = match self {
+            Self::Invalid(_) => (StatusCode::BAD_REQUEST, None),
+            Self::NotFound(_) => (StatusCode::NOT_FOUND, None),
+            Self::Gone(_) => (StatusCode::GONE, None),
+            Self::Conflict(_) => (StatusCode::CONFLICT, None),
+            Self::Unprocessable(_) => (StatusCode::UNPROCESSABLE_ENTITY, None),
+            Self::Busy => (StatusCode::UNPROCESSABLE_ENTITY, Some("ConcurrencyError")),
+            Self::AsyncRequired => (StatusCode::UNPROCESSABLE_ENTITY, Some("AsyncRequired")),
+            Self::StaleCatalog => (
+                StatusCode::UNPROCESSABLE_ENTITY,
+                Some("MaintenanceInfoConflict"),
+            ),
+            Self::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, None),
+        };
+        let mut body = json!({"description": self.to_string()});
+        if let Some(code) = code {
+            body["error"] = json!(code);
+        }
+        (status, Json(body)).into_response()
+    }
+}
+
+/// 202, with the operation to poll.
+pub(super) fn accepted(operation: &Operation, mut body: Value) -> Response {
+    body["operation"] = json!(operation.id);
+    (StatusCode::ACCEPTED, Json(body)).into_response()
+}
+
+/// The body of `last_operation`.
+pub(super) fn state(operation: &Operation, progress: Option<&str>) -> Value {
+    let (doing, done) = match operation.kind {
+        OperationKind::Create => ("Creating the cluster", "The cluster is ready"),
+        OperationKind::Update => ("Updating the cluster", "The cluster is updated"),
+        OperationKind::Delete => ("Deleting the cluster", "The cluster is deleted"),
+        OperationKind::Bind => ("Issuing the kubeconfig", "The kubeconfig is ready"),
+        OperationKind::Unbind => ("Revoking the kubeconfig", "The kubeconfig is revoked"),
+    };
+    let cause = operation.failure.as_ref().map(|it| it.for_tenant());
+    let description = match (operation.state, progress, cause) {
+        (OperationState::Succeeded, ..) => done.to_owned(),
+        (OperationState::Failed, _, Some(cause)) => format!("{doing} failed: {cause}"),
+        (OperationState::Failed, _, None) => format!("{doing} was cancelled by a delete"),
+        (OperationState::InProgress, Some(progress), _) => progress.to_owned(),
+        (OperationState::InProgress, None, Some(cause)) => format!("{doing}: {cause}; retrying"),
+        (OperationState::InProgress, None, None) => doing.to_owned(),
+    };
+    json!({"state": operation.state, "description": description})
+}
+
+pub(super) fn polled(operation: &Operation, body: Value) -> Response {
+    let retry = operation
+        .is_in_progress()
+        .then_some([(RETRY_AFTER, POLL_SECONDS)]);
+    (retry, Json(body)).into_response()
+}

@@ -1,0 +1,29 @@
+//! Wall-clock time as records store it.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// Milliseconds since 1970.
+pub type Millis = u64;
+
+/// The current time.
+#[must_use]
+pub fn now() -> Millis {
+    after(
+        0,
+        SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default(),
+    )
+}
+
+/// The moment that is `delay` after `moment`.
+#[must_use]
+pub fn after(moment: Millis, delay: Duration) -> Millis {
+    moment.saturating_add(delay.as_millis().try_into().unwrap_or(Millis::MAX))
+}
+
+/// A moment in RFC 3339 form.
+#[must_use]
+pub fn rfc3339(moment: Millis) -> String {
+    daemon::timestamp::rfc3339(UNIX_EPOCH + Duration::from_millis(moment))
+}

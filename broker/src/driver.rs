@@ -1,0 +1,137 @@
+//! What the broker needs from the provisioner. Every call blocks, and can be repeated after an interruption.
+
+mod cluster_file;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use serde::{Deserialize, Serialize};
+
+use crate::clock::Millis;
+use crate::failure::Failure;
+use crate::parameters::Access;
+use crate::provider::Host;
+use crate::record::Drift;
+
+pub(crate) use cluster_file::target;
+
+/// Works on the hosts of clusters.
+pub trait Driver: Send + Sync {
+    /// Checks, without contacting a host, that the cluster file and its bundle fit together.
+    ///
+    /// # Errors
+    /// The reason why they do not.
+    fn validate(&self, target: &Target) -> Result<(), Failure>;
+
+    /// Makes the hosts match the cluster file, and renews certificates that are due.
+    ///
+    /// # Errors
+    /// Why they do not match.
+    fn apply(&self, target: &Target, context: &dyn Context) -> Result<(), Failure>;
+
+    /// Reports health and drift. Changes nothing.
+    ///
+    /// # Errors
+    /// If the check could not be made.
+    fn check(&self, target: &Target, context: &dyn Context) -> Result<Report, Failure>;
+
+    /// Writes a backup to `file`, and verifies it.
+    ///
+    /// # Errors
+    /// If either fails.
+    fn backup(&self, target: &Target, file: &Path, context: &dyn Context) -> Result<(), Failure>;
+
+    /// Creates the cluster from a backup. The hosts in the backup are gone, and its bindings' credentials are revoked.
+    ///
+    /// # Errors
+    /// Why the cluster is not running.
+    fn restore(&self, target: &Target, file: &Path, context: &dyn Context) -> Result<(), Failure>;
+
+    /// Resets the hosts that allow it, and removes the cluster from the route registry.
+    ///
+    /// # Errors
+    /// If the route registry may still send traffic to the hosts.
+    fn destroy(&self, target: &Target, context: &dyn Context) -> Result<(), Failure>;
+
+    /// Issues credentials, and revokes earlier ones of that name.
+    ///
+    /// # Errors
+    /// If the cluster's API fails.
+    fn grant(
+        &self,
+        target: &Target,
+        name: &str,
+        access: &Access,
+        context: &dyn Context,
+    ) -> Result<Credentials, Failure>;
+
+    /// Revokes credentials, if they exist.
+    ///
+    /// # Errors
+    /// If the cluster's API fails.
+    fn revoke(&self, target: &Target, name: &str, context: &dyn Context) -> Result<(), Failure>;
+}
+
+/// The task in which a [`Driver`] is called.
+pub trait Context: Sync {
+    /// Reports progress, in words for the tenant. Each new text is a write to the store.
+    fn progress(&self, text: &str);
+
+    /// Whether a plan may run. Must be called before any host is changed.
+    fn approve(&self, is_destructive: bool) -> bool;
+
+    /// Gives a node the size that the cluster file names.
+    ///
+    /// # Errors
+    /// The provider's.
+    fn resize(&self, node: &str) -> Result<(), Failure>;
+
+    /// Set when the driver should stop as soon as that is safe.
+    fn cancelled(&self) -> &Arc<AtomicBool>;
+}
+
+/// A cluster, as the provisioner's commands would be given it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Target {
+    /// The cluster's name.
+    pub name: String,
+    /// The text of `cluster.yaml`, in JSON syntax.
+    pub file: String,
+    /// The file against whose directory its relative paths are resolved.
+    pub base: PathBuf,
+    /// A cluster file that has the hosts to drain and reset.
+    pub previous: Option<String>,
+    /// Nodes to remove without contacting them.
+    pub abandon: Vec<String>,
+    /// All hosts of both files, by node name.
+    pub hosts: BTreeMap<String, Host>,
+}
+
+/// The result of [`Driver::check`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// Empty if the cluster is healthy.
+    pub problems: Vec<String>,
+    /// Days until the first certificate expires.
+    pub certificate_days: Option<i64>,
+    /// Dedicated workers whose node is not ready. `None` if no API server responds.
+    pub workers_down: Option<Vec<String>>,
+    /// What [`Driver::apply`] would do.
+    pub drift: Drift,
+}
+
+/// `credentials` of a binding. It has no `Debug`, so that it cannot reach a log.
+#[derive(Serialize, Deserialize)]
+pub struct Credentials {
+    /// A complete kubeconfig file.
+    pub kubeconfig: String,
+    /// The URL of the cluster's API.
+    pub server: String,
+    /// The bearer token in the kubeconfig.
+    pub token: String,
+    /// When it expires. The API reports it in the binding's metadata.
+    #[serde(default, skip_serializing)]
+    pub expires: Millis,
+}

@@ -1,0 +1,163 @@
+//! Writes a cluster's `cluster.yaml` from its record and the plans file. Pure.
+
+use config::broker::{BrokerConfig, Release, Template};
+use serde_json::{Value, json};
+
+use super::Target;
+use crate::record::{Cluster, Shape, Slot, SlotState};
+
+/// Settings that a running cluster cannot change, as a field and an optional subfield.
+const IMMUTABLE: [(&str, Option<&str>); 4] = [
+    ("networks", None),
+    ("runtime", None),
+    ("dns", Some("zone")),
+    ("dns", Some("cluster_domain")),
+];
+
+/// The cluster with its active hosts, in `shape` and at `release`.
+pub(crate) fn target(
+    cluster: &Cluster,
+    shape: &Shape,
+    release: &Release,
+    shared: &Template,
+    config: &BrokerConfig,
+) -> Target {
+    let slots = |is_master: bool, state: SlotState| -> Vec<&Slot> {
+        let acquired = cluster.slots.iter().filter(|it| it.host.is_some());
+        acquired
+            .filter(|it| it.role.is_master() == is_master && it.state == state)
+            .collect()
+    };
+    let file = |masters: &[&Slot], workers: &[&Slot]| {
+        let mut file = Value::Object(settings(shared, &cluster.initial_settings, &shape.settings));
+        file["name"] = json!(cluster.name);
+        file["plan"] = json!(shape.topology);
+        file["version"] = json!(release.kubernetes);
+        file["bundle"] = json!(release.bundle);
+        file["masters"] = hosts(masters, shape);
+        file["workers"] = hosts(workers, shape);
+        format!("{file:#}\n")
+    };
+    let [mut masters, mut workers] = [true, false].map(|it| slots(it, SlotState::Active));
+    // The spare of an unfinished replacement is not part of the cluster yet.
+    workers.truncate(*shape.topology.workers().end());
+    let current = file(&masters, &workers);
+    let [old_masters, old_workers] = [true, false].map(|it| slots(it, SlotState::Leaving));
+    let has_departures = !old_masters.is_empty() || !old_workers.is_empty();
+    masters.extend(old_masters);
+    if !old_workers.is_empty() {
+        workers = old_workers;
+    }
+    let contacted = cluster
+        .slots
+        .iter()
+        .filter(|it| matches!(it.state, SlotState::Active | SlotState::Leaving));
+    let dead = cluster
+        .slots
+        .iter()
+        .filter(|it| it.state == SlotState::Dead);
+    Target {
+        name: cluster.name.clone(),
+        file: current,
+        base: config.plans.clone(),
+        previous: has_departures.then(|| file(&masters, &workers)),
+        abandon: dead.map(|it| it.name.clone()).collect(),
+        hosts: contacted
+            .filter_map(|it| Some((it.name.clone(), it.host.clone()?)))
+            .collect(),
+    }
+}
+
+fn hosts(slots: &[&Slot], shape: &Shape) -> Value {
+    let entry = |slot: &&Slot| {
+        let host = slot.host.as_ref()?;
+        Some(
+            json!({"name": slot.name, "address": host.address, "size": shape.size_of(slot.role), "ssh": host.ssh}),
+        )
+    };
+    slots.iter().filter_map(entry).collect()
+}
+
+fn settings(shared: &Template, initial: &Template, of_plan: &Template) -> Template {
+    let mut settings = shared.clone();
+    settings.extend(of_plan.clone());
+    let keep = |settings: &mut Template, name: &str, value: Option<&Value>| match value {
+        Some(value) => settings.insert(name.to_owned(), value.clone()),
+        None => settings.remove(name),
+    };
+    for (field, subfield) in IMMUTABLE {
+        match (subfield, settings.get_mut(field)) {
+            (Some(name), Some(Value::Object(section))) => keep(
+                section,
+                name,
+                initial.get(field).and_then(|it| it.get(name)),
+            ),
+            _ => keep(&mut settings, field, initial.get(field)),
+        };
+    }
+    settings
+}
+
+#[cfg(test)]
+mod tests {
+    use config::cluster::ClusterSpec;
+
+    use super::*;
+    use crate::fixtures;
+
+    fn parsed(
+        cluster: &Cluster,
+        shared: &Template,
+    ) -> (ClusterSpec, Option<ClusterSpec>, Vec<String>) {
+        let target = target(
+            cluster,
+            &cluster.shape,
+            &cluster.release,
+            shared,
+            &fixtures::config(),
+        );
+        let parse = |text: &str| ClusterSpec::parse(text, &target.base).unwrap();
+        (
+            parse(&target.file),
+            target.previous.as_deref().map(parse),
+            target.abandon,
+        )
+    }
+
+    #[test]
+    fn a_new_router_reaches_old_clusters_and_a_new_network_does_not() {
+        let mut shared = fixtures::plans().cluster;
+        shared.insert(
+            "routers".into(),
+            json!([{"name": "new", "addresses": ["10.0.0.12"]}]),
+        );
+        shared.insert("networks".into(), json!({"pods": "10.200.0.0/16"}));
+        shared.insert(
+            "dns".into(),
+            json!({"zone": "new.org", "name_servers": ["10.0.0.53"]}),
+        );
+        let (spec, ..) = parsed(&fixtures::running(), &shared);
+        assert_eq!(spec.routers[0].name, "new");
+        assert_eq!(spec.dns.name_servers.len(), 1);
+        assert_eq!(spec.networks.pods.to_string(), "10.244.0.0/16");
+        assert_eq!(spec.dns.zone.to_string(), "k8s.example.org");
+        assert!(spec.volumes.is_some());
+    }
+
+    #[test]
+    fn only_leaving_hosts_are_in_the_previous_file_and_released_ones_in_none() {
+        let mut cluster = fixtures::running();
+        cluster.slots[1].state = SlotState::Releasing;
+        cluster.slots[2].state = SlotState::Leaving;
+        cluster.slots[3].state = SlotState::Dead;
+        let names =
+            |spec: &ClusterSpec| spec.hosts().map(|it| it.1.name.clone()).collect::<Vec<_>>();
+        let (spec, previous, abandon) = parsed(&cluster, &fixtures::plans().cluster);
+        assert_eq!(names(&spec), ["master-1", "worker-5"]);
+        assert_eq!(
+            names(&previous.unwrap()),
+            ["master-1", "master-3", "worker-5"]
+        );
+        assert_eq!(abandon, ["worker-4"]);
+    }
+}

@@ -1,0 +1,84 @@
+//! Records for unit tests, made from the example configuration.
+
+use std::path::Path;
+
+use config::broker::{BrokerConfig, PlansFile, Release};
+use config::cluster::Version;
+
+use crate::clock::Millis;
+use crate::orders::{self, Order};
+use crate::parameters::Parameters;
+use crate::provider::Host;
+use crate::record::{Cluster, Health, Phase};
+use crate::slots;
+
+pub(crate) const MINUTE: Millis = 60_000;
+pub(crate) const HOUR: Millis = 60 * MINUTE;
+/// 2026-12-21, 00:00 UTC.
+pub(crate) const MONDAY: Millis = 1_797_811_200_000;
+
+pub(crate) fn config() -> BrokerConfig {
+    BrokerConfig::parse(
+        include_str!("../../config/examples/broker.yaml"),
+        Path::new("/broker.yaml"),
+    )
+    .unwrap()
+}
+
+pub(crate) fn plans() -> PlansFile {
+    PlansFile::parse(
+        include_str!("../../config/examples/plans.yaml"),
+        Path::new("/plans.yaml"),
+    )
+    .unwrap()
+}
+
+pub(crate) fn release(version: &str) -> Release {
+    let version = Version::parse(version).unwrap();
+    Release {
+        version,
+        kubernetes: version,
+        bundle: format!("/{version}.tar").into(),
+    }
+}
+
+pub(crate) fn order() -> Order {
+    Order {
+        account: "cloud-foundry".to_owned(),
+        instance_id: "1".to_owned(),
+        tenant: "acme".to_owned(),
+        plan_id: "clustered".to_owned(),
+        parameters: Parameters::default(),
+    }
+}
+
+/// A healthy cluster with master-1 to master-3, worker-4 and worker-5.
+pub(crate) fn running() -> Cluster {
+    let mut cluster = orders::create(&order(), "k1".to_owned(), &plans(), MONDAY).unwrap();
+    let shape = cluster.shape.clone();
+    slots::grow(&mut cluster, &shape, None);
+    acquire_all(&mut cluster);
+    down(&mut cluster, &[], 0);
+    cluster.operation.succeed();
+    (cluster.phase, cluster.is_installed, cluster.is_settled) = (Phase::Running, true, true);
+    cluster
+}
+
+pub(crate) fn acquire_all(cluster: &mut Cluster) {
+    for (slot, number) in cluster.slots.iter_mut().zip(1..) {
+        slot.host = Some(Host::at([10, 0, 7, number].into()));
+    }
+}
+
+/// Records a check that found these workers down for this long.
+pub(crate) fn down(cluster: &mut Cluster, workers: &[&str], duration: Millis) {
+    cluster.health = Some(Health {
+        checked: MONDAY,
+        problems: workers.iter().map(|it| format!("{it} is down")).collect(),
+        certificate_days: Some(300),
+        down: workers
+            .iter()
+            .map(|it| ((*it).to_owned(), MONDAY - duration))
+            .collect(),
+    });
+}

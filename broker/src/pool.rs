@@ -1,0 +1,1 @@
+//! The built-in provider: a pool of SSH hosts.

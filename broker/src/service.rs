@@ -1,0 +1,218 @@
+//! Loads a broker's files, and runs it until a signal.
+
+use std::fs::File;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use config::broker::{BrokerConfig, PlansFile};
+use config::router::RegistryStore;
+use daemon::{files, notify};
+use store::etcd::Etcd;
+use store::{Embedded, Store};
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_rustls::TlsAcceptor;
+
+use crate::accounts::Accounts;
+use crate::api::{self, listener};
+use crate::database::keys;
+use crate::driver::{self, Driver};
+use crate::key::Key;
+use crate::orders::{self, Order};
+use crate::provider::Host;
+use crate::shared::{Broker, Counters};
+use crate::view::View;
+use crate::{backups, slots, upkeep, workers};
+
+/// The embedded store, in the state directory.
+const STORE_FILE: &str = "broker.redb";
+
+/// A broker whose files have been read and checked.
+pub struct Service {
+    /// `broker.yaml`, with absolute paths.
+    pub config: BrokerConfig,
+    /// The plans file.
+    pub plans: PlansFile,
+    /// `backups.key`.
+    pub key: Key,
+    accounts: Accounts,
+    tls: TlsAcceptor,
+}
+
+/// Reads `broker.yaml`. Its paths become absolute, because records keep some of them.
+///
+/// # Errors
+/// Everything that is wrong with it.
+pub fn read_config(file: &Path) -> Result<BrokerConfig> {
+    files::parse(&std::path::absolute(file)?, BrokerConfig::parse)
+        .map_err(|errors| anyhow!(errors.report()))
+}
+
+impl Service {
+    /// Reads `broker.yaml` and the files that it names.
+    ///
+    /// # Errors
+    /// The first file that cannot be used.
+    pub fn load(file: &Path) -> Result<Self> {
+        let config = read_config(file)?;
+        config
+            .plans
+            .to_str()
+            .context("the path of the plans file is not UTF-8")?;
+        Ok(Self {
+            plans: files::parse(&config.plans, PlansFile::parse)
+                .map_err(|errors| anyhow!(errors.report()))?,
+            key: Key::load(&config.backups.key)?,
+            accounts: Accounts::load(&config.accounts)?,
+            tls: listener::load_tls(&config)?,
+            config,
+        })
+    }
+
+    /// Checks that every plan can be created from the latest release.
+    ///
+    /// # Errors
+    /// The first plan that cannot.
+    pub fn check(&self, driver: &dyn Driver) -> Result<()> {
+        for plan in &self.plans.plans {
+            let order = Order {
+                plan_id: plan.id.clone(),
+                ..Order::default()
+            };
+            let mut cluster = orders::create(&order, "example".to_owned(), &self.plans, 0)?;
+            let shape = cluster.shape.clone();
+            slots::grow(&mut cluster, &shape, None);
+            for (slot, number) in cluster.slots.iter_mut().zip(1..) {
+                slot.host = Some(Host::at([192, 0, 2, number].into()));
+            }
+            let target = driver::target(
+                &cluster,
+                &shape,
+                &cluster.release,
+                &self.plans.cluster,
+                &self.config,
+            );
+            driver.validate(&target).with_context(|| {
+                format!("{}: the plan {}", self.config.plans.display(), plan.name)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Serves until SIGTERM or SIGINT, then cancels the running tasks and waits for them. A second signal ends the wait.
+    ///
+    /// # Errors
+    /// If the store, a directory or an address cannot be used.
+    pub fn run(self, driver: Box<dyn Driver>) -> Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let result = runtime.block_on(self.serve(driver));
+        runtime.shutdown_background();
+        result
+    }
+
+    async fn serve(self, driver: Box<dyn Driver>) -> Result<()> {
+        let (mut terminate, mut interrupt) = (
+            signal(SignalKind::terminate())?,
+            signal(SignalKind::interrupt())?,
+        );
+        let mut signalled = async || {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+        };
+        let config = Arc::new(self.config);
+        for directory in [&config.state, &config.backups.directory] {
+            backups::create_directory(directory)
+                .with_context(|| format!("cannot create {}", directory.display()))?;
+        }
+        let _lock = lock(&config.state)?;
+        let store = open_store(&config).await?;
+        let api = TcpListener::bind(config.listen)
+            .await
+            .with_context(|| format!("cannot listen on {}", config.listen))?;
+        let broker = Arc::new(Broker {
+            view: View::new(Arc::clone(&config)),
+            config: Arc::clone(&config),
+            plans: self.plans,
+            key: self.key,
+            driver,
+            store,
+            runtime: tokio::runtime::Handle::current(),
+            tasks: Counters::default(),
+            responses: Counters::default(),
+        });
+        let threads = workers::start(&broker).context("cannot start the worker threads")?;
+        tracing::info!(address = %api.local_addr()?, "serving the Open Service Broker API");
+        notify::notify(notify::READY);
+        let stop = async {
+            signalled().await;
+            notify::notify(notify::STOPPING);
+            tracing::info!("stopping after the running steps");
+            broker.view.stop();
+            let joined =
+                tokio::task::spawn_blocking(|| threads.into_iter().for_each(|it| drop(it.join())));
+            tokio::select! {
+                _ = joined => {}
+                () = signalled() => {}
+            }
+        };
+        tokio::select! {
+            () = stop => {}
+            never = upkeep::keep(&broker) => match never {},
+            never = workers::tick(&broker) => match never {},
+            never = listener::serve(api, self.tls, &config, api::routes(&broker, self.accounts)) => match never {},
+        }
+        if let Some(lease) = broker.view.lease() {
+            // Otherwise it expires.
+            let _ = tokio::time::timeout(Duration::from_secs(2), broker.store.revoke(lease)).await;
+        }
+        Ok(())
+    }
+}
+
+/// Two brokers must not share a state directory, whatever their store.
+fn lock(state: &Path) -> Result<File> {
+    let path = state.join("broker.lock");
+    let file = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
+    file.try_lock().with_context(|| {
+        format!(
+            "{} is in use by another broker: stop it, or choose another `state`",
+            state.display()
+        )
+    })?;
+    Ok(file)
+}
+
+async fn open_store(config: &BrokerConfig) -> Result<Store> {
+    let store = match &config.store {
+        RegistryStore::Embedded => {
+            Store::Embedded(Embedded::open_named(&config.state, STORE_FILE).await?)
+        }
+        RegistryStore::Etcd(etcd) => Store::Etcd(Etcd::open(etcd)?),
+    };
+    let ranges = [
+        store::Range::key(store::STORE_ID),
+        store::Range::prefix(keys::CLAIMS),
+    ];
+    for entry in store
+        .read(&ranges)
+        .await
+        .context("cannot read the store")?
+        .entries
+    {
+        match (&store, entry.lease) {
+            _ if entry.key == store::STORE_ID => {
+                bail!("the store belongs to a route registry: choose another `store.etcd.prefix`")
+            }
+            // No other broker can have this file open, so the claim's holder has died.
+            (Store::Embedded(_), Some(lease)) => store.revoke(lease).await?,
+            _ => {}
+        }
+    }
+    Ok(store)
+}

@@ -1,0 +1,56 @@
+//! What the API, the worker threads and the operator's endpoints share.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use config::broker::{BrokerConfig, PlansFile};
+use store::Store;
+
+use crate::database::Transaction;
+use crate::driver::Driver;
+use crate::key::Key;
+use crate::view::View;
+
+/// One running broker.
+pub(crate) struct Broker {
+    pub(crate) config: Arc<BrokerConfig>,
+    pub(crate) plans: PlansFile,
+    pub(crate) key: Key,
+    pub(crate) driver: Box<dyn Driver>,
+    pub(crate) store: Store,
+    /// The thread of the API and the store. Worker threads block on it for each transaction.
+    pub(crate) runtime: tokio::runtime::Handle,
+    pub(crate) view: View,
+    /// Finished attempts, by task and result.
+    pub(crate) tasks: Counters<(&'static str, &'static str)>,
+    /// API responses, by status code.
+    pub(crate) responses: Counters<u16>,
+}
+
+impl Broker {
+    pub(crate) fn transaction(&self) -> Transaction<'_> {
+        Transaction::begin(&self.store)
+    }
+}
+
+/// Counts by label.
+#[derive(Default)]
+pub(crate) struct Counters<L>(Mutex<BTreeMap<L, u64>>);
+
+impl<L: Clone + Ord> Counters<L> {
+    pub(crate) fn increment(&self, label: L) {
+        *self
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entry(label)
+            .or_default() += 1;
+    }
+
+    pub(crate) fn values(&self) -> BTreeMap<L, u64> {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+}

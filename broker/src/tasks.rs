@@ -1,0 +1,112 @@
+//! Runs one job: claims its record, does the work, and records the result.
+
+mod binding;
+mod chores;
+mod claim;
+mod converge;
+mod hosts;
+mod order;
+mod session;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Instant;
+
+use store::Revision;
+
+use self::claim::Claim;
+use self::session::Session;
+use crate::clock;
+use crate::database::decode;
+use crate::failure::{Failure, FailureKind};
+use crate::record::{Binding, Cluster};
+use crate::schedule::{self, Task};
+use crate::shared::Broker;
+use crate::view::Job;
+
+/// Returns the last revision of the store that the job saw.
+pub(crate) fn run(broker: &Broker, job: &Job) -> Revision {
+    let claim = Claim::new(broker, job);
+    // The view may have been behind, so the record decides again.
+    let result = match job.task {
+        Task::Binding => {
+            let is_due = |it: &Binding| {
+                it.operation.id == job.operation
+                    && it.operation.is_in_progress()
+                    && it.operation.not_before <= clock::now()
+            };
+            let binding = claim.take(|entry| Ok(Some(decode(entry)?).filter(is_due)));
+            binding.map(|it| binding::run(&claim, &it))
+        }
+        task => {
+            let is_due = |it: &Cluster| {
+                let now = clock::now();
+                it.operation.id == job.operation
+                    && schedule::next(it, &broker.config, now)
+                        .is_some_and(|it| it.0 <= now && it.1 == task)
+            };
+            let cluster = claim.take(|entry| Ok(Some(decode(entry)?).filter(is_due)));
+            cluster.map(|cluster| {
+                let session = Session::new(&claim, cluster);
+                match task {
+                    Task::Chore(chore) => chores::run(&session, chore),
+                    _ => order::run(&session),
+                }
+            })
+        }
+    };
+    if let Some(result) = result {
+        let (task, record) = (job.task.name(), &job.key);
+        let label = match result {
+            Ok(()) => "succeeded",
+            Err(Failure {
+                kind: FailureKind::Cancelled,
+                ..
+            }) => "cancelled",
+            Err(Failure {
+                kind: FailureKind::Declined,
+                ..
+            }) => "deferred",
+            Err(error) => {
+                tracing::warn!(task, record, %error, "a task failed");
+                "failed"
+            }
+        };
+        match job.task.lane() {
+            schedule::Lane::Checks => {
+                tracing::debug!(task, record, result = label, "a task has finished")
+            }
+            _ => tracing::info!(task, record, result = label, "a task has finished"),
+        }
+        broker.tasks.increment((task, label));
+        claim.release();
+    }
+    claim.seen()
+}
+
+/// Runs the work of a job. A panic fails this attempt only. After a cancellation, the work's own error is a mere consequence.
+fn attempt<T>(job: &Job, work: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
+    let panicked = |_| {
+        Err(Failure::new(
+            FailureKind::Step,
+            "the task panicked; this is a bug in Gatehouse",
+        ))
+    };
+    catch_unwind(AssertUnwindSafe(work))
+        .unwrap_or_else(panicked)
+        .map_err(|failure| {
+            if Instant::now() >= job.deadline {
+                Failure::new(
+                    FailureKind::Timeout,
+                    format!("`operations.timeout` has passed: {failure}"),
+                )
+            } else if job.is_cancelled() {
+                cancelled()
+            } else {
+                failure
+            }
+        })
+}
+
+fn cancelled() -> Failure {
+    Failure::new(FailureKind::Cancelled, "cancelled")
+}

@@ -1,0 +1,119 @@
+//! One attempt at a bind or an unbind.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use zeroize::Zeroizing;
+
+use super::claim::Claim;
+use super::{attempt, cancelled};
+use crate::clock::{self, Millis};
+use crate::database::keys;
+use crate::driver::{self, Context};
+use crate::failure::{Failure, FailureKind};
+use crate::record::{Binding, Cluster, OperationKind, Phase};
+use crate::schedule;
+
+pub(super) fn run(claim: &Claim<'_>, binding: &Binding) -> Result<(), Failure> {
+    let result = attempt(claim.job, || work(claim, binding));
+    if result
+        .as_ref()
+        .is_err_and(|it| it.kind == FailureKind::Cancelled)
+    {
+        return Err(cancelled());
+    }
+    claim.write(async |transaction| {
+        let key = claim.job.key.clone();
+        // An unbind may have replaced the bind, and revokes what it issued.
+        let current = transaction.get::<Binding>(&key).await?;
+        let Some(mut binding) = current.filter(|it| it.operation.id == binding.operation.id) else {
+            return Ok(None);
+        };
+        match &result {
+            Ok(None) => {
+                transaction.delete(key);
+                return Ok(Some(()));
+            }
+            Ok(Some((encrypted, expires))) => {
+                (binding.encrypted, binding.expires) = (Some(encrypted.clone()), Some(*expires));
+                binding.operation.succeed();
+            }
+            Err(failure) => {
+                let retry_in = schedule::retry_in(
+                    &binding.operation,
+                    failure,
+                    &claim.broker.config.operations,
+                );
+                binding
+                    .operation
+                    .fail(failure.clone(), retry_in, clock::now());
+            }
+        }
+        transaction.put(key, &binding, None);
+        Ok(Some(()))
+    })?;
+    result.map(drop)
+}
+
+/// Returns the encrypted credentials and their expiry; `None` once they are revoked.
+fn work(claim: &Claim<'_>, binding: &Binding) -> Result<Option<(String, Millis)>, Failure> {
+    let (broker, context) = (claim.broker, Unattended(&claim.job.cancelled));
+    let cluster: Option<Cluster> = claim.read(&keys::cluster(&binding.cluster))?;
+    let running = cluster.filter(|it| it.phase == Phase::Running);
+    let target = running.map(|it| {
+        driver::target(
+            &it,
+            &it.shape,
+            &it.release,
+            &broker.plans.cluster,
+            &broker.config,
+        )
+    });
+    if binding.operation.kind == OperationKind::Unbind {
+        // An expired token needs no working cluster to be harmless.
+        if let Some(target) = target.filter(|_| binding.expires.is_none_or(|it| it > clock::now()))
+        {
+            broker
+                .driver
+                .revoke(&target, &binding.credential, &context)?;
+        }
+        return Ok(None);
+    }
+    let target =
+        target.ok_or_else(|| Failure::new(FailureKind::Invalid, "the cluster is being deleted"))?;
+    let credentials =
+        broker
+            .driver
+            .grant(&target, &binding.credential, &binding.access, &context)?;
+    let text = Zeroizing::new(serde_json::json!(credentials).to_string());
+    let encrypted = broker.key.encrypt(text.as_bytes());
+    let encrypted = encrypted.map_err(|error| {
+        Failure::new(
+            FailureKind::Invalid,
+            format!("cannot encrypt credentials: {error:#}"),
+        )
+    })?;
+    Ok(Some((encrypted, credentials.expires)))
+}
+
+/// The context of a call that may change no host.
+struct Unattended<'a>(&'a Arc<AtomicBool>);
+
+impl Context for Unattended<'_> {
+    fn progress(&self, _: &str) {}
+
+    fn approve(&self, _: bool) -> bool {
+        false
+    }
+
+    fn resize(&self, node: &str) -> Result<(), Failure> {
+        Err(Failure::new(
+            FailureKind::Invalid,
+            format!("a binding cannot resize {node}"),
+        ))
+    }
+
+    fn cancelled(&self) -> &Arc<AtomicBool> {
+        self.0
+    }
+}

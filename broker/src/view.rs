@@ -1,0 +1,296 @@
+//! This broker's copy of the records, and the queues of due tasks that worker threads wait on.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use config::broker::BrokerConfig;
+use store::{Batch, Event, KeyValue, LeaseId, Listing, Revision};
+
+use crate::clock::{self, Millis};
+use crate::database::{DatabaseError, decode, keys};
+use crate::record::{Binding, Chore, Cluster, OperationKind, Rollout};
+use crate::schedule::{self, Lane, Task};
+
+/// Waiting threads look again this often, in case the clock was set.
+const LONGEST_WAIT: Duration = Duration::from_secs(10);
+
+/// Follows the store. The cost of a change does not depend on the number of clusters.
+pub(crate) struct View {
+    config: Arc<BrokerConfig>,
+    state: Mutex<State>,
+    /// One for each lane.
+    queued: [Condvar; 4],
+    advanced: Condvar,
+}
+
+/// The records at one revision.
+pub(crate) struct Snapshot {
+    pub(crate) revision: Revision,
+    /// In the order of their names, each with whether a broker is working on it.
+    pub(crate) clusters: Vec<(Arc<Cluster>, bool)>,
+}
+
+/// A task that this broker has taken from a queue.
+#[derive(Clone)]
+pub(crate) struct Job {
+    /// The record's key.
+    pub(crate) key: String,
+    pub(crate) task: Task,
+    pub(crate) lease: LeaseId,
+    pub(crate) cancelled: Arc<AtomicBool>,
+    pub(crate) deadline: Instant,
+    tenant: String,
+    /// The ID of the record's operation when the job was taken.
+    pub(crate) operation: String,
+}
+
+#[derive(Default)]
+struct State {
+    revision: Revision,
+    /// These three by the record's key.
+    clusters: BTreeMap<String, Arc<Cluster>>,
+    bindings: HashMap<String, Binding>,
+    claims: HashMap<String, Option<LeaseId>>,
+    rollout: Option<Rollout>,
+    /// This broker's. No job starts without one.
+    lease: Option<LeaseId>,
+    is_stopping: bool,
+    queues: [BTreeSet<(Millis, String)>; 4],
+    due: HashMap<String, (Millis, Task)>,
+    jobs: HashMap<String, Job>,
+}
+
+impl View {
+    pub(crate) fn new(config: Arc<BrokerConfig>) -> Self {
+        Self {
+            config,
+            state: Mutex::default(),
+            queued: Default::default(),
+            advanced: Condvar::new(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Replaces all records.
+    pub(crate) fn reset(&self, listing: Listing) {
+        let mut state = self.lock();
+        let clusters = state.clusters.keys().chain(state.bindings.keys()).cloned();
+        let claims = state.claims.keys().map(|it| keys::claim(it));
+        let known = clusters.chain(claims).chain([keys::ROLLOUT.to_owned()]);
+        let mut events: Vec<Event> = known.map(Event::Delete).collect();
+        events.extend(listing.entries.into_iter().map(Event::Put));
+        self.change(&mut state, listing.revision, events);
+    }
+
+    pub(crate) fn apply(&self, batch: Batch) {
+        self.change(&mut self.lock(), batch.revision, batch.events);
+    }
+
+    fn change(&self, state: &mut State, revision: Revision, events: Vec<Event>) {
+        for event in events {
+            let key = match event {
+                Event::Put(entry) => {
+                    if let Err(error) = state.put(&entry) {
+                        tracing::error!(%error, "ignoring a record");
+                        state.delete(&entry.key);
+                    }
+                    entry.key
+                }
+                Event::Delete(key) => {
+                    state.delete(&key);
+                    key
+                }
+            };
+            self.requeue(state, key.strip_prefix(keys::CLAIMS).unwrap_or(&key));
+        }
+        state.revision = revision;
+        self.advanced.notify_all();
+    }
+
+    fn requeue(&self, state: &mut State, key: &str) {
+        if let Some((at, task)) = state.due.remove(key) {
+            state.queues[task.lane() as usize].remove(&(at, key.to_owned()));
+        }
+        // A claim on this broker's own lease, without a job, is left from a commit whose response was lost.
+        if state.jobs.contains_key(key)
+            || state.claims.get(key).is_some_and(|it| *it != state.lease)
+        {
+            return;
+        }
+        let due = match state.clusters.get(key) {
+            Some(cluster) => schedule::next(cluster, &self.config, clock::now()),
+            None => {
+                let operation = state.bindings.get(key).map(|it| &it.operation);
+                operation
+                    .filter(|it| it.is_in_progress())
+                    .map(|it| (it.not_before, Task::Binding))
+            }
+        };
+        if let Some((at, task)) = due {
+            state.due.insert(key.to_owned(), (at, task));
+            state.queues[task.lane() as usize].insert((at, key.to_owned()));
+            self.queued[task.lane() as usize].notify_one();
+        }
+    }
+
+    /// Waits for a due task. `None`: the broker is stopping.
+    pub(crate) fn take(&self, lane: Lane) -> Option<Job> {
+        let mut state = self.lock();
+        while !state.is_stopping {
+            let now = clock::now();
+            let wait = match state.first(lane, &self.config) {
+                Some((at, job)) if at <= now => {
+                    state.jobs.insert(job.key.clone(), job.clone());
+                    self.requeue(&mut state, &job.key);
+                    // Another thread takes over the wait for the next one.
+                    self.queued[lane as usize].notify_one();
+                    return Some(job);
+                }
+                Some((at, _)) => Duration::from_millis(at - now).min(LONGEST_WAIT),
+                None => LONGEST_WAIT,
+            };
+            let waited = self.queued[lane as usize].wait_timeout(state, wait);
+            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        }
+        None
+    }
+
+    /// Ends a job, once the view has caught up with `seen`, the last revision that the job saw.
+    pub(crate) fn finish(&self, job: &Job, seen: Revision) {
+        let limit = Duration::from_secs(1);
+        let waited = self
+            .advanced
+            .wait_timeout_while(self.lock(), limit, |it| it.revision < seen);
+        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        state.jobs.remove(&job.key);
+        self.requeue(&mut state, &job.key);
+    }
+
+    /// Sets this broker's lease. Jobs that were claimed with an earlier one are cancelled.
+    pub(crate) fn set_lease(&self, lease: Option<LeaseId>) {
+        let mut state = self.lock();
+        state.lease = lease;
+        state.jobs.values().for_each(Job::cancel);
+        self.queued.iter().for_each(Condvar::notify_all);
+    }
+
+    pub(crate) fn lease(&self) -> Option<LeaseId> {
+        self.lock().lease
+    }
+
+    /// Cancels all jobs, and starts no more.
+    pub(crate) fn stop(&self) {
+        let mut state = self.lock();
+        state.is_stopping = true;
+        state.jobs.values().for_each(Job::cancel);
+        self.queued.iter().for_each(Condvar::notify_all);
+    }
+
+    pub(crate) fn cancel_overdue(&self) {
+        let (state, now) = (self.lock(), Instant::now());
+        state
+            .jobs
+            .values()
+            .filter(|it| it.deadline <= now)
+            .for_each(Job::cancel);
+    }
+
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        let state = self.lock();
+        let cluster =
+            |(key, it): (&String, &Arc<Cluster>)| (Arc::clone(it), state.claims.contains_key(key));
+        Snapshot {
+            revision: state.revision,
+            clusters: state.clusters.iter().map(cluster).collect(),
+        }
+    }
+
+    pub(crate) fn rollout(&self) -> Option<Rollout> {
+        self.lock().rollout.clone()
+    }
+}
+
+impl State {
+    fn put(&mut self, entry: &KeyValue) -> Result<(), DatabaseError> {
+        let key = entry.key.clone();
+        if let Some(record) = key.strip_prefix(keys::CLAIMS) {
+            self.claims.insert(record.to_owned(), entry.lease);
+        } else if key.starts_with(keys::CLUSTERS) {
+            let cluster: Cluster = decode(entry)?;
+            let operation = &cluster.operation;
+            if let Some(job) = self
+                .jobs
+                .get(&key)
+                .filter(|it| it.operation != operation.id)
+                && (operation.kind == OperationKind::Delete
+                    || job.task == Task::Chore(Chore::Check))
+            {
+                job.cancel();
+            }
+            self.clusters.insert(key, Arc::new(cluster));
+        } else if key.starts_with(keys::BINDINGS) {
+            let binding = Binding {
+                encrypted: None,
+                ..decode(entry)?
+            };
+            self.bindings.insert(key, binding);
+        } else if key == keys::ROLLOUT {
+            self.rollout = Some(decode(entry)?);
+        }
+        Ok(())
+    }
+
+    fn delete(&mut self, key: &str) {
+        if let Some(record) = key.strip_prefix(keys::CLAIMS) {
+            self.claims.remove(record);
+        } else if key == keys::ROLLOUT {
+            self.rollout = None;
+        }
+        self.clusters.remove(key);
+        self.bindings.remove(key);
+    }
+
+    /// The lane's earliest task whose tenant has less than half of the lane's threads: a tenant can stall its own clusters.
+    fn first(&self, lane: Lane, config: &BrokerConfig) -> Option<(Millis, Job)> {
+        let lease = self.lease?;
+        let share = lane.threads(&config.operations).div_ceil(2);
+        self.queues[lane as usize].iter().find_map(|(at, key)| {
+            let (tenant, operation) = match self.clusters.get(key) {
+                Some(cluster) => (&cluster.tenant, &cluster.operation),
+                None => self
+                    .bindings
+                    .get(key)
+                    .map(|it| (&it.tenant, &it.operation))?,
+            };
+            let held = self
+                .jobs
+                .values()
+                .filter(|it| it.task.lane() == lane && it.tenant == *tenant);
+            let job = (held.count() < share).then(|| Job {
+                key: key.clone(),
+                task: self.due[key].1,
+                lease,
+                cancelled: Arc::default(),
+                deadline: Instant::now() + config.operations.timeout,
+                tenant: tenant.clone(),
+                operation: operation.id.clone(),
+            });
+            Some((*at, job?))
+        })
+    }
+}
+
+impl Job {
+    fn cancel(&self) {
+        self.cancelled.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.cancelled.load(Ordering::Relaxed)
+    }
+}
