@@ -12,6 +12,7 @@ mod lock;
 mod plan;
 mod reset;
 mod restore;
+mod serve;
 mod status;
 mod terminal;
 mod verify;
@@ -128,6 +129,11 @@ enum Command {
     Bundle(bundle::BundleArgs),
     /// Show or break the locks on the hosts
     Lock(lock::LockArgs),
+    /// Run the service broker, through which tenants order clusters
+    ///
+    /// Serves the Open Service Broker API 2.17, creates the ordered clusters on hosts from a provider, and keeps them
+    /// healthy. SIGTERM stops it after the running steps; the next start resumes every operation.
+    Serve(serve::ServeArgs),
     /// Print a shell completion script
     Completions(CompletionsArgs),
     /// Write man pages to a directory
@@ -216,6 +222,7 @@ pub fn main() -> ExitCode {
         Command::ManPages(args) => args.write(Cli::command()).map(|()| OK).map_err(Into::into),
         Command::Kubeconfig(args) => args.run(kubeconfig::run),
         Command::Credentials(args) => args.run(credentials::run),
+        Command::Serve(args) => serve::run(&args),
         Command::Lock(args) => lock::run(&args),
         Command::Bundle(args) => bundle::run(&args),
         Command::Certs(args) => certs::run(&args),

@@ -29,6 +29,7 @@ pub mod progress;
 pub mod protocol;
 pub mod remote;
 pub mod render;
+mod service;
 pub mod sha256;
 pub mod stack;
 pub mod state_home;

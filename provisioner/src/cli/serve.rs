@@ -1,0 +1,58 @@
+//! `provisioner serve`.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use broker::service::Service;
+use clap::Args;
+use daemon::logging::{self, LogFormat};
+use daemon::output;
+
+use super::OK;
+use crate::service::Provisioner;
+
+#[derive(Debug, Args)]
+pub(super) struct ServeArgs {
+    /// The broker's configuration file
+    #[arg(
+        long,
+        short,
+        value_name = "FILE",
+        default_value = "/etc/gatehouse/broker.yaml"
+    )]
+    config: PathBuf,
+    /// Validate the configuration, the plans and the latest bundle, then exit
+    #[arg(long)]
+    check: bool,
+    /// Log format
+    #[arg(long, value_enum, default_value_t)]
+    log_format: LogFormat,
+    /// Log filter, such as `debug`; default: $RUST_LOG or `info`
+    #[arg(long, value_name = "FILTER")]
+    log: Option<String>,
+}
+
+pub(super) fn run(args: &ServeArgs) -> Result<u8> {
+    let service = Service::load(&args.config)?;
+    let driver = Provisioner::new(&service)?;
+    service.check(&driver)?;
+    if args.check {
+        let plans: Vec<&str> = service
+            .plans
+            .plans
+            .iter()
+            .map(|it| it.name.as_str())
+            .collect();
+        output::print(&format!(
+            "{} is valid: Kubernetes {} in the plans {}\n",
+            args.config.display(),
+            service.plans.latest().kubernetes,
+            plans.join(", ")
+        ))?;
+        return Ok(OK);
+    }
+    let logs = logging::start(args.log_format, args.log.as_deref(), None)?;
+    let result = service.run(Box::new(driver));
+    logs.finish();
+    result.map(|()| OK)
+}

@@ -1,0 +1,267 @@
+//! The broker's driver: runs the provisioner's operations for `provisioner serve`.
+
+mod session;
+mod ssh_config;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use broker::clock::Millis;
+use broker::driver::{Context, Credentials, Driver, Report, Target};
+use broker::failure::{Failure, FailureKind};
+use broker::parameters::Access;
+use broker::record::{Binding, Drift};
+use broker::service::Service;
+use clap::ValueEnum as _;
+use config::broker::BrokerConfig;
+use config::cluster::ClusterSpec;
+use config::plans::Plan;
+
+use self::session::{Session, failure};
+use crate::operations::backup::{self, BackupOptions, Destination, Recipients};
+use crate::operations::credentials::{self, Role};
+use crate::operations::{
+    self, ApplyOptions, Departures, DestroyOptions, Error, Executable, NodeState, RestoreOptions,
+    Status, StatusOptions, Step, Wanted,
+};
+
+/// Works on real hosts.
+pub(crate) struct Provisioner {
+    config: BrokerConfig,
+    executable: Arc<Executable>,
+    /// The public keys of `backups.key`.
+    recipients: String,
+}
+
+impl Provisioner {
+    pub(crate) fn new(service: &Service) -> anyhow::Result<Self> {
+        let executable = Executable::own().context("cannot read the provisioner's own binary")?;
+        Ok(Self {
+            config: service.config.clone(),
+            executable: Arc::new(executable),
+            recipients: service.key.recipients(),
+        })
+    }
+
+    /// Read for each binding, so that a new CA needs no restart.
+    fn router_ca(&self) -> Result<Option<String>, Failure> {
+        let read = |file: &PathBuf| {
+            let text =
+                certificates::pem::read_chain(file).with_context(|| file.display().to_string())?;
+            credentials::kubeconfig::router_ca(&text, &file.display().to_string())
+        };
+        let ca = self.config.router_ca.as_ref().map(read).transpose();
+        ca.map_err(|error| Failure::new(FailureKind::Invalid, format!("`router_ca`: {error:#}")))
+    }
+}
+
+impl Driver for Provisioner {
+    fn validate(&self, target: &Target) -> Result<(), Failure> {
+        self.router_ca()?;
+        wanted(target).map(drop)
+    }
+
+    fn apply(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {
+        let wanted = wanted(target)?;
+        let options = ApplyOptions {
+            departures: departures(target),
+            ..ApplyOptions::default()
+        };
+        Session::open(self, target, context)?
+            .run(|it| operations::apply(&wanted, &options, it).map(drop))
+    }
+
+    fn check(&self, target: &Target, context: &dyn Context) -> Result<Report, Failure> {
+        let wanted = wanted(target)?;
+        let options = StatusOptions {
+            plan: Some(departures(target)),
+        };
+        let status = Session::open(self, target, context)?
+            .run(|it| operations::status(&wanted, &options, it))?;
+        Ok(report(&status, &wanted.spec))
+    }
+
+    fn backup(&self, target: &Target, file: &Path, context: &dyn Context) -> Result<(), Failure> {
+        let wanted = wanted(target)?;
+        Session::open(self, target, context)?.run(|environment| {
+            let options = BackupOptions {
+                spec_text: &target.file,
+                recipients: &Recipients::parse(&self.recipients, "backups.key")?,
+                destination: Destination::File(file),
+                pre_change: false,
+            };
+            backup::create(&wanted.spec, options, environment)?;
+            context.progress("verifying it");
+            backup::verify(file, &self.config.backups.key, &wanted.bundle).map(drop)
+        })
+    }
+
+    fn restore(&self, target: &Target, file: &Path, context: &dyn Context) -> Result<(), Failure> {
+        let wanted = wanted(target)?;
+        let options = RestoreOptions {
+            backup: file,
+            identity: &self.config.backups.key,
+            departures: Departures {
+                abandon_all: true,
+                ..Departures::default()
+            },
+            // It was verified when it was taken, and the hosts have nothing to lose.
+            skip_verify: true,
+        };
+        Session::open(self, target, context)?.run(|environment| {
+            operations::restore(&wanted, &options, environment)?;
+            let held = credentials::list(&wanted.spec, environment)?;
+            let mut bound = held
+                .iter()
+                .filter(|it| it.name.starts_with(Binding::CREDENTIAL_PREFIX));
+            bound.try_for_each(|it| {
+                credentials::revoke(&wanted.spec, &it.name, environment).map(drop)
+            })
+        })
+    }
+
+    fn destroy(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {
+        let spec = parse(&target.file, target)?;
+        let options = DestroyOptions {
+            skip_unreachable: true,
+            skip_locked_workers: true,
+        };
+        Session::open(self, target, context)?.run(|environment| {
+            match operations::destroy(&spec, options, environment) {
+                Err(error @ Error::Cancelled(_)) => Err(error),
+                // A dedicated master's lock is an operator's or a broker's. On a single host, it may be the tenant's.
+                Err(error @ Error::Locked(_)) if spec.plan == Plan::Clustered => Err(error),
+                Err(_) => operations::clean_registry(&spec),
+                Ok(_) => Ok(()),
+            }
+        })
+    }
+
+    fn grant(
+        &self,
+        target: &Target,
+        name: &str,
+        access: &Access,
+        context: &dyn Context,
+    ) -> Result<Credentials, Failure> {
+        let (spec, router_ca) = (parse(&target.file, target)?, self.router_ca()?);
+        let access = credentials::Access {
+            name: name.to_owned(),
+            role: Role::from_str(&access.role, false)
+                .map_err(|it| Failure::new(FailureKind::Invalid, it))?,
+            namespace: access.namespace.clone(),
+            expires: Duration::from_secs(access.lifetime_seconds),
+        };
+        let issued = Session::open(self, target, context)?.run(|environment| {
+            let create = || credentials::create(&spec, &access, router_ca.as_deref(), environment);
+            match create() {
+                // An interrupted attempt has issued a token that nobody received.
+                Err(Error::Invalid(_)) => {
+                    credentials::revoke(&spec, name, environment).and_then(|_| create())
+                }
+                result => result,
+            }
+        })?;
+        let expires = millis(&issued.expires);
+        Ok(Credentials {
+            server: format!("https://api-{}.{}", spec.name, spec.dns.zone),
+            expires: expires.ok_or_else(|| {
+                Failure::new(
+                    FailureKind::Step,
+                    "the API server reported an invalid expiry",
+                )
+            })?,
+            kubeconfig: issued.kubeconfig,
+            token: issued.token,
+        })
+    }
+
+    fn revoke(&self, target: &Target, name: &str, context: &dyn Context) -> Result<(), Failure> {
+        let spec = parse(&target.file, target)?;
+        Session::open(self, target, context)?
+            .run(|it| credentials::revoke(&spec, name, it).map(drop))
+    }
+}
+
+fn parse(text: &str, target: &Target) -> Result<ClusterSpec, Failure> {
+    let invalid = |errors| {
+        Failure::new(
+            FailureKind::Invalid,
+            format!("the generated cluster file is invalid: {errors}"),
+        )
+    };
+    ClusterSpec::parse(text, &target.base).map_err(invalid)
+}
+
+fn wanted(target: &Target) -> Result<Wanted, Failure> {
+    let wanted = Wanted::parse(&target.file, &target.base, None).map_err(|it| failure(&it))?;
+    match &target.previous {
+        Some(text) => wanted
+            .with_previous(&parse(text, target)?)
+            .map_err(|it| failure(&it)),
+        None => Ok(wanted),
+    }
+}
+
+fn departures(target: &Target) -> Departures {
+    Departures {
+        abandon: target.abandon.iter().cloned().collect(),
+        abandon_all: false,
+    }
+}
+
+fn report(status: &Status, spec: &ClusterSpec) -> Report {
+    let mut problems = status.problems();
+    let drift = match &status.pending {
+        Some(pending) if pending.is_blocked => {
+            let fatal = pending.problems.iter().filter(|it| it.fatal);
+            problems
+                .extend(fatal.map(|it| format!("cannot be repaired: {}: {}", it.host, it.what)));
+            Drift::None
+        }
+        Some(pending) if pending.plan.steps.iter().any(Step::is_destructive) => Drift::Destructive,
+        Some(pending) if !pending.plan.is_empty() => Drift::Harmless,
+        _ => Drift::None,
+    };
+    let is_known = status.nodes.values().all(|it| *it != NodeState::Unknown);
+    let workers = spec.workers.iter().map(|it| it.name.clone());
+    let down = workers.filter(|it| status.nodes.get(it) == Some(&NodeState::NotReady));
+    Report {
+        problems,
+        certificate_days: status.certificate_days(),
+        workers_down: is_known.then(|| down.collect()),
+        drift,
+    }
+}
+
+/// Reads a time as Kubernetes writes it: `2026-12-18T01:54:58Z`.
+fn millis(text: &str) -> Option<Millis> {
+    let (year, rest) = text.strip_suffix('Z')?.split_once('-')?;
+    let numbers: Option<Vec<u8>> = rest
+        .split(['-', 'T', ':'])
+        .map(|it| it.parse().ok())
+        .collect();
+    let [month, day, hour, minute, second] = numbers?.try_into().ok()?;
+    let date =
+        time::Date::from_calendar_date(year.parse().ok()?, month.try_into().ok()?, day).ok()?;
+    let seconds = date
+        .with_hms(hour, minute, second)
+        .ok()?
+        .assume_utc()
+        .unix_timestamp();
+    Some(Millis::try_from(seconds).ok()? * 1000)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_expiry_is_read_as_utc() {
+        assert_eq!(
+            super::millis("2026-12-21T00:01:02Z"),
+            Some(1_797_811_262_000)
+        );
+        assert_eq!(super::millis("2026-13-21T00:01:02Z"), None);
+    }
+}
