@@ -70,7 +70,12 @@ pub(crate) fn next<'a>(
                 });
             }
             Some(UpgradeState::Done) => done += 1,
-            Some(_) if cluster.phase == Phase::Running => active += 1,
+            // An upgrade that an earlier rollout started counts too.
+            _ if cluster.phase == Phase::Running
+                && cluster.upgrade.iter().any(|it| it.is_active()) =>
+            {
+                active += 1;
+            }
             _ if is_behind(rollout, cluster) && !rollout.skip.contains(&cluster.name) => {
                 behind.push(cluster)
             }
@@ -160,6 +165,19 @@ mod tests {
             Step::Finish(RolloutState::Stopped { .. })
         ));
         assert_eq!(step(&[&done, &done]), Step::Finish(RolloutState::Done));
+    }
+
+    #[test]
+    fn an_upgrade_of_a_replaced_rollout_is_waited_for() {
+        let earlier = |it: &mut Cluster| {
+            if let Some(upgrade) = &mut it.upgrade {
+                upgrade.rollout = "earlier".to_owned();
+                it.release = upgrade.release.clone();
+            }
+        };
+        let states = [Some(UpgradeState::Started), None];
+        assert_eq!(step(&states, earlier, SATURDAY), Step::Wait);
+        assert_eq!(step(&states[..1], earlier, SATURDAY), Step::Wait);
     }
 
     #[test]
