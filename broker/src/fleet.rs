@@ -131,7 +131,11 @@ impl Reporter<'_> {
             if let Some(attempt) = cluster.attempts.get(&chore)
                 && let Some(failure) = &attempt.failure
             {
-                add(Task::Chore(chore).name(), attempt.failures, &failure.message);
+                add(
+                    Task::Chore(chore).name(),
+                    attempt.failures,
+                    &failure.message,
+                );
             }
         }
         problems
@@ -208,7 +212,9 @@ impl Reporter<'_> {
                     reason: "its upgrade failed".to_owned(),
                     until: None,
                 }),
-                _ if cluster.phase == Phase::Running && upgrade.is_some_and(|it| it.is_active()) => {
+                _ if cluster.phase == Phase::Running
+                    && upgrade.is_some_and(|it| it.is_active()) =>
+                {
                     report.upgrading.push(name);
                 }
                 _ if !rollout::is_behind(rollout, cluster) => {}
@@ -237,11 +243,13 @@ fn activity(cluster: &Cluster, is_claimed: bool) -> Option<String> {
         return progress;
     }
     let verb = verb(operation.kind);
-    Some(progress.unwrap_or_else(|| match (is_claimed, operation.failures) {
-        (true, _) => format!("Starting to {verb}"),
-        (false, 0) => format!("Waiting to {verb}"),
-        (false, _) => format!("Waiting to retry the {verb}"),
-    }))
+    Some(
+        progress.unwrap_or_else(|| match (is_claimed, operation.failures) {
+            (true, _) => format!("Starting to {verb}"),
+            (false, 0) => format!("Waiting to {verb}"),
+            (false, _) => format!("Waiting to retry the {verb}"),
+        }),
+    )
 }
 
 fn operation(operation: &Operation) -> OperationReport {

@@ -40,6 +40,7 @@ mod orders;
 mod rollout;
 mod view;
 
+pub mod fleet;
 mod shared;
 
 mod bindings;
@@ -48,6 +49,7 @@ mod operator;
 mod tasks;
 mod upkeep;
 
+pub mod admin;
 mod api;
 mod workers;
 

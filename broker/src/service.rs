@@ -16,6 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_rustls::TlsAcceptor;
 
 use crate::accounts::Accounts;
+use crate::admin::Admin;
 use crate::api::{self, listener};
 use crate::database::keys;
 use crate::driver::{self, Driver};
@@ -135,6 +136,7 @@ impl Service {
         let api = TcpListener::bind(config.listen)
             .await
             .with_context(|| format!("cannot listen on {}", config.listen))?;
+        let admin = Admin::bind(&config)?;
         let broker = Arc::new(Broker {
             view: View::new(Arc::clone(&config)),
             config: Arc::clone(&config),
@@ -165,6 +167,7 @@ impl Service {
             () = stop => {}
             never = upkeep::keep(&broker) => match never {},
             never = workers::tick(&broker) => match never {},
+            never = admin.serve(&broker) => match never {},
             never = listener::serve(api, self.tls, &config, api::routes(&broker, self.accounts)) => match never {},
         }
         if let Some(lease) = broker.view.lease() {

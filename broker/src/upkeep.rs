@@ -29,6 +29,7 @@ async fn follow(broker: &Broker) -> Infallible {
             }
         };
         let Err::<Infallible, StoreError>(error) = watch.await;
+        broker.view.mark_stale();
         tracing::warn!(%error, "cannot watch the store");
         sleep(RETRY).await;
     }

@@ -56,6 +56,8 @@ struct State {
     rollout: Option<Rollout>,
     /// This broker's. No job starts without one.
     lease: Option<LeaseId>,
+    /// Whether the records have been read, and are being watched.
+    is_following: bool,
     is_stopping: bool,
     queues: [BTreeSet<(Millis, String)>; 4],
     due: HashMap<String, (Millis, Task)>,
@@ -85,6 +87,26 @@ impl View {
         let mut events: Vec<Event> = known.map(Event::Delete).collect();
         events.extend(listing.entries.into_iter().map(Event::Put));
         self.change(&mut state, listing.revision, events);
+        state.is_following = true;
+    }
+
+    /// The records are out of date until the next reset.
+    pub(crate) fn mark_stale(&self) {
+        self.lock().is_following = false;
+    }
+
+    /// Whether the records are current, and jobs can start.
+    pub(crate) fn is_connected(&self) -> bool {
+        let state = self.lock();
+        state.is_following && state.lease.is_some()
+    }
+
+    /// How many of a lane's tasks are due but not started, and how many are running.
+    pub(crate) fn load(&self, lane: Lane) -> (usize, usize) {
+        let (state, now) = (self.lock(), clock::now());
+        let queue = state.queues[lane as usize].iter();
+        let running = state.jobs.values().filter(|it| it.task.lane() == lane);
+        (queue.take_while(|it| it.0 <= now).count(), running.count())
     }
 
     pub(crate) fn apply(&self, batch: Batch) {

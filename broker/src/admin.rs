@@ -1,0 +1,62 @@
+//! The operator's endpoints: a Unix socket for `provisioner fleet`, and a read-only page with metrics on loopback.
+
+pub mod client;
+pub mod metrics;
+mod page;
+mod protocol;
+mod socket;
+
+use std::convert::Infallible;
+use std::net::TcpListener;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use config::broker::BrokerConfig;
+
+use crate::clock;
+use crate::fleet::Reporter;
+use crate::shared::Broker;
+
+/// The endpoints, bound but not yet served.
+pub(crate) struct Admin {
+    socket: socket::Listener,
+    page: Option<TcpListener>,
+}
+
+impl Admin {
+    /// The caller must hold the state directory's lock, because an existing socket is replaced.
+    pub(crate) fn bind(config: &BrokerConfig) -> Result<Self> {
+        let page = config.admin.map(|address| {
+            daemon::page::bind(address).with_context(|| format!("cannot listen on {address}"))
+        });
+        Ok(Self {
+            page: page.transpose()?,
+            socket: socket::Listener::bind(&config.state)?,
+        })
+    }
+
+    pub(crate) async fn serve(self, broker: &Arc<Broker>) -> Infallible {
+        let page = async {
+            let Some(listener) = self.page else { return };
+            if let Ok(address) = listener.local_addr() {
+                tracing::info!(%address, "serving the fleet page");
+            }
+            let broker = Arc::clone(broker);
+            let served = daemon::page::serve(listener, move |it| page::respond(&broker, it));
+            if let Err(error) = served.await {
+                tracing::error!(%error, "cannot serve the fleet page");
+            }
+        };
+        tokio::join!(self.socket.serve(broker), page).0
+    }
+}
+
+fn reporter(broker: &Broker) -> Reporter<'_> {
+    Reporter {
+        config: &broker.config,
+        plans: &broker.plans,
+        rollout: broker.view.rollout(),
+        store_connected: broker.view.is_connected(),
+        now: clock::now(),
+    }
+}

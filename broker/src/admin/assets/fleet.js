@@ -1,0 +1,134 @@
+// Draws the cards and the table. The data is from page.rs.
+
+import { counted, element, find, number, setText, when } from "./format.js";
+
+/**
+ * @typedef {object} Cluster
+ * @property {string} name
+ * @property {string} instance_id
+ * @property {string} tenant
+ * @property {string} plan
+ * @property {string} kubernetes
+ * @property {number} hosts
+ * @property {string | null} activity
+ * @property {{source: string, failures: number, message: string}[]} problems
+ * @property {{task: string, at: number}[]} due
+ *
+ * @typedef {{state: string, cluster: Cluster, more_problems: number}} Row
+ * @typedef {{clusters: number, tenants: number, hosts: number, states: Record<string, number>, busy: number, need_attention: number, outdated: number}} Totals
+ * @typedef {{state: string, release: string, failure: {cluster: string, error: string} | null, upgraded: number, left: number, skipped: number}} Upgrade
+ *
+ * @typedef {object} Fleet
+ * @property {string} version
+ * @property {number} now
+ * @property {boolean} store_connected
+ * @property {string} latest_release
+ * @property {Totals} totals
+ * @property {Upgrade | null} upgrade
+ * @property {number} total
+ * @property {number} start
+ * @property {number} page
+ * @property {number} pages
+ * @property {Row[]} rows
+ */
+
+/** @type {Record<string, string>} */
+const TONES = { healthy: "good", serving: "good", unhealthy: "bad", failed: "bad", unreachable: "bad", "store unavailable": "bad" };
+
+/** @param {string} state */
+export function showState(state) {
+  setText(find("#state"), state);
+  find("#state").className = `badge ${TONES[state] ?? ""}`;
+}
+
+/** @param {Fleet} fleet */
+export function showOverview({ version, store_connected, latest_release, totals, upgrade }) {
+  showState(store_connected ? "serving" : "store unavailable");
+  setText(find("#process"), `version ${version}`);
+  const states = (/** @type {string[]} */ names) => counts(names.map((it) => [it, totals.states[it] ?? 0]));
+  card("clusters", "", number(totals.clusters), `${counted(totals.tenants, "tenant")}, ${counted(totals.hosts, "host")}`);
+  card("problems", totals.need_attention > 0 ? "bad" : "good", number(totals.need_attention), states(["unhealthy", "failed", "healthy"]));
+  card("busy", "", number(totals.busy), states(["creating", "deleting"]));
+  if (upgrade === null || upgrade.state === "done") {
+    const { outdated } = totals;
+    card("upgrade", outdated > 0 ? "warn" : "good", outdated > 0 ? `${number(outdated)} outdated` : "Up to date", `the latest release is ${latest_release}`);
+  } else {
+    const { state, release, upgraded, left, skipped } = upgrade;
+    const title = state.charAt(0).toUpperCase() + state.slice(1);
+    card("upgrade", state === "stopped" ? "bad" : "", title, `to ${release}: ${counts(Object.entries({ upgraded, left, skipped }))}`);
+  }
+  const failure = upgrade?.failure;
+  find("#stopped").hidden = !failure;
+  if (failure) setText(find("#stopped"), `The fleet upgrade stopped at ${failure.cluster}: ${failure.error}`);
+}
+
+/**
+ * Replaces only the cells that changed, so that focus and selected text survive a refresh.
+ * @param {Fleet} fleet
+ */
+export function showRows({ rows, now }) {
+  const body = find("#rows");
+  while (body.children.length > rows.length) body.lastElementChild?.remove();
+  rows.forEach((row, index) => {
+    const shown = body.children[index] ?? body.appendChild(element("tr", ""));
+    cells(row, now).forEach((cell, column) => {
+      const old = shown.children[column];
+      if (old === undefined) shown.append(cell);
+      else if (!cell.isEqualNode(old)) old.replaceWith(cell);
+    });
+  });
+}
+
+/**
+ * @param {Row} row
+ * @param {number} now The broker's clock, in Unix seconds.
+ */
+function cells({ state, cluster, more_problems }, now) {
+  const tenant = element("a", "", cluster.tenant);
+  tenant.setAttribute("href", `#${new URLSearchParams({ q: `tenant:${cluster.tenant}` })}`);
+  const status = cluster.problems.map(({ source, failures, message }) => line("problem", failures > 0 ? `${source} failed: ${message}` : message));
+  if (cluster.activity !== null) status.unshift(element("div", "", cluster.activity));
+  if (more_problems > 0) status.push(element("div", "muted", `and ${number(more_problems)} more`));
+  // Every running cluster has a health check due.
+  const due = cluster.due.filter((it) => it.task !== "check");
+  return [
+    [element("span", `badge ${TONES[state] ?? ""}`, state)],
+    [element("div", "mono", cluster.name), line("line note", cluster.instance_id)],
+    [element("div", "line", tenant)],
+    [line("line", cluster.plan), element("div", "note", counted(cluster.hosts, "host"))],
+    [cluster.kubernetes],
+    status,
+    due.map((it, index) => element("div", index > 0 ? "note" : "", `${it.task} ${when(it.at - now)}`)),
+  ].map((content) => element("td", "", ...content));
+}
+
+/**
+ * Text that may be cut off, with all of it as a tooltip.
+ * @param {string} className
+ * @param {string} text
+ */
+function line(className, text) {
+  const made = element("div", className, text);
+  made.title = text;
+  return made;
+}
+
+/**
+ * The counts that are not zero, in words.
+ * @param {[string, number][]} entries
+ */
+function counts(entries) {
+  return entries.flatMap(([name, count]) => (count > 0 ? [`${number(count)} ${name}`] : [])).join(", ");
+}
+
+/**
+ * @param {string} id
+ * @param {string} className
+ * @param {string} value
+ * @param {string} note
+ */
+function card(id, className, value, note) {
+  find(`#${id}`).className = className;
+  setText(find(`#${id} .value`), value);
+  setText(find(`#${id} .note`), note);
+}

@@ -1,0 +1,109 @@
+//! The client of the operator's socket.
+
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+
+use serde::de::DeserializeOwned;
+
+use super::protocol::{Request, SOCKET_FILE, TIMEOUT, with_address};
+use crate::fleet::{Details, Fleet, FleetUpgrade};
+
+/// Calls the broker that runs on this machine. Every method fails with a [`ClientError`], and takes a cluster's name or
+/// instance ID.
+pub struct Client {
+    state: PathBuf,
+}
+
+/// Why a call failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    /// Nothing listens on the socket.
+    #[error(
+        "no broker is listening on {0}: start gatehouse-broker.service or `provisioner serve`, or name its file with --config"
+    )]
+    NotRunning(PathBuf),
+    /// The user may not use the socket.
+    #[error("permission to use {0} is denied: run this command as root or as the broker's user")]
+    Denied(PathBuf),
+    /// The exchange failed. A change may have been made nevertheless.
+    #[error("the broker on {0} did not respond ({1}): see its log")]
+    Failed(PathBuf, io::Error),
+    /// The response is from another version.
+    #[error(
+        "cannot read the broker's response ({0}): use the version of provisioner that the broker runs"
+    )]
+    Incompatible(serde_json::Error),
+    /// The broker rejected the request.
+    #[error("{0}")]
+    Rejected(String),
+}
+
+impl Client {
+    /// A client for the broker with this state directory.
+    #[must_use]
+    pub fn new(state: PathBuf) -> Self {
+        Self { state }
+    }
+
+    /// Reports on all clusters.
+    pub fn fleet(&self) -> Result<Fleet, ClientError> {
+        self.call(&Request::Fleet)
+    }
+
+    /// Reports on one cluster.
+    pub fn cluster(&self, cluster: &str) -> Result<Details, ClientError> {
+        let cluster = cluster.to_owned();
+        self.call(&Request::Cluster { cluster })
+    }
+
+    /// Starts a fleet upgrade, unless the same one is running.
+    pub fn upgrade(&self, parallel: usize, skip: &[String]) -> Result<FleetUpgrade, ClientError> {
+        let skip = skip.to_vec();
+        self.call(&Request::Upgrade { parallel, skip })
+    }
+
+    /// Cancels the running fleet upgrade.
+    pub fn cancel_upgrade(&self) -> Result<FleetUpgrade, ClientError> {
+        self.call(&Request::CancelUpgrade)
+    }
+
+    /// Starts to restore a deleted cluster.
+    pub fn undelete(&self, cluster: &str) -> Result<Details, ClientError> {
+        let cluster = cluster.to_owned();
+        self.call(&Request::Undelete { cluster })
+    }
+
+    /// Starts to delete a cluster without a final backup.
+    pub fn delete_without_backup(&self, cluster: &str) -> Result<Details, ClientError> {
+        let cluster = cluster.to_owned();
+        self.call(&Request::DeleteWithoutBackup { cluster })
+    }
+
+    fn call<T: DeserializeOwned>(&self, request: &Request) -> Result<T, ClientError> {
+        let path = self.state.join(SOCKET_FILE);
+        let response = self.exchange(request).map_err(|error| match error.kind() {
+            ErrorKind::NotFound | ErrorKind::ConnectionRefused => ClientError::NotRunning(path),
+            ErrorKind::PermissionDenied => ClientError::Denied(path),
+            ErrorKind::WouldBlock => ClientError::Failed(path, ErrorKind::TimedOut.into()),
+            _ => ClientError::Failed(path, error),
+        })?;
+        serde_json::from_slice::<Result<T, String>>(&response)
+            .map_err(ClientError::Incompatible)?
+            .map_err(ClientError::Rejected)
+    }
+
+    fn exchange(&self, request: &Request) -> io::Result<Vec<u8>> {
+        let mut stream = with_address(&self.state, |it| UnixStream::connect(it))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
+        stream.set_read_timeout(Some(2 * TIMEOUT))?;
+        stream.write_all(&serde_json::to_vec(request)?)?;
+        stream.shutdown(Shutdown::Write)?;
+        let mut response = Vec::new();
+        match stream.read_to_end(&mut response)? {
+            0 => Err(ErrorKind::UnexpectedEof.into()),
+            _ => Ok(response),
+        }
+    }
+}

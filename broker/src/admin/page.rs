@@ -1,0 +1,179 @@
+//! The loopback address: metrics, health, and the fleet page with the JSON that its script polls.
+//!
+//! The JSON is private to the page. Clusters are searched and paged here, so its size does not grow with the fleet.
+
+use axum::extract::Query;
+use axum::http::header::{CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
+use axum::http::{HeaderValue, StatusCode};
+use daemon::page::{HTML, JSON, METRICS, Request, Response, TEXT, answer};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::metrics::{LaneLoad, Numbers};
+use super::reporter;
+use crate::fleet::{Fleet, Summary};
+use crate::record::Phase;
+use crate::schedule::Lane;
+use crate::shared::Broker;
+
+const PAGE_ROWS: usize = 50;
+/// Longest search text, in characters. The page's search field has the same limit.
+const MAX_SEARCH: usize = 300;
+/// Problems shown for one cluster.
+const SHOWN_PROBLEMS: usize = 3;
+
+const STYLE: &str = "text/css; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+/// Only this page's own files. With Trusted Types and no policy, the browser rejects every assignment of markup.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
+    base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
+
+/// The query string.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Selection {
+    q: String,
+    /// From 1.
+    page: usize,
+    /// Only clusters that need attention.
+    attention: bool,
+}
+
+pub(super) fn respond(broker: &Broker, request: &Request) -> Response {
+    let ok = |content_type, content: &'static str| answer(StatusCode::OK, content_type, content);
+    let mut response = match request.uri().path() {
+        "/" => ok(HTML, include_str!("assets/index.html")),
+        "/status/style.css" => ok(STYLE, include_str!("assets/style.css")),
+        "/status/main.js" => ok(SCRIPT, include_str!("assets/main.js")),
+        "/status/fleet.js" => ok(SCRIPT, include_str!("assets/fleet.js")),
+        "/status/format.js" => ok(SCRIPT, include_str!("assets/format.js")),
+        "/status/fleet" => data(broker, request),
+        "/metrics" => answer(StatusCode::OK, METRICS, metrics(broker)),
+        "/healthz" if broker.view.is_connected() => ok(TEXT, "ok\n"),
+        "/healthz" => answer(
+            StatusCode::SERVICE_UNAVAILABLE,
+            TEXT,
+            "the store is unavailable\n",
+        ),
+        _ => answer(
+            StatusCode::NOT_FOUND,
+            TEXT,
+            "unknown path: use /, /metrics or /healthz\n",
+        ),
+    };
+    for (name, value) in [
+        (CONTENT_SECURITY_POLICY, POLICY),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (REFERRER_POLICY, "no-referrer"),
+    ] {
+        let value = HeaderValue::from_static(value);
+        response.headers_mut().insert(name, value);
+    }
+    response
+}
+
+fn metrics(broker: &Broker) -> String {
+    let fleet = reporter(broker).fleet(&broker.view.snapshot());
+    let load = |lane: Lane| {
+        let (queued, running) = broker.view.load(lane);
+        LaneLoad {
+            name: format!("{lane:?}").to_lowercase(),
+            queued,
+            running,
+        }
+    };
+    let numbers = Numbers {
+        store_connected: fleet.store_connected,
+        totals: fleet.totals,
+        clusters: &fleet.clusters,
+        upgrade: fleet.upgrade.as_ref(),
+        backup_interval: broker.config.backups.every,
+        lanes: Lane::ALL.into_iter().map(load).collect(),
+        tasks: broker.tasks.values(),
+        responses: broker.responses.values(),
+    };
+    numbers.render()
+}
+
+fn data(broker: &Broker, request: &Request) -> Response {
+    let invalid = |why: String| answer(StatusCode::BAD_REQUEST, TEXT, why + "\n");
+    match Query::<Selection>::try_from_uri(request.uri()) {
+        Err(error) => invalid(error.body_text()),
+        Ok(selection) if selection.q.chars().count() > MAX_SEARCH => {
+            invalid(format!("q is longer than {MAX_SEARCH} characters"))
+        }
+        Ok(selection) => {
+            let fleet = reporter(broker).fleet(&broker.view.snapshot());
+            answer(StatusCode::OK, JSON, select(&fleet, &selection).to_string())
+        }
+    }
+}
+
+/// The overview and one page of clusters: those with problems first, then busy ones, and deleted ones last.
+fn select(fleet: &Fleet, selection: &Selection) -> Value {
+    let words: Vec<&str> = selection.q.split_whitespace().collect();
+    let is_wanted =
+        |it: &&Summary| !(selection.attention && it.problems.is_empty()) && matches(it, &words);
+    let mut rows: Vec<&Summary> = fleet.clusters.iter().filter(is_wanted).collect();
+    rows.sort_by_key(|it| {
+        let is_deleted = it.phase == Phase::Deleted;
+        (it.problems.is_empty(), it.activity.is_none(), is_deleted)
+    });
+    let pages = rows.len().div_ceil(PAGE_ROWS).max(1);
+    let page = selection.page.clamp(1, pages);
+    let start = (page - 1) * PAGE_ROWS;
+    let row = |cluster: &&Summary| {
+        let mut shown = (*cluster).clone();
+        shown.problems.truncate(SHOWN_PROBLEMS);
+        let more = cluster.problems.len() - shown.problems.len();
+        json!({ "state": cluster.state(), "cluster": shown, "more_problems": more })
+    };
+    let upgrade = fleet.upgrade.as_ref().map(|it| {
+        json!({
+            "state": it.state,
+            "release": it.release,
+            "failure": it.failure,
+            "upgraded": it.upgraded,
+            "left": it.upgrading.len() + it.waiting.len(),
+            "skipped": it.skipped.len(),
+        })
+    });
+    json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "now": fleet.now,
+        "store_connected": fleet.store_connected,
+        "latest_release": fleet.latest_release,
+        "totals": fleet.totals,
+        "upgrade": upgrade,
+        "total": rows.len(),
+        "start": start,
+        "page": page,
+        "pages": pages,
+        "rows": rows[start..].iter().take(PAGE_ROWS).map(row).collect::<Vec<_>>(),
+    })
+}
+
+/// Whether each word is in one of the cluster's texts, in any case. `tenant:NAME` and the name of a state match exactly.
+fn matches(cluster: &Summary, words: &[&str]) -> bool {
+    words.iter().all(|word| {
+        if let Some(tenant) = word.strip_prefix("tenant:") {
+            return cluster.tenant == tenant;
+        }
+        let word = word.to_lowercase();
+        if Summary::STATES.contains(&word.as_str()) {
+            return cluster.state() == word;
+        }
+        let version = cluster.kubernetes.to_string();
+        let (name, tenant) = (&cluster.name, &cluster.tenant);
+        [name, tenant, &cluster.instance_id, &cluster.plan, &version]
+            .into_iter()
+            .chain(&cluster.activity)
+            .chain(
+                cluster
+                    .problems
+                    .iter()
+                    .flat_map(|it| [&it.source, &it.message]),
+            )
+            .any(|it| it.to_lowercase().contains(&word))
+    })
+}

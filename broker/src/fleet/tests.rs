@@ -1,0 +1,77 @@
+use std::sync::Arc;
+
+use store::Revision;
+
+use super::*;
+use crate::failure::{Failure, FailureKind};
+use crate::fixtures::{self, HOUR, MONDAY};
+use crate::record::{Attempt, Drift};
+
+fn report(cluster: &Cluster, rollout: Option<Rollout>, now: Millis) -> Fleet {
+    let reporter = Reporter {
+        config: &fixtures::config(),
+        plans: &fixtures::plans(),
+        rollout,
+        store_connected: true,
+        now,
+    };
+    reporter.fleet(&Snapshot {
+        revision: Revision(1),
+        clusters: vec![(Arc::new(cluster.clone()), false)],
+    })
+}
+
+fn sources(cluster: &Cluster, now: Millis) -> Vec<String> {
+    let problems = report(cluster, None, now).clusters.remove(0).problems;
+    problems.into_iter().map(|it| it.source).collect()
+}
+
+#[test]
+fn a_failed_update_needs_attention_for_a_day_and_a_failed_delete_until_it_is_repeated() {
+    for (kind, later) in [(OperationKind::Update, 0), (OperationKind::Delete, 1)] {
+        let mut cluster = fixtures::running();
+        cluster.begin(kind, MONDAY);
+        let failure = Failure::new(FailureKind::Step, "why");
+        cluster.operation.fail(failure, None, MONDAY);
+        assert_eq!(sources(&cluster, MONDAY + HOUR), [verb(kind)]);
+        assert_eq!(sources(&cluster, MONDAY + 25 * HOUR).len(), later);
+    }
+}
+
+#[test]
+fn a_failed_chore_needs_attention_only_while_it_is_needed() {
+    let mut cluster = fixtures::running();
+    let attempt = Attempt {
+        finished: MONDAY,
+        failures: 2,
+        failure: Some(Failure::new(FailureKind::Step, "why")),
+    };
+    cluster.attempts.insert(Chore::Repair, attempt);
+    assert!(sources(&cluster, MONDAY).is_empty());
+    cluster.drift = Drift::Harmless;
+    assert_eq!(sources(&cluster, MONDAY), ["repair"]);
+}
+
+#[test]
+fn the_progress_of_a_task_that_no_broker_runs_is_not_shown() {
+    let mut cluster = fixtures::running();
+    cluster.progress = Some("Taking a backup".to_owned());
+    assert_eq!(activity(&cluster, true), cluster.progress);
+    assert_eq!(activity(&cluster, false), None);
+}
+
+#[test]
+fn an_upgrade_is_due_when_the_window_opens() {
+    let rollout = Rollout {
+        id: "r".to_owned(),
+        release: fixtures::release("1.35.0"),
+        parallel: 1,
+        skip: Vec::new(),
+        started: MONDAY,
+        state: RolloutState::Running,
+    };
+    let fleet = report(&fixtures::running(), Some(rollout), MONDAY);
+    let (task, at) = (Chore::Upgrade, seconds(MONDAY + 122 * HOUR));
+    assert_eq!(fleet.clusters[0].due.last(), Some(&Due { task, at }));
+    assert_eq!(fleet.upgrade.unwrap().waiting[0].until, Some(at));
+}
