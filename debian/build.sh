@@ -21,10 +21,11 @@ for program in router nodeguard provisioner; do
     "$programs/$program" completions fish >"$source/completions/$program.fish"
 done
 # Packages leave /usr/local to administrators.
-for unit in "$root"/router/systemd/*.service "$root"/nodeguard/systemd/*.service; do
+for unit in "$root"/router/systemd/*.service "$root"/nodeguard/systemd/*.service "$root"/provisioner/systemd/*.service; do
     sed 's,/usr/local/bin/,/usr/bin/,' "$unit" >"$source/units/${unit##*/}"
 done
 cp "$root/router/systemd/gatehouse.sysusers.conf" "$source/debian/gatehouse-router.sysusers"
+cp "$root/provisioner/systemd/gatehouse-broker.sysusers.conf" "$source/debian/gatehouse-provisioner.sysusers"
 cp "$root/LICENSE" "$source/debian/copyright"
 
 maintainer="${DEBFULLNAME:-Gatehouse} <${DEBEMAIL:-root@localhost}>"
