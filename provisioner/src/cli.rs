@@ -10,6 +10,7 @@ mod init;
 mod kubeconfig;
 mod lock;
 mod plan;
+mod pool;
 mod reset;
 mod restore;
 mod serve;
@@ -134,6 +135,11 @@ enum Command {
     /// Serves the Open Service Broker API 2.17, creates the ordered clusters on hosts from a provider, and keeps them
     /// healthy. SIGTERM stops it after the running steps; the next start resumes every operation.
     Serve(serve::ServeArgs),
+    /// Lease hosts from a pool to the broker's clusters, and manage that pool
+    ///
+    /// The broker calls acquire, list, resize and release, with a JSON request on standard input. A released host is
+    /// leased again only after it has been reinstalled.
+    Pool(pool::PoolArgs),
     /// Print a shell completion script
     Completions(CompletionsArgs),
     /// Write man pages to a directory
@@ -223,6 +229,7 @@ pub fn main() -> ExitCode {
         Command::Kubeconfig(args) => args.run(kubeconfig::run),
         Command::Credentials(args) => args.run(credentials::run),
         Command::Serve(args) => serve::run(&args),
+        Command::Pool(args) => pool::run(&args),
         Command::Lock(args) => lock::run(&args),
         Command::Bundle(args) => bundle::run(&args),
         Command::Certs(args) => certs::run(&args),

@@ -1,1 +1,5 @@
 //! The broker: its API, its tasks, its host providers and the operator's commands.
+
+#![allow(clippy::unwrap_used, reason = "a test may be blunt")]
+
+mod pool;

@@ -1,0 +1,60 @@
+//! What `provisioner pool status` shows of a host. Pure.
+
+use std::net::IpAddr;
+
+use config::plans::Size;
+use serde::Serialize;
+
+use super::leases::{Leases, Record, State};
+
+/// A host of the pool, as the operator sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct HostStatus {
+    /// Its name in the pool.
+    pub host: String,
+    /// Its address.
+    pub address: IpAddr,
+    /// Its current size. `None` after a resize that did not finish.
+    pub size: Option<Size>,
+    /// `free`, `leased`, `reimaging`, `quarantined` or `unverified`.
+    pub state: &'static str,
+    /// The cluster that has it, or had it last if it is not clean yet.
+    pub cluster: Option<String>,
+    /// That cluster's tenant.
+    pub tenant: Option<String>,
+    /// Why it needs the operator's attention.
+    pub reason: Option<String>,
+}
+
+impl HostStatus {
+    /// `is_busy`: one of its hooks is running.
+    pub(super) fn of(record: &Record, leases: &Leases, is_busy: bool) -> Self {
+        let (state, reason) = match &record.state {
+            State::Free => ("free", None),
+            State::Leased(_) => ("leased", None),
+            State::Reimaging { .. } if is_busy => ("reimaging", None),
+            State::Reimaging { .. } => (
+                "quarantined",
+                Some("the reimage hook was interrupted".to_owned()),
+            ),
+            State::Quarantined { reason, .. } => ("quarantined", Some(reason.clone())),
+            State::Unverified => {
+                let missing = leases.missing().next();
+                let suspect = |it: &Record| format!("may be {} ({})", it.name, it.address);
+                ("unverified", missing.map(suspect))
+            }
+        };
+        Self {
+            host: record.name.clone(),
+            address: record.address,
+            size: record.size,
+            state,
+            cluster: record.lease().map(|it| it.cluster.clone()),
+            tenant: record.lease().map(|it| it.tenant.clone()),
+            reason: match record.is_listed {
+                true => reason,
+                false => Some("missing from the pool file".to_owned()),
+            },
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! `provisioner pool`: the built-in host provider, and the operator's commands for it.
+
+use std::io;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, anyhow};
+use broker::pool::{HostStatus, Pool, PoolError, read_request};
+use broker::provider::NO_CAPACITY;
+use clap::{Args, Subcommand};
+use config::pool::{PoolFile, parse_host_key};
+use daemon::{files, output, table};
+
+use super::OK;
+
+#[derive(Debug, Args)]
+pub(super) struct PoolArgs {
+    /// Pool file; relative paths in it are resolved against its directory
+    #[arg(
+        long,
+        short,
+        global = true,
+        value_name = "FILE",
+        default_value = "pool.yaml"
+    )]
+    file: PathBuf,
+    #[command(subcommand)]
+    command: PoolCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum PoolCommand {
+    /// Show each host's state, its cluster, and why it is quarantined
+    Status {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Run the reimage hook for a quarantined host, and free the host if it succeeds
+    Reimage {
+        /// The host's name in the pool
+        host: String,
+    },
+    /// Free a host that you have reinstalled, or forget one that you have removed from the pool file
+    ///
+    /// Nothing is checked on the host. Its last tenant was root, and whatever that tenant left reaches the next one.
+    MarkClean {
+        /// The host's name in the pool
+        host: String,
+        /// The host's new public SSH key, as `TYPE BASE64`
+        #[arg(long, value_name = "KEY", value_parser = host_key)]
+        host_key: Option<String>,
+    },
+    /// Provider protocol: lease a host; exits with 69 if none is available
+    Acquire,
+    /// Provider protocol: list a cluster's hosts
+    List,
+    /// Provider protocol: resize a leased host
+    Resize,
+    /// Provider protocol: end a lease, and reimage or quarantine the host
+    Release,
+}
+
+pub(super) fn run(args: &PoolArgs) -> Result<u8> {
+    // The broker resolves a relative `ssh.key` against another directory.
+    let file = std::path::absolute(&args.file).context("resolve --file")?;
+    let file = files::parse(&file, PoolFile::parse);
+    let pool = Pool(file.map_err(|it| anyhow!("{}", it.report().trim_end()))?);
+    match respond(&pool, &args.command) {
+        Ok(response) => output::print(&response)?,
+        Err(error) if matches!(error.downcast_ref(), Some(PoolError::NoCapacity(_))) => {
+            output::fail("provisioner", &error.to_string());
+            return Ok(NO_CAPACITY);
+        }
+        Err(error) => return Err(error),
+    }
+    Ok(OK)
+}
+
+fn respond(pool: &Pool, command: &PoolCommand) -> Result<String> {
+    let response = match command {
+        PoolCommand::Status { json: false } => return Ok(status_table(pool.status()?)),
+        PoolCommand::Status { json: true } => serde_json::to_string_pretty(&pool.status()?)?,
+        PoolCommand::Reimage { host } => {
+            pool.reimage(host)?;
+            format!("{host} is reimaged and free.")
+        }
+        PoolCommand::MarkClean { host, host_key } => {
+            pool.mark_clean(host, host_key.clone())?;
+            match pool.0.hosts.iter().any(|it| it.name == *host) {
+                true => format!("{host} is free."),
+                false => format!("{host} is removed from the pool."),
+            }
+        }
+        PoolCommand::Acquire => serde_json::to_string(&pool.acquire(&read_request(io::stdin())?)?)?,
+        PoolCommand::List => serde_json::to_string(&pool.list(&read_request(io::stdin())?)?)?,
+        PoolCommand::Resize => {
+            pool.resize(&read_request(io::stdin())?)?;
+            "{}".to_owned()
+        }
+        PoolCommand::Release => {
+            pool.release(&read_request(io::stdin())?)?;
+            "{}".to_owned()
+        }
+    };
+    Ok(response + "\n")
+}
+
+fn status_table(hosts: Vec<HostStatus>) -> String {
+    let rows = hosts.into_iter().map(|it| {
+        [
+            it.host,
+            it.address.to_string(),
+            it.size.map_or("unknown", |it| it.as_str()).to_owned(),
+            it.state.to_owned(),
+            it.cluster.unwrap_or_default(),
+            it.reason.unwrap_or_default(),
+        ]
+    });
+    let head = ["HOST", "ADDRESS", "SIZE", "STATE", "CLUSTER", "REASON"];
+    table::table(head, rows)
+}
+
+fn host_key(text: &str) -> Result<String, &'static str> {
+    parse_host_key(text).map_err(|_| "expected the content of /etc/ssh/ssh_host_ed25519_key.pub")
+}
