@@ -6,6 +6,7 @@ mod bundle;
 mod certs;
 mod credentials;
 mod etcd;
+mod fleet;
 mod init;
 mod kubeconfig;
 mod lock;
@@ -140,6 +141,8 @@ enum Command {
     /// The broker calls acquire, list, resize and release, with a JSON request on standard input. A released host is
     /// leased again only after it has been reinstalled.
     Pool(pool::PoolArgs),
+    /// Show and upgrade the clusters of the broker that runs on this machine
+    Fleet(fleet::FleetArgs),
     /// Print a shell completion script
     Completions(CompletionsArgs),
     /// Write man pages to a directory
@@ -231,6 +234,7 @@ pub fn main() -> ExitCode {
         Command::Serve(args) => serve::run(&args),
         Command::Pool(args) => pool::run(&args),
         Command::Lock(args) => lock::run(&args),
+        Command::Fleet(args) => fleet::run(&args),
         Command::Bundle(args) => bundle::run(&args),
         Command::Certs(args) => certs::run(&args),
         Command::Backup(args) => backup::run(&args),
