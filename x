@@ -49,6 +49,9 @@ Demos and playground (these clean up on exit, also after Ctrl-C):
   demo cluster    Provision a cluster on three bare Debian hosts, use it with kubectl and curl through the router,
                   probe its isolated ports, then destroy it and check that the hosts are unchanged. Needs root.
 
+  demo broker     Two tenants order clusters from the broker with curl. One adds a worker, deletes its cluster and
+                  restores it on reimaged hosts; the other reaches nothing of it. Needs root.
+
   playground [--bundle BUNDLE] [--tutorial | MASTERS WORKERS [SPARE...]]
                   Boot bare hosts (default: 1 master, 2 workers) and a router with a route registry, write
                   cluster.yaml, and open a shell with provisioner and kubectl. Exit the shell to remove everything.
@@ -118,6 +121,10 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
   bench registry  Measure the route registry with 10 to 1,000,000 routes: propagation delay compared with a plain etcd
                   watch, bulk changes, memory per route, lookups and requests. About 10 minutes. Writes
                   docs/results/registry.md.
+
+  bench broker [ROUNDS]
+                  Time an order, up to the first kubectl, against `provisioner apply` of the same cluster. Needs root;
+                  about a minute for each round (default: 5). Prints the figures of docs/results/broker.md.
 
   results nodeguard
                   Run the isolation matrix, mutation, flood and boot tests, and write docs/results/nodeguard.md.
@@ -309,7 +316,7 @@ offer_rust() {
 # ---- commands ----
 
 demo() {
-    [ "${1-}" != cluster ] || { demo_cluster; return; }
+    case ${1-} in cluster | broker) demo_cluster "$1"; return ;; esac
     # shellcheck disable=SC2086 # lists of words
     set_up conda-forge:rust $NEEDS_BUILD $NEEDS_EDGE
     # A newcomer waits for little else than the compiler. Who develops has most of it built already.
@@ -325,7 +332,7 @@ demo() {
 
 demo_cluster() {
     prepare_cluster kubernetes
-    exec_as_root "$target/debug/demo" cluster
+    exec_as_root "$target/debug/demo" "$@"
 }
 
 playground() {
@@ -381,7 +388,8 @@ lint() {
     set_up conda-forge:rust $NEEDS_BUILD $NEEDS_BENCHES $NEEDS_CONDA shellcheck:shellcheck node-typescript:tsc
     check_format
     stage 'module layering' floors
-    stage shellcheck shellcheck --shell=sh --external-sources x .ci/run tests/host/*.sh ebpf/*.sh debian/build.sh debian/*.postinst
+    stage shellcheck shellcheck --shell=sh --external-sources x .ci/run tests/host/*.sh ebpf/*.sh debian/build.sh debian/*.postinst \
+        docs/examples/*.sh
     stage tsc tsc --checkJs --project router/src/admin/assets/jsconfig.json
     stage cargo-deny deny
     cargo clippy --version >/dev/null 2>&1 || install_packages rust-web-clippy
@@ -430,7 +438,8 @@ bench() {
         router) shift; bench_beside router "$NEEDS_PEERS" "$@" ;;
         nodeguard) shift; bench_nodeguard "$@" ;;
         registry) shift; bench_beside registry "$NEEDS_ETCD" "$@" ;;
-        *) wrong "bench: choose router, nodeguard or registry" ;;
+        broker) shift; demo_cluster broker-timing "$@" ;;
+        *) wrong "bench: choose router, nodeguard, registry or broker" ;;
     esac
 }
 

@@ -4,6 +4,7 @@
 mod backups;
 mod kills;
 pub mod objects;
+pub mod on_demand;
 mod people;
 mod resizes;
 mod shop;

@@ -4,6 +4,7 @@
 
 mod addons;
 mod boots;
+mod broker;
 mod certificates;
 mod changes;
 mod checkov;

@@ -3,18 +3,20 @@
 //!
 //! Shows, with the commands it runs, what the programs do; ends with a table of counts and leaves
 //! nothing behind. Fails if anything is not as it should be. `./x demo cluster` does the same for a
-//! cluster that the provisioner makes of bare hosts.
+//! cluster that the provisioner makes of bare hosts, and `./x demo broker` for clusters that tenants order.
 
 #![forbid(unsafe_code)]
 
 mod acts;
 mod announcements;
+mod broker;
 mod cluster;
 mod isolation;
 mod report;
 mod stage;
 mod worker;
 
+use std::num::NonZeroUsize;
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -26,9 +28,13 @@ use harness::interrupt;
 use report::Report;
 use stage::Stage;
 
-const USAGE: &str = "usage: demo [--loopback | cluster]\n\n  --loopback  use addresses in 127.0.0.0/8 \
-                     instead of network namespaces (the default without root)\n  cluster     provision and \
-                     destroy a cluster; needs root";
+const USAGE: &str = "\
+usage: demo [--loopback | cluster | broker | broker-timing [ROUNDS]]
+
+  --loopback     use addresses in 127.0.0.0/8 instead of network namespaces (the default without root)
+  cluster        provision and destroy a cluster; needs root
+  broker         order, grow, delete and restore clusters through the broker; needs root
+  broker-timing  time an order against `provisioner apply` (default: 5 rounds); needs root";
 
 /// What is shown.
 #[derive(Clone, Copy, PartialEq)]
@@ -39,6 +45,10 @@ enum Play {
     Loopback,
     /// The provisioner.
     Cluster,
+    /// The broker.
+    Broker,
+    /// The time of an order, in this many rounds.
+    BrokerTiming(NonZeroUsize),
 }
 
 fn main() -> ExitCode {
@@ -48,10 +58,12 @@ fn main() -> ExitCode {
         None if root => Play::Edge,
         None | Some("--loopback") => Play::Loopback,
         Some("cluster") => Play::Cluster,
-        Some(_) => {
-            report.error(USAGE);
-            return ExitCode::from(2);
-        }
+        Some("broker") => Play::Broker,
+        Some("broker-timing") => match std::env::args().nth(2).as_deref().unwrap_or("5").parse() {
+            Ok(rounds) => Play::BrokerTiming(rounds),
+            Err(_) => return usage(&report),
+        },
+        Some(_) => return usage(&report),
     };
     match run(play, &mut report) {
         Ok(()) => ExitCode::SUCCESS,
@@ -66,6 +78,11 @@ fn main() -> ExitCode {
     }
 }
 
+fn usage(report: &Report) -> ExitCode {
+    report.error(USAGE);
+    ExitCode::from(2)
+}
+
 /// Plays, and insists that nothing is left of it.
 fn run(play: Play, report: &mut Report) -> Result<()> {
     let begun = Instant::now();
@@ -74,6 +91,10 @@ fn run(play: Play, report: &mut Report) -> Result<()> {
     let mut namespaces = Vec::new();
     let shown = match play {
         Play::Cluster => cluster::play(&mut namespaces, report),
+        Play::Broker => broker::play(&mut namespaces, report),
+        Play::BrokerTiming(rounds) => {
+            broker::timing::measure(rounds.get(), &mut namespaces, report)
+        }
         Play::Edge | Play::Loopback => edge(play == Play::Loopback, &mut namespaces, report),
     };
     // The stage is gone by now, whether the play ended well or not.

@@ -10,7 +10,7 @@ use super::{Site, ZONE};
 use crate::cluster::parts::{Parts, Release};
 use crate::cluster::wait;
 use crate::folder;
-use crate::hosts::namespace::Namespace;
+use crate::hosts::namespace::{Host, Namespace};
 use crate::process::Process;
 use crate::tool::{Output, Tool};
 
@@ -63,18 +63,32 @@ impl Site {
         let passthrough = settings.is_ok_and(|it| it.contains("api: {passthrough: true"));
         let file = if passthrough { &file[..2] } else { &file };
         self.provision(&[command, file].concat(), 0)?;
+        self.holder(label, kubeconfig, &[cluster], release, &self.fleet.client)
+    }
+
+    /// The holder of a kubeconfig, on a machine where the names of these clusters resolve to the router.
+    pub(super) fn holder(
+        &self,
+        label: &str,
+        kubeconfig: PathBuf,
+        clusters: &[&str],
+        release: Release,
+        machine: &Host,
+    ) -> Result<Person> {
         let router = self.fleet.routers[0].host.v4;
         let hosts = self.home.join(format!("{label}.hosts"));
-        let names =
-            ["api", "shop-apps", "blog-apps"].map(|name| format!("{name}-{cluster}.{ZONE}"));
+        let names = |cluster| {
+            ["api", "shop-apps", "blog-apps"].map(|name| format!("{name}-{cluster}.{ZONE}"))
+        };
+        let names: Vec<String> = clusters.iter().flat_map(names).collect();
         folder::write(
             &hosts,
             format!("127.0.0.1 localhost\n{router} {}\n", names.join(" ")),
         )?;
         Ok(Person {
-            namespace: self.fleet.client.namespace.clone(),
+            namespace: machine.namespace.clone(),
             home: self.home.clone(),
-            ca,
+            ca: self.fleet.home().join("ca.pem"),
             kubectl: Parts::get()?.file(release, "/usr/bin/kubectl")?,
             kubeconfig,
             hosts,

@@ -1,0 +1,363 @@
+//! `demo broker`: two tenants order clusters with curl. One grows its cluster, deletes it and restores it, and the other reaches
+//! nothing of it.
+
+pub(crate) mod timing;
+
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use config::ports;
+use config::roles::Role;
+use harness::cluster::bundle::Bundle;
+use harness::cluster::provisioned::on_demand::{OnDemand, Request, Response, Settings, Tenant};
+use harness::cluster::provisioned::{Person, ZONE};
+use harness::tool::Tool;
+use serde_json::json;
+
+use crate::isolation::knock;
+use crate::report::Report;
+
+const HOSTS: [&str; 4] = ["host-1", "host-2", "host-3", "host-4"];
+/// The instance IDs of acme's cluster before and after its deletion, and of globex's.
+const SHOP: &str = "shop";
+const RESTORED: &str = "shop-restored";
+const LAB: &str = "lab";
+const CLUSTERED: &str = "clustered";
+const SINGLE: &str = "single";
+/// A tenant's file on each of its hosts. No reset removes it.
+const MARKER: &str = "/root/left-by-acme";
+
+/// An ordered cluster, and the holder of its binding.
+struct Bound {
+    name: String,
+    person: Person,
+}
+
+struct Demo<'a> {
+    service: &'a mut OnDemand,
+    report: &'a mut Report,
+    acme: Tenant,
+    globex: Tenant,
+}
+
+/// Runs `acts` against a broker, and notes the network namespaces that must be empty afterwards.
+fn with_broker(
+    hosts: &[&str],
+    settings: Settings,
+    inodes: &mut Vec<u64>,
+    report: &mut Report,
+    acts: impl FnOnce(&mut OnDemand, &mut Report) -> Result<()>,
+) -> Result<()> {
+    report.line("building the bundle if it is out of date (about 30 s)");
+    let bundle = Bundle::current()?;
+    let mut service = OnDemand::start("demo", hosts, bundle.folder(), settings)?;
+    let result = acts(&mut service, report);
+    if result.is_err() && !harness::interrupt::is_interrupted() {
+        report.log("end of the broker's log", &service.log());
+    }
+    let (site, fleet) = (&service.site, &service.site.fleet);
+    let others = [&fleet.routers[0].host, &fleet.client, &site.stranger];
+    for host in site.hosts.iter().map(|it| it.host()).chain(others) {
+        inodes.push(host.namespace.inode()?);
+    }
+    result
+}
+
+/// The whole demo.
+pub(crate) fn play(inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
+    report.heading("Four bare hosts in a pool, a router and a broker");
+    let settings = Settings::default();
+    with_broker(&HOSTS, settings, inodes, report, |service, report| {
+        let (acme, globex) = (service.tenant("acme"), service.tenant("globex"));
+        let mut demo = Demo {
+            service,
+            report,
+            acme,
+            globex,
+        };
+        demo.catalog()?;
+        let shop = demo.first_order()?;
+        let lab = demo.second_order(&shop)?;
+        demo.isolation(&shop, &lab)?;
+        demo.grow(&shop)?;
+        demo.delete(&shop)?;
+        demo.restore(&shop, &lab)?;
+        demo.report.moments();
+        Ok(())
+    })
+}
+
+impl Demo<'_> {
+    fn catalog(&self) -> Result<()> {
+        self.pool()?;
+        self.report.command("cat acme.curlrc");
+        let options = std::fs::read_to_string(self.acme.curlrc())?;
+        self.report.result(&options);
+        let catalog = self.send(&self.acme, &Request::get("catalog"))?;
+        for (index, plan) in [SINGLE, CLUSTERED].into_iter().enumerate() {
+            let field = |name| catalog.text(&format!("/services/0/plans/{index}/{name}"));
+            ensure!(field("id")? == plan, "the catalog lacks the plan {plan}");
+            let description = field("description")?;
+            self.report.line(&format!("plan {plan}: {description}"));
+        }
+        Ok(())
+    }
+
+    fn first_order(&mut self) -> Result<Bound> {
+        self.report.heading("acme orders a cluster");
+        let (acme, began) = (self.acme.clone(), Instant::now());
+        let order = Request::order(SHOP, CLUSTERED, None);
+        let name = self.complete(&acme, &order)?.cluster()?;
+        let person = self.bind(&acme, SHOP, CLUSTERED, &[&name])?;
+        self.nodes(&person, 1)?;
+        let seen = "1 master and 1 worker; kubectl works through the router";
+        self.report.moment("order and bind", began, seen);
+        let prices = ["create", "configmap", "prices", "--from-literal=tea=3"];
+        self.kubectl(&person, &prices)?;
+        let till = [
+            "create",
+            "secret",
+            "generic",
+            "till",
+            "--from-literal=pin=1",
+        ];
+        self.kubectl(&person, &till)?;
+        Ok(Bound { name, person })
+    }
+
+    fn second_order(&mut self, shop: &Bound) -> Result<Bound> {
+        self.report.heading("globex orders a cluster");
+        let (globex, began) = (self.globex.clone(), Instant::now());
+        let order = Request::order(LAB, SINGLE, None);
+        let name = self.complete(&globex, &order)?.cluster()?;
+        let person = self.bind(&globex, LAB, SINGLE, &[&name, &shop.name])?;
+        self.nodes(&person, 1)?;
+        let seen = "1 host; kubectl works through the router";
+        self.report.moment("a second tenant's order", began, seen);
+        self.pool()?;
+        Ok(Bound { name, person })
+    }
+
+    fn isolation(&mut self, shop: &Bound, lab: &Bound) -> Result<()> {
+        self.report.heading("globex reaches nothing of acme's");
+        let began = Instant::now();
+        for (request, status) in [
+            (Request::fetch(SHOP), 404),
+            (Request::fetch(&binding(SHOP)), 404),
+            (Request::bind(&binding(SHOP), CLUSTERED), 400),
+            (Request::delete(SHOP, CLUSTERED), 410),
+        ] {
+            self.show(&self.globex, &request, status)?;
+        }
+        self.acme.send(&Request::fetch(SHOP))?.with_status(200)?;
+        self.report
+            .holds("the broker hides acme's instance and binding from globex");
+
+        let server = format!("--server=https://api-{}.{ZONE}", shop.name);
+        self.is_unauthorized(&lab.person, &[&server, "get", "--raw=/api"])?;
+        self.report
+            .holds("acme's API server rejects globex's token");
+
+        let site = &self.service.site;
+        let workers = shop.person.kubectl(&["get", "nodes", "--output=wide"])?;
+        let own = self.service.leased(&lab.name)?;
+        ensure!(own.len() == 1, "globex has the hosts {own:?}");
+        let (own, router) = (site.host(&own[0]).host(), &site.fleet.routers[0].host);
+        let (mut all, mut reached) = (0, 0);
+        for name in self.service.leased(&shop.name)? {
+            let host = site.host(&name).host();
+            let role = match workers.contains(&format!(" {} ", host.v4)) {
+                true => Role::Worker,
+                false => Role::Master,
+            };
+            let ports: Vec<u16> = ports::of(role).map(|it| it.port).collect();
+            let open = knock(own, host, &ports);
+            ensure!(open.is_empty(), "globex's node reaches {open:?}");
+            // IPv4 and IPv6.
+            all += 2 * ports.len();
+            reached += knock(router, host, &ports).len();
+        }
+        ensure!(
+            reached > 0,
+            "the router reaches no port either, so the probe proves nothing"
+        );
+        ensure!(
+            !knock(own, router, &[443]).is_empty(),
+            "globex's node has no network"
+        );
+        self.report.holds(&format!(
+            "globex's node reaches 0 of acme's {all} isolated ports (IPv4 and IPv6); the router reaches {reached}"
+        ));
+        let seen = format!("4 requests and the token rejected; 0 of {all} ports reachable");
+        self.report
+            .moment("probe from the other tenant", began, &seen);
+        Ok(())
+    }
+
+    fn grow(&mut self, shop: &Bound) -> Result<()> {
+        self.report.heading("acme adds a worker");
+        let began = Instant::now();
+        self.complete(&self.acme.clone(), &Request::scale(SHOP, 2))?;
+        self.nodes(&shop.person, 2)?;
+        self.report.moment("update", began, "2 workers are Ready");
+        Ok(())
+    }
+
+    fn delete(&mut self, shop: &Bound) -> Result<()> {
+        self.report.heading("acme deletes its cluster");
+        let began = Instant::now();
+        let hosts = self.service.leased(&shop.name)?;
+        let mut keys = Vec::new();
+        for host in hosts.iter().map(|it| self.service.site.host(it)) {
+            host.write(MARKER, b"", 0o644)?;
+            keys.push(host.host_key().to_owned());
+        }
+        let registered = self.service.registered(&shop.name)?;
+        ensure!(
+            !registered.is_empty(),
+            "the route registry never had the cluster"
+        );
+
+        self.complete(&self.acme.clone(), &Request::delete(SHOP, CLUSTERED))?;
+        self.pool()?;
+        let leased = self.service.leased(&shop.name)?;
+        ensure!(leased.is_empty(), "{leased:?} are still leased");
+        let registered = self.service.registered(&shop.name)?;
+        ensure!(
+            registered.is_empty(),
+            "the route registry still has its {registered:?}"
+        );
+        for (name, key) in hosts.iter().zip(keys) {
+            let host = self.service.site.host(name);
+            host.succeed(&["test", "!", "-e", MARKER])?;
+            ensure!(host.host_key() != key, "{name} has kept its SSH host key");
+        }
+        self.report.holds(&format!(
+            "{} are reimaged: they have new SSH host keys, and a file that acme left is gone",
+            hosts.join(", ")
+        ));
+        self.report
+            .holds("the route registry has nothing of the cluster");
+        let seen = format!(
+            "final backup taken; {} hosts reimaged and free",
+            hosts.len()
+        );
+        self.report.moment("delete", began, &seen);
+        Ok(())
+    }
+
+    fn restore(&mut self, shop: &Bound, lab: &Bound) -> Result<()> {
+        self.report.heading("acme restores it");
+        let (acme, began) = (self.acme.clone(), Instant::now());
+        let order = Request::order(RESTORED, CLUSTERED, Some(json!({"restore": SHOP})));
+        let name = self.complete(&acme, &order)?.cluster()?;
+        ensure!(name == shop.name, "the cluster has another name: {name}");
+        let person = self.bind(&acme, RESTORED, CLUSTERED, &[&name])?;
+        self.nodes(&person, 2)?;
+        let objects = ["get", "configmap/prices", "secret/till"];
+        self.kubectl(&person, &objects)?;
+        let data = person.kubectl(&[&objects[..], &["-o=jsonpath={.items[*].data.*}"]].concat())?;
+        // The secret's value is in base64.
+        ensure!(data == "3 MQ==", "the restored objects hold {data:?}");
+        self.report
+            .holds("the objects are back with their data, on the reimaged hosts");
+        self.report
+            .line("with the kubeconfig from before the delete:");
+        self.is_unauthorized(&shop.person, &["get", "--raw=/api"])?;
+        self.report.holds("the old kubeconfig no longer works");
+        lab.person.kubectl(&["get", "nodes"])?;
+        self.report.holds("globex's cluster still responds");
+        let seen = "objects restored; the old kubeconfig is rejected";
+        self.report.moment("undelete and bind", began, seen);
+        Ok(())
+    }
+
+    /// Shows the request only.
+    fn send(&self, tenant: &Tenant, request: &Request) -> Result<Response> {
+        self.report.command(tenant.curl(request).line());
+        tenant.send(request)
+    }
+
+    fn show(&self, tenant: &Tenant, request: &Request, status: u16) -> Result<Response> {
+        let response = self.send(tenant, request)?.with_status(status)?;
+        self.report.result(&format!("{} {status}", response.body));
+        Ok(response)
+    }
+
+    /// Starts an operation, and shows its progress until it has succeeded.
+    fn complete(&mut self, tenant: &Tenant, request: &Request) -> Result<Response> {
+        let (response, began) = (self.show(tenant, request, 202)?, Instant::now());
+        let poll = request.last_operation(&response)?;
+        let report = &*self.report;
+        report.command(&format!(
+            "{}   # repeated; each new description:",
+            tenant.curl(&poll).line()
+        ));
+        self.service.follow(tenant, &poll, |description| {
+            report.result(&format!(
+                "{:>3} s  {description}",
+                began.elapsed().as_secs()
+            ));
+        })?;
+        Ok(response)
+    }
+
+    fn bind(
+        &mut self,
+        tenant: &Tenant,
+        instance: &str,
+        plan: &str,
+        clusters: &[&str],
+    ) -> Result<Person> {
+        self.complete(tenant, &Request::bind(&binding(instance), plan))?;
+        let response = self.send(tenant, &Request::fetch(&binding(instance)))?;
+        let server = response.text("/credentials/server")?;
+        let expires = response.text("/metadata/expires_at")?;
+        self.report.line(&format!(
+            "credentials.kubeconfig is for {server}, and expires at {expires}"
+        ));
+        self.service.holder(instance, &response, clusters)
+    }
+
+    fn nodes(&self, person: &Person, count: usize) -> Result<()> {
+        let shown = self.kubectl(person, &["get", "nodes"])?;
+        let (all, ready) = (
+            shown.lines().skip(1).count(),
+            shown.matches(" Ready ").count(),
+        );
+        ensure!(
+            (all, ready) == (count, count),
+            "{ready} of {all} nodes are Ready, not {count}"
+        );
+        Ok(())
+    }
+
+    fn is_unauthorized(&self, person: &Person, arguments: &[&str]) -> Result<()> {
+        self.report
+            .command(Tool::new("kubectl").args(arguments).line());
+        let output = person.try_kubectl(arguments, "")?;
+        self.report.result(&output.stderr);
+        let is_rejected = !output.status.success() && output.stderr.contains("must be logged in");
+        ensure!(is_rejected, "the API server did not reject the token");
+        Ok(())
+    }
+
+    fn kubectl(&self, person: &Person, arguments: &[&str]) -> Result<String> {
+        self.report
+            .command(Tool::new("kubectl").args(arguments).line());
+        let output = person.kubectl(arguments)?;
+        self.report.result(&output);
+        Ok(output)
+    }
+
+    fn pool(&self) -> Result<()> {
+        self.report.command("provisioner pool status");
+        let status = self.service.site.provision(&["pool", "status"], 0)?;
+        self.report.result(&status.stdout);
+        Ok(())
+    }
+}
+
+fn binding(instance: &str) -> String {
+    format!("{instance}/service_bindings/admin")
+}

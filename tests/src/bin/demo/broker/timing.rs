@@ -1,0 +1,81 @@
+//! `./x bench broker`: the time from an order to the first kubectl, against `provisioner apply` of the same cluster.
+
+use std::time::Instant;
+
+use anyhow::Result;
+use harness::cluster::provisioned::ClusterPlan;
+use harness::cluster::provisioned::on_demand::{OnDemand, Request, Settings};
+
+use super::{SINGLE, binding, with_broker};
+use crate::report::Report;
+
+/// Both sides use this host, reinstalled each time. `Site::write_cluster` expects the name.
+const HOST: &str = "m1";
+
+/// Measures both sides `rounds` times. They take turns at going first.
+pub(crate) fn measure(rounds: usize, inodes: &mut Vec<u64>, report: &mut Report) -> Result<()> {
+    report.heading("An order of the single plan, and `provisioner apply` of the same cluster");
+    // This only shortens the delete between rounds. The first check and backup run as always.
+    let settings = Settings {
+        backups: "undelete_within: 0",
+        ..Settings::default()
+    };
+    with_broker(&[HOST], settings, inodes, report, |service, report| {
+        service.site.write_cluster(&ClusterPlan::new(1, 0))?;
+        let (mut applies, mut orders) = (Vec::new(), Vec::new());
+        for round in 0..rounds {
+            for is_order in [round % 2 == 1, round % 2 == 0] {
+                match is_order {
+                    true => orders.push(order(service, &format!("round-{round}"), report)?),
+                    false => applies.push(apply(service, report)?),
+                }
+            }
+        }
+        let ratios = orders
+            .iter()
+            .zip(&applies)
+            .map(|(order, apply)| order / apply);
+        let ratios: Vec<f64> = ratios.collect();
+        report.heading(&format!("Median and range of {rounds} rounds"));
+        report.line(&format!("provisioner apply     {} s", spread(applies)));
+        report.line(&format!("order, bind, kubectl  {} s", spread(orders)));
+        report.line(&format!("ratio in each round   {}", spread(ratios)));
+        Ok(())
+    })
+}
+
+fn apply(service: &mut OnDemand, report: &Report) -> Result<f64> {
+    let began = Instant::now();
+    service.site.provision(&["apply", "--yes"], 0)?;
+    let took = began.elapsed().as_secs_f64();
+    report.line(&format!("apply {took:.2} s"));
+    service.site.provision(&["destroy", "--yes"], 0)?;
+    service.reimage_by_hand(HOST)?;
+    Ok(took)
+}
+
+fn order(service: &mut OnDemand, instance: &str, report: &Report) -> Result<f64> {
+    let (tenant, began) = (service.tenant("acme"), Instant::now());
+    let order = Request::order(instance, SINGLE, None);
+    let cluster = service.complete(&tenant, &order)?.cluster()?;
+    let created = began.elapsed().as_secs_f64();
+    service.complete(&tenant, &Request::bind(&binding(instance), SINGLE))?;
+    let response = tenant.send(&Request::fetch(&binding(instance)))?;
+    let bound = began.elapsed().as_secs_f64();
+    let person = service.holder(instance, &response, &[&cluster])?;
+    person.kubectl(&["get", "nodes"])?;
+    let took = began.elapsed().as_secs_f64();
+    report.line(&format!(
+        "order {took:.2} s: created after {created:.2} s, bound after {bound:.2} s"
+    ));
+    service.complete(&tenant, &Request::delete(instance, SINGLE))?;
+    Ok(took)
+}
+
+/// The median, minimum and maximum of at least one value.
+fn spread(mut values: Vec<f64>) -> String {
+    values.sort_by(f64::total_cmp);
+    let last = values.len() - 1;
+    let median = f64::midpoint(values[last / 2], values[last.div_ceil(2)]);
+    format!("{median:.2} ({:.2} to {:.2})", values[0], values[last])
+}

@@ -1,0 +1,202 @@
+//! A tenant that calls the Open Service Broker API with curl.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::{BROKER, PORT};
+use crate::folder;
+use crate::hosts::namespace::Namespace;
+use crate::tool::Tool;
+
+const SERVICE: &str = "gatehouse-kubernetes";
+
+/// An account of the broker.
+#[derive(Clone, Debug)]
+pub struct Tenant {
+    /// The name of the account and of its tenant.
+    pub name: &'static str,
+    pub(super) namespace: Namespace,
+    pub(super) home: PathBuf,
+}
+
+/// A call of the API.
+#[derive(Clone, Debug)]
+pub struct Request {
+    method: &'static str,
+    /// Below `/v2/`.
+    pub(super) path: String,
+    query: String,
+    body: Option<Value>,
+}
+
+/// The broker's response.
+#[derive(Clone, Debug)]
+pub struct Response {
+    /// The HTTP status.
+    pub status: u16,
+    /// The body.
+    pub body: Value,
+}
+
+impl Tenant {
+    /// Writes its files for curl, and returns its password.
+    pub(super) fn enrol(&self, broker: IpAddr) -> Result<String> {
+        let (name, password) = (self.name, format!("test-password-of-{}", self.name));
+        let login = format!("machine {BROKER} login {name} password {password}\n");
+        folder::write_secret(&self.home.join(format!("{name}.netrc")), login)?;
+        let config = format!(
+            r#"netrc-file = {name}.netrc
+header = "X-Broker-API-Version: 2.17"
+cacert = ca.pem
+resolve = {BROKER}:{PORT}:{broker}
+no-progress-meter
+write-out = " %{{http_code}}\n"
+"#
+        );
+        folder::write(&self.curlrc(), config)?;
+        Ok(password)
+    }
+
+    /// The file with the options of all its requests.
+    #[must_use]
+    pub fn curlrc(&self) -> PathBuf {
+        self.home.join(format!("{}.curlrc", self.name))
+    }
+
+    /// The command that sends a request.
+    #[must_use]
+    pub fn curl(&self, request: &Request) -> Tool {
+        let mut curl = Tool::new("curl").args(["-K", &format!("{}.curlrc", self.name)]);
+        if request.method != "GET" {
+            curl = curl.args(["-X", request.method]);
+        }
+        let Request { path, query, .. } = request;
+        curl = curl.args([format!("https://{BROKER}:{PORT}/v2/{path}{query}")]);
+        if let Some(body) = &request.body {
+            curl = curl.args(["--json", &body.to_string()]);
+        }
+        curl.folder(&self.home).namespace(Some(&self.namespace))
+    }
+
+    /// Sends a request.
+    ///
+    /// # Errors
+    /// If there is no response in JSON.
+    pub fn send(&self, request: &Request) -> Result<Response> {
+        let output = self.curl(request).succeed()?;
+        let (body, status) = output.rsplit_once(' ').context("curl printed no status")?;
+        Ok(Response {
+            status: status.trim().parse()?,
+            body: serde_json::from_str(body).context("the response is not JSON")?,
+        })
+    }
+}
+
+/// An `object` is `INSTANCE` or `INSTANCE/service_bindings/BINDING`.
+impl Request {
+    /// Reads a path below `/v2/`.
+    #[must_use]
+    pub fn get(path: &str) -> Self {
+        Self {
+            method: "GET",
+            path: path.to_owned(),
+            query: String::new(),
+            body: None,
+        }
+    }
+
+    /// Reads an object.
+    #[must_use]
+    pub fn fetch(object: &str) -> Self {
+        Self::get(&format!("service_instances/{object}"))
+    }
+
+    /// Orders a cluster. The account decides the tenant, but the specification requires both GUIDs.
+    #[must_use]
+    pub fn order(instance: &str, plan: &str, parameters: Option<Value>) -> Self {
+        let mut body = json!({"plan_id": plan, "organization_guid": "-", "space_guid": "-"});
+        if let Some(parameters) = parameters {
+            body["parameters"] = parameters;
+        }
+        Self::change("PUT", instance, body)
+    }
+
+    /// Changes the number of a cluster's workers.
+    #[must_use]
+    pub fn scale(instance: &str, workers: usize) -> Self {
+        let body = json!({"parameters": {"workers": workers}});
+        Self::change("PATCH", instance, body)
+    }
+
+    /// Creates a binding.
+    #[must_use]
+    pub fn bind(object: &str, plan: &str) -> Self {
+        Self::change("PUT", object, json!({"plan_id": plan}))
+    }
+
+    /// Deletes an object.
+    #[must_use]
+    pub fn delete(object: &str, plan: &str) -> Self {
+        Self {
+            method: "DELETE",
+            query: format!("?accepts_incomplete=true&service_id={SERVICE}&plan_id={plan}"),
+            ..Self::fetch(object)
+        }
+    }
+
+    /// Polls the operation that this request has started.
+    ///
+    /// # Errors
+    /// If its response names none.
+    pub fn last_operation(&self, accepted: &Response) -> Result<Self> {
+        Ok(Self {
+            query: format!("?operation={}", accepted.text("/operation")?),
+            ..Self::get(&format!("{}/last_operation", self.path))
+        })
+    }
+
+    fn change(method: &'static str, object: &str, mut body: Value) -> Self {
+        body["service_id"] = json!(SERVICE);
+        Self {
+            method,
+            query: "?accepts_incomplete=true".to_owned(),
+            body: Some(body),
+            ..Self::fetch(object)
+        }
+    }
+}
+
+impl Response {
+    /// Itself, if it has this status.
+    ///
+    /// # Errors
+    /// If it has another.
+    pub fn with_status(self, wanted: u16) -> Result<Self> {
+        let (status, description) = (self.status, &self.body["description"]);
+        ensure!(
+            status == wanted,
+            "status {status}, not {wanted}: {description}"
+        );
+        Ok(self)
+    }
+
+    /// The string at a JSON pointer.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn text(&self, pointer: &str) -> Result<&str> {
+        let text = self.body.pointer(pointer).and_then(Value::as_str);
+        text.with_context(|| format!("the response ({}) has no {pointer}", self.status))
+    }
+
+    /// The name that the broker gave the ordered cluster.
+    ///
+    /// # Errors
+    /// If this is not the response to an order.
+    pub fn cluster(&self) -> Result<String> {
+        self.text("/metadata/attributes/cluster").map(str::to_owned)
+    }
+}

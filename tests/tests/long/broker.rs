@@ -1,0 +1,184 @@
+//! The broker looks after a real cluster while it is killed itself, a host drifts and a worker loses power. Needs root.
+
+use harness::cluster::bundle::Bundle;
+use harness::cluster::provisioned::on_demand::{OnDemand, Reimaged, Request, Settings, Tenant};
+use harness::cluster::provisioned::{ClusterPlan, Person};
+
+const SHOP: &str = "shop";
+const BINDING: &str = "shop/service_bindings/admin";
+const PLAN: &str = "clustered";
+
+struct Shop {
+    service: OnDemand,
+    tenant: Tenant,
+    name: String,
+    person: Person,
+}
+
+#[test]
+fn an_ordered_cluster_survives_a_killed_broker_drift_and_a_dead_worker() {
+    let bundle = Bundle::current().unwrap();
+    let settings = Settings {
+        backups: "every: 1m",
+        maintenance: "check_every: 10s, replace_after: 15s",
+    };
+    // The pool decides their roles. `Site::write_cluster` needs an m1.
+    let service = OnDemand::start("broker", &["m1", "m2", "m3"], bundle.folder(), settings);
+    let mut shop = a_killed_broker_resumes_a_creation(service.unwrap());
+    drift_is_repaired(&mut shop);
+    scaling_in_resets_and_releases_a_host(&mut shop);
+    a_dead_worker_is_replaced(&mut shop);
+    backups_are_taken_periodically(&mut shop);
+    an_unbind_revokes_the_token(&mut shop);
+    a_delete_during_a_creation_leaves_nothing(&mut shop);
+}
+
+fn a_killed_broker_resumes_a_creation(mut service: OnDemand) -> Shop {
+    let tenant = service.tenant("acme");
+    let order = Request::order(SHOP, PLAN, Some(serde_json::json!({"workers": 2})));
+    let accepted = tenant.send(&order).unwrap();
+    let name = accepted.cluster().unwrap();
+    let poll = order.last_operation(&accepted).unwrap();
+    let reached = service.until("the control plane", |_| {
+        let progress = tenant.send(&poll)?.body["description"].to_string();
+        Ok(progress.contains("control plane").then_some(()))
+    });
+    reached.unwrap();
+    service.kill_broker();
+    let hosts = service.leased(&name).unwrap();
+    assert_eq!(hosts.len(), 3);
+    assert!(!service.log().contains("a task has finished"));
+
+    service.start_broker().unwrap();
+    service.follow(&tenant, &poll, |_| {}).unwrap();
+    assert_eq!(service.leased(&name).unwrap(), hosts);
+    assert_eq!(service.reimaged, []);
+    let bind = Request::bind(BINDING, PLAN);
+    service.complete(&tenant, &bind).unwrap();
+    let binding = tenant.send(&Request::fetch(BINDING)).unwrap();
+    let person = service.holder(SHOP, &binding, &[&name]).unwrap();
+    assert_eq!(ready(&person), ["worker-2", "worker-3"]);
+    Shop {
+        service,
+        tenant,
+        name,
+        person,
+    }
+}
+
+fn drift_is_repaired(shop: &mut Shop) {
+    const FILE: &str = "/etc/sysctl.d/90-gatehouse.conf";
+    let host = shop.host_of("worker-2");
+    let drift = format!("rm {FILE} && systemctl stop kube-proxy");
+    let site = &shop.service.site;
+    site.host(&host).succeed(&["sh", "-c", &drift]).unwrap();
+    let look = format!("test -s {FILE} && systemctl is-active kube-proxy");
+    let repaired = shop.service.until("the repair", |it| {
+        Ok(it.site.host(&host).succeed(&["sh", "-c", &look]).ok())
+    });
+    repaired.unwrap();
+}
+
+fn scaling_in_resets_and_releases_a_host(shop: &mut Shop) {
+    let host = shop.host_of("worker-3");
+    let scale = Request::scale(SHOP, 1);
+    shop.service.complete(&shop.tenant, &scale).unwrap();
+    assert_eq!(nodes(&shop.person), "node/worker-2");
+    assert!(!shop.service.leased(&shop.name).unwrap().contains(&host));
+    let was_reset = true;
+    assert_eq!(shop.service.reimaged, [Reimaged { host, was_reset }]);
+}
+
+/// The only free host is the one that was just reimaged, so the broker must use its new key.
+fn a_dead_worker_is_replaced(shop: &mut Shop) {
+    let host = shop.host_of("worker-2");
+    shop.service.power_off(&host).unwrap();
+    let released = shop.service.until("the replacement", |it| {
+        Ok(it.reimaged.get(1).map(|it| it.host.clone()))
+    });
+    assert_eq!(released.unwrap(), host);
+    assert_eq!(nodes(&shop.person), "node/worker-4");
+    assert_eq!(ready(&shop.person), ["worker-4"]);
+    assert_eq!(shop.host_of("worker-4"), shop.service.reimaged[0].host);
+    let recorded = shop
+        .service
+        .until("the release", |it| Ok(it.leased(&shop.name).ok()));
+    assert!(!recorded.unwrap().contains(&host));
+}
+
+fn backups_are_taken_periodically(shop: &mut Shop) {
+    let second = shop.service.until("two verified backups", |it| {
+        let log = it.log();
+        let is_backup = |it: &&str| it.contains("backup") && it.contains("succeeded");
+        let count = log.lines().filter(is_backup).count();
+        Ok((count >= 2).then(|| it.backups(&shop.name)[1].clone()))
+    });
+    // `backup verify` takes only the bundle from this file.
+    let site = &shop.service.site;
+    site.write_cluster(&ClusterPlan::new(1, 0)).unwrap();
+    let file = second.unwrap().display().to_string();
+    let verify = ["backup", "verify", &file, "--identity", "backup.key"];
+    let report = site.provision(&verify, 0).unwrap().stdout;
+    let verified = format!("verified: {} ", shop.name);
+    assert!(report.starts_with(&verified), "{report}");
+}
+
+fn an_unbind_revokes_the_token(shop: &mut Shop) {
+    let request = ["get", "--raw=/api"];
+    shop.person.kubectl(&request).unwrap();
+    let unbind = Request::delete(BINDING, PLAN);
+    shop.service.complete(&shop.tenant, &unbind).unwrap();
+    // The API server caches an accepted token for ten seconds.
+    let rejected = shop.service.until("the token to be rejected", |_| {
+        let output = shop.person.try_kubectl(&request, "")?;
+        Ok(output.stderr.contains("must be logged in").then_some(()))
+    });
+    rejected.unwrap();
+}
+
+fn a_delete_during_a_creation_leaves_nothing(shop: &mut Shop) {
+    let service = &mut shop.service;
+    let tenant = service.tenant("globex");
+    let order = Request::order("lab", "single", None);
+    let accepted = tenant.send(&order).unwrap();
+    let name = accepted.cluster().unwrap();
+    let registered = service.until("the cluster to be in the route registry", |it| {
+        Ok(it.registered(&name)?.contains(&"tokens").then_some(()))
+    });
+    registered.unwrap();
+    assert_eq!(service.leased(&name).unwrap().len(), 1);
+
+    let delete = Request::delete("lab", "single");
+    service.complete(&tenant, &delete).unwrap();
+    let creation = order.last_operation(&accepted).unwrap();
+    assert_eq!(tenant.send(&creation).unwrap().body["state"], "failed");
+    assert_eq!(service.leased(&name).unwrap(), [""; 0]);
+    assert_eq!(service.registered(&name).unwrap(), [""; 0]);
+    assert_eq!(service.reimaged.len(), 3);
+    assert!(service.reimaged[2].was_reset);
+    assert_eq!(service.leased(&shop.name).unwrap().len(), 2);
+    assert!(service.registered(&shop.name).unwrap().contains(&"routes"));
+}
+
+fn nodes(person: &Person) -> String {
+    let names = person.kubectl(&["get", "nodes", "--output=name"]).unwrap();
+    names.trim().to_owned()
+}
+
+fn ready(person: &Person) -> Vec<String> {
+    let nodes = person.kubectl(&["get", "nodes"]).unwrap();
+    let ready = nodes.lines().filter(|it| it.contains(" Ready "));
+    let names = ready.filter_map(|it| it.split(' ').next());
+    names.map(str::to_owned).collect()
+}
+
+impl Shop {
+    /// The pool's name for a node's host.
+    fn host_of(&self, node: &str) -> String {
+        let shown = self.person.kubectl(&["get", "node", node, "--output=wide"]);
+        let shown = shown.unwrap();
+        let mut hosts = self.service.site.hosts.iter().map(|it| it.host());
+        let host = hosts.find(|it| shown.contains(&format!(" {} ", it.v4)));
+        host.unwrap().name.clone()
+    }
+}
