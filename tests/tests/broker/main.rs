@@ -2,4 +2,5 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
+mod fleet;
 mod pool;

@@ -23,6 +23,8 @@ pub(super) fn list(fleet: &Fleet) -> String {
     let row = |it: &Summary| {
         // Every running cluster has a health check due.
         let next = it.due.iter().find(|it| it.task != Chore::Check);
+        let failed = it.problems.iter().find(|it| it.failures > 0);
+        let failed = failed.map(|it| format!("{} failed", it.source));
         [
             it.name.clone(),
             cell(&it.tenant),
@@ -32,7 +34,12 @@ pub(super) fn list(fleet: &Fleet) -> String {
             it.hosts.to_string(),
             it.state().to_owned(),
             next.map_or("-".to_owned(), |it| due(it, fleet.now)),
-            cell(it.activity.as_deref().unwrap_or("-")),
+            cell(
+                it.activity
+                    .as_ref()
+                    .or(failed.as_ref())
+                    .map_or("-", String::as_str),
+            ),
         ]
     };
     let head = [
@@ -93,7 +100,11 @@ pub(super) fn fleet(fleet: &Fleet) -> String {
 
 pub(super) fn details(details: &Details) -> String {
     let (cluster, now) = (&details.summary, details.now);
-    let mut text = format!("{} is {}\n", cluster.name, cluster.state());
+    let attention = match cluster.problems.is_empty() {
+        true => "",
+        false => ", needs attention",
+    };
+    let mut text = format!("{}: {}{attention}\n", cluster.name, cluster.state());
     let window = details.maintenance_window;
     let due: Vec<String> = cluster.due.iter().map(|it| due(it, now)).collect();
     let instance = format!("{} (account {})", cluster.instance_id, cluster.account);
@@ -281,7 +292,7 @@ fn duration(seconds: u64) -> String {
     let units = [(86_400, "day"), (3600, "hour"), (60, "minute")];
     let unit = units.into_iter().find(|it| seconds >= 2 * it.0);
     let (length, name) = unit.unwrap_or((1, "second"));
-    counted(seconds / length, name)
+    counted((seconds + length / 2) / length, name)
 }
 
 fn counted(count: u64, noun: &str) -> String {
