@@ -86,7 +86,7 @@ Tests and checks:
                       ./x test fresh './x test fast'
                       GATEHOUSE_MIRROR=http://... ./x test fresh    use another Debian mirror
 
-  lint            Run rustfmt, the module layering check, shellcheck, tsc on the status page, cargo-deny (licences,
+  lint            Run rustfmt, the module layering check, shellcheck, tsc on the web pages, cargo-deny (licences,
                   bans, sources), and clippy on all targets with warnings denied. The advisory check needs access
                   to GitHub, so run it separately: target/tools/bin/cargo-deny check advisories
 
@@ -391,6 +391,7 @@ lint() {
     stage shellcheck shellcheck --shell=sh --external-sources x .ci/run tests/host/*.sh ebpf/*.sh debian/build.sh debian/*.postinst \
         docs/examples/*.sh
     stage tsc tsc --checkJs --project router/src/admin/assets/jsconfig.json
+    stage 'tsc of the fleet page' tsc --checkJs --project broker/src/admin/assets/jsconfig.json
     stage cargo-deny deny
     cargo clippy --version >/dev/null 2>&1 || install_packages rust-web-clippy
     stage clippy quick_cargo clippy --locked --workspace --all-targets -- -D warnings
