@@ -54,7 +54,7 @@ subject() {
         registry) needs='edge etcd hosts parts pebble:pebble' crates='store registry registry-client' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
         provisioner) needs='edge hosts docker-registry:docker-registry' crates=provisioner binaries=provisioner ;;
-        broker) needs='edge etcd' crates=broker binaries='provisioner simulated-broker' ;;
+        broker) needs='edge etcd' crates=broker binaries=provisioner ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
         docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner' ;;
@@ -68,6 +68,7 @@ one_subject() {
     subject "$which"
     filter='none()' targets=
     [ "$which" = fast ] || { require_root; filter="binary_id(=gatehouse-tests::$which)" targets="--test $which"; }
+    [ "$which" != broker ] || examples='--example simulated-broker'
     for crate in $crates; do
         # The crate tests has the subjects' own binaries too, and helper binaries with unit tests.
         if [ "$crate" = tests ]; then
@@ -79,7 +80,7 @@ one_subject() {
             [ ! -e "$file" ] || targets="$targets --test $(basename "$file" .rs)"
         done
     done
-    prepare "rustfmt nextest $needs" $targets $(for binary in $binaries; do echo --bin "$binary"; done)
+    prepare "rustfmt nextest $needs" $targets ${examples-} $(for binary in $binaries; do echo --bin "$binary"; done)
     run_tests "$filter" --fail-fast ${crates:+--lib} $targets $names
 }
 
@@ -104,6 +105,7 @@ long_tier() {
             floods) all="$all guard second-guard" ;;
             nft_floods | mutants) all="$all guard" ;;
             boots) all="$all guard hosts" ;;
+            broker_kills) all="$all edge" ;;
             storm) all="$all edge etcd" ;;
             schemathesis) all="$all edge schemathesis" ;;
             packages) all="$all edge hosts second-guard debs" ;;

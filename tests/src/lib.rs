@@ -13,6 +13,7 @@
 #![deny(unsafe_code)]
 
 pub mod address;
+pub mod broker;
 pub mod ca;
 pub mod clients;
 pub mod cluster;
