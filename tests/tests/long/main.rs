@@ -10,6 +10,7 @@ mod changes;
 mod checkov;
 mod docker;
 mod etcd;
+mod fleet_page;
 mod floods;
 mod grows;
 mod killed;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 const HOSTILE: &str = "<img src=x onerror=window.pwned=1>\"'&amp;";
 
 /// The lowest contrast ratio (WCAG 2) of any text against its background.
-const LOWEST_CONTRAST: &str = "(() => {
+pub(crate) const LOWEST_CONTRAST: &str = "(() => {
     const canvas = new OffscreenCanvas(1, 1).getContext('2d', {willReadFrequently: true});
     const luminance = (colors) => {
         for (const color of colors) { canvas.fillStyle = color; canvas.fillRect(0, 0, 1, 1); }
@@ -52,7 +52,7 @@ fn screenshot(browser: &mut Browser, name: &str) {
 }
 
 /// Replaces the search text, by keyboard.
-fn search(browser: &mut Browser, text: &str) {
+pub(crate) fn search(browser: &mut Browser, text: &str) {
     browser.evaluate("document.activeElement.blur()").unwrap();
     browser.press("/").unwrap();
     browser
@@ -61,7 +61,7 @@ fn search(browser: &mut Browser, text: &str) {
 }
 
 /// Presses Tab until an element has the focus, then Enter.
-fn activate(browser: &mut Browser, selector: &str) {
+pub(crate) fn activate(browser: &mut Browser, selector: &str) {
     let has_focus = format!("document.activeElement.matches({})", json!(selector));
     for _ in 0..300 {
         if browser.evaluate(&has_focus).unwrap() == true {

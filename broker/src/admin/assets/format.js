@@ -48,10 +48,10 @@ export function counted(count, noun) {
 
 /** @param {number} seconds */
 function duration(seconds) {
-  if (seconds >= 2 * 86400) return counted(Math.floor(seconds / 86400), "day");
-  if (seconds >= 2 * 3600) return counted(Math.floor(seconds / 3600), "hour");
-  if (seconds >= 120) return counted(Math.floor(seconds / 60), "minute");
-  return counted(Math.floor(seconds), "second");
+  if (seconds >= 2 * 86400) return counted(Math.round(seconds / 86400), "day");
+  if (seconds >= 2 * 3600) return counted(Math.round(seconds / 3600), "hour");
+  if (seconds >= 120) return counted(Math.round(seconds / 60), "minute");
+  return counted(Math.round(seconds), "second");
 }
 
 /** @param {number} seconds From now. */
