@@ -139,3 +139,39 @@ groups:
         expr: gatehouse_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations: {summary: "A cluster certificate expires within 14 days. Run `provisioner apply`."}
+
+  - name: gatehouse-broker
+    rules:
+      - alert: BrokerDown
+        expr: up == 0 and on (job, instance) last_over_time(gatehouse_broker_build_info[1d])
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: "Broker {{ $labels.instance }} cannot be scraped."}
+      - alert: BrokerStoreUnavailable
+        expr: gatehouse_broker_store_connected == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "The broker cannot use its store, and starts no task. The log has the cause."}
+      - alert: BrokerClusterUnhealthy
+        # Several brokers report the same clusters. The delay leaves time to replace a dead worker.
+        expr: max by (cluster, tenant) (gatehouse_broker_cluster_healthy) == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations: {summary: "A cluster is unhealthy. Run `provisioner fleet status {{ $labels.cluster }}`."}
+      - alert: BrokerBackupOverdue
+        expr: |
+          max by (cluster, tenant) (
+            time() - gatehouse_broker_cluster_last_backup_timestamp_seconds
+              > on (job, instance) group_left () 2 * (gatehouse_broker_backup_interval_seconds > 0)
+          )
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "A cluster has no recent backup. Run `provisioner fleet status {{ $labels.cluster }}`."}
+      - alert: BrokerClusterCertificateExpiring
+        expr: min by (cluster, tenant) (gatehouse_broker_cluster_certificate_days) < 14
+        labels: {severity: warning}
+        annotations: {summary: "A certificate expires within 14 days. Run `provisioner fleet status {{ $labels.cluster }}`."}
+      - alert: BrokerFleetUpgradeStopped
+        expr: gatehouse_broker_fleet_upgrade_state{state="stopped"} == 1
+        labels: {severity: warning}
+        annotations: {summary: "A cluster's upgrade failed and stopped the fleet upgrade. Run `provisioner fleet status`."}

@@ -25,3 +25,21 @@ tests:
           - {labels: '{alertname="RouterCertificateExpiring", instance="soon"}', value: 1}
           - {labels: '{alertname="RouterUpstreamFailures", instance="failing"}', value: 1}
           - {labels: '{alertname="RegistrarCannotAnnounce", instance="cut-off"}', value: 1}
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="j", instance="dead"}', values: "1x5 0x60"}
+      - {series: 'gatehouse_broker_build_info{job="j", instance="dead", version="1"}', values: "1x5 stale"}
+      - {series: 'gatehouse_broker_cluster_healthy{instance="a", cluster="sick", tenant="t"}', values: "0x60"}
+      - {series: 'gatehouse_broker_cluster_healthy{instance="b", cluster="sick", tenant="t"}', values: "0x60"}
+      - {series: 'gatehouse_broker_backup_interval_seconds{job="j", instance="a"}', values: "600x60"}
+      - {series: 'gatehouse_broker_cluster_last_backup_timestamp_seconds{job="j", instance="a", cluster="overdue", tenant="t"}', values: "0x60"}
+      - {series: 'gatehouse_broker_cluster_last_backup_timestamp_seconds{job="j", instance="a", cluster="recent", tenant="t"}', values: "0+60x60"}
+      - {series: 'gatehouse_broker_backup_interval_seconds{job="j", instance="b"}', values: "0x60"}
+      - {series: 'gatehouse_broker_cluster_last_backup_timestamp_seconds{job="j", instance="b", cluster="disabled", tenant="t"}', values: "0x60"}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 50m
+        exp_samples:
+          - {labels: '{alertname="BrokerDown"}', value: 1}
+          - {labels: '{alertname="BrokerClusterUnhealthy", cluster="sick"}', value: 1}
+          - {labels: '{alertname="BrokerBackupOverdue", cluster="overdue"}', value: 1}
