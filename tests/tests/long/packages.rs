@@ -1,10 +1,12 @@
 //! The Debian packages on real hosts: installed, started, upgraded and removed as an administrator does it.
 
 use std::fs;
+use std::io::Read as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use harness::clients::http1::Connection;
+use harness::cluster::bundle::{Bundle, describe, open_item};
 use harness::guard::real_host::{Knocker, node_file, peer_file};
 use harness::hosts::namespace::{Host, Network};
 use harness::hosts::real_host::{RealHost, Root};
@@ -124,14 +126,19 @@ fn an_installed_router_serves_the_first_page() {
 }
 
 #[test]
-fn the_provisioners_package_has_the_binaries_of_a_bundle_and_no_service() {
+fn the_provisioners_package_has_the_binaries_of_a_bundle_and_no_other_service() {
     let root = Root::get().unwrap();
     let mut network = Network::new().unwrap();
     let mut host = RealHost::new(&root, network.host("operator").unwrap()).unwrap();
     host.boot().unwrap();
     install(&host, "provisioner", "now");
     let files = host.succeed(&["dpkg", "--listfiles", "gatehouse-provisioner"]);
-    assert!(!files.unwrap().contains("systemd"));
+    let files = files.unwrap();
+    let units: Vec<&str> = files
+        .lines()
+        .filter(|it| it.ends_with(".service"))
+        .collect();
+    assert_eq!(units, ["/lib/systemd/system/gatehouse-broker.service"]);
     for name in ["router", "nodeguard"] {
         host.succeed(&[&format!("/usr/lib/gatehouse/{name}"), "--version"])
             .unwrap();
@@ -152,6 +159,100 @@ fn the_provisioners_package_has_the_binaries_of_a_bundle_and_no_service() {
         incomplete.contains("/usr/lib/gatehouse/router"),
         "{incomplete}"
     );
+    host.shutdown().unwrap();
+}
+
+/// Configures a broker from the package's examples, as docs/broker.md does. The router's `init` supplies a certificate.
+const BROKER_SETUP: &str = "\
+    router init broker.example.org 127.0.0.1:8000 --config /etc/gatehouse/router.yaml
+    cd /etc/gatehouse
+    cp /usr/share/doc/gatehouse-provisioner/examples/broker.yaml .
+    mkdir -m 700 secrets
+    provisioner backup key --output secrets/backup.key
+    for name in cloud-foundry acme operator.token; do (umask 077; echo the-password-of-$name >secrets/$name); done
+    install -m 644 certs/broker.example.org.crt broker.crt
+    install -m 600 -o gatehouse-broker certs/broker.example.org.key broker.key
+    chown -R gatehouse-broker secrets";
+
+/// What the broker's tasks need of the sandbox, and what it must deny.
+const SANDBOX_PROBE: &str = r#"
+    for name in broker backups pool; do touch /var/lib/gatehouse/$name/probe; done
+    if touch /var/lib/probe/file || ls /var/lib/gatehouse/router; then exit 1; fi
+    ssh -G localhost >/dev/null
+    cd "$(mktemp -d)"
+    cp /opt/bundle/etcd /opt/bundle/etcdctl .
+    ./etcd --data-dir data >log 2>&1 &
+    ./etcdctl --dial-timeout 60s --command-timeout 60s put key value
+    kill $!
+    wait"#;
+
+#[test]
+fn an_installed_broker_runs_in_its_sandbox_next_to_a_router() {
+    let root = Root::get().unwrap();
+    let mut network = Network::new().unwrap();
+    let mut host = RealHost::new(&root, network.host("broker").unwrap()).unwrap();
+    host.boot().unwrap();
+    install(&host, "provisioner", "before");
+    install(&host, "router", "now");
+    let shell = |line: &str| host.succeed(&["sh", "-ec", line]).unwrap();
+    let show = |property: &str| {
+        let value = shell(&format!(
+            "systemctl show --value -p {property} gatehouse-broker"
+        ));
+        value.trim().to_owned()
+    };
+    // An upgrade does not start it either.
+    install(&host, "provisioner", "before");
+    assert_eq!([show("UnitFileState"), show("MainPID")], ["disabled", "0"]);
+
+    // Until an order arrives, the broker reads only the bundle's manifest.
+    let bundle = Bundle::current().unwrap();
+    shell("mkdir -m 755 /opt/bundle; mkdir -m 777 /var/lib/probe");
+    for name in ["bundle.json", "etcd", "etcdctl"] {
+        let (mut item, mut bytes) = (open_item(bundle.folder(), name).unwrap(), Vec::new());
+        item.read_to_end(&mut bytes).unwrap();
+        let path = format!("/opt/bundle/{name}");
+        host.write(&path, &bytes, 0o755).unwrap();
+    }
+    let kubelet = describe(bundle.folder(), "kubelet").unwrap();
+    let plans = format!(
+        "releases: [{{kubernetes: {}, bundle: /opt/bundle}}]\n\
+         cluster: {{dns: {{zone: k8s.example.org}}, routers: [{{name: edge-1, addresses: [10.0.0.11]}}], \
+           registry: {{addresses: ['https://127.0.0.1:8444'], credentials: {{token: secrets/operator.token}}}}}}\n\
+         plans: [{{name: single, description: One host, topology: single}}]\n",
+        kubelet["version"]
+    );
+    let drop_in = "[Service]\nExecStartPre=/bin/sh -e /opt/probe\n";
+    for (path, text) in [
+        ("/etc/gatehouse/plans.yaml", &*plans),
+        ("/opt/probe", SANDBOX_PROBE),
+        (
+            "/etc/systemd/system/gatehouse-broker.service.d/probe.conf",
+            drop_in,
+        ),
+    ] {
+        host.write(path, text.as_bytes(), 0o644).unwrap();
+    }
+    shell(BROKER_SETUP);
+    shell("systemctl daemon-reload; systemctl start gatehouse-router");
+    let started = host.run(&["systemctl", "start", "gatehouse-broker"]);
+    let journal = || host.journal("gatehouse-broker").unwrap();
+    assert!(started.unwrap().status.success(), "{}", journal());
+    assert!(shell("provisioner fleet status").starts_with("0 clusters"));
+    assert_eq!(
+        shell("cd /var/lib/gatehouse; stat -c '%U %a' . router broker broker/broker.sock"),
+        "root 755\ngatehouse 700\ngatehouse-broker 700\ngatehouse-broker 600\n"
+    );
+    let denied = "runuser -u gatehouse -- provisioner fleet list 2>&1 || :";
+    assert!(shell(denied).contains("run this command as root"));
+
+    let before = show("MainPID");
+    install(&host, "provisioner", "now");
+    assert_ne!(show("MainPID"), before);
+    assert_eq!(shell("provisioner fleet list"), "No clusters.\n");
+    shell("dpkg --remove gatehouse-provisioner");
+    assert_eq!(show("MainPID"), "0");
+    shell("test -e /var/lib/gatehouse/broker/broker.redb; systemctl is-active gatehouse-router");
     host.shutdown().unwrap();
 }
 
