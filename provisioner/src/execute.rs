@@ -11,8 +11,8 @@ use anyhow::{Context as _, Result};
 
 use self::setbacks::Consequence;
 pub use self::setbacks::Setbacks;
-pub use self::site::Site;
 pub(crate) use self::site::all;
+pub use self::site::{Etcd, KeyStore, Kube, Site};
 use crate::component::{Component, Content, File};
 use crate::environment::Event;
 use crate::error::Error;
@@ -33,12 +33,14 @@ const START_SECONDS: u64 = 120;
 /// Any other first failure of each host. What was begun elsewhere at the same time is finished; nothing else is begun.
 pub fn execute(
     site: &Site<'_>,
+    keys: &KeyStore,
     plan: &Plan,
     journal: &Journal,
     setbacks: &mut Setbacks,
 ) -> Result<(), Error> {
     let round = Round {
         site,
+        keys,
         plan,
         journal,
         started: AtomicUsize::new(0),
@@ -52,6 +54,7 @@ pub fn execute(
 /// One plan while it runs.
 struct Round<'a> {
     site: &'a Site<'a>,
+    keys: &'a KeyStore,
     plan: &'a Plan,
     journal: &'a Journal,
     started: AtomicUsize,
@@ -73,14 +76,11 @@ impl Round<'_> {
             let allowed = batch.iter().filter(|it| setbacks.allows(it));
             let mut fatal = Vec::new();
             for (step, error) in self.run_batch(allowed) {
-                let message = error.to_string();
+                let message = format!("{}: {error}", step.host);
                 match setbacks.failed(plan, step, &message) {
                     _ if is_cancelled() => fatal.push(Error::Cancelled(message)),
-                    Consequence::Stop => fatal.push(error),
-                    Consequence::SkipHost => {
-                        let reason = message.strip_prefix(&format!("{}: ", step.host));
-                        site.skip(&step.host, reason.unwrap_or(&message));
-                    }
+                    Consequence::Stop => fatal.push(error.with_message(message)),
+                    Consequence::SkipHost => site.skip(&step.host, &error.to_string()),
                     Consequence::Continue => {}
                 }
             }
@@ -113,9 +113,7 @@ impl Round<'_> {
     fn run_step(&self, step: &Step) -> Result<(), Error> {
         let (site, Step { host, what, .. }) = (self.site, step);
         if site.environment.cancel.is_cancelled() {
-            return Err(Error::Cancelled(format!(
-                "{host}: interrupted before: {what}"
-            )));
+            return Err(Error::Cancelled(format!("interrupted before: {what}")));
         }
         if site.is_skipped(host) {
             return Ok(());
@@ -126,8 +124,8 @@ impl Round<'_> {
             number: self.started.fetch_add(1, Ordering::Relaxed) + 1,
             total: self.plan.steps.len(),
         })?;
-        let end = act(site, step)
-            .with_context(|| format!("{host}: {what}"))
+        let end = act(site, self.keys, step)
+            .with_context(|| what.clone())
             .map_err(|error| advise(site, step, error.into()));
         let error = end.as_ref().err();
         self.report(&Event::StepFinished { step, error })?;
@@ -165,17 +163,17 @@ fn advise(site: &Site<'_>, step: &Step, error: Error) -> Error {
     error.followed_by(&advice)
 }
 
-fn act(site: &Site<'_>, step: &Step) -> Result<()> {
+fn act(site: &Site<'_>, keys: &KeyStore, step: &Step) -> Result<()> {
     let host = &step.host;
     match &step.action {
         Action::Send(items) => site.send(host, items),
-        Action::Component(component, change) => install(site, host, component, change),
+        Action::Component(component, change) => install(site, keys, host, component, change),
         Action::Stop(unit) => site.stop(host, unit),
         Action::Restart(unit) => {
             let (name, action) = ((*unit).to_owned(), UnitAction::Restart);
             site.call(host, Request::Unit { name, action }).map(drop)
         }
-        Action::Etcd(change) => etcd::run(site, host, change),
+        Action::Etcd(change) => etcd::run(site, keys, host, change),
         Action::Manifest(manifest) => addons::run(site, manifest),
         Action::Ingress(change) => ingress::run(site, host, change),
         Action::Mesh(change) => mesh::run(site, change),
@@ -188,7 +186,13 @@ fn act(site: &Site<'_>, step: &Step) -> Result<()> {
 
 /// Puts a component's files in place, starts it and waits until it works. Until then it is noted as unfinished, so that a
 /// later run does not take new files for a new process.
-fn install(site: &Site<'_>, host: &str, component: &Component, change: &Change) -> Result<()> {
+fn install(
+    site: &Site<'_>,
+    keys: &KeyStore,
+    host: &str,
+    component: &Component,
+    change: &Change,
+) -> Result<()> {
     let note = unfinished(component.name);
     if !component.leaves.is_empty() {
         site.call(host, Request::Leaves(component.leaves.clone()))?;
@@ -200,10 +204,10 @@ fn install(site: &Site<'_>, host: &str, component: &Component, change: &Change) 
         source: Source::Text(String::new()),
     }];
     for file in &change.write {
-        files.push(new_file(site, file)?);
+        files.push(new_file(site, keys, file)?);
     }
     for certificate in &change.issue {
-        let pair = site.keyring()?.issue(certificate)?;
+        let pair = keys.keyring(site)?.issue(certificate)?;
         for (ending, mode, text) in [
             ("key", 0o600, pair.key.to_string()),
             ("crt", 0o644, pair.certificate),
@@ -242,21 +246,18 @@ fn install(site: &Site<'_>, host: &str, component: &Component, change: &Change) 
     site.call(host, Request::Remove(done)).map(drop)
 }
 
-fn new_file(site: &Site<'_>, file: &File) -> Result<NewFile> {
+fn new_file(site: &Site<'_>, keys: &KeyStore, file: &File) -> Result<NewFile> {
     let source = match &file.content {
         Content::Text(text) => Source::Text(text.clone()),
         Content::Item(item) => {
-            let sha256 = site.known.items.get(item);
-            Source::Item(
-                sha256
-                    .with_context(|| format!("the bundle lacks {item}"))?
-                    .clone(),
-            )
+            let found = site.bundle.and_then(|it| it.item(item));
+            let found = found.with_context(|| format!("the bundle lacks {item}"))?;
+            Source::Item(found.sha256.clone())
         }
         Content::Shared(shared) => {
             debug_assert_eq!(layout::shared(*shared), file.path);
             debug_assert_eq!(shared.mode(), file.mode);
-            Source::Text(site.keyring()?.text(*shared).to_owned())
+            Source::Text(keys.keyring(site)?.text(*shared).to_owned())
         }
     };
     Ok(NewFile {

@@ -11,11 +11,9 @@ pub mod routes;
 use anyhow::Result;
 
 use crate::execute::Site;
-use crate::render::admin::kubectl;
 
 /// `kubectl get` on one master, without waiting for an API server.
 fn get(site: &Site<'_>, master: &str, arguments: &[&str]) -> Result<String> {
-    let line = kubectl(&[&["get", "--request-timeout=10s"], arguments].concat());
-    let line: Vec<&str> = line.iter().map(String::as_str).collect();
-    site.run(master, &line, "")
+    let line = [&["get", "--request-timeout=10s"], arguments].concat();
+    site.kube().on(master).run(&line, "")
 }

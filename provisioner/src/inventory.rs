@@ -10,8 +10,8 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use daemon::files::Replacement;
 
-use crate::phases::record::Record;
 use crate::plan::View;
+use crate::state::Record;
 
 /// Empty if the cluster was never applied from this machine.
 pub(crate) fn read(file: &Path) -> Result<Vec<Record>> {

@@ -32,6 +32,7 @@ pub mod render;
 mod service;
 pub mod sha256;
 pub mod stack;
+pub mod state;
 pub mod state_home;
 pub mod survey;
 pub mod untrusted;

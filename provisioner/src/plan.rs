@@ -20,7 +20,9 @@ use crate::phases::{self, Phase};
 pub use approval::Approval;
 pub use difference::{Change, Known};
 pub use text::shown;
-pub use view::{Seen, View};
+pub use view::View;
+
+pub use crate::state::Seen;
 
 /// What has to happen, in this order. Empty: the hosts are as they should be.
 #[derive(Clone, Debug, Default, Serialize)]

@@ -11,6 +11,7 @@ use config::ports;
 use config::roles::Role;
 
 use crate::plan::{Seen, View};
+use crate::state::records;
 use crate::{phases, render};
 
 pub use host::{lacks, lacks_for, problems as host_problems, setup_query};
@@ -45,7 +46,7 @@ pub fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
     }
     problems.extend(etcd::problems(view));
     problems.extend(workloads::silent_api(view));
-    for (host, was) in phases::record::confused(view.spec, &view.hosts) {
+    for (host, was) in records::confused(view.spec, &view.cluster.records) {
         let (name, role, address) = (&was.name, was.role.as_str(), was.address);
         let what = format!(
             "the cluster has the {role} {name} at {address}: a host cannot change its name or \

@@ -16,15 +16,14 @@ use crate::error::Error;
 use crate::execute::Site;
 use crate::facts::{Facts, Query};
 use crate::identity::Identity;
-use crate::phases::record::Record;
 use crate::phases::registry::Held;
 use crate::phases::{addons, ingress};
 use crate::plan::{self, Action, Plan, Step, View, view};
 use crate::preflight::{self, Problem};
-use crate::protocol::{Answer, Request};
 use crate::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::stack::{self, Stack};
-use crate::{inventory, pki};
+use crate::state::Record;
+use crate::{inventory, pki, state};
 
 pub use sick_workers::Assessment;
 
@@ -214,7 +213,7 @@ impl Wanted {
         };
         let now_ms = now_ms();
         let facts = ask(site, &queries)?;
-        let current = facts.values().find_map(ingress::current_of);
+        let current = facts.values().find_map(state::addons::current_of);
         let stack = self.stack_of(current.or_else(|| ingress::installed(&facts)));
         let missing = self.missing_items(&stack);
         if !missing.is_empty() {
@@ -328,14 +327,11 @@ fn ask(site: &Site<'_>, queries: &BTreeMap<String, Query>) -> Result<BTreeMap<St
     let hosts: Vec<String> = queries.keys().cloned().collect();
     let answers = site.on_all(&hosts, |host| {
         let query = &queries[host];
-        let Answer::Facts(facts) = site.call(host, Request::Facts(query.clone()))? else {
-            bail!("the host did not report its state");
-        };
-        let mut facts = requested(*facts, query);
+        let mut facts = requested(site.facts(host, query.clone())?, query);
         let ask = |line: &[String]| site.try_run(host, line.to_vec(), "", RETRY_SECONDS);
         let again = retry::failed(query, &facts, ask)?;
         facts.commands.extend(again);
-        Ok(facts)
+        anyhow::Ok(facts)
     });
     let mut all = BTreeMap::new();
     for (host, answer) in hosts.into_iter().zip(answers) {

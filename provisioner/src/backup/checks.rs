@@ -11,6 +11,7 @@ use crate::plan::{Seen, View};
 use crate::preflight::Problem;
 use crate::render::etcd::{DATA, WAL};
 use crate::stack::{numbers, steps};
+use crate::state::ClusterState;
 use crate::{component::Shared, layout};
 
 /// Room for the write-ahead log that etcd preallocates, and for the running cluster meanwhile.
@@ -84,6 +85,7 @@ pub fn after<'a>(view: &View<'a>, facts: &'a [Facts]) -> View<'a> {
     let mut after = view.clone();
     let hosts = view.hosts.iter().zip(facts);
     after.hosts = hosts.map(|(seen, facts)| Seen { facts, ..*seen }).collect();
+    after.cluster = ClusterState::parse(&after.hosts);
     for shared in Shared::ALL {
         // The backup supplies the keys that the masters may have lost.
         let placeholder = || layout::shared(shared).to_owned();

@@ -84,7 +84,7 @@ pub(super) fn save(site: &Site<'_>, master: &str, snapshot: &str) -> Result<(Man
     site.run(master, &stale, "")?;
     let taken = rfc3339(SystemTime::now());
     let keys = read_keys(site, master)?;
-    site.etcdctl(master, &["snapshot", "save", snapshot])?;
+    site.etcd(master).run(&["snapshot", "save", snapshot])?;
     if read_keys(site, master)? != keys {
         site.run(master, &["rm", "-f", snapshot], "")?;
         bail!("the keys on {master} changed during the snapshot: try again after the rotation");
@@ -95,7 +95,7 @@ pub(super) fn save(site: &Site<'_>, master: &str, snapshot: &str) -> Result<(Man
     let Status { revision } =
         serde_json::from_str(&status).context("read the snapshot's status")?;
     let at = format!("--rev={revision}");
-    let count = counted(&site.etcdctl(master, &[&COUNT[..], &[&at]].concat())?)?;
+    let count = counted(&site.etcd(master).run(&[&COUNT[..], &[&at]].concat())?)?;
     let sum = site.run(master, &["sha256sum", snapshot], "")?;
     let size = site.run(master, &["stat", "--format=%s", snapshot], "")?;
     let manifest = Manifest {
@@ -113,9 +113,7 @@ pub(super) fn save(site: &Site<'_>, master: &str, snapshot: &str) -> Result<(Man
 
 /// Before an upgrade it is not the file's.
 fn running_version(site: &Site<'_>, master: &str) -> Version {
-    let line = admin::kubectl(&admin::VERSION);
-    let line: Vec<&str> = line.iter().map(String::as_str).collect();
-    let answer = site.run(master, &line, "").ok();
+    let answer = site.kube().on(master).run(&admin::VERSION, "").ok();
     let installed = || {
         let line = [&layout::program("kube-apiserver"), "--version"];
         let output = site.run(master, &line, "").ok()?;

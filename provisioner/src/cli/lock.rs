@@ -1,8 +1,6 @@
 //! `provisioner lock`: who is changing hosts.
 
-use std::collections::BTreeMap;
-
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
 use daemon::output;
 
@@ -35,12 +33,14 @@ pub(super) fn run(args: &LockArgs) -> Result<u8> {
     let spec = read_spec(&cluster.file)?;
     let environment = cluster.environment()?;
     let mut site = Site::connect(&spec, None, &environment)?;
-    let queries: BTreeMap<String, Query> = spec
-        .hosts()
-        .map(|(_, host)| (host.name.clone(), Query::default()))
-        .collect();
+    let mut hosts: Vec<String> = spec.hosts().map(|(_, host)| host.name.clone()).collect();
+    hosts.sort();
+    let facts = site.on_all(&hosts, |host| {
+        site.facts(host, Query::default()).context(host.to_owned())
+    });
+    let facts = facts.into_iter().collect::<Result<Vec<_>>>()?;
     let mut held = false;
-    for (host, facts) in site.facts(&queries)? {
+    for (host, facts) in hosts.iter().zip(facts) {
         let Some(lock) = facts.lock else { continue };
         held = true;
         let state = if lock.expired { ", expired" } else { "" };

@@ -1,33 +1,31 @@
-//! All hosts of a cluster, connected.
+//! The session: all hosts of a cluster, connected. [`Kube`], [`Etcd`] and [`KeyStore`] work through it.
 
 mod access;
+mod etcd;
+mod keys;
+mod kube;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use config::cluster::{ClusterSpec, Host};
 
+pub use self::etcd::Etcd;
+pub use self::keys::KeyStore;
+pub use self::kube::Kube;
 use crate::bundle::Bundle;
-use crate::component::{Probe, Shared};
+use crate::component::Probe;
 use crate::edge::Edge;
 use crate::environment::{Environment, Event};
 use crate::error::Error;
-use crate::facts::{CommandFact, Facts, Machine, Query};
+use crate::facts::{CommandFact, Facts, Query};
 use crate::identity::Identity;
-use crate::pki::{Keyring, KeyringError};
-use crate::plan::Known;
 use crate::protocol::{Answer, Command, NewFile, Request, Told, UnitAction};
 use crate::remote::{Failure, Remote};
-use crate::render::admin::{self, kubectl};
-use crate::render::etcd::etcdctl;
 use crate::untrusted;
-
-/// How long API servers may be too busy to answer.
-const API_PATIENCE: Duration = Duration::from_secs(60);
 
 /// How long a command on a host may take.
 const COMMAND_SECONDS: u64 = 180;
@@ -42,8 +40,6 @@ pub struct Site<'a> {
     pub edge: Option<Edge>,
     /// The caller's SSH client, state directory, cancel token and callbacks.
     pub environment: &'a Environment<'a>,
-    /// What the plan was made with.
-    pub known: Known,
     /// The cluster that all connected hosts belong to, unless they are new.
     pub identity: Identity,
     hosts: BTreeMap<String, Connected>,
@@ -51,7 +47,6 @@ pub struct Site<'a> {
     /// How locks are taken, once one was.
     lock: Option<Request>,
     skipped: Mutex<BTreeMap<String, String>>,
-    keyring: Mutex<Option<Arc<Keyring>>>,
 }
 
 struct Connected {
@@ -100,13 +95,11 @@ impl<'a> Site<'a> {
             bundle,
             edge: spec.registry.as_ref().map(Edge::new).transpose()?,
             environment,
-            known: Known::default(),
             identity: Identity::generate(spec)?,
             hosts: BTreeMap::new(),
             locked: BTreeSet::new(),
             lock: None,
             skipped: Mutex::default(),
-            keyring: Mutex::new(None),
         })
     }
 
@@ -181,26 +174,14 @@ impl<'a> Site<'a> {
         }
     }
 
-    /// What a host says of its machine.
-    ///
-    /// # Errors
-    /// If it does not answer.
-    pub fn machine(&self, host: &str) -> Result<Machine> {
-        match self.call(host, Request::Facts(Query::default()))? {
-            Answer::Facts(facts) => Ok(facts.machine),
-            _ => bail!("{host} sent an unexpected response to a request for its facts"),
-        }
-    }
-
     /// Leaves a host as it is; the plan's other steps for it are not taken.
     pub fn skip(&self, host: &str, reason: &str) {
         held(&self.skipped).insert(host.to_owned(), reason.to_owned());
     }
 
-    /// Starts the next stage of an operation: only these hosts are skipped, and the keys are read again.
+    /// Starts the next stage of an operation: only these hosts are skipped.
     pub fn start_stage(&self, skipped: BTreeMap<String, String>) {
         *held(&self.skipped) = skipped;
-        *held(&self.keyring) = None;
     }
 
     /// Whether a host is left as it is.
@@ -228,23 +209,27 @@ impl<'a> Site<'a> {
         all(hosts, |host| action(host))
     }
 
-    /// Asks hosts for facts, all at the same time.
+    /// Asks a host for facts.
     ///
     /// # Errors
-    /// Every host that does not answer.
-    pub fn facts(&self, queries: &BTreeMap<String, Query>) -> Result<BTreeMap<String, Facts>> {
-        let asked: Vec<(&String, &Query)> = queries.iter().collect();
-        let answers = all(&asked, |(host, query)| {
-            match self.call(host, Request::Facts((*query).clone()))? {
-                Answer::Facts(facts) => Ok(*facts),
-                _ => bail!("the host sent an unexpected response to a request for its facts"),
-            }
-        });
-        let mut facts = BTreeMap::new();
-        for ((host, _), answer) in asked.into_iter().zip(answers) {
-            facts.insert(host.clone(), answer.with_context(|| host.clone())?);
+    /// If it does not answer.
+    pub fn facts(&self, host: &str, query: Query) -> Result<Facts> {
+        match self.call(host, Request::Facts(query))? {
+            Answer::Facts(facts) => Ok(*facts),
+            _ => bail!("the host did not report its state"),
         }
-        Ok(facts)
+    }
+
+    /// The Kubernetes API, through any master whose API server is ready.
+    #[must_use]
+    pub fn kube(&self) -> Kube<'_> {
+        Kube::new(self)
+    }
+
+    /// etcd, through the member on a master.
+    #[must_use]
+    pub fn etcd<'b>(&'b self, host: &'b str) -> Etcd<'b> {
+        Etcd::new(self, host)
     }
 
     /// A host by its name.
@@ -258,36 +243,6 @@ impl<'a> Site<'a> {
     /// Names of all masters of the file.
     pub fn masters(&self) -> impl Iterator<Item = &str> {
         self.spec.masters.iter().map(|host| host.name.as_str())
-    }
-
-    /// A master whose API server answers. One on a busy host is waited for.
-    ///
-    /// # Errors
-    /// If none does in time.
-    pub fn master(&self) -> Result<String> {
-        let began = Instant::now();
-        // Looked at once: another master may answer.
-        let asked = Request::Wait {
-            what: "its API server".to_owned(),
-            probe: admin::api_answers(),
-            unit: None,
-            seconds: 0,
-        };
-        loop {
-            let mut last = None;
-            for master in self.masters() {
-                match self.call(master, asked.clone()) {
-                    Ok(_) => return Ok(master.to_owned()),
-                    Err(error) => last = Some((master, error)),
-                }
-            }
-            let (master, error) = last.context("there is no master")?;
-            if began.elapsed() > API_PATIENCE {
-                return Err(error.context(Error::Unreachable("no API server is ready".to_owned())));
-            }
-            self.say(master, &format!("waiting for an API server: {error:#}"));
-            thread::sleep(Duration::from_secs(1));
-        }
     }
 
     /// Asks a host's agent, and shows what it waits for.
@@ -378,37 +333,6 @@ impl<'a> Site<'a> {
         }
     }
 
-    /// `kubectl` on a master whose API server answers.
-    ///
-    /// # Errors
-    /// As [`Site::run`].
-    pub fn kubectl(&self, arguments: &[&str], input: &str) -> Result<String> {
-        let line = kubectl(arguments);
-        let line: Vec<&str> = line.iter().map(String::as_str).collect();
-        self.run(&self.master()?, &line, input)
-    }
-
-    /// The same, where it may take this many seconds.
-    ///
-    /// # Errors
-    /// As [`Site::run`].
-    pub fn kubectl_for(&self, arguments: &[&str], seconds: u64) -> Result<String> {
-        let line = kubectl(arguments);
-        let line: Vec<&str> = line.iter().map(String::as_str).collect();
-        self.run_for(&self.master()?, &line, "", seconds)
-    }
-
-    /// `etcdctl` on a master, as etcd's administrator, by that host's own member.
-    ///
-    /// # Errors
-    /// As [`Site::run`].
-    pub fn etcdctl(&self, host: &str, arguments: &[&str]) -> Result<String> {
-        let line = etcdctl(arguments);
-        let line: Vec<&str> = line.iter().map(String::as_str).collect();
-        self.run(host, &line, "")
-            .with_context(|| format!("etcd on {host}"))
-    }
-
     /// Waits until a command on a host succeeds.
     ///
     /// # Errors
@@ -481,58 +405,6 @@ impl<'a> Site<'a> {
     pub fn put(&self, host: &str, sha256: &str, bytes: u64, content: impl Read) -> Result<()> {
         let remote = self.remote(host)?;
         Ok(remote.put(sha256, None, false, bytes, content)?)
-    }
-
-    /// The cluster's key material: what the first master has that has all of it, or made now where no master has any.
-    ///
-    /// # Errors
-    /// If what masters have is damaged.
-    pub fn keyring(&self) -> Result<Arc<Keyring>> {
-        let mut kept = held(&self.keyring);
-        if let Some(keyring) = &*kept {
-            return Ok(Arc::clone(keyring));
-        }
-        let keyring = match self.read_keyring()? {
-            Some(keyring) => keyring,
-            None => Keyring::make(&self.spec.name)?,
-        };
-        let keyring = Arc::new(keyring);
-        *kept = Some(Arc::clone(&keyring));
-        Ok(keyring)
-    }
-
-    /// Has masters share something else from now on; gives the sums by which plans tell.
-    ///
-    /// # Errors
-    /// As [`Site::keyring`], and what `change` says.
-    pub fn change_keyring(
-        &self,
-        change: impl FnOnce(&Keyring) -> Result<Keyring, KeyringError>,
-    ) -> Result<BTreeMap<Shared, String>> {
-        let keyring = Arc::new(change(&*self.keyring()?)?);
-        let sums = keyring.sums();
-        *held(&self.keyring) = Some(keyring);
-        Ok(sums)
-    }
-
-    fn read_keyring(&self) -> Result<Option<Keyring>> {
-        if self.known.shared.is_empty() {
-            return Ok(None);
-        }
-        'masters: for master in self.masters() {
-            let mut parts: BTreeMap<Shared, String> = BTreeMap::new();
-            for shared in Shared::ALL {
-                let path = crate::layout::shared(shared).to_owned();
-                match self.call(master, Request::Read(path)) {
-                    Ok(Answer::Text(text)) => drop(parts.insert(shared, text)),
-                    _ => continue 'masters,
-                }
-            }
-            return Keyring::read(&parts)
-                .map(Some)
-                .with_context(|| format!("the cluster's CAs and keys on {master} are invalid"));
-        }
-        bail!("cannot read the CAs and keys from the masters")
     }
 }
 

@@ -7,12 +7,12 @@ use crate::render;
 /// One message for each add-on that is incomplete or down.
 #[must_use]
 pub fn problems(view: &View<'_>) -> Vec<String> {
-    let Some(live) = view.items(drift::QUESTION) else {
+    let Some(live) = &view.cluster.objects else {
         return vec!["unknown: no API server responds".to_owned()];
     };
     let mut problems = Vec::new();
     for manifest in render::manifests(view.spec, view.stack, view.images) {
-        let drift = drift::of(&manifest, true, &live);
+        let drift = drift::of(&manifest, true, live);
         let name = manifest.name;
         // Another version consists of other objects.
         let is_other_version = addons::is_outdated(view, &manifest);

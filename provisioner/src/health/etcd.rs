@@ -2,9 +2,10 @@
 
 use serde::{Serialize, Serializer};
 
+use crate::phases::etcd;
 use crate::phases::etcd::defragment::is_nearly_full;
-use crate::phases::etcd::{self, Alarm};
 use crate::plan::{Seen, View};
+use crate::state::etcd::Alarm;
 use crate::untrusted;
 
 /// The state of etcd.
@@ -44,13 +45,13 @@ pub struct Database {
 }
 
 impl Database {
-    fn of(seen: &Seen<'_>) -> Self {
-        let status = etcd::status(seen.facts);
+    fn of(view: &View<'_>, seen: &Seen<'_>) -> Self {
+        let status = view.etcd_on(seen).status.as_ref();
         Self {
             host: seen.host.name.clone(),
-            size_bytes: status.as_ref().map(|it| it.size_bytes),
+            size_bytes: status.map(|it| it.size_bytes),
             used_bytes: status.map(|it| it.used_bytes),
-            quota_bytes: etcd::quota_bytes(seen.facts),
+            quota_bytes: view.etcd_on(seen).quota_bytes,
         }
     }
 
@@ -70,7 +71,9 @@ impl Report {
     #[must_use]
     pub fn of(view: &View<'_>) -> Self {
         // If masters disagree, the longest list is taken, and only those that give it count as answering.
-        let lists = view.masters().filter_map(|it| etcd::members_by(it.facts));
+        let lists = view
+            .masters()
+            .filter_map(|it| view.etcd_on(it).members.as_deref());
         let lists: Vec<Vec<u64>> = lists
             .map(|list| {
                 list.iter()
@@ -87,9 +90,9 @@ impl Report {
         let voters = longest.map_or(0, Vec::len);
         let agreeing = lists.iter().filter(|it| Some(*it) == longest);
         let answering = agreeing.count().min(voters);
-        let mut alarms = etcd::alarms(view);
+        let mut alarms = view.cluster.etcd.alarms();
         alarms.dedup_by(|a, b| a.kind == b.kind);
-        let databases: Vec<Database> = view.masters().map(Database::of).collect();
+        let databases: Vec<Database> = view.masters().map(|it| Database::of(view, it)).collect();
         let has_status = databases.iter().any(|it| it.size_bytes.is_some());
 
         let mut problems = Vec::new();

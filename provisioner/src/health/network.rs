@@ -86,7 +86,7 @@ pub fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
 pub fn wait(site: &Site<'_>) -> Result<()> {
     let mut last = Vec::new();
     let works = poll::until(&site.environment.cancel, SETTLE, || {
-        last = problems(site, &site.master()?)?;
+        last = problems(site, &site.kube().master()?)?;
         Ok(last.is_empty())
     })?;
     ensure!(works, "the pod network is broken: {}", last.join("; "));

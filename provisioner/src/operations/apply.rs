@@ -8,7 +8,7 @@ use super::Departures;
 use crate::environment::{Environment, Event, Proposal};
 use crate::error::Error;
 use crate::execute::journal::Journal;
-use crate::execute::{self, Setbacks, Site};
+use crate::execute::{self, KeyStore, Setbacks, Site};
 use crate::phases::etcd;
 use crate::pki::rotation::{self, Step};
 use crate::plan::View;
@@ -153,13 +153,13 @@ impl<'a> Reconciler<'a> {
             let found = wanted.look(site)?;
             let mut view = options.departures.view(wanted, &found);
             view.accepts_answers = options.accept_response_changes;
-            site.known = view.known.clone();
+            let keys = KeyStore::of(&view);
             // What is asleep is woken first.
             if !etcd::is_asleep(&view) {
                 if matches!(anew, Anew::Certificates) {
                     renew_before = Some(view.known.now);
                 }
-                make_anew(std::mem::take(&mut anew), site, &mut view)?;
+                make_anew(std::mem::take(&mut anew), site, &keys, &mut view)?;
             }
             view.known.renew_before = view.known.renew_before.max(renew_before);
             let known_before = site.skipped();
@@ -208,7 +208,6 @@ impl<'a> Reconciler<'a> {
             }
             environment.propose(&Proposal::Plan(&plan))?;
             inventory()?;
-            site.known = view.known.clone();
             site.add(&view.hosts_to_reset())
                 .and_then(|()| site.lock("apply", options.force_lock))
                 .context(
@@ -221,7 +220,7 @@ impl<'a> Reconciler<'a> {
                     &environment.state.journal(&wanted.spec.name),
                 )?),
             };
-            execute::execute(site, &plan, journal, setbacks)?;
+            execute::execute(site, &keys, &plan, journal, setbacks)?;
             if !plan.is_partial {
                 renew_before = None;
             }
@@ -249,7 +248,7 @@ pub(super) fn report_unfinished_run(wanted: &Wanted, environment: &Environment<'
     ));
 }
 
-fn make_anew(anew: Anew, site: &Site<'_>, view: &mut View<'_>) -> Result<()> {
+fn make_anew(anew: Anew, site: &Site<'_>, keys: &KeyStore, view: &mut View<'_>) -> Result<()> {
     if !matches!(anew, Anew::Nothing) && view.known.shared.is_empty() {
         bail!("no master has the cluster's CAs and keys: run `provisioner apply` first");
     }
@@ -257,10 +256,10 @@ fn make_anew(anew: Anew, site: &Site<'_>, view: &mut View<'_>) -> Result<()> {
     match anew {
         Anew::Nothing | Anew::Certificates => {}
         Anew::Authorities(step) => {
-            view.known.shared = site.change_keyring(|it| rotation::authorities(it, step, name))?;
+            view.known.shared = keys.change(site, |it| rotation::authorities(it, step, name))?;
         }
         Anew::Encryption(step) => {
-            view.known.shared = site.change_keyring(|it| rotation::encryption(it, step))?;
+            view.known.shared = keys.change(site, |it| rotation::encryption(it, step))?;
         }
     }
     Ok(())

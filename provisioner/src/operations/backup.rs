@@ -18,7 +18,6 @@ use crate::environment::Environment;
 use crate::error::Error;
 use crate::execute::Site;
 use crate::layout;
-use crate::phases::etcd;
 use crate::render::backup::STAMP;
 
 /// Options of [`create`].
@@ -77,7 +76,7 @@ pub(crate) fn create_on_leader(
 ) -> Result<Option<Manifest>> {
     spec.masters.retain(|it| it.name == host);
     let site = Site::connect_masters(&spec, None, environment)?;
-    if !etcd::is_led_by(&site, host)? {
+    if !site.etcd(host).status()?.leads() {
         return Ok(None);
     }
     let manifest = write(&site, options)?;

@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::apply::{Anew, ApplyOptions, Reconciler, report_unfinished_run};
 use crate::environment::{Environment, Proposal};
 use crate::error::Error;
-use crate::execute::Site;
+use crate::execute::{KeyStore, Site};
 use crate::phases::{addons, authorities, mesh};
 use crate::pki::rotation::Step;
 use crate::plan::View;
@@ -30,7 +30,7 @@ pub fn renew(wanted: &Wanted, environment: &Environment<'_>) -> Result<(), Error
 pub fn start_ca_rotation(wanted: &Wanted, environment: &Environment<'_>) -> Result<(), Error> {
     let mut reconciler = Reconciler::connect(wanted, ApplyOptions::default(), environment)?;
     reconciler.run(Anew::Authorities(Step::Trust))?;
-    inspected(wanted, &mut reconciler.site, |site, view| {
+    inspected(wanted, &reconciler.site, |site, view| {
         mesh::rotate(site, view, Step::Trust)?;
         addons::restart(site, &render::manifests(view.spec, view.stack, view.images))
     })
@@ -43,7 +43,7 @@ pub fn start_ca_rotation(wanted: &Wanted, environment: &Environment<'_>) -> Resu
 pub fn finish_ca_rotation(wanted: &Wanted, environment: &Environment<'_>) -> Result<(), Error> {
     let mut site = Site::connect(&wanted.spec, Some(&wanted.bundle), environment)?;
     site.lock_skipping_workers("apply", false)?;
-    if !inspected(wanted, &mut site, |_, view| Ok(is_replacing(view)))? {
+    if !inspected(wanted, &site, |_, view| Ok(is_replacing(view)))? {
         let message = "no CA rotation is in progress: run `provisioner certs rotate-ca` first";
         return Err(Error::Invalid(message.to_owned()));
     }
@@ -52,7 +52,7 @@ pub fn finish_ca_rotation(wanted: &Wanted, environment: &Environment<'_>) -> Res
     let mut reconciler = Reconciler::new(wanted, ApplyOptions::default(), site);
     reconciler.run(Anew::Authorities(Step::Use))?;
     reconciler.run(Anew::Authorities(Step::Forget))?;
-    inspected(wanted, &mut reconciler.site, |site, view| {
+    inspected(wanted, &reconciler.site, |site, view| {
         authorities::forget_published(site)?;
         mesh::rotate(site, view, Step::Use)
     })
@@ -66,8 +66,8 @@ pub fn rotate_encryption(wanted: &Wanted, environment: &Environment<'_>) -> Resu
     let mut reconciler = Reconciler::connect(wanted, ApplyOptions::default(), environment)?;
     reconciler.run(Anew::Encryption(Step::Trust))?;
     reconciler.run(Anew::Encryption(Step::Use))?;
-    inspected(wanted, &mut reconciler.site, |site, _| {
-        authorities::encrypt_anew(site)
+    inspected(wanted, &reconciler.site, |site, view| {
+        authorities::encrypt_anew(site, &KeyStore::of(view))
     })?;
     reconciler.run(Anew::Encryption(Step::Forget)).map(drop)
 }
@@ -75,13 +75,11 @@ pub fn rotate_encryption(wanted: &Wanted, environment: &Environment<'_>) -> Resu
 /// Inspects the hosts, and runs `action` with what they report.
 fn inspected<T>(
     wanted: &Wanted,
-    site: &mut Site<'_>,
+    site: &Site<'_>,
     action: impl FnOnce(&Site<'_>, &View<'_>) -> Result<T>,
 ) -> Result<T, Error> {
-    // By this it finds the keys that masters share, and makes no new ones.
     let found = wanted.look(site)?;
     let view = wanted.view(&found);
-    site.known = view.known.clone();
     Ok(action(site, &view)?)
 }
 

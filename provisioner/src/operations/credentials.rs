@@ -137,7 +137,7 @@ pub(crate) fn with_kubectl<T>(
     action: impl FnOnce(&mut Kubectl<'_>) -> Result<T>,
 ) -> Result<T> {
     let site = Site::reach_masters(spec, environment)?;
-    action(&mut |arguments, input| site.kubectl(arguments, input))
+    action(&mut |arguments, input| site.kube().run(arguments, input))
 }
 
 /// `ca`: the PEM that the kubeconfig trusts.

@@ -12,8 +12,8 @@ use crate::backup::{checks, trial};
 use crate::environment::{Environment, Event, Proposal};
 use crate::error::Error;
 use crate::execute::Site;
-use crate::facts::Facts;
-use crate::phases::{etcd, record};
+use crate::facts::{Facts, Query};
+use crate::phases::record;
 use crate::plan::View;
 use crate::preflight::Problem;
 use crate::survey::{Found, Wanted};
@@ -75,7 +75,9 @@ pub fn restore(
             false => "etcdctl",
         },
     };
-    let revisions = view.masters().filter_map(|it| etcd::status(it.facts));
+    let revisions = view
+        .masters()
+        .filter_map(|it| view.etcd_on(it).status.as_ref());
     let seen = revisions.map(|it| it.header.revision).max();
     restore.stage(seen).context("nothing was stopped")?;
     record::go_back(&site, &backup.manifest.kubernetes)?;
@@ -124,7 +126,10 @@ fn problems(wanted: &Wanted, found: &Found, view: &View<'_>, backup: &Backup) ->
 
 /// `apply` may have failed before it reached the masters. Its error is the one to report.
 fn start(site: &Site<'_>) {
-    for master in site.masters().filter(|it| site.machine(it).is_err()) {
+    for master in site
+        .masters()
+        .filter(|it| site.facts(it, Query::default()).is_err())
+    {
         let _ = site.reconnect(master);
     }
     restore::start(site);

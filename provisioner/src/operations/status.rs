@@ -10,7 +10,6 @@ use crate::environment::Environment;
 use crate::error::Error;
 use crate::execute::Site;
 use crate::phases;
-use crate::phases::nodes::{self, Node};
 use crate::plan::{Seen, View, names};
 use crate::survey::Wanted;
 use crate::{health, render, untrusted};
@@ -152,12 +151,7 @@ pub fn status(
     let found = wanted.look(&site)?;
     unreachable.extend(site.skipped());
     let view = wanted.view(&found);
-    let nodes = nodes::nodes(&view);
-    let mut hosts: Vec<HostStatus> = view
-        .hosts
-        .iter()
-        .map(|seen| of_host(&view, seen, &nodes))
-        .collect();
+    let mut hosts: Vec<HostStatus> = view.hosts.iter().map(|seen| of_host(&view, seen)).collect();
     for (role, host) in wanted.spec.hosts() {
         if let Some(reason) = unreachable.get(&host.name) {
             hosts.push(HostStatus {
@@ -195,9 +189,9 @@ pub fn status(
         ))
     });
     let linkerd = view.spec.components.linkerd.then(|| mesh(&site, &view));
-    let node_state = |name: &String| match nodes.get(name) {
+    let node_state = |name: &String| match view.cluster.node(name) {
         Some(node) if node.ready => NodeState::Ready,
-        None if !nodes::are_known(&view) => NodeState::Unknown,
+        None if view.cluster.nodes.is_none() => NodeState::Unknown,
         _ => NodeState::NotReady,
     };
     let workers = wanted.spec.hosts().filter(|(role, _)| role.is_worker());
@@ -223,7 +217,7 @@ pub fn status(
     Ok(status)
 }
 
-fn of_host(view: &View<'_>, seen: &Seen<'_>, nodes: &BTreeMap<String, Node>) -> HostStatus {
+fn of_host(view: &View<'_>, seen: &Seen<'_>) -> HostStatus {
     let mut problems = Vec::new();
     let mut components = BTreeMap::new();
     for component in render::components(&view.context(seen)) {
@@ -236,7 +230,7 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>, nodes: &BTreeMap<String, Node>) -> 
         components.insert(component.name, state.to_owned());
     }
     if seen.role.is_worker() {
-        match nodes.get(&seen.host.name) {
+        match view.cluster.node(&seen.host.name) {
             Some(node) if node.vacated => {
                 problems.push(
                     "the node is cordoned by an unfinished drain: run `provisioner apply`"
@@ -245,7 +239,7 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>, nodes: &BTreeMap<String, Node>) -> 
             }
             Some(node) if node.ready => {}
             Some(_) => problems.push("the node is NotReady".to_owned()),
-            None if !nodes::are_known(view) => {
+            None if view.cluster.nodes.is_none() => {
                 problems.push("the node's state is unknown: no API server responds".to_owned());
             }
             None => problems.push("the node is not registered in Kubernetes".to_owned()),
@@ -275,18 +269,20 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>, nodes: &BTreeMap<String, Node>) -> 
 
 /// Runs a check on a master whose API server answers. A check that cannot run has not passed.
 fn check(view: &View<'_>, problems: impl FnOnce(&str) -> Result<Vec<String>>) -> Checked {
-    let master = view.masters().find(|it| it.facts.answer("nodes").is_some());
+    let master = view.cluster.api_master.as_deref();
     let master = master.context("no API server responds");
-    Checked::of(master.and_then(|it| problems(&it.host.name)))
+    Checked::of(master.and_then(problems))
 }
 
 fn mesh(site: &Site<'_>, view: &View<'_>) -> Mesh {
-    let mut problems = match phases::mesh::not_ready(view) {
+    let state = phases::mesh::State::of(view);
+    let mut problems = match state.not_ready {
         Some(names) => names
             .iter()
             .map(|it| format!("{it} has pods that are not ready"))
             .chain(
-                phases::mesh::missing(view)
+                state
+                    .missing
                     .iter()
                     .map(|it| format!("{it} is missing: run `provisioner apply`")),
             )
@@ -294,7 +290,7 @@ fn mesh(site: &Site<'_>, view: &View<'_>) -> Mesh {
             .collect(),
         None => vec!["state unknown: no API server responds".to_owned()],
     };
-    let end = phases::mesh::issuer_end(view);
+    let end = state.issuer_end;
     let issuer_days = end.map(|end| (end - view.known.now) / 86_400);
     if issuer_days.is_some_and(|days| days < SOON_DAYS) {
         problems.push(

@@ -2,8 +2,6 @@
 
 pub mod drift;
 
-use std::collections::BTreeMap;
-
 use anyhow::{Context as _, Result, anyhow};
 use config::cluster::IngressController;
 use serde_json::{Value, json};
@@ -12,42 +10,13 @@ use super::{Phase, ingress, rollout};
 use crate::bundle::Bundle;
 use crate::execute::Site;
 use crate::plan::{Action, Plan, Step, View, names};
-use crate::render::admin::kubectl;
 use crate::render::ingress::template;
+use crate::state::addons::NOTE;
 use crate::{render, sha256, stack};
 
 pub use crate::render::Manifest;
 
-/// The ConfigMap that says which manifests were applied last: SHA-256 by name.
-const NOTE: &str = "gatehouse-manifests";
-
 const CLASS: &str = "IngressClass";
-
-/// What a master is asked about manifests.
-pub fn questions() -> BTreeMap<String, Vec<String>> {
-    let line = kubectl(&[
-        "get",
-        "configmap",
-        NOTE,
-        "--namespace=kube-system",
-        "--ignore-not-found",
-        "--request-timeout=5s",
-        "-o",
-        "json",
-    ]);
-    [
-        ("manifests".to_owned(), line),
-        (drift::QUESTION.to_owned(), drift::question()),
-    ]
-    .into()
-}
-
-/// Whether an API server has said which manifests were applied. It prints nothing if none were.
-#[must_use]
-pub fn are_known(view: &View<'_>) -> bool {
-    view.answer("manifests")
-        .is_some_and(|it| it.trim().is_empty() || noted_in(view).is_object())
-}
 
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     plan_manifests(phase, view, plan, |it| !it.is_ingress());
@@ -69,12 +38,12 @@ fn plan_manifests(phase: &Phase, view: &View<'_>, plan: &mut Plan, is_due: fn(&M
     let Some(first) = view.masters().next() else {
         return;
     };
-    let noted = noted_in(view);
     let host = &first.host.name;
     let manifests = render::manifests(view.spec, view.stack, view.images);
-    let live = view.items(drift::QUESTION);
+    let live = &view.cluster.objects;
     for manifest in manifests.into_iter().filter(is_due) {
-        let noted = noted["data"][key(&manifest)].as_str();
+        let noted = noted_as(view, &key(&manifest));
+        let noted = noted.as_deref();
         let is_current = noted == Some(&sha256::of(text(&manifest)));
         let drift = live.as_ref().map(|it| drift::of(&manifest, is_current, it));
         let reason = match (noted, drift.as_ref().and_then(drift::Drift::damage)) {
@@ -101,14 +70,6 @@ fn plan_manifests(phase: &Phase, view: &View<'_>, plan: &mut Plan, is_due: fn(&M
     }
 }
 
-/// What the cluster knows of its manifests.
-fn noted_in(view: &View<'_>) -> Value {
-    let answer = view.answer("manifests");
-    answer
-        .and_then(|it| serde_json::from_str(it).ok())
-        .unwrap_or_default()
-}
-
 /// Whether the cluster has some version of a manifest.
 pub(super) fn is_noted(view: &View<'_>, manifest: &Manifest) -> bool {
     noted_as(view, &key(manifest)).is_some()
@@ -130,7 +91,7 @@ pub fn is_ingress_current(view: &View<'_>) -> bool {
 
 /// What is noted under a key.
 pub(super) fn noted_as(view: &View<'_>, key: &str) -> Option<String> {
-    noted_in(view)["data"][key].as_str().map(str::to_owned)
+    view.cluster.applied.as_ref()?.get(key).cloned()
 }
 
 /// A manifest's name as a key of the ConfigMap.
@@ -151,7 +112,7 @@ pub(super) fn remove(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
     let own = manifest.objects.iter().filter(|it| !is_shared(it));
     let own = json!({"apiVersion": "v1", "kind": "List", "items": own.collect::<Vec<_>>()});
     let delete = ["delete", "--ignore-not-found", "--wait=false", "-f", "-"];
-    site.kubectl(&delete, &own.to_string())?;
+    site.kube().run(&delete, &own.to_string())?;
     note(site, &key(manifest), &Value::Null)
 }
 
@@ -179,7 +140,8 @@ fn workloads(manifest: &Manifest) -> impl Iterator<Item = (String, String)> {
 /// If they do not become ready in time.
 pub fn restart(site: &Site<'_>, manifests: &[Manifest]) -> Result<()> {
     for (workload, namespace) in manifests.iter().flat_map(workloads) {
-        site.kubectl(&["rollout", "restart", &workload, &namespace], "")?;
+        site.kube()
+            .run(&["rollout", "restart", &workload, &namespace], "")?;
         rollout::wait(site, &workload, &namespace)?;
     }
     Ok(())
@@ -218,7 +180,7 @@ pub fn run(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
         replace(site, class)?;
     }
     // kubectl knows these types itself. To read the API server's description of them takes it longer than all the rest.
-    site.kubectl(
+    site.kube().run(
         &["apply", "--openapi-patch=false", "-f", "-"],
         &text(&complete),
     )?;
@@ -233,11 +195,11 @@ fn replace(site: &Site<'_>, class: &Value) -> Result<()> {
     let name = class["metadata"]["name"].as_str().unwrap_or_default();
     let controller = "jsonpath={.spec.controller}";
     let found = ["get", CLASS, name, "--ignore-not-found", "-o", controller];
-    let found = site.kubectl(&found, "")?;
+    let found = site.kube().run(&found, "")?;
     if found.is_empty() || class["spec"]["controller"] == found.trim() {
         return Ok(());
     }
-    site.kubectl(&["delete", CLASS, name], "").map(drop)
+    site.kube().run(&["delete", CLASS, name], "").map(drop)
 }
 
 /// Notes the SHA-256 of what was applied, or forgets it.
@@ -252,7 +214,7 @@ pub(super) fn note(site: &Site<'_>, key: &str, hash: &Value) -> Result<()> {
         "--patch",
         &hash,
     ];
-    if site.kubectl(&line, "").is_ok() {
+    if site.kube().run(&line, "").is_ok() {
         return Ok(());
     }
     // The first one makes it.
@@ -261,6 +223,6 @@ pub(super) fn note(site: &Site<'_>, key: &str, hash: &Value) -> Result<()> {
         "kind": "ConfigMap",
         "metadata": {"name": NOTE, "namespace": "kube-system"},
     });
-    site.kubectl(&["apply", "-f", "-"], &kept.to_string())?;
-    site.kubectl(&line, "").map(drop)
+    site.kube().run(&["apply", "-f", "-"], &kept.to_string())?;
+    site.kube().run(&line, "").map(drop)
 }

@@ -5,7 +5,7 @@ use anyhow::{Result, bail};
 
 use super::Phase;
 use crate::component::{Component, Content, File, Shared};
-use crate::execute::Site;
+use crate::execute::{KeyStore, Site};
 use crate::layout;
 use crate::pki::rotation::encryption_keys;
 use crate::plan::{Plan, View};
@@ -19,13 +19,13 @@ const WRITING_SECONDS: u64 = 3600;
 ///
 /// # Errors
 /// One is still encrypted by an older key.
-pub fn encrypt_anew(site: &Site<'_>) -> Result<()> {
+pub fn encrypt_anew(site: &Site<'_>, keys: &KeyStore) -> Result<()> {
     const WRITE: &str =
         r#""$@" get secrets --all-namespaces --output=json | "$@" replace --filename=-"#;
     // What etcd does not tell counts as left: the old key would be forgotten else.
     const COUNT: &str = r#"key=$1; shift; { "$@" || printf '\nk8s:enc:unread:v1:unread:\n'; } | grep --text --only-matching '^k8s:enc:[^:]*:v1:[^:]*:' | grep --count --invert-match ":$key:$" || :"#;
-    let master = site.master()?;
-    let keys = encryption_keys(&*site.keyring()?)?;
+    let master = site.kube().master()?;
+    let keys = encryption_keys(&*keys.keyring(site)?)?;
     let sh = |script: &str, first: &[&str], line: &[String], seconds| {
         let line = line.iter().map(String::as_str);
         let line: Vec<&str> = ["sh", "-c", script, "sh"]
@@ -74,7 +74,7 @@ pub fn forget_published(site: &Site<'_>) -> Result<()> {
         "--ignore-not-found",
         "--wait=false",
     ];
-    site.kubectl(&delete, "").map(drop)
+    site.kube().run(&delete, "").map(drop)
 }
 
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {

@@ -3,7 +3,6 @@
 //! What is done follows from the member list alone, so that it can be taken up wherever it was left. A new cluster is begun
 //! only where etcd has never run on any master of the file.
 
-mod answers;
 mod conflicts;
 pub mod data;
 pub mod defragment;
@@ -14,24 +13,18 @@ use std::net::IpAddr;
 
 use config::cluster::Host;
 
-use self::answers::is_unwell;
 use self::data::has_data;
 use super::Phase;
-use super::record::Record;
 use crate::backup::kept;
 use crate::plan::{Action, Plan, Seen, Step, View};
 use crate::render::etcd::{DATA, MEMBER, UNIT, WAL, peer_url};
+use crate::state::Record;
+use crate::state::etcd::{Alarm, Member};
 
-pub use answers::{
-    Alarm, Member, Status, alarms, answers, is_joining, is_led_by, leads, members, members_by,
-    questions, quota_bytes, status, value, version,
-};
 pub use conflicts::{Conflict, conflict};
 pub use membership::run;
 pub use snapshot::plan_snapshot;
 
-/// Holds [`ACCOUNTS`] once etcd asks everybody who they are.
-const ACCOUNTS_KEY: &str = "/gatehouse/accounts";
 /// Which accounts: [`access`](crate::render::etcd::access) by number. Other ones get another.
 pub(crate) const ACCOUNTS: &str = "2";
 
@@ -96,7 +89,7 @@ pub enum Change {
 /// Whether etcd is there and does not answer: its members are stopped, or most of them are lost.
 #[must_use]
 pub fn is_asleep(view: &View<'_>) -> bool {
-    members(view).is_none() && exists(view)
+    view.cluster.etcd.members().is_none() && exists(view)
 }
 
 /// Whether the cluster has a past.
@@ -122,17 +115,17 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         return;
     }
     let first_step = plan.steps.len();
-    match members(view) {
+    match view.cluster.etcd.members() {
         Some(members) => {
-            disarm(phase, view, plan, &members);
-            change_members(phase, view, plan, &members);
+            disarm(phase, view, plan, members);
+            change_members(phase, view, plan, members);
         }
         // Whoever leaves may have the only data. Preflight says so.
         None if view.leaving.iter().any(|it| it.role.is_master()) => return,
         None => begin(phase, view, plan),
     }
     if let Some(first) = view.masters().next()
-        && value(view, "etcd-accounts") != Some(ACCOUNTS)
+        && view.cluster.etcd.accounts.as_deref() != Some(ACCOUNTS)
     {
         let reason = "its users and their permissions are missing or out of date";
         let what = "configure etcd users and roles";
@@ -158,12 +151,12 @@ fn seal(phase: &Phase, seen: &Seen<'_>) -> Step {
 
 /// A snapshot carries its alarms into the restored cluster, where no member would ever clear them.
 fn disarm(phase: &Phase, view: &View<'_>, plan: &mut Plan, members: &[Member]) {
-    let alarms = alarms(view);
+    let alarms = view.cluster.etcd.alarms();
     let is_stale = |alarm: &Alarm| {
         let is_gone = |id| members.iter().all(|it| it.id != id);
         alarm.is_no_space() && alarm.member.is_some_and(is_gone)
     };
-    if let Some(seen) = view.masters().find(|it| answers(it.facts))
+    if let Some(seen) = view.masters().find(|it| view.etcd_on(it).responds())
         && !alarms.is_empty()
         && alarms.iter().all(is_stale)
     {
@@ -176,7 +169,7 @@ fn disarm(phase: &Phase, view: &View<'_>, plan: &mut Plan, members: &[Member]) {
 
 /// Only where the member works, so that the old data is not the last copy.
 fn prune(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
-    let works = |seen: &&Seen<'_>| answers(seen.facts) && has_data(seen.facts);
+    let works = |seen: &&Seen<'_>| view.etcd_on(seen).responds() && has_data(seen.facts);
     for seen in view.masters().filter(works) {
         let paths = data::surplus(seen.facts);
         if !paths.is_empty() {
@@ -279,7 +272,7 @@ fn change_members(phase: &Phase, view: &View<'_>, plan: &mut Plan, members: &[Me
         plan.steps.push(promotion(phase, seen));
     }
     // Each restart of the leader costs an election: one is enough.
-    well.sort_by_key(|seen| leads(seen.facts));
+    well.sort_by_key(|seen| view.etcd_on(seen).leads());
     for seen in well {
         let restarts = update(phase, view, plan, members, seen);
         if restarts && members.len() > 1 {
@@ -341,13 +334,13 @@ fn is_lost(view: &View<'_>, record: &Record, member: &Member) -> bool {
     member.learner
         || member.name.is_empty()
         || view.abandoned.contains(&record.name)
-        || is_unwell(view, member)
+        || view.cluster.etcd.is_unwell(member)
 }
 
 /// How a host that leaves is taken out of etcd, if it still takes part.
 pub(super) fn departure(phase: &Phase, view: &View<'_>, record: &Record) -> Option<Step> {
-    let members = members(view)?;
-    let own = entry(&members, record.address).filter(|it| !is_lost(view, record, it))?;
+    let members = view.cluster.etcd.members()?;
+    let own = entry(members, record.address).filter(|it| !is_lost(view, record, it))?;
     let change = Change::Leave {
         id: own.id,
         lost: false,

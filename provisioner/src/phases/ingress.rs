@@ -15,9 +15,9 @@ use crate::layout;
 use crate::plan::{Action, Step, View};
 use crate::protocol::{Answer, Request};
 use crate::render::Manifest;
-use crate::render::admin::kubectl;
 use crate::render::ingress::{CLASS, LABEL, NAME, controller, name};
 use crate::stack::ingress::{ALL, image};
+use crate::state::addons::{current, selected};
 
 /// How long both may take until they have heard of everything.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -34,40 +34,7 @@ pub enum Change {
     Remove(Manifest),
 }
 
-/// What a master is asked about it.
-pub fn questions() -> BTreeMap<String, Vec<String>> {
-    let line = kubectl(&selected().each_ref().map(String::as_str));
-    [("ingress".to_owned(), line)].into()
-}
-
-/// Asks whose pods are behind the NodePorts.
-fn selected() -> [String; 7] {
-    let label = LABEL.replace('.', "\\.");
-    [
-        "get".to_owned(),
-        format!("service/{NAME}"),
-        format!("--namespace={NAME}"),
-        "--ignore-not-found".to_owned(),
-        "--request-timeout=5s".to_owned(),
-        "-o".to_owned(),
-        format!("jsonpath={{.spec.selector.{label}}}"),
-    ]
-}
-
-/// Who gets the requests, by the answer of a master.
-#[must_use]
-pub fn current(answer: Option<&str>) -> Option<IngressController> {
-    let answer = answer?.trim();
-    ALL.into_iter().find(|it| name(*it) == answer)
-}
-
-/// The same, by what one host says.
-#[must_use]
-pub fn current_of(facts: &Facts) -> Option<IngressController> {
-    current(facts.answer("ingress"))
-}
-
-/// The same while no API server answers: whose image hosts have.
+/// Who gets the requests while no API server answers: whose image hosts have.
 #[must_use]
 pub fn installed(facts: &BTreeMap<String, Facts>) -> Option<IngressController> {
     let path = |it| layout::program(image(it));
@@ -79,17 +46,19 @@ pub fn installed(facts: &BTreeMap<String, Facts>) -> Option<IngressController> {
     ALL.into_iter().find(|it| is_on(*it))
 }
 
-/// The same, asked now.
+/// Who gets the requests, asked now.
 fn ask_current(site: &Site<'_>) -> Result<Option<IngressController>> {
-    let answer = site.kubectl(&selected().each_ref().map(String::as_str), "")?;
+    let answer = site
+        .kube()
+        .run(&selected().each_ref().map(String::as_str), "")?;
     Ok(current(Some(&answer)))
 }
 
 /// What comes before the NodePorts lead to another one, if they are going to.
 pub(super) fn comparison(phase: &Phase, view: &View<'_>, host: &str) -> Option<Step> {
     let to = *view.stack.ingress.first()?;
-    let may_change = match view.answer("ingress") {
-        Some(answer) => current(Some(answer)).is_some_and(|from| from != to),
+    let may_change = match view.cluster.ingress {
+        Some(active) => active.is_some_and(|from| from != to),
         None => etcd::exists(view),
     };
     if !may_change || view.accepts_answers {
@@ -148,7 +117,9 @@ fn compare(
     from: IngressController,
     to: IngressController,
 ) -> Result<()> {
-    let list = site.kubectl(&["get", "ingresses", "--all-namespaces", "-o", "json"], "")?;
+    let list = site
+        .kube()
+        .run(&["get", "ingresses", "--all-namespaces", "-o", "json"], "")?;
     let list: Value = serde_json::from_str(&list).context("read the Ingress objects")?;
     let asked = asked(&list);
     let began = Instant::now();
@@ -212,7 +183,9 @@ fn pod(site: &Site<'_>, controller: IngressController) -> Result<String> {
     const ADDRESSES: &str = r#"jsonpath={range .items[?(@.status.containerStatuses[0].ready==true)]}{.status.podIP} {.spec.containers[0].ports[?(@.name=="http")].containerPort}{"\n"}{end}"#;
     let selector = format!("--selector={LABEL}={}", name(controller));
     let namespace = format!("--namespace={NAME}");
-    let pods = site.kubectl(&["get", "pods", &namespace, &selector, "-o", ADDRESSES], "")?;
+    let pods = site
+        .kube()
+        .run(&["get", "pods", &namespace, &selector, "-o", ADDRESSES], "")?;
     let first = pods.lines().next();
     let first = first.with_context(|| format!("no pod of {} is ready", name(controller)))?;
     Ok(first.replace(' ', ":"))

@@ -21,6 +21,7 @@ use crate::plan::{Action, Plan, Step, View};
 use crate::protocol::{NewFile, Source};
 use crate::render::admin::kubectl;
 use crate::render::ingress;
+use crate::state::Masters;
 use crate::{health, layout, sha256};
 
 /// Linkerd's own namespace.
@@ -67,44 +68,56 @@ pub fn questions() -> BTreeMap<String, Vec<String>> {
     .into()
 }
 
-/// When the issuer's certificate ends, in seconds since 1970.
-#[must_use]
-pub fn issuer_end(view: &View<'_>) -> Option<i64> {
-    let text = STANDARD.decode(view.answer("mesh-issuer")?.trim()).ok()?;
-    let found = pem::certificates(&text).ok()?;
+/// Linkerd's state in the cluster. `None`: no API server reports it.
+#[derive(Debug)]
+pub struct State {
+    /// When the issuer's certificate expires, in seconds since 1970.
+    pub issuer_end: Option<i64>,
+    /// Deployments of which a pod is not ready.
+    pub not_ready: Option<Vec<String>>,
+    /// Installed objects that are known to have been deleted.
+    pub missing: Vec<String>,
+}
+
+impl State {
+    /// Parses the output of [`questions`].
+    #[must_use]
+    pub fn of(view: &View<'_>) -> Self {
+        let masters = Masters(&view.hosts);
+        let (deployments, issuer) = (masters.items("mesh"), masters.output("mesh-issuer"));
+        let names = |filter: fn(&&Value) -> bool| {
+            let found = deployments.as_ref()?.iter().filter(filter);
+            let names = found.filter_map(|it| it["metadata"]["name"].as_str());
+            Some(names.map(str::to_owned).collect::<Vec<_>>())
+        };
+        let present = names(|_| true);
+        let installed = addons::noted_as(view, DEPLOYMENTS);
+        let installed = installed
+            .as_deref()
+            .unwrap_or("linkerd-proxy-injector")
+            .split_whitespace();
+        let is_gone = |name: &&str| {
+            present
+                .as_ref()
+                .is_some_and(|all| all.iter().all(|it| it != name))
+        };
+        let lacks_issuer = issuer.is_some_and(|it| it.trim().is_empty());
+        let missing = installed
+            .filter(is_gone)
+            .chain(lacks_issuer.then_some("linkerd-identity-issuer"));
+        Self {
+            issuer_end: issuer.and_then(expiry),
+            not_ready: names(|it| it["status"]["readyReplicas"] != it["spec"]["replicas"]),
+            missing: missing.map(str::to_owned).collect(),
+        }
+    }
+}
+
+/// `issuer`: a PEM certificate in base64, as a Secret stores it.
+fn expiry(issuer: &str) -> Option<i64> {
+    let found = pem::certificates(&STANDARD.decode(issuer.trim()).ok()?).ok()?;
     let (_, issuer) = X509Certificate::from_der(found.first()?).ok()?;
     Some(issuer.validity().not_after.timestamp())
-}
-
-/// Deployments of which a pod is not ready. `None`: no API server tells.
-#[must_use]
-pub fn not_ready(view: &View<'_>) -> Option<Vec<String>> {
-    let found: Value = serde_json::from_str(view.answer("mesh")?).ok()?;
-    let waits = |it: &&Value| it["status"]["readyReplicas"] != it["spec"]["replicas"];
-    let deployments = found["items"].as_array()?.iter().filter(waits);
-    let names = deployments.filter_map(|it| it["metadata"]["name"].as_str());
-    Some(names.map(str::to_owned).collect())
-}
-
-/// Parts of an installed Linkerd that somebody has deleted.
-#[must_use]
-pub fn missing(view: &View<'_>) -> Vec<String> {
-    let installed = addons::noted_as(view, DEPLOYMENTS);
-    let installed = installed
-        .as_deref()
-        .unwrap_or("linkerd-proxy-injector")
-        .split_whitespace();
-    let found = view.items("mesh");
-    let is_gone = |name: &&str| {
-        found
-            .as_ref()
-            .is_some_and(|all| all.iter().all(|it| it["metadata"]["name"] != *name))
-    };
-    let issuer = view.answer("mesh-issuer").filter(|it| it.trim().is_empty());
-    let gone = installed
-        .filter(is_gone)
-        .chain(issuer.map(|_| "linkerd-identity-issuer"));
-    gone.map(str::to_owned).collect()
 }
 
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
@@ -127,13 +140,18 @@ fn plan_control_plane(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         let version = view.stack.versions.get("linkerd");
         let version = version.map_or("", String::as_str);
         let sum = sha256::of(format!("{version} {}", arguments.join(" ")));
+        let state = State::of(view);
         let reason = match noted {
             None => "it is not installed",
             Some(noted) if noted != sum => "the installed version or settings differ",
-            Some(_) if issuer_end(view).is_some_and(|end| end - view.known.now < SOON) => {
+            Some(_)
+                if state
+                    .issuer_end
+                    .is_some_and(|end| end - view.known.now < SOON) =>
+            {
                 "its issuer certificate expires soon"
             }
-            Some(_) if !missing(view).is_empty() => "some of its objects were deleted",
+            Some(_) if !state.missing.is_empty() => "some of its objects were deleted",
             Some(_) => return,
         };
         let change = Change::Install(arguments, sum);
@@ -198,7 +216,7 @@ pub fn run(site: &Site<'_>, change: &Change) -> Result<()> {
         Change::Install(arguments, sum) => {
             // Its webhooks fail closed: do not add them to a cluster whose API servers cannot reach pods.
             let existing = ["get", "namespace", NAMESPACE, "--ignore-not-found"];
-            if site.kubectl(&existing, "")?.is_empty() {
+            if site.kube().run(&existing, "")?.is_empty() {
                 health::network::wait(site)?;
             }
             install(site, arguments, &anchors(site)?)?;
@@ -233,7 +251,7 @@ fn anchors(site: &Site<'_>) -> Result<Anchors> {
         "--ignore-not-found",
         "-o=json",
     ];
-    let found = site.kubectl(&get, "")?;
+    let found = site.kube().run(&get, "")?;
     if found.trim().is_empty() {
         let made = Anchors::make(&site.spec.name);
         let made = made.map_err(|error| anyhow!("create Linkerd's trust anchor: {error}"))?;
@@ -259,14 +277,14 @@ fn keep(site: &Site<'_>, anchors: &Anchors) -> Result<()> {
     });
     // `apply` would keep another copy of the keys in an annotation.
     let apply = ["apply", "--server-side", "--force-conflicts", "-f", "-"];
-    site.kubectl(&apply, &secret.to_string()).map(drop)
+    site.kube().run(&apply, &secret.to_string()).map(drop)
 }
 
 fn install(site: &Site<'_>, arguments: &[String], anchors: &Anchors) -> Result<()> {
     let issuer = anchors.issuer();
     let issuer = issuer.map_err(|error| anyhow!("Linkerd's trust anchor {error}"))?;
     let [trusted, _] = anchors.texts();
-    let master = site.master()?;
+    let master = site.kube().master()?;
     let file = |name: &str, text: &str| NewFile {
         path: format!("{FOLDER}/{name}"),
         mode: 0o600,
@@ -301,7 +319,9 @@ fn install(site: &Site<'_>, arguments: &[String], anchors: &Anchors) -> Result<(
     applied?;
     cleared?;
     let namespace = format!("--namespace={NAMESPACE}");
-    let names = site.kubectl(&["get", "deployments", &namespace, "-o=name"], "")?;
+    let names = site
+        .kube()
+        .run(&["get", "deployments", &namespace, "-o=name"], "")?;
     for name in names.lines() {
         rollout::wait(site, name, &namespace)?;
     }
@@ -327,7 +347,7 @@ fn install(site: &Site<'_>, arguments: &[String], anchors: &Anchors) -> Result<(
 /// The cluster's CRDs of the Gateway API, and for each whether Linkerd installed it.
 fn gateway_definitions(site: &Site<'_>) -> Result<Vec<(String, bool)>> {
     const CREATORS: &str = r#"-o=jsonpath={range .items[*]}{.metadata.name} {.metadata.annotations.linkerd\.io/created-by}{"\n"}{end}"#;
-    let listed = site.kubectl(&["get", "crds", CREATORS], "")?;
+    let listed = site.kube().run(&["get", "crds", CREATORS], "")?;
     let all = listed.lines().filter_map(|it| it.split_once(' '));
     Ok(all
         .filter(|(name, _)| name.ends_with(".gateway.networking.k8s.io"))
@@ -347,9 +367,8 @@ fn apply(site: &Site<'_>, master: &str, line: &[&str]) -> Result<()> {
     let write = [&write[..], &["sh", &file, &program], line].concat();
     site.run(master, &write, "")?;
     // Some of them are too long for the annotation that `apply` leaves else.
-    let apply = kubectl(&["apply", "--server-side", "--force-conflicts", "-f", &file]);
-    let apply: Vec<&str> = apply.iter().map(String::as_str).collect();
-    site.run(master, &apply, "").map(drop)
+    let apply = ["apply", "--server-side", "--force-conflicts", "-f", &file];
+    site.kube().on(master).run(&apply, "").map(drop)
 }
 
 fn remove(site: &Site<'_>) -> Result<()> {
@@ -358,8 +377,10 @@ fn remove(site: &Site<'_>) -> Result<()> {
     let selector = format!("--selector=linkerd.io/control-plane-ns={NAMESPACE}");
     // The ingress has just left the mesh. Its old pods may still finish requests.
     let leaving = ["delete", "pods", "--namespace", ingress::NAME, &selector];
-    site.kubectl_for(&leaving, INGRESS_EXIT_SECONDS)?;
-    let pods = site.kubectl(&["get", "pods", "--all-namespaces", &selector, PODS], "")?;
+    site.kube().run_for(&leaving, "", INGRESS_EXIT_SECONDS)?;
+    let pods = site
+        .kube()
+        .run(&["get", "pods", "--all-namespaces", &selector, PODS], "")?;
     let pods: Vec<&str> = pods
         .lines()
         .filter(|it| !it.starts_with("linkerd/"))
@@ -373,12 +394,14 @@ fn remove(site: &Site<'_>) -> Result<()> {
     }
     // `linkerd uninstall` deletes what has this label, and the tenant's routes would go with their CRDs.
     for (name, _) in gateway_definitions(site)? {
-        site.kubectl(&["label", "crd", &name, "linkerd.io/control-plane-ns-"], "")?;
+        site.kube()
+            .run(&["label", "crd", &name, "linkerd.io/control-plane-ns-"], "")?;
     }
-    let master = site.master()?;
+    let master = site.kube().master()?;
     let program = layout::program("linkerd");
     let kubeconfig = format!("--kubeconfig={}", crate::render::admin::KUBECONFIG);
     let objects = site.run(&master, &[&program, "uninstall", &kubeconfig], "")?;
-    site.kubectl(&["delete", "--ignore-not-found", "-f", "-"], &objects)?;
+    site.kube()
+        .run(&["delete", "--ignore-not-found", "-f", "-"], &objects)?;
     addons::note(site, NOTE, &Value::Null)
 }

@@ -13,7 +13,7 @@ use crate::render::flannel;
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let wanted = flannel::network(view.spec);
     if let Some(first) = view.masters().next()
-        && etcd::value(view, "etcd-network") != Some(&wanted)
+        && view.cluster.etcd.network.as_deref() != Some(&wanted)
     {
         let change = etcd::Change::Put {
             key: flannel::NETWORK_KEY,
@@ -24,7 +24,7 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         plan.steps
             .push(etcd::step(phase, &first.host.name, what, reason, change));
     }
-    let leases = etcd::value(view, "etcd-subnets").map(peers::leases);
+    let leases = &view.cluster.etcd.leases;
     for record in &view.moving {
         if !leases
             .iter()
@@ -53,7 +53,7 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         && is_settled
         && view.spec.networks.backend == NetworkBackend::Vxlan
     {
-        for (host, reason) in peers::outdated(&view.hosts, &leases) {
+        for (host, reason) in peers::outdated(&view.hosts, leases) {
             let action = Action::Restart(flannel::UNIT);
             let step = Step::new(phase.name, host, "restart flannel", &reason, action);
             plan.steps.push(step.alone());
@@ -64,7 +64,7 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 /// The VXLAN port in etcd, if `cluster.yaml` names another. Guards keep it closed until flannel has left it.
 #[must_use]
 pub fn old_vxlan_port(view: &View<'_>) -> Option<u16> {
-    let network: Value = serde_json::from_str(etcd::value(view, "etcd-network")?).ok()?;
+    let network: Value = serde_json::from_str(view.cluster.etcd.network.as_deref()?).ok()?;
     let port = u16::try_from(network["Backend"]["Port"].as_u64()?).ok()?;
     // Workers of an older cluster can write this key, and must not make guards close a privileged port.
     (port >= 1024 && port != view.spec.networks.vxlan_port).then_some(port)

@@ -5,13 +5,11 @@ mod drain;
 mod losses;
 mod replacements;
 
-use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use config::cluster::{ClusterSpec, Ingress, Version};
-use serde_json::Value;
+use config::cluster::{ClusterSpec, Ingress};
 
 use self::drain::vacate;
 use super::{Phase, etcd, poll, workers};
@@ -20,19 +18,13 @@ use crate::plan::{Action, Plan, Seen, Step, View};
 use crate::render::admin::kubectl;
 use crate::render::ingress::{self, WITHOUT_INGRESS};
 use crate::render::{VOLUMES_NODE, registrar};
-use crate::stack::numbers;
+use crate::state::nodes::{LABEL, VACATED};
 
 /// How long kubelet and pods are waited for when kubelet has begun anew.
 const SETTLE: Duration = Duration::from_secs(30);
 
 /// How long an add-on's pod may take to start.
 const START: Duration = Duration::from_secs(60);
-
-/// What `kubectl get nodes` shows as a node's role.
-const LABEL: &str = "node-role.kubernetes.io/worker";
-
-/// Marks a node whose pods we have sent elsewhere, so that whoever comes next takes it back.
-const VACATED: &str = "gatehouse/vacated";
 
 /// The value of [`VACATED`] on a node that somebody else had cordoned. It stays cordoned afterwards.
 const WAS_CORDONED: &str = "was-cordoned";
@@ -58,100 +50,17 @@ pub enum Change {
     DeleteUnlisted,
 }
 
-/// A node as Kubernetes sees it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Node {
-    /// Whether it is ready, and labelled with its role.
-    pub ready: bool,
-    /// Whether we have sent its pods elsewhere and it was not taken back yet.
-    pub vacated: bool,
-    /// Whether it is closed to new pods, by us or somebody else.
-    pub cordoned: bool,
-    /// kubelet's version.
-    pub version: Option<Version>,
-}
-
-/// What a master is asked about nodes and who keeps pods on them.
-pub fn questions() -> BTreeMap<String, Vec<String>> {
-    const BUDGETS: &str = r#"jsonpath={range .items[*]}{.metadata.namespace}/{.metadata.name} {.status.disruptionsAllowed} {.status.expectedPods}{"\n"}{end}"#;
-    // The node that a volume is on, and who has claimed it.
-    const CLAIMS: &str = r#"jsonpath={range .items[?(@.spec.claimRef)]}{.spec.nodeAffinity.required.nodeSelectorTerms[0].matchExpressions[0].values[0]} {.spec.claimRef.namespace}/{.spec.claimRef.name}{"\n"}{end}"#;
-    let timeout = "--request-timeout=5s";
-    let volumes = ["get", "persistentvolumes", "--selector", VOLUMES_NODE];
-    let budgets = ["get", "poddisruptionbudgets", "--all-namespaces"];
-    [
-        ("nodes", kubectl(&["get", "nodes", "-o", "json", timeout])),
-        (
-            "pods",
-            kubectl(&["get", "pods", "--all-namespaces", losses::PODS, timeout]),
-        ),
-        (
-            "budgets",
-            kubectl(&[&budgets[..], &["-o", BUDGETS, timeout]].concat()),
-        ),
-        (
-            "claims",
-            kubectl(&[&volumes[..], &["-o", CLAIMS, timeout]].concat()),
-        ),
-    ]
-    .map(|(name, line)| (name.to_owned(), line))
-    .into()
-}
-
-/// Whether an API server has listed the nodes.
-#[must_use]
-pub fn are_known(view: &View<'_>) -> bool {
-    view.items("nodes").is_some()
-}
-
-/// The nodes, by name. Empty unless they [`are_known`].
-#[must_use]
-pub fn nodes(view: &View<'_>) -> BTreeMap<String, Node> {
-    let items = view.items("nodes").unwrap_or_default();
-    let node = |item: &Value| {
-        let conditions = item["status"]["conditions"].as_array()?;
-        let ready = conditions
-            .iter()
-            .any(|it| it["type"] == "Ready" && it["status"] == "True");
-        let labelled = item["metadata"]["labels"][LABEL].is_string();
-        let name = item["metadata"]["name"].as_str()?;
-        let node = Node {
-            ready: ready && labelled,
-            vacated: item["metadata"]["annotations"][VACATED].is_string(),
-            cordoned: item["spec"]["unschedulable"] == true,
-            version: item["status"]["nodeInfo"]["kubeletVersion"]
-                .as_str()
-                .and_then(numbers),
-        };
-        Some((name.to_owned(), node))
-    };
-    items.iter().filter_map(node).collect()
-}
-
-/// Disruption budgets that let no pod leave at the moment: `shop/web`.
-pub fn blocking_budgets<'a>(view: &'a View<'_>) -> impl Iterator<Item = &'a str> {
-    let lines = view.answer("budgets").unwrap_or_default().lines();
-    lines.filter_map(|line| {
-        let mut words = line.split(' ');
-        let (name, allowed, pods) = (words.next()?, words.next()?, words.next()?);
-        (allowed == "0" && pods != "0").then_some(name)
-    })
-}
-
 /// What goes with a node: its pods, and for good what they keep on its disk.
 fn lost_with(view: &View<'_>, node: &str) -> String {
-    let pods = losses::of_drain(view.answer("pods"), node);
-    let Some(claims) = view.answer("claims") else {
+    let pods = losses::of_drain(view.cluster.pods.as_deref(), node);
+    let Some(claims) = &view.cluster.claims else {
         return format!(
             "{pods}. DATA LOSS: its local volumes are deleted (cannot list the claims: no API \
              server responds)"
         );
     };
-    let claims = claims.lines().filter_map(|line| line.split_once(' '));
-    let claims: Vec<&str> = claims
-        .filter(|(its, _)| *its == node)
-        .map(|(_, claim)| claim)
-        .collect();
+    let here = claims.iter().filter(|it| it.node == node);
+    let claims: Vec<&str> = here.map(|it| it.name.as_str()).collect();
     match claims.as_slice() {
         [] => pods,
         claims => format!(
@@ -166,9 +75,9 @@ pub(super) fn plan_unlisted(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let Some(first) = view.masters().next().filter(|_| view.deletes_unlisted) else {
         return;
     };
-    let may_exist = match are_known(view) {
-        true => nodes(view).keys().any(|it| is_unlisted(view.spec, it)),
-        false => etcd::exists(view),
+    let may_exist = match &view.cluster.nodes {
+        Some(nodes) => nodes.keys().any(|it| is_unlisted(view.spec, it)),
+        None => etcd::exists(view),
     };
     if may_exist {
         let (what, reason) = (
@@ -189,10 +98,9 @@ fn is_unlisted(spec: &ClusterSpec, node: &str) -> bool {
 
 /// Adds a wait for every worker that is not ready.
 pub(super) fn plan_ready(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
-    let nodes = nodes(view);
     for seen in view.workers() {
         let name = &seen.host.name;
-        let reason = match nodes.get(name) {
+        let reason = match view.cluster.node(name) {
             Some(node) if node.ready || node.vacated => continue,
             Some(_) => "the node is NotReady",
             None => {
@@ -224,7 +132,7 @@ fn registration(phase: &Phase, seen: &Seen<'_>, plan: &Plan) -> Option<Step> {
 pub(super) fn leaving_step(phase: &Phase, view: &View<'_>, host: &str, reason: &str) -> Step {
     let what = "cordon and drain the node";
     Step::new(phase.name, host, what, reason, Action::Node(Change::Vacate))
-        .interrupting(&losses::of_drain(view.answer("pods"), host))
+        .interrupting(&losses::of_drain(view.cluster.pods.as_deref(), host))
 }
 
 /// It takes pods again.
@@ -289,7 +197,7 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
         },
         Change::Delete => delete(site, host),
         Change::DeleteUnlisted => {
-            let names = site.kubectl(
+            let names = site.kube().run(
                 &["get", "nodes", "-o=jsonpath={.items[*].metadata.name}"],
                 "",
             )?;
@@ -303,16 +211,17 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
 
 fn exists(site: &Site<'_>, host: &str) -> Result<bool> {
     let get = ["get", "node", host, "--ignore-not-found", "-o", "name"];
-    Ok(!site.kubectl(&get, "")?.trim().is_empty())
+    Ok(!site.kube().run(&get, "")?.trim().is_empty())
 }
 
 fn ready(site: &Site<'_>, host: &str) -> Result<()> {
     let name = format!("node/{host}");
     let line = kubectl(&["wait", "--for=condition=Ready", &name, "--timeout=3s"]);
-    let master = site.master()?;
+    let master = site.kube().master()?;
     site.wait(&master, &format!("node {host} to be ready"), line, 120)?;
     let label = format!("{LABEL}=");
-    site.kubectl(&["label", "--overwrite", &name, &label], "")
+    site.kube()
+        .run(&["label", "--overwrite", &name, &label], "")
         .map(drop)
 }
 
@@ -324,7 +233,9 @@ pub(super) fn capacity(site: &Site<'_>, host: &str) -> Result<(u32, u64)> {
     const CAPACITY: &str = "jsonpath={.status.capacity.cpu} {.status.capacity.memory}";
     hear(site, host)?;
     ready(site, host)?;
-    let told = site.kubectl(&["get", "node", host, "-o", CAPACITY], "")?;
+    let told = site
+        .kube()
+        .run(&["get", "node", host, "-o", CAPACITY], "")?;
     let capacity = || {
         let (cpus, memory) = told.trim().split_once(' ')?;
         let kibibytes: u64 = memory.strip_suffix("Ki")?.parse().ok()?;
@@ -339,7 +250,7 @@ fn hear(site: &Site<'_>, host: &str) -> Result<()> {
     const BEGAN: &str = "export TZ=UTC LC_ALL=C; date --date=\"$(systemctl show --value --property=ActiveEnterTimestamp kubelet.service)\" +%FT%TZ";
     const HEARD: &str = r#"jsonpath={.status.conditions[?(@.type=="Ready")].lastHeartbeatTime}"#;
     let began = site.run(host, &["sh", "-c", BEGAN], "")?;
-    let heard = || site.kubectl(&["get", "node", host, "-o", HEARD], "");
+    let heard = || site.kube().run(&["get", "node", host, "-o", HEARD], "");
     if !poll::until(&site.environment.cancel, SETTLE, || {
         Ok(heard()?.trim() >= began.trim())
     })? {
@@ -357,13 +268,13 @@ fn settle(site: &Site<'_>, host: &str) -> Result<()> {
     thread::sleep(Duration::from_secs(3));
     let here = format!("--field-selector=spec.nodeName={host},status.phase=Running");
     let found = ["get", "pods", "--all-namespaces", &here, "-o", "name"];
-    if site.kubectl(&found, "")?.trim().is_empty() {
+    if site.kube().run(&found, "")?.trim().is_empty() {
         return Ok(());
     }
     let pods = ["wait", "pods", "--for=condition=Ready", "--all-namespaces"];
     let line = kubectl(&[&pods[..], &[&here, "--timeout=3s"]].concat());
     let what = format!("the pods of {host} to be ready");
-    if let Err(error) = site.wait(&site.master()?, &what, line, SETTLE.as_secs()) {
+    if let Err(error) = site.wait(&site.kube().master()?, &what, line, SETTLE.as_secs()) {
         site.say(host, &format!("continuing: {error:#}"));
     }
     Ok(())
@@ -372,11 +283,12 @@ fn settle(site: &Site<'_>, host: &str) -> Result<()> {
 /// Before a vacated host goes off: its ingress finishes the requests that are under way.
 pub(super) fn ingress_leaves(site: &Site<'_>, host: &str) -> Result<()> {
     let mark = format!("{WITHOUT_INGRESS}=yes");
-    site.kubectl(&["label", "node", host, "--overwrite", &mark], "")?;
+    site.kube()
+        .run(&["label", "node", host, "--overwrite", &mark], "")?;
     let here = format!("--field-selector=spec.nodeName={host}");
     let namespace = format!("--namespace={}", ingress::NAME);
     let pods = ["get", "pods", &namespace, &here, "-o", "name"];
-    let have_left = || Ok(site.kubectl(&pods, "")?.trim().is_empty());
+    let have_left = || Ok(site.kube().run(&pods, "")?.trim().is_empty());
     if !poll::until(&site.environment.cancel, SETTLE, have_left)? {
         site.say(
             host,
@@ -395,7 +307,7 @@ fn ingress_serves(site: &Site<'_>, host: &str) -> Result<()> {
     }
     let here = format!("--field-selector=spec.nodeName={host}");
     let pods = ["get", "pods", "--namespace", ingress::NAME, &here, READY];
-    let is_ready = || Ok(site.kubectl(&pods, "")?.lines().any(|it| it == "True"));
+    let is_ready = || Ok(site.kube().run(&pods, "")?.lines().any(|it| it == "True"));
     if !poll::until(&site.environment.cancel, START, is_ready)? {
         site.say(
             host,
@@ -415,7 +327,7 @@ fn replicas_return(site: &Site<'_>, host: &str) -> Result<()> {
     for selector in ours {
         let list = ["get", "deployments", "--all-namespaces", selector, COUNTS];
         if !poll::until(&site.environment.cancel, START, || {
-            Ok(site.kubectl(&list, "")?.is_empty())
+            Ok(site.kube().run(&list, "")?.is_empty())
         })? {
             site.say(
                 host,
@@ -429,12 +341,14 @@ fn replicas_return(site: &Site<'_>, host: &str) -> Result<()> {
 /// Says whether the node takes pods again: somebody else's cordon stays.
 fn take_back(site: &Site<'_>, host: &str) -> Result<bool> {
     let mark = format!("-o=jsonpath={{.metadata.annotations.{VACATED}}}");
-    let opens = site.kubectl(&["get", "node", host, &mark], "")? != WAS_CORDONED;
+    let opens = site.kube().run(&["get", "node", host, &mark], "")? != WAS_CORDONED;
     if opens {
-        site.kubectl(&["uncordon", host], "")?;
+        site.kube().run(&["uncordon", host], "")?;
     }
-    site.kubectl(&["annotate", "node", host, &format!("{VACATED}-")], "")?;
-    site.kubectl(&["label", "node", host, &format!("{WITHOUT_INGRESS}-")], "")?;
+    site.kube()
+        .run(&["annotate", "node", host, &format!("{VACATED}-")], "")?;
+    site.kube()
+        .run(&["label", "node", host, &format!("{WITHOUT_INGRESS}-")], "")?;
     if announces(site) {
         ingress_serves(site, host)?;
         site.start(host, registrar::UNIT)?;
@@ -448,15 +362,16 @@ fn announces(site: &Site<'_>) -> bool {
 
 /// What the node still runs is forgotten with it, so that nobody is led there.
 fn delete(site: &Site<'_>, host: &str) -> Result<()> {
-    site.kubectl(&["delete", "node", host, "--ignore-not-found"], "")?;
+    site.kube()
+        .run(&["delete", "node", host, "--ignore-not-found"], "")?;
     let here = format!("--field-selector=spec.nodeName={host}");
     let now = ["--force", "--grace-period=0"];
     let pods = ["delete", "pods", "--all-namespaces", &here];
-    site.kubectl(&[&pods[..], &now].concat(), "")?;
+    site.kube().run(&[&pods[..], &now].concat(), "")?;
     // Claims of them stay, and say that they have lost theirs.
     let volumes = format!("--selector={VOLUMES_NODE}={host}");
     let delete = ["delete", "persistentvolumes", &volumes, "--wait=false"];
-    site.kubectl(&delete, "")?;
+    site.kube().run(&delete, "")?;
     // Until kube-proxy has heard of it everywhere.
     thread::sleep(Duration::from_secs(2));
     Ok(())

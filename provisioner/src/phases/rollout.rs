@@ -13,7 +13,7 @@ const PERIODS_SECONDS: [u64; 2] = [30, 150];
 /// # Errors
 /// If they are not in time, with what the cluster says of it.
 pub(super) fn wait(site: &Site<'_>, workload: &str, namespace: &str) -> Result<()> {
-    let master = site.master()?;
+    let master = site.kube().master()?;
     let line = kubectl(&["rollout", "status", workload, namespace, "--timeout=4s"]);
     let what = format!("{workload} to be ready");
     let mut result = Ok(());
@@ -40,7 +40,7 @@ fn lacks_a_worker(site: &Site<'_>, workload: &str, namespace: &str) -> Result<bo
     const UNSCHEDULED: &str =
         r#"{range .items[*]}{.metadata.name} {.status.conditions[*].reason}{"\n"}{end}"#;
     let get = |what: &str, path: &str| {
-        site.kubectl(
+        site.kube().run(
             &["get", what, namespace, &format!("-o=jsonpath={path}")],
             "",
         )
@@ -65,6 +65,6 @@ fn last_warning(site: &Site<'_>, namespace: &str) -> Option<String> {
         "-o",
         r#"jsonpath={range .items[*]}{.reason}: {.message}{"\n"}{end}"#,
     ];
-    let events = site.kubectl(&line, "").ok()?;
+    let events = site.kube().run(&line, "").ok()?;
     events.lines().last().map(str::to_owned)
 }

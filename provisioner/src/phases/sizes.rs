@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use config::cluster::Host;
 
+use super::Phase;
 use super::nodes;
-use super::{Phase, etcd};
 use crate::component::{Component, Content, File};
 use crate::error::Error;
 use crate::execute::Site;
-use crate::facts::FileFact;
+use crate::facts::{Facts, FileFact, Query};
 use crate::layout::{self, MASTER_UNITS};
 use crate::plan::difference;
 use crate::plan::{Action, Plan, Seen, Step, View};
@@ -33,7 +33,7 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let others = view.workers().count() > 1;
     let mut hosts: Vec<&Seen<'_>> = view.hosts.iter().collect();
     // Whoever leads etcd is the last master.
-    hosts.sort_by_key(|seen| (seen.role.is_worker(), etcd::leads(seen.facts)));
+    hosts.sort_by_key(|seen| (seen.role.is_worker(), view.etcd_on(seen).leads()));
     for seen in hosts {
         let name = &seen.host.name;
         let note = component(seen.host);
@@ -153,8 +153,11 @@ fn wait_until_back(site: &Site<'_>, host: &str) -> Result<()> {
     let limit = site.spec.resize.timeout;
     loop {
         let size = site.host(host)?.size;
-        let lacks = match site.reconnect(host).and_then(|()| site.machine(host)) {
-            Ok(machine) => lacks_for(size, machine.cpus, machine.memory_bytes),
+        let lacks = match site
+            .reconnect(host)
+            .and_then(|()| site.facts(host, Query::default()))
+        {
+            Ok(Facts { machine, .. }) => lacks_for(size, machine.cpus, machine.memory_bytes),
             Err(error) => vec![format!("{error:#}")],
         };
         if lacks.is_empty() {

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::Phase;
-use super::nodes::{self, Node};
+use super::nodes;
 use crate::plan::{Action, Change, Plan, Seen, Step, View, difference};
 use crate::render::images;
 use crate::stack::Stack;
+use crate::state::nodes::Node;
 
 /// What a worker is asked: which of the bundle's images its runtime has.
 pub fn questions(stack: &Stack) -> BTreeMap<String, Vec<String>> {
@@ -15,9 +16,8 @@ pub fn questions(stack: &Stack) -> BTreeMap<String, Vec<String>> {
 
 pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     nodes::plan_unlisted(phase, view, plan);
-    let nodes = nodes::nodes(view);
     let node = |seen: &&Seen<'_>| {
-        let node = nodes.get(&seen.host.name);
+        let node = view.cluster.node(&seen.host.name);
         node.filter(|it| it.ready || it.vacated)
     };
     for seen in view.workers().filter(|it| node(it).is_none()) {

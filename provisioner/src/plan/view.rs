@@ -3,19 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use config::cluster::{ClusterSpec, Host};
-use config::roles::Role;
-use serde::Deserialize;
-use serde_json::Value;
 
 use super::difference::Known;
 use crate::component::{Component, Content, Shared};
 use crate::facts::{Facts, FileFact, Query};
 use crate::identity::Identity;
-use crate::phases::{
-    addons, etcd, ingress, mesh, network, nodes, record, registry, sizes, workers,
-};
+use crate::phases::{etcd, mesh, network, registry, sizes, workers};
 use crate::render::{self, CgroupDriver, Context, Peer, Texts, backup, nodeguard, registrar};
 use crate::stack::Stack;
+use crate::state::etcd::LocalMember;
+use crate::state::{self, ClusterState, Record, Seen, records};
 use crate::{layout, pki, preflight};
 
 /// What should be, beside what is.
@@ -31,12 +28,14 @@ pub struct View<'a> {
     pub texts: Texts,
     /// The hosts of the file, masters first.
     pub hosts: Vec<Seen<'a>>,
+    /// What the masters report about the cluster.
+    pub cluster: ClusterState,
     /// Hosts that belonged to the cluster and are in its file no more.
-    pub leaving: Vec<record::Record>,
+    pub leaving: Vec<Record>,
     /// Hosts that have got another address, with the old one.
-    pub moving: Vec<record::Record>,
+    pub moving: Vec<Record>,
     /// Hosts that the operator's side knows from earlier versions of the file.
-    pub inventory: Vec<record::Record>,
+    pub inventory: Vec<Record>,
     /// What hosts store about their cluster.
     pub identity: Identity,
     /// Names of those among the leaving that are given up: nothing is done on them.
@@ -53,17 +52,6 @@ pub struct View<'a> {
     pub registry: Option<registry::Held>,
     /// What is known beyond single hosts.
     pub known: Known,
-}
-
-/// A host and what it says.
-#[derive(Clone, Copy, Debug)]
-pub struct Seen<'a> {
-    /// What it is for.
-    pub role: Role,
-    /// What should be.
-    pub host: &'a Host,
-    /// What is.
-    pub facts: &'a Facts,
 }
 
 impl<'a> View<'a> {
@@ -89,10 +77,11 @@ impl<'a> View<'a> {
             .filter(|seen| seen.role.is_master())
             .find_map(|seen| complete_keys(seen.facts))
             .unwrap_or_default();
-        let leaving = record::leaving(spec, &hosts);
-        let moving = record::moving(spec, &hosts);
+        let cluster = ClusterState::parse(&hosts);
+        let leaving = records::leaving(spec, &cluster.records);
+        let moving = records::moving(spec, &cluster.records);
         let mut peers = render::peers(spec);
-        peers.extend(leaving.iter().chain(&moving).map(record::Record::peer));
+        peers.extend(leaving.iter().chain(&moving).map(Record::peer));
         let is_upgrade = hosts.iter().any(|seen| {
             ["kube-apiserver", "kubelet"].iter().any(|name| {
                 let wanted = items.get(*name).map(|it| FileFact::Link(layout::item(it)));
@@ -108,6 +97,7 @@ impl<'a> View<'a> {
             images,
             texts: Texts::default(),
             hosts,
+            cluster,
             leaving,
             moving,
             inventory: Vec::new(),
@@ -138,32 +128,20 @@ impl<'a> View<'a> {
         self.hosts.iter().filter(|seen| seen.role.is_worker())
     }
 
-    /// What the first master says to a question that can answer it.
+    /// What the etcd member on a host reports.
     #[must_use]
-    pub fn answer(&self, question: &str) -> Option<&str> {
-        self.masters().find_map(|seen| seen.facts.answer(question))
-    }
-
-    /// The objects of a Kubernetes list. `None`: no master has given one that can be parsed.
-    #[must_use]
-    pub fn items(&self, question: &str) -> Option<Vec<Value>> {
-        #[derive(Deserialize)]
-        struct List {
-            items: Vec<Value>,
-        }
-        let parse =
-            |seen: &Seen<'_>| serde_json::from_str::<List>(seen.facts.answer(question)?).ok();
-        self.masters().find_map(parse).map(|it| it.items)
+    pub fn etcd_on(&self, seen: &Seen<'_>) -> &LocalMember {
+        self.cluster.etcd.on(&seen.host.name)
     }
 
     /// The operator's own record of a host that masters list.
     #[must_use]
-    pub fn confirmed(&self, listed: &record::Record) -> Option<&record::Record> {
+    pub fn confirmed(&self, listed: &Record) -> Option<&Record> {
         self.inventory.iter().find(|it| it.is_same_host(listed))
     }
 
     /// The operator's records of hosts that leave, and of the old addresses of those that move.
-    pub fn former_hosts(&self) -> impl Iterator<Item = &record::Record> {
+    pub fn former_hosts(&self) -> impl Iterator<Item = &Record> {
         let listed = self.leaving.iter().chain(&self.moving);
         listed.filter_map(|it| self.confirmed(it))
     }
@@ -186,12 +164,12 @@ impl<'a> View<'a> {
     pub fn is_api_unknown(&self) -> bool {
         let unit = format!("{}/kube-apiserver.service", layout::UNITS);
         self.masters().any(|it| it.facts.files.contains_key(&unit))
-            && !(nodes::are_known(self) && addons::are_known(self))
+            && (self.cluster.nodes.is_none() || self.cluster.applied.is_none())
     }
 
     /// Those that still have their old address beside the new one, from which they go on to speak to the others.
-    pub fn between_addresses(&self) -> impl Iterator<Item = &record::Record> {
-        let has = |seen: &Seen<'_>, record: &record::Record| {
+    pub fn between_addresses(&self) -> impl Iterator<Item = &Record> {
+        let has = |seen: &Seen<'_>, record: &Record| {
             seen.host.name == record.name && seen.facts.machine.addresses.contains(&record.address)
         };
         let moving = self.moving.iter();
@@ -206,7 +184,7 @@ impl<'a> View<'a> {
             return None;
         }
         let mut peers = render::peers(self.spec);
-        peers.extend(moving.iter().map(record::Record::peer));
+        peers.extend(moving.iter().map(Record::peer));
         Some(Self {
             leaving: Vec::new(),
             moving,
@@ -284,12 +262,8 @@ pub fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> Query {
     if context.role.is_master() {
         files.extend(Shared::ALL.iter().map(|it| layout::shared(*it).to_owned()));
         files.extend(etcd::PATHS.map(str::to_owned));
-        query.commands.extend(etcd::questions());
-        query.commands.extend(nodes::questions());
-        query.commands.extend(addons::questions());
-        query.commands.extend(ingress::questions());
-        query.commands.extend(record::questions());
-        query.commands.extend(preflight::reserved::questions());
+        query.commands.extend(state::queries());
+        query.commands.extend(etcd::data::questions());
         if context.spec.components.linkerd {
             query.commands.extend(mesh::questions());
         }

@@ -22,15 +22,15 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
 fn alarm(view: &View<'_>) -> Option<Problem> {
     Some(Problem {
         host: "etcd".to_owned(),
-        what: phases::etcd::alarms(view).first()?.advice(),
+        what: view.cluster.etcd.alarms().first()?.advice(),
         fatal: false,
     })
 }
 
 /// Without the leases, a host that changes its address would lose its pods' subnet.
 fn unknown(view: &View<'_>) -> Option<Problem> {
-    let master = view.masters().find(|it| phases::etcd::answers(it.facts))?;
-    view.answer("etcd-subnets").is_none().then(|| Problem {
+    let master = view.masters().find(|it| view.etcd_on(it).responds())?;
+    view.cluster.etcd.leases.is_none().then(|| Problem {
         host: master.host.name.clone(),
         what: "etcd runs but did not list flannel's subnets, so they are unknown: try again"
             .to_owned(),
@@ -67,7 +67,7 @@ fn lost_keys(view: &View<'_>) -> Option<Problem> {
 fn lost_etcd(view: &View<'_>) -> Option<Problem> {
     let old = view.leaving.iter().find(|it| it.role.is_master())?;
     let there = |seen: &Seen<'_>| {
-        phases::etcd::data::has_data(seen.facts) && !phases::etcd::is_joining(seen.facts)
+        phases::etcd::data::has_data(seen.facts) && !view.etcd_on(seen).is_joining
     };
     (!view.masters().any(there)).then(|| Problem {
         host: old.name.clone(),

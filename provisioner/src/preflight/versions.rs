@@ -5,7 +5,7 @@ use config::cluster::IngressController;
 use super::Problem;
 use crate::facts::FileFact;
 use crate::layout;
-use crate::phases::{etcd, record};
+use crate::phases::record;
 use crate::plan::View;
 use crate::stack::{at, ingress, steps};
 
@@ -69,8 +69,12 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     }
     for seen in &view.hosts {
         let host = &seen.host.name;
-        let change = etcd::version(seen.facts).zip(view.stack.versions.get("etcd"));
-        if let Some(reason) = change.and_then(|(from, to)| steps::etcd(&from, to)) {
+        let change = view
+            .etcd_on(seen)
+            .status
+            .as_ref()
+            .zip(view.stack.versions.get("etcd"));
+        if let Some(reason) = change.and_then(|(from, to)| steps::etcd(&from.version, to)) {
             wrong(host, true, format!("its etcd: {reason}"));
         }
         let is_old = seen.role.is_worker() && seen.facts.machine.cgroups == 1;

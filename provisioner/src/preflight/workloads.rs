@@ -1,7 +1,7 @@
 //! What the tenant's objects mean for a plan.
 
 use super::Problem;
-use crate::phases::{addons, nodes};
+use crate::phases::nodes;
 use crate::plan::{Action, Plan, Step, View};
 
 /// What may keep a plan's steps from succeeding: pods that leave a node as their disruption budgets allow.
@@ -25,7 +25,7 @@ pub fn obstacles(view: &View<'_>, plan: &Plan) -> Vec<Problem> {
     let Some(first) = plan.steps.iter().find(drains) else {
         return Vec::new();
     };
-    let budgets: Vec<&str> = nodes::blocking_budgets(view).collect();
+    let budgets = view.cluster.blocking_budgets.as_deref().unwrap_or_default();
     if budgets.is_empty() {
         return Vec::new();
     }
@@ -45,10 +45,7 @@ pub(super) fn silent_api(view: &View<'_>) -> Option<Problem> {
     let master = view
         .masters()
         .find(|it| it.facts.is_active("kube-apiserver.service"))?;
-    let questions = nodes::questions()
-        .into_keys()
-        .chain(addons::questions().into_keys());
-    let open: Vec<String> = questions.filter(|it| view.answer(it).is_none()).collect();
+    let open = &view.cluster.unanswered;
     (!open.is_empty()).then(|| Problem {
         host: master.host.name.clone(),
         what: format!(

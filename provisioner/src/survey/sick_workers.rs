@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::phases::record;
 use crate::plan::{Plan, View};
 use crate::preflight::Problem;
+use crate::state::records;
 
 /// A plan, and what is wrong.
 #[derive(Debug)]
@@ -62,7 +63,7 @@ pub(crate) fn assess(
 /// upgrade, which would leave that worker a release behind.
 fn expendable(view: &View<'_>) -> BTreeSet<String> {
     let is_upgrade = record::reached(view).is_some_and(|it| it < view.spec.version.minor);
-    let confused = record::confused(view.spec, &view.hosts);
+    let confused = records::confused(view.spec, &view.cluster.records);
     let workers = view.spec.workers.iter().map(|it| it.name.clone());
     workers
         .filter(|name| !is_upgrade && record::is_member(view, name))

@@ -13,7 +13,7 @@ use super::image::{self, Image};
 use super::none;
 use super::objects::{self, LABEL, Objects, PROBE};
 use crate::execute::{self, Site};
-use crate::render::admin::{self, kubectl};
+use crate::render::admin;
 use crate::render::{images, registrar, volumes};
 use crate::stack::Stack;
 use crate::{layout, sha256};
@@ -68,7 +68,7 @@ impl<'a> Fixture<'a> {
             workers: workers.filter(|it| site.host(it).is_ok()).collect(),
             pods: Vec::new(),
             failures: BTreeMap::new(),
-            master: site.master()?,
+            master: site.kube().master()?,
             image: Image::new()?,
             certificate: String::new(),
         })
@@ -180,9 +180,10 @@ impl<'a> Fixture<'a> {
         input: &str,
         seconds: u64,
     ) -> Result<String> {
-        let line = kubectl(arguments);
-        let line: Vec<&str> = line.iter().map(String::as_str).collect();
-        self.site.run_for(master, &line, input, seconds)
+        self.site
+            .kube()
+            .on(master)
+            .run_for(arguments, input, seconds)
     }
 
     /// Removes everything that this or an earlier run made.

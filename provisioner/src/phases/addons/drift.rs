@@ -4,28 +4,9 @@
 use serde_json::Value;
 
 use crate::render::Manifest;
-use crate::render::admin::kubectl;
-
-/// The name of the question that lists the objects.
-pub const QUESTION: &str = "add-on objects";
-
-const KINDS: &str = "namespaces,serviceaccounts,configmaps,services,deployments,daemonsets,roles,rolebindings,clusterroles,\
-                     clusterrolebindings,ingressclasses,poddisruptionbudgets,storageclasses";
 
 /// Where `kubectl apply` keeps what it applied.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-
-pub(super) fn question() -> Vec<String> {
-    let ours = "--selector=app.kubernetes.io/managed-by=gatehouse";
-    kubectl(&[
-        "get",
-        KINDS,
-        "--all-namespaces",
-        ours,
-        "--request-timeout=5s",
-        "-o=json",
-    ])
-}
 
 /// Objects of one manifest, as `Deployment kube-system/coredns`.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::answers::{Member, members_by, status, value};
 use super::data::{has_data, has_run};
 use super::own;
 use crate::plan::{Seen, View};
 use crate::render::etcd::DATA;
+use crate::state::etcd::Member;
 
 /// Why etcd must not be touched.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,14 +53,21 @@ fn dissent<T: PartialEq>(
 }
 
 fn cluster_ids(view: &View<'_>) -> Option<Conflict> {
-    let id = |seen: &Seen<'_>| Some(status(seen.facts)?.header.cluster_id);
+    let id = |seen: &Seen<'_>| Some(view.etcd_on(seen).status.as_ref()?.header.cluster_id);
     dissent(view, "cluster ID", id, |it| format!("{it:x}"))
 }
 
 /// The cluster ID derives from the founder's address, so a second founding on the same host repeats it.
 fn member_lists(view: &View<'_>) -> Option<Conflict> {
     let ids = |seen: &Seen<'_>| -> Option<BTreeSet<u64>> {
-        Some(members_by(seen.facts)?.iter().map(|it| it.id).collect())
+        Some(
+            view.etcd_on(seen)
+                .members
+                .as_deref()?
+                .iter()
+                .map(|it| it.id)
+                .collect(),
+        )
     };
     dissent(view, "member list", ids, |ids| {
         let ids: Vec<String> = ids.iter().map(|it| format!("{it:x}")).collect();
@@ -73,14 +80,19 @@ fn member_lists(view: &View<'_>) -> Option<Conflict> {
 fn unlisted_data(view: &View<'_>) -> Option<Conflict> {
     let (source, members) = view
         .masters()
-        .find_map(|seen| Some((&seen.host.name, members_by(seen.facts)?)))?;
+        .find_map(|seen| Some((&seen.host.name, view.etcd_on(seen).members.as_deref()?)))?;
     let unlisted: Vec<&str> = view
         .masters()
-        .filter(|seen| has_data(seen.facts) && own(&members, seen.host).is_none())
+        .filter(|seen| has_data(seen.facts) && own(members, seen.host).is_none())
         .map(|seen| seen.host.name.as_str())
         .collect();
     let host = (*unlisted.first()?).to_owned();
-    let is_established = value(view, "etcd-accounts").is_some_and(|it| !it.is_empty());
+    let is_established = view
+        .cluster
+        .etcd
+        .accounts
+        .as_deref()
+        .is_some_and(|it| !it.is_empty());
     let voters = members.iter().filter(|it: &&Member| !it.learner).count();
     (!is_established || unlisted.len() >= voters).then(|| Conflict {
         host,

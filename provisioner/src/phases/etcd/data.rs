@@ -18,7 +18,7 @@ const LOG_FILE: &str = "etcd-log-file";
 const RETAINED: usize = 2;
 
 /// Asks for the directories that were moved aside, and for one file of the write-ahead log.
-pub(super) fn questions() -> [(String, Vec<String>); 2] {
+pub(crate) fn questions() -> [(String, Vec<String>); 2] {
     let find = |directory: &str, test: &[&str]| {
         let line = [&["find", "-H", directory, "-maxdepth", "1"], test].concat();
         line.into_iter().map(str::to_owned).collect()

@@ -2,12 +2,12 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::answers::{self, Alarm, Status, ask_status};
 use super::data::free_bytes;
 use super::membership::wait_for_member;
 use crate::execute::Site;
 use crate::plan::View;
-use crate::render::etcd::{STATE, etcdctl};
+use crate::render::etcd::STATE;
+use crate::state::etcd::{Alarm, Status};
 
 /// How long one member may take to compact, or to defragment.
 const TIMEOUT_SECONDS: u64 = 900;
@@ -35,19 +35,23 @@ impl Defragmentation {
         if let Some(conflict) = super::conflict(view) {
             bail!("{}: {}", conflict.host, conflict.what);
         }
-        let list = answers::members(view);
+        let list = view.cluster.etcd.members();
         let list = list.context("etcd does not respond on any master: run `provisioner apply`")?;
-        let alarms = answers::alarms(view);
+        let alarms = view.cluster.etcd.alarms();
         if let Some(alarm) = alarms.iter().find(|it| !it.is_no_space()) {
             bail!("{}", alarm.advice());
         }
         let has_alarm = alarms.iter().any(Alarm::is_no_space);
-        let mut up: Vec<(&str, Status, Option<u64>)> = view
+        let mut up: Vec<(&str, &Status, Option<u64>)> = view
             .masters()
-            .filter(|seen| answers::answers(seen.facts))
+            .filter(|seen| view.etcd_on(seen).responds())
             .filter_map(|seen| {
-                let quota = answers::quota_bytes(seen.facts);
-                Some((seen.host.name.as_str(), answers::status(seen.facts)?, quota))
+                let quota = view.etcd_on(seen).quota_bytes;
+                Some((
+                    seen.host.name.as_str(),
+                    view.etcd_on(seen).status.as_ref()?,
+                    quota,
+                ))
             })
             .collect();
         ensure!(!up.is_empty(), "no etcd member reports its status");
@@ -80,9 +84,9 @@ impl Defragmentation {
     pub fn run(&self, site: &Site<'_>, report: impl Fn(&str)) -> Result<()> {
         let mut full = Vec::new();
         for (host, quota) in &self.members {
-            let before = ask_status(site, host)?.size_bytes;
+            let before = site.etcd(host).status()?.size_bytes;
             self.shrink(site, host).with_context(|| host.clone())?;
-            let after = ask_status(site, host)?.size_bytes;
+            let after = site.etcd(host).status()?.size_bytes;
             let (old, new) = (before >> 20, after >> 20);
             report(&format!("{host}: {old} MiB -> {new} MiB"));
             if quota.is_some_and(|it| after >= it) {
@@ -96,7 +100,7 @@ impl Defragmentation {
             full.join(", ")
         );
         if let Some((host, _)) = self.members.last().filter(|_| self.has_alarm) {
-            site.etcdctl(host, &["alarm", "disarm"])?;
+            site.etcd(host).run(&["alarm", "disarm"])?;
             report("The NOSPACE alarm is cleared.");
         }
         Ok(())
@@ -114,7 +118,7 @@ impl Defragmentation {
         {
             return Err(error);
         }
-        let needed = ask_status(site, host)?.used_bytes;
+        let needed = site.etcd(host).status()?.used_bytes;
         let free = free_bytes(site, host, STATE)?;
         ensure!(
             free > needed,
@@ -135,8 +139,7 @@ pub fn is_nearly_full(bytes: u64, quota_bytes: u64) -> bool {
 
 fn slow(site: &Site<'_>, host: &str, arguments: &[&str]) -> Result<()> {
     let timeout = format!("--command-timeout={TIMEOUT_SECONDS}s");
-    let line = etcdctl(&[arguments, &[&timeout]].concat());
-    let line: Vec<&str> = line.iter().map(String::as_str).collect();
-    site.run_for(host, &line, "", TIMEOUT_SECONDS + 10)
+    site.etcd(host)
+        .run_for(&[arguments, &[&timeout]].concat(), TIMEOUT_SECONDS + 10)
         .map(drop)
 }

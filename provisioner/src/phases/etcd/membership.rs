@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::answers::{Report, STATUS, parse_members};
-use super::{ACCOUNTS, ACCOUNTS_KEY, Change, Member, data};
+use super::{ACCOUNTS, Change, data};
 use crate::backup::kept;
-use crate::execute::Site;
+use crate::execute::{KeyStore, Site};
 use crate::render::etcd::{UNIT, access, etcdctl, etcdctl_at, peer_url};
 use crate::render::flannel;
+use crate::state::etcd::{ACCOUNTS_KEY, Member, Report, STATUS};
 
 /// How long a learner may take to catch up.
 const PROMOTION: Duration = Duration::from_secs(120);
@@ -23,7 +23,7 @@ const READ: [&str; 2] = ["get", "health"];
 ///
 /// # Errors
 /// If etcd refuses, or is not well enough for a change.
-pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
+pub fn run(site: &Site<'_>, keys: &KeyStore, host: &str, change: &Change) -> Result<()> {
     match change {
         Change::Begin => {
             let own = site.host(host)?;
@@ -36,7 +36,7 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             let line = ["systemctl", "start", "--no-block", UNIT];
             site.run(host, &line, "").map(drop)
         }
-        Change::ReadKeys => site.keyring().map(drop),
+        Change::ReadKeys => keys.keyring(site).map(drop),
         Change::Wake => wait_for_member(site, host).context(
             "etcd has no quorum. If most members have lost their data, restore a backup with `provisioner restore`",
         ),
@@ -48,11 +48,11 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
         Change::Complete => kept::release(site, host),
         Change::Seal => data::seal(site, host),
         Change::Prune(paths) => data::prune(site, host, paths),
-        Change::Disarm => site.etcdctl(host, &["alarm", "disarm"]).map(drop),
+        Change::Disarm => site.etcd(host).run(&["alarm", "disarm"]).map(drop),
         Change::Leave { id, lost } => leave(site, host, *id, *lost),
         Change::Accounts => make_accounts(site, host),
         Change::Subnet { old } => move_subnet(site, host, *old),
-        Change::Put { key, value } => site.etcdctl(host, &["put", key, value]).map(drop),
+        Change::Put { key, value } => site.etcd(host).run(&["put", key, value]).map(drop),
     }
 }
 
@@ -70,7 +70,7 @@ pub(super) fn wait_for_member(site: &Site<'_>, host: &str) -> Result<()> {
 fn voter(site: &Site<'_>, but: &str) -> Result<(String, Vec<Member>)> {
     let mut reasons = Vec::new();
     for master in site.masters().filter(|master| *master != but) {
-        match list(site, master) {
+        match site.etcd(master).members() {
             Ok(members) if members.iter().any(|it| it.name == master && !it.learner) => {
                 return Ok((master.to_owned(), members));
             }
@@ -82,11 +82,6 @@ fn voter(site: &Site<'_>, but: &str) -> Result<(String, Vec<Member>)> {
         "etcd does not respond on any other master: {}",
         reasons.join("; ")
     )
-}
-
-fn list(site: &Site<'_>, host: &str) -> Result<Vec<Member>> {
-    let answer = site.etcdctl(host, &["member", "list", "-w", "json"])?;
-    parse_members(&answer).with_context(|| format!("cannot parse etcd's member list on {host}"))
 }
 
 /// Where clients reach those who have a vote.
@@ -102,10 +97,12 @@ fn voters(members: &[Member]) -> Vec<&str> {
 fn wait_for_voters(site: &Site<'_>, via: &str) -> Result<()> {
     // Its own member may have just restarted.
     wait_for_member(site, via)?;
-    voters(&list(site, via)?).into_iter().try_for_each(|url| {
-        let what = format!("the etcd member at {url} to be healthy");
-        site.wait(via, &what, etcdctl_at(url, &READ), 60)
-    })
+    voters(&site.etcd(via).members()?)
+        .into_iter()
+        .try_for_each(|url| {
+            let what = format!("the etcd member at {url} to be healthy");
+            site.wait(via, &what, etcdctl_at(url, &READ), 60)
+        })
 }
 
 /// Gives a learner its vote. Only who leads can: others pass this on without saying who asks, which is refused once etcd asks
@@ -118,12 +115,12 @@ fn ask_leader_to_promote(
 ) -> Result<()> {
     let endpoints = format!("--endpoints={}", voters(members).join(","));
     let status = [&STATUS[..], &[&endpoints]].concat();
-    let reports: Vec<Report> = serde_json::from_str(&site.etcdctl(via, &status)?)?;
+    let reports: Vec<Report> = serde_json::from_str(&site.etcd(via).run(&status)?)?;
     let leader = reports.into_iter().find(|it| it.status.leads());
     let leader = leader.context("etcd has no leader at the moment")?.endpoint;
     let at = format!("--endpoints={leader}");
     let promote = ["member", "promote", &format!("{learner:x}"), &at];
-    site.etcdctl(via, &promote).map(drop)
+    site.etcd(via).run(&promote).map(drop)
 }
 
 fn join(site: &Site<'_>, host: &str) -> Result<()> {
@@ -203,11 +200,11 @@ fn leave(site: &Site<'_>, name: &str, id: u64, lost: bool) -> Result<()> {
         let via_id = members.iter().find(|it| it.name == via).map(|it| it.id);
         if let Some(via_id) = via_id {
             let target = format!("{via_id:x}");
-            let _ = site.etcdctl(name, &["move-leader", &target]);
+            let _ = site.etcd(name).run(&["move-leader", &target]);
         }
     }
     ask_when_settled(site, &via, &["member", "remove", &format!("{id:x}")])?;
-    if list(site, &via)?.iter().any(|it| it.id == id) {
+    if site.etcd(&via).members()?.iter().any(|it| it.id == id) {
         bail!("etcd still has {name} as a member");
     }
     Ok(())
@@ -216,8 +213,10 @@ fn leave(site: &Site<'_>, name: &str, id: u64, lost: bool) -> Result<()> {
 /// flannel looks for its lease by address. Its value stays but for that, and so does the time that it has left.
 fn move_subnet(site: &Site<'_>, host: &str, old: IpAddr) -> Result<()> {
     let new = site.host(host)?.address;
-    let via = site.master()?;
-    let leases = site.etcdctl(&via, &["get", "--prefix", flannel::SUBNETS])?;
+    let via = site.kube().master()?;
+    let leases = site
+        .etcd(&via)
+        .run(&["get", "--prefix", flannel::SUBNETS])?;
     let lines: Vec<&str> = leases.lines().collect();
     for pair in lines.windows(2) {
         // Any worker can write here, so entries may be malformed.
@@ -231,7 +230,8 @@ fn move_subnet(site: &Site<'_>, host: &str, old: IpAddr) -> Result<()> {
         if lease["PublicIP"] == old.to_string() {
             lease["PublicIP"] = new.to_string().into();
             let lease = lease.to_string();
-            site.etcdctl(&via, &["put", "--ignore-lease", key, &lease])?;
+            site.etcd(&via)
+                .run(&["put", "--ignore-lease", key, &lease])?;
         }
     }
     Ok(())
@@ -247,15 +247,16 @@ fn make_accounts(site: &Site<'_>, host: &str) -> Result<()> {
             return Err(error);
         }
     }
-    site.etcdctl(host, &["put", ACCOUNTS_KEY, ACCOUNTS])
+    site.etcd(host)
+        .run(&["put", ACCOUNTS_KEY, ACCOUNTS])
         .map(drop)
 }
 
-/// As [`Site::etcdctl`], for changes of the membership: etcd refuses them until all members have been connected for five seconds.
+/// As `Etcd::run`, for changes of the membership: etcd refuses them until all members have been connected for five seconds.
 fn ask_when_settled(site: &Site<'_>, host: &str, arguments: &[&str]) -> Result<String> {
     let began = Instant::now();
     loop {
-        let error = match site.etcdctl(host, arguments) {
+        let error = match site.etcd(host).run(arguments) {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
         };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Change, answers, is_asleep};
+use super::{Change, is_asleep};
 use crate::backup::kept::{DESCRIPTION, IN_PROGRESS};
 use crate::component::Content;
 use crate::facts::FileFact;
@@ -54,7 +54,7 @@ fn is_resumed(view: &View<'_>) -> bool {
 }
 
 fn keep(view: &View<'_>, plan: &mut Plan, first: usize) {
-    let Some(master) = view.masters().find(|seen| answers(seen.facts)) else {
+    let Some(master) = view.masters().find(|seen| view.etcd_on(seen).responds()) else {
         return;
     };
     let (what, reason) = (

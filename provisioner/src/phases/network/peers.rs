@@ -4,12 +4,12 @@
 //! was disconnected. That happens after a restore, and when a host is replaced or gets another address.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use serde_json::Value;
 
 use crate::plan::Seen;
-use crate::render::flannel::{self, DEVICE, mac_address};
+use crate::render::flannel::{DEVICE, mac_address};
+use crate::state::etcd::Lease;
 
 const QUESTION: &str = "flannel-peers";
 
@@ -17,30 +17,6 @@ const QUESTION: &str = "flannel-peers";
 pub fn questions() -> BTreeMap<String, Vec<String>> {
     let line = ["ip", "-json", "neighbour", "show", "dev", DEVICE];
     [(QUESTION.to_owned(), line.map(str::to_owned).into())].into()
-}
-
-/// A host's lease in etcd.
-pub(super) struct Lease {
-    /// The first address of its subnet, which other hosts route to.
-    gateway: String,
-    pub(super) address: IpAddr,
-    mac: String,
-}
-
-/// Parses keys and values as `etcdctl get` prints them, on alternating lines.
-pub(super) fn leases(listed: &str) -> Vec<Lease> {
-    let lines: Vec<&str> = listed.lines().collect();
-    let lease = |pair: &[&str]| {
-        let (gateway, _) = pair[0].strip_prefix(flannel::SUBNETS)?.split_once('-')?;
-        let value: Value = serde_json::from_str(pair[1]).ok()?;
-        let mac = value["BackendData"]["VtepMAC"].as_str();
-        Some(Lease {
-            gateway: gateway.to_owned(),
-            address: value["PublicIP"].as_str()?.parse().ok()?,
-            mac: mac.unwrap_or_default().to_owned(),
-        })
-    };
-    lines.windows(2).filter_map(lease).collect()
 }
 
 /// The hosts to restart, in order and with reasons.
@@ -88,6 +64,8 @@ mod tests {
 
     use super::*;
     use crate::facts::{CommandFact, Facts};
+    use crate::render::flannel;
+    use crate::state::etcd::leases;
 
     /// Three hosts. `wrong_lease` has a random MAC address in etcd, and `wrong_table` has one for its peers.
     fn restarted(wrong_lease: Option<usize>, wrong_table: Option<usize>) -> Vec<String> {

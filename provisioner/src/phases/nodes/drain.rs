@@ -55,7 +55,8 @@ pub(super) fn vacate(site: &Site<'_>, host: &str) -> Result<bool> {
 
 /// A mark that an interrupted run has left knows better whose cordon it is.
 fn mark(site: &Site<'_>, host: &str) -> Result<()> {
-    let node: Value = serde_json::from_str(&site.kubectl(&["get", "node", host, "-o=json"], "")?)?;
+    let node: Value =
+        serde_json::from_str(&site.kube().run(&["get", "node", host, "-o=json"], "")?)?;
     if node["metadata"]["annotations"][VACATED].is_string() {
         return Ok(());
     }
@@ -64,11 +65,12 @@ fn mark(site: &Site<'_>, host: &str) -> Result<()> {
     } else {
         "yes"
     };
-    site.kubectl(
-        &["annotate", "node", host, &format!("{VACATED}={value}")],
-        "",
-    )
-    .map(drop)
+    site.kube()
+        .run(
+            &["annotate", "node", host, &format!("{VACATED}={value}")],
+            "",
+        )
+        .map(drop)
 }
 
 fn drain(site: &Site<'_>, host: &str) -> Result<()> {
@@ -103,12 +105,16 @@ fn drain(site: &Site<'_>, host: &str) -> Result<()> {
         "--delete-emptydir-data",
         &limit,
     ];
-    let mut end = site.kubectl_for(&line, seconds + DRAIN_GRACE_SECONDS);
+    let mut end = site
+        .kube()
+        .run_for(&line, "", seconds + DRAIN_GRACE_SECONDS);
     if end.is_err() && is_forced {
         site.say(host, "deleting the pods that could not be evicted");
         // They have as long to end as most pods, and not as short as they had to leave.
         let now = ["--disable-eviction", "--grace-period=30", "--timeout=60s"];
-        end = site.kubectl_for(&[&line[..], &now].concat(), 2 * DRAIN_GRACE_SECONDS);
+        end = site
+            .kube()
+            .run_for(&[&line[..], &now].concat(), "", 2 * DRAIN_GRACE_SECONDS);
     }
     if let Err(error) = end {
         let held = workloads(site)
@@ -154,7 +160,7 @@ fn resolved(
 }
 
 fn workloads(site: &Site<'_>) -> Result<Workloads> {
-    let list = site.kubectl(
+    let list = site.kube().run(
         &["get", replacements::KINDS, "--all-namespaces", "-o=json"],
         "",
     )?;
@@ -168,7 +174,7 @@ fn dead_webhooks(site: &Site<'_>, workloads: &Workloads, host: &str) -> Result<V
     };
     let create = kubectl(&["create", "--dry-run=server", "--validate=false", "-f", "-"]);
     let end = site.try_run(
-        &site.master()?,
+        &site.kube().master()?,
         create,
         &samples.to_string(),
         DRAIN_GRACE_SECONDS,
@@ -186,7 +192,10 @@ fn controllers_lead(site: &Site<'_>) -> Result<()> {
     const RENEWED: &str = "jsonpath={.spec.renewTime}";
     let namespace = "--namespace=kube-system";
     let lease = "lease/kube-controller-manager";
-    let renewed = || site.kubectl(&["get", namespace, lease, "-o", RENEWED], "");
+    let renewed = || {
+        site.kube()
+            .run(&["get", namespace, lease, "-o", RENEWED], "")
+    };
     let first = renewed()?;
     if !poll::until(&site.environment.cancel, LEAD, || Ok(renewed()? != first))? {
         bail!(

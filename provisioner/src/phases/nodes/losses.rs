@@ -1,12 +1,10 @@
 //! What a drain deletes for good: pods that no controller replaces, and data in emptyDir volumes. Pure.
 
 use super::replacements::MOST_NAMED;
+use crate::state::nodes::Pod;
 
-/// A line for each pod: node, name, phase, the kind of its controller, and its emptyDir volumes.
-pub(super) const PODS: &str = r#"-o=jsonpath={range .items[*]}{.spec.nodeName} {.metadata.namespace}/{.metadata.name} {.status.phase} {.metadata.ownerReferences[?(@.controller==true)].kind} {.spec.volumes[?(@.emptyDir)].name}{"\n"}{end}"#;
-
-/// What draining a node interrupts. `pods` is the output for [`PODS`].
-pub(super) fn of_drain(pods: Option<&str>, node: &str) -> String {
+/// What draining a node interrupts.
+pub(super) fn of_drain(pods: Option<&[Pod]>, node: &str) -> String {
     let mut text = "its pods, which restart on other workers".to_owned();
     let Some(pods) = pods else {
         return text
@@ -14,26 +12,17 @@ pub(super) fn of_drain(pods: Option<&str>, node: &str) -> String {
                  responds)";
     };
     let (mut bare, mut with_data) = (Vec::new(), Vec::new());
-    for line in pods.lines() {
-        let words: Vec<&str> = line.split(' ').collect();
-        let [its_node, pod, phase, controller, volumes @ ..] = &words[..] else {
-            continue;
-        };
-        if *its_node != node
-            || *controller == "DaemonSet"
-            || matches!(*phase, "Succeeded" | "Failed")
-        {
+    for pod in pods {
+        if pod.node != node || pod.controller == "DaemonSet" || pod.is_finished {
             continue;
         }
         // Linkerd adds volumes for its proxy to every pod.
-        let has_data = volumes
-            .iter()
-            .any(|it| !it.is_empty() && !it.starts_with("linkerd-"));
-        if controller.is_empty() {
-            bare.push(*pod);
+        let has_data = pod.empty_dirs.iter().any(|it| !it.starts_with("linkerd-"));
+        if pod.controller.is_empty() {
+            bare.push(pod.name.as_str());
         }
-        if has_data && !pod.starts_with("linkerd/") {
-            with_data.push(*pod);
+        if has_data && !pod.name.starts_with("linkerd/") {
+            with_data.push(pod.name.as_str());
         }
     }
     for (what, pods) in [("the bare pods", bare), ("the emptyDir data of", with_data)] {
@@ -56,6 +45,7 @@ fn listed(names: &[&str]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::nodes::pods as parse;
 
     #[test]
     fn bare_pods_and_emptydir_data_on_the_node_are_named() {
@@ -63,17 +53,17 @@ mod tests {
                     w1 a/cache-1 Running ReplicaSet linkerd-identity-end-entity tmp\nw1 a/agent-1 Running DaemonSet tmp\n\
                     w1 a/meshed-1 Running ReplicaSet linkerd-identity-end-entity\n";
         assert_eq!(
-            of_drain(Some(pods), "w1"),
+            of_drain(Some(&parse(pods)), "w1"),
             "its pods, which restart on other workers, and deletes the bare pods a/notebook, a/shell, and deletes the emptyDir \
              data of a/notebook, a/cache-1"
         );
-        assert!(!of_drain(Some(pods), "w3").contains("deletes"));
+        assert!(!of_drain(Some(&parse(pods)), "w3").contains("deletes"));
         assert!(of_drain(None, "w3").contains("no API server"));
     }
 
     #[test]
     fn a_long_list_is_counted() {
         let pods = "w1 a/b Running  \n".repeat(MOST_NAMED + 7);
-        assert!(of_drain(Some(&pods), "w1").ends_with("a/b and 7 more"));
+        assert!(of_drain(Some(&parse(&pods)), "w1").ends_with("a/b and 7 more"));
     }
 }

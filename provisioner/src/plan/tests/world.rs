@@ -11,7 +11,6 @@ use crate::backup::kept;
 use crate::component::{Authority, Content, Shared};
 use crate::facts::{CommandFact, Facts, FileFact};
 use crate::layout;
-use crate::phases::record::Record;
 use crate::phases::{addons, etcd, nodes};
 use crate::plan::difference::{self, unfinished};
 use crate::plan::{self, Action, Known, Plan, Step, View};
@@ -19,6 +18,8 @@ use crate::preflight;
 use crate::render::etcd::{DATA, MEMBER, SEALED, WAL};
 use crate::sha256;
 use crate::stack::Stack;
+use crate::state::Record;
+use crate::state::etcd::Member;
 
 const PEERS: &str = "/etc/nodeguard/peers.d/cluster.yaml";
 
@@ -34,7 +35,7 @@ pub(super) struct World {
     hosts: BTreeMap<String, Facts>,
     /// What files hold, by host and path.
     texts: BTreeMap<(String, String), String>,
-    members: Vec<etcd::Member>,
+    members: Vec<Member>,
     keys: BTreeMap<&'static str, String>,
     nodes: BTreeMap<String, Node>,
     /// Minor releases of the API servers that were started, by host.
@@ -205,7 +206,7 @@ impl World {
             || masters.any(|it| self.texts.contains_key(&it))
     }
 
-    fn is_well(&self, member: &etcd::Member) -> bool {
+    fn is_well(&self, member: &Member) -> bool {
         !member.name.is_empty()
             && self.runs(&member.name, "etcd.service")
             && self.has_data(&member.name)
@@ -522,7 +523,7 @@ impl World {
 
     fn add_member(&mut self, host: &str, learner: bool) {
         self.last += 1;
-        self.members.push(etcd::Member {
+        self.members.push(Member {
             id: self.last,
             name: String::new(),
             peers: vec![url(host)],

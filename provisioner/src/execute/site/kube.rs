@@ -1,0 +1,89 @@
+//! The Kubernetes API, as the cluster's administrator: `kubectl` on a master.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+
+use super::{COMMAND_SECONDS, Site};
+use crate::error::Error;
+use crate::protocol::Request;
+use crate::render::admin::{self, kubectl};
+
+/// How long API servers may be too busy to answer.
+const API_PATIENCE: Duration = Duration::from_secs(60);
+
+/// Runs `kubectl` on a master.
+#[derive(Clone, Copy)]
+pub struct Kube<'a> {
+    site: &'a Site<'a>,
+    /// `None`: each call looks for one.
+    master: Option<&'a str>,
+}
+
+impl<'a> Kube<'a> {
+    pub(super) fn new(site: &'a Site<'a>) -> Self {
+        Self { site, master: None }
+    }
+
+    /// Uses this master, without waiting for its API server.
+    #[must_use]
+    pub fn on(self, master: &'a str) -> Self {
+        Self {
+            master: Some(master),
+            ..self
+        }
+    }
+
+    /// Runs kubectl, and returns its standard output.
+    ///
+    /// # Errors
+    /// As [`Kube::master`] and [`Site::run`].
+    pub fn run(self, arguments: &[&str], input: &str) -> Result<String> {
+        self.run_for(arguments, input, COMMAND_SECONDS)
+    }
+
+    /// As [`Kube::run`], with another timeout.
+    ///
+    /// # Errors
+    /// As [`Kube::run`].
+    pub fn run_for(self, arguments: &[&str], input: &str, seconds: u64) -> Result<String> {
+        let line = kubectl(arguments);
+        let line: Vec<&str> = line.iter().map(String::as_str).collect();
+        self.site.run_for(&self.master()?, &line, input, seconds)
+    }
+
+    /// A master whose API server answers. One on a busy host is waited for.
+    ///
+    /// # Errors
+    /// If none does in time.
+    pub fn master(self) -> Result<String> {
+        if let Some(master) = self.master {
+            return Ok(master.to_owned());
+        }
+        let began = Instant::now();
+        // Looked at once: another master may answer.
+        let asked = Request::Wait {
+            what: "its API server".to_owned(),
+            probe: admin::api_answers(),
+            unit: None,
+            seconds: 0,
+        };
+        loop {
+            let mut last = None;
+            for master in self.site.masters() {
+                match self.site.call(master, asked.clone()) {
+                    Ok(_) => return Ok(master.to_owned()),
+                    Err(error) => last = Some((master, error)),
+                }
+            }
+            let (master, error) = last.context("there is no master")?;
+            if began.elapsed() > API_PATIENCE {
+                return Err(error.context(Error::Unreachable("no API server is ready".to_owned())));
+            }
+            self.site
+                .say(master, &format!("waiting for an API server: {error:#}"));
+            thread::sleep(Duration::from_secs(1));
+        }
+    }
+}

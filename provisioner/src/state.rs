@@ -1,0 +1,204 @@
+//! The cluster's state as its masters report it: the queries, and their output parsed once into types.
+//!
+//! `None` always means unknown: no master responded, or its output cannot be parsed. It must never be treated as empty.
+
+pub mod addons;
+pub mod etcd;
+pub mod nodes;
+pub mod records;
+mod requests;
+
+use std::collections::BTreeMap;
+
+use config::cluster::{Host, IngressController, Version};
+use config::roles::Role;
+use serde::Deserialize;
+use serde_json::Value;
+
+use self::etcd::EtcdState;
+use self::nodes::{Claim, Node, Pod};
+pub use self::records::Record;
+use self::records::Records;
+use self::requests::Requests;
+use crate::facts::Facts;
+use crate::render::admin;
+
+/// The query for an API server's version.
+const VERSION: &str = "version";
+
+/// What the masters report about the cluster.
+#[derive(Clone, Debug)]
+pub struct ClusterState {
+    /// The nodes, by name.
+    pub nodes: Option<BTreeMap<String, Node>>,
+    /// All pods.
+    pub pods: Option<Vec<Pod>>,
+    /// Disruption budgets that currently allow no eviction: `shop/web`.
+    pub blocking_budgets: Option<Vec<String>>,
+    /// The claims that are bound to local volumes.
+    pub claims: Option<Vec<Claim>>,
+    /// The resources that pods request.
+    pub requests: Option<Requests>,
+    /// The recorded version of each applied add-on, by key.
+    pub applied: Option<BTreeMap<String, String>>,
+    /// The live objects of the manifests.
+    pub objects: Option<Vec<Value>>,
+    /// The ingress controller behind the NodePorts. `Some(None)`: there is none.
+    pub ingress: Option<Option<IngressController>>,
+    /// etcd.
+    pub etcd: EtcdState,
+    /// The host list of each master that has a valid one.
+    pub records: Vec<Records>,
+    /// The version of each API server that responds, by master.
+    pub versions: BTreeMap<String, Version>,
+    /// The first master whose API server listed the nodes.
+    pub api_master: Option<String>,
+    /// The queries about nodes and add-ons that failed on every master.
+    pub unanswered: Vec<String>,
+}
+
+/// A host and what it says.
+#[derive(Clone, Copy, Debug)]
+pub struct Seen<'a> {
+    /// What it is for.
+    pub role: Role,
+    /// What should be.
+    pub host: &'a Host,
+    /// What is.
+    pub facts: &'a Facts,
+}
+
+/// The commands that each master runs for [`ClusterState::parse`], by name.
+#[must_use]
+pub fn queries() -> BTreeMap<String, Vec<String>> {
+    let mut queries = etcd::questions();
+    queries.extend(nodes::questions());
+    queries.extend(addons::questions());
+    queries.extend(requests::questions());
+    queries.extend([
+        (
+            addons::INGRESS.to_owned(),
+            admin::kubectl(&addons::selected().each_ref().map(String::as_str)),
+        ),
+        (
+            records::QUERY.to_owned(),
+            vec!["cat".to_owned(), records::path()],
+        ),
+        (VERSION.to_owned(), admin::kubectl(&admin::VERSION)),
+    ]);
+    queries
+}
+
+impl ClusterState {
+    /// Parses the masters' facts. Workers are not trusted to report on the cluster.
+    #[must_use]
+    pub fn parse(hosts: &[Seen<'_>]) -> Self {
+        let masters = Masters(hosts);
+        let version = |seen: &Seen<'_>| {
+            let version = admin::version(seen.facts.answer(VERSION)?)?;
+            Some((seen.host.name.clone(), version))
+        };
+        let records =
+            |seen: &Seen<'_>| serde_json::from_str(seen.facts.answer(records::QUERY)?).ok();
+        let api_master = masters
+            .iter()
+            .find(|it| it.facts.answer(nodes::NODES).is_some());
+        let required = nodes::questions()
+            .into_keys()
+            .chain(addons::questions().into_keys());
+        Self {
+            nodes: masters.items(nodes::NODES).map(|it| nodes::nodes(&it)),
+            pods: masters.output(nodes::PODS).map(nodes::pods),
+            blocking_budgets: masters.output(nodes::BUDGETS).map(nodes::blocking_budgets),
+            claims: masters.output(nodes::CLAIMS).map(nodes::claims),
+            requests: masters.output(requests::QUESTION).and_then(Requests::parse),
+            applied: masters.output(addons::APPLIED).and_then(addons::applied),
+            objects: masters.items(addons::OBJECTS),
+            ingress: masters
+                .output(addons::INGRESS)
+                .map(|it| addons::current(Some(it))),
+            etcd: EtcdState::parse(masters),
+            records: masters.iter().filter_map(records).collect(),
+            versions: masters.iter().filter_map(version).collect(),
+            api_master: api_master.map(|it| it.host.name.clone()),
+            unanswered: required.filter(|it| masters.output(it).is_none()).collect(),
+        }
+    }
+
+    /// A node. `None` if it does not exist or the nodes are unknown.
+    #[must_use]
+    pub fn node(&self, name: &str) -> Option<&Node> {
+        self.nodes.as_ref()?.get(name)
+    }
+}
+
+/// The output of the queries on the masters among these hosts.
+#[derive(Clone, Copy, Debug)]
+pub struct Masters<'a>(pub &'a [Seen<'a>]);
+
+impl<'a> Masters<'a> {
+    fn iter(self) -> impl Iterator<Item = &'a Seen<'a>> {
+        self.0.iter().filter(|seen| seen.role.is_master())
+    }
+
+    /// The output on the first master where the query succeeded.
+    #[must_use]
+    pub fn output(self, query: &str) -> Option<&'a str> {
+        self.iter().find_map(|seen| seen.facts.answer(query))
+    }
+
+    /// The objects of the first Kubernetes list that can be parsed.
+    #[must_use]
+    pub fn items(self, query: &str) -> Option<Vec<Value>> {
+        #[derive(Deserialize)]
+        struct List {
+            items: Vec<Value>,
+        }
+        let parse = |seen: &Seen<'_>| serde_json::from_str::<List>(seen.facts.answer(query)?).ok();
+        self.iter().find_map(parse).map(|it| it.items)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::facts::CommandFact;
+    use crate::plan::tests::spec;
+
+    fn parsed(role: Role, status: i32, nodes: &str, applied: &str) -> ClusterState {
+        let fact = |(name, stdout): (&str, &str)| {
+            let (status, stdout, stderr) = (Some(status), stdout.to_owned(), String::new());
+            (
+                name.to_owned(),
+                CommandFact {
+                    status,
+                    stdout,
+                    stderr,
+                },
+            )
+        };
+        let facts = &Facts {
+            commands: [(nodes::NODES, nodes), (addons::APPLIED, applied)]
+                .map(fact)
+                .into(),
+            ..Facts::default()
+        };
+        let host = &spec(&[1], &[11]).masters[0];
+        ClusterState::parse(&[Seen { role, host, facts }])
+    }
+
+    #[test]
+    fn an_empty_cluster_is_known_and_a_failed_garbled_or_workers_report_is_not() {
+        const EMPTY: &str = r#"{"items": []}"#;
+        let empty = parsed(Role::Master, 0, EMPTY, "");
+        assert_eq!(empty.nodes, Some(BTreeMap::new()));
+        assert_eq!(empty.applied, Some(BTreeMap::new()));
+        for unknown in [
+            parsed(Role::Master, 1, EMPTY, ""),
+            parsed(Role::Master, 0, "{}", "{"),
+            parsed(Role::Worker, 0, EMPTY, ""),
+        ] {
+            assert_eq!((unknown.nodes, unknown.applied), (None, None));
+        }
+    }
+}
