@@ -42,7 +42,7 @@ const ASK_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The hidden subcommand: standard input and output are the connection.
 #[must_use]
-pub fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     match serve(io::stdin(), io::stdout()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -56,7 +56,10 @@ pub fn main() -> ExitCode {
 ///
 /// # Errors
 /// If a line is no request, or answers cannot be written.
-pub fn serve(input: impl Read + Send + 'static, output: impl Write + Send + 'static) -> Result<()> {
+pub(crate) fn serve(
+    input: impl Read + Send + 'static,
+    output: impl Write + Send + 'static,
+) -> Result<()> {
     let (incoming, peer) = line::listen(input);
     // Its end stops the heartbeat.
     let (_alive, ended) = channel();

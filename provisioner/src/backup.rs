@@ -7,19 +7,17 @@
 //!
 //! Nothing of it lies unencrypted on the operator's machine, but for the moments of a [`trial`].
 
-pub mod archive;
-pub mod checks;
-pub mod destination;
-pub mod kept;
-pub mod restore;
-pub mod secrets;
-pub mod take;
-pub mod trial;
+pub(crate) mod archive;
+pub(crate) mod destination;
+pub(crate) mod kept;
+pub(crate) mod secrets;
+pub(crate) mod take;
+pub(crate) mod trial;
 
 use anyhow::{Context as _, Result};
 
-use crate::execute::Site;
 use crate::layout;
+use crate::site::Site;
 
 /// Arguments of etcdctl that ask for the number of all keys; [`counted`] reads the answer.
 /// etcd 3.4 has no `--count-only`, and counts those beyond the limit as well.

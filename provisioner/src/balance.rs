@@ -39,7 +39,7 @@ const PROBE: Duration = Duration::from_secs(5);
 
 /// What `provisioner balance` is told.
 #[derive(Clone, Debug, Args)]
-pub struct BalanceArgs {
+pub(crate) struct BalanceArgs {
     /// Address to listen on
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8443")]
     pub listen: SocketAddr,
@@ -54,7 +54,7 @@ pub struct BalanceArgs {
 
 /// Runs until SIGTERM or SIGINT.
 #[must_use]
-pub fn main(args: &BalanceArgs) -> ExitCode {
+pub(crate) fn main(args: &BalanceArgs) -> ExitCode {
     let run = || -> Result<()> {
         let logs = logging::start(LogFormat::Auto, None, None)?;
         let result = start(args);

@@ -22,14 +22,14 @@ use std::io::{self, Seek as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-pub use checked::Checked;
+pub(crate) use checked::Checked;
+pub(crate) use create::create;
 pub(crate) use create::header;
-pub use create::{CreateError, Created, create};
-pub use fetch::{Downloads, Mirrors, Order, fetch};
-pub use manifest::{Item, MANIFEST};
-pub use place::ItemReader;
+pub(crate) use fetch::{Downloads, Order, fetch};
+pub(crate) use manifest::{Item, MANIFEST};
+pub(crate) use place::ItemReader;
 use place::{Held, Place};
-pub use releases::LeftOut;
+pub(crate) use releases::LeftOut;
 use serde::Serialize;
 
 use crate::sha256;

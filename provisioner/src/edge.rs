@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::pki;
 
 /// Every registry of the edge; they share one store, so whichever answers will do.
-pub struct Edge {
+pub(crate) struct Edge {
     runtime: Mutex<ClientRuntime>,
     clients: Vec<Client>,
     ca: Option<PathBuf>,
@@ -22,7 +22,7 @@ impl Edge {
     ///
     /// # Errors
     /// If an address is none, or the system does not give what a client needs.
-    pub fn new(registry: &Registry) -> Result<Self> {
+    pub(crate) fn new(registry: &Registry) -> Result<Self> {
         let credentials = Credentials {
             ca: registry.ca.clone(),
             proof: registry.credentials.clone().into(),
@@ -44,7 +44,7 @@ impl Edge {
     ///
     /// # Errors
     /// If the file cannot be read, or holds none.
-    pub fn authorities(&self) -> Result<Option<String>> {
+    pub(crate) fn authorities(&self) -> Result<Option<String>> {
         self.ca.as_deref().map(pki::read_ca).transpose()
     }
 
@@ -52,7 +52,10 @@ impl Edge {
     ///
     /// # Errors
     /// A refusal, or why none could be reached.
-    pub fn ask<T>(&self, question: impl AsyncFn(&Client) -> Result<T, ClientError>) -> Result<T> {
+    pub(crate) fn ask<T>(
+        &self,
+        question: impl AsyncFn(&Client) -> Result<T, ClientError>,
+    ) -> Result<T> {
         let runtime = self.runtime.lock().unwrap_or_else(PoisonError::into_inner);
         let answer = runtime.block_on(first_answer(&self.clients, question));
         let is_down = |it: &ClientError| matches!(it, ClientError::Unreachable { .. });

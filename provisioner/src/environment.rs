@@ -9,7 +9,7 @@ use config::cluster::Host;
 
 use crate::error::Error;
 use crate::plan::{Plan, Step};
-use crate::preflight::Problem;
+use crate::problem::Problem;
 use crate::remote::Client;
 use crate::state_home::StateDirectory;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::preflight::Problem;
+use crate::problem::Problem;
 
 /// Why an operation failed. The text of a variant is its whole message.
 ///

@@ -1,8 +1,7 @@
 //! Does what a plan says.
 
-pub mod journal;
+pub(crate) mod journal;
 mod setbacks;
-mod site;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,17 +9,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use anyhow::{Context as _, Result};
 
 use self::setbacks::Consequence;
-pub use self::setbacks::Setbacks;
-pub(crate) use self::site::all;
-pub use self::site::{Etcd, KeyStore, Kube, Site};
+pub(crate) use self::setbacks::Setbacks;
+use crate::addons::linkerd;
 use crate::component::{Component, Content, File};
 use crate::environment::Event;
 use crate::error::Error;
 use crate::layout;
-use crate::phases::{addons, etcd, ingress, mesh, nodes, registry, sizes};
-use crate::plan::difference::unfinished;
+use crate::layout::unfinished;
+use crate::phases::{addons, etcd, ingress, nodes, registry, sizes};
 use crate::plan::{Action, Change, Plan, Step, names};
 use crate::protocol::{NewFile, Request, Source, UnitAction};
+use crate::site::{KeyStore, Site};
 use journal::Journal;
 
 /// How long a component may take to work after its start.
@@ -31,7 +30,7 @@ const START_SECONDS: u64 = 120;
 ///
 /// # Errors
 /// Any other first failure of each host. What was begun elsewhere at the same time is finished; nothing else is begun.
-pub fn execute(
+pub(crate) fn execute(
     site: &Site<'_>,
     keys: &KeyStore,
     plan: &Plan,
@@ -176,7 +175,7 @@ fn act(site: &Site<'_>, keys: &KeyStore, step: &Step) -> Result<()> {
         Action::Etcd(change) => etcd::run(site, keys, host, change),
         Action::Manifest(manifest) => addons::run(site, manifest),
         Action::Ingress(change) => ingress::run(site, host, change),
-        Action::Mesh(change) => mesh::run(site, change),
+        Action::Mesh(change) => linkerd::run(site, change),
         Action::Node(change) => nodes::run(site, host, change),
         Action::Resize => sizes::run(site, host),
         Action::Registry(change) => registry::run(site, host, change),

@@ -1,16 +1,16 @@
 //! Cheap, read-only checks of what runs in a cluster, for `status` and `apply`. [`verify`](crate::verify) is the thorough one.
 
-pub mod addons;
-pub mod backups;
-pub mod etcd;
-pub mod ingresses;
-pub mod mesh;
-pub mod network;
-pub mod routes;
+pub(crate) mod addons;
+pub(crate) mod backups;
+pub(crate) mod etcd;
+pub(crate) mod ingresses;
+pub(crate) mod mesh;
+pub(crate) mod network;
+pub(crate) mod routes;
 
 use anyhow::Result;
 
-use crate::execute::Site;
+use crate::site::Site;
 
 /// `kubectl get` on one master, without waiting for an API server.
 fn get(site: &Site<'_>, master: &str, arguments: &[&str]) -> Result<String> {

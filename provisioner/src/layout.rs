@@ -3,22 +3,18 @@
 use crate::component::{Authority, Shared};
 
 /// Items of bundles by their SHA-256.
-pub const STORE: &str = "/opt/gatehouse/store";
+pub(crate) const STORE: &str = "/opt/gatehouse/store";
 /// Links to items of the store, by their names in the bundle: `/opt/gatehouse/bin/etcd`, `/opt/gatehouse/bin/cni/bridge`.
-pub const BIN: &str = "/opt/gatehouse/bin";
+pub(crate) const BIN: &str = "/opt/gatehouse/bin";
 /// The folder of what the provisioner knows of a host: its receipt.
-pub const STATE: &str = "/var/lib/gatehouse";
+pub(crate) const STATE: &str = "/var/lib/gatehouse";
 /// What lasts until the next boot: the agent, the lock.
-pub const RUNTIME: &str = "/run/gatehouse";
+pub(crate) const RUNTIME: &str = "/run/gatehouse";
 /// Units.
-pub const UNITS: &str = "/etc/systemd/system";
-/// Kubernetes' configuration.
-pub const KUBERNETES: &str = "/etc/kubernetes";
-/// etcd's configuration.
-pub const ETCD: &str = "/etc/etcd";
+pub(crate) const UNITS: &str = "/etc/systemd/system";
 
 /// What serves on a master, in the order in which it stops.
-pub const MASTER_UNITS: [&str; 4] = [
+pub(crate) const MASTER_UNITS: [&str; 4] = [
     "kube-scheduler.service",
     "kube-controller-manager.service",
     "kube-apiserver.service",
@@ -27,7 +23,7 @@ pub const MASTER_UNITS: [&str; 4] = [
 
 /// Where key material that masters share lies.
 #[must_use]
-pub fn shared(shared: Shared) -> &'static str {
+pub(crate) fn shared(shared: Shared) -> &'static str {
     match shared {
         Shared::AuthorityCertificate(Authority::Cluster) => "/etc/kubernetes/pki/ca.crt",
         Shared::AuthorityKey(Authority::Cluster) => "/etc/kubernetes/pki/ca.key",
@@ -45,21 +41,27 @@ pub fn shared(shared: Shared) -> &'static str {
 
 /// Where a program of the bundle is executed from.
 #[must_use]
-pub fn program(item: &str) -> String {
+pub(crate) fn program(item: &str) -> String {
     format!("{BIN}/{item}")
 }
 
 /// Where an item of the bundle lies in a host's store.
 #[must_use]
-pub fn item(sha256: &str) -> String {
+pub(crate) fn item(sha256: &str) -> String {
     format!("{STORE}/{sha256}")
 }
 
 /// Whether a path is that of an item, and so means nothing else to a shell.
 #[must_use]
-pub fn is_item(path: &str) -> bool {
+pub(crate) fn is_item(path: &str) -> bool {
     let name = path.strip_prefix(STORE).and_then(|it| it.strip_prefix('/'));
     name.is_some_and(|it| it.len() == 64 && it.bytes().all(|it| it.is_ascii_hexdigit()))
+}
+
+/// Where it is noted that a component is being changed. What is noted there was not finished.
+#[must_use]
+pub(crate) fn unfinished(component: &str) -> String {
+    format!("{STATE}/unfinished/{component}")
 }
 
 #[cfg(test)]

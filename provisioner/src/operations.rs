@@ -25,7 +25,7 @@ pub use crate::environment::{
 };
 pub use crate::error::Error;
 pub use crate::plan::{Plan, Step};
-pub use crate::preflight::Problem;
+pub use crate::problem::Problem;
 pub use crate::remote::{Client, Executable};
 pub use crate::state_home::StateDirectory;
 pub use crate::survey::Wanted;

@@ -7,8 +7,8 @@
 mod due;
 mod encryption;
 mod keyring;
-pub mod mesh;
-pub mod rotation;
+pub(crate) mod mesh;
+pub(crate) mod rotation;
 #[cfg(test)]
 mod tests;
 
@@ -17,9 +17,8 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use certificates::pem;
 
-pub use certificates::issue::Pair;
-pub use due::{DAY, LIFETIME, RENEWED_BEFORE, due};
-pub use keyring::{Keyring, KeyringError};
+pub(crate) use due::{DAY, LIFETIME, RENEWED_BEFORE, due};
+pub(crate) use keyring::{Keyring, KeyringError};
 
 /// The certificates of a PEM file, encoded again so that a private key in the same file goes nowhere.
 ///

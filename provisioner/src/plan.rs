@@ -1,10 +1,14 @@
-//! What has to happen so that the hosts become what `cluster.yaml` says. Pure: a [`View`] goes in, a [`Plan`] comes out.
+//! The planner's input, a [`View`], and its output, a [`Plan`]. Pure.
 
+pub(crate) mod action;
 mod approval;
-pub mod difference;
-pub mod names;
+pub(crate) mod capacity;
+pub(crate) mod difference;
+pub(crate) mod names;
+mod phase;
+pub(crate) mod reserved;
 mod text;
-pub mod view;
+pub(crate) mod view;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -13,16 +17,18 @@ use std::borrow::Cow;
 
 use serde::Serialize;
 
+use self::action::{EtcdChange, IngressChange, MeshChange, NodeChange};
 use crate::component::Component;
 use crate::facts::Facts;
-use crate::phases::{self, Phase};
 
-pub use approval::Approval;
-pub use difference::{Change, Known};
-pub use text::shown;
-pub use view::View;
+pub(crate) use action::Action;
+pub(crate) use approval::Approval;
+pub(crate) use difference::{Change, Known};
+pub(crate) use phase::Phase;
+pub(crate) use text::shown;
+pub(crate) use view::View;
 
-pub use crate::state::Seen;
+pub(crate) use crate::state::Seen;
 
 /// What has to happen, in this order. Empty: the hosts are as they should be.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -60,7 +66,7 @@ pub struct Step {
     pub turn: usize,
     /// What is done.
     #[serde(skip)]
-    pub action: Action,
+    pub(crate) action: Action,
 }
 
 impl Step {
@@ -103,7 +109,6 @@ impl Step {
     /// Whether it deletes data, pods or a tenant's changes. Such a step is never taken on an approval that did not show it.
     #[must_use]
     pub fn is_destructive(&self) -> bool {
-        use phases::{etcd, ingress, mesh, nodes};
         match &self.action {
             Action::Manifest(_) => self.interrupts.is_some(),
             action => matches!(
@@ -111,58 +116,29 @@ impl Step {
                 Action::Reset
                     | Action::Resize
                     | Action::Node(
-                        nodes::Change::Vacate
-                            | nodes::Change::Drain
-                            | nodes::Change::Delete
-                            | nodes::Change::DeleteUnlisted
+                        NodeChange::Vacate
+                            | NodeChange::Drain
+                            | NodeChange::Delete
+                            | NodeChange::DeleteUnlisted
                     )
-                    | Action::Etcd(etcd::Change::Leave { .. } | etcd::Change::Prune(_))
-                    | Action::Ingress(ingress::Change::Remove(_))
-                    | Action::Mesh(mesh::Change::Remove)
+                    | Action::Etcd(EtcdChange::Leave { .. } | EtcdChange::Prune(_))
+                    | Action::Ingress(IngressChange::Remove(_))
+                    | Action::Mesh(MeshChange::Remove)
             ),
         }
     }
 }
 
-/// What is done in a step. Each phase executes its own.
-#[derive(Clone, Debug)]
-pub enum Action {
-    /// Items of the bundle go into the host's store.
-    Send(Vec<String>),
-    /// A component is brought up to date and started.
-    Component(Box<Component>, Change),
-    /// A unit is stopped, and starts at boot no more.
-    Stop(&'static str),
-    /// A unit is restarted.
-    Restart(&'static str),
-    /// The membership of etcd changes.
-    Etcd(phases::etcd::Change),
-    /// Objects are applied to the cluster.
-    Manifest(phases::addons::Manifest),
-    /// Another ingress controller takes over.
-    Ingress(phases::ingress::Change),
-    /// The service mesh is installed, or goes.
-    Mesh(phases::mesh::Change),
-    /// Something happens to a node of the cluster.
-    Node(phases::nodes::Change),
-    /// The host gets the size that the file says.
-    Resize,
-    /// Names are leased, or a token is made.
-    Registry(phases::registry::Change),
-    /// The host is made what it was before.
-    Reset,
-}
-
 impl Plan {
     /// Adds what brings a phase's components on a host up to date.
-    pub fn components(&mut self, phase: &Phase, view: &View<'_>, seen: &Seen<'_>) {
+    pub(crate) fn components(&mut self, phase: &Phase, view: &View<'_>, seen: &Seen<'_>) {
         for component in phase.components(&view.context(seen)) {
             self.component(phase, view, seen, component);
         }
     }
 
     /// Adds what brings a component up to date, if anything has to be done.
-    pub fn component(
+    pub(crate) fn component(
         &mut self,
         phase: &Phase,
         view: &View<'_>,
@@ -211,7 +187,7 @@ impl Plan {
                     difference::make(earlier, change, known, facts.to_mut());
                 }
                 // Whoever joins anew is stopped before.
-                Action::Etcd(phases::etcd::Change::Join) if component.name == "etcd" => {
+                Action::Etcd(EtcdChange::Join) if component.name == "etcd" => {
                     let unit = component
                         .unit
                         .and_then(|it| facts.to_mut().units.get_mut(it));
@@ -227,7 +203,7 @@ impl Plan {
 
     /// Adds steps as [deferred](Plan::deferred). Their reasons come from the hosts only if they change a component; any other
     /// would take the unknown for missing.
-    pub fn defer(&mut self, until: &str, add: impl FnOnce(&mut Self)) {
+    pub(crate) fn defer(&mut self, until: &str, add: impl FnOnce(&mut Self)) {
         let first = self.steps.len();
         add(self);
         for mut step in self.steps.drain(first..) {
@@ -240,43 +216,9 @@ impl Plan {
         }
     }
 
-    /// The same with its deferred steps in their phases, for display.
-    #[must_use]
-    pub fn with_deferred(mut self) -> Self {
-        self.steps.append(&mut self.deferred);
-        self.steps
-            .sort_by_key(|step| phases::ALL.iter().position(|it| it.name == step.phase));
-        self
-    }
-
     /// Whether nothing has to be done.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }
-}
-
-/// The plan for what is seen.
-#[must_use]
-pub fn of(view: &View<'_>) -> Plan {
-    let is_api_unknown = view.is_api_unknown();
-    let mut plan = Plan {
-        is_partial: is_api_unknown || phases::etcd::is_asleep(view),
-        ..Plan::default()
-    };
-    for phase in phases::ALL {
-        if is_api_unknown && phases::NEED_THE_API.contains(&phase.name) {
-            plan.defer("an API server responds", |plan| {
-                (phase.plan)(phase, view, plan)
-            });
-            continue;
-        }
-        (phase.plan)(phase, view, &mut plan);
-        // What etcd's members know decides everything else. They are woken first, and then looked at again.
-        if phase.name == "etcd" && phases::etcd::is_asleep(view) {
-            break;
-        }
-    }
-    phases::etcd::plan_snapshot(view, &mut plan);
-    plan
 }

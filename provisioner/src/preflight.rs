@@ -3,34 +3,24 @@
 mod etcd;
 mod host;
 pub(crate) mod members;
-pub mod reserved;
 mod versions;
 mod workloads;
 
 use config::ports;
 use config::roles::Role;
 
+use crate::phases;
 use crate::plan::{Seen, View};
+use crate::problem::Problem;
+use crate::render;
 use crate::state::records;
-use crate::{phases, render};
 
-pub use host::{lacks, lacks_for, problems as host_problems, setup_query};
-pub use workloads::obstacles;
-
-/// What is wrong, and where.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-pub struct Problem {
-    /// The host.
-    pub host: String,
-    /// What is wrong with it, and what would be right.
-    pub what: String,
-    /// Whether nothing can be done before it is mended; else it is told of only.
-    pub fatal: bool,
-}
+pub(crate) use host::{problems as host_problems, setup_query};
+pub(crate) use workloads::obstacles;
 
 /// Everything that is wrong. `now_ms` is the clock here when the hosts were asked.
 #[must_use]
-pub fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
+pub(crate) fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
     let mut problems = Vec::new();
     for seen in &view.hosts {
         let mut wrong = |fatal: bool, what: String| {
@@ -113,7 +103,7 @@ fn switched_off(view: &View<'_>, seen: &Seen<'_>, wrong: &mut impl FnMut(bool, S
 }
 
 /// Ports that must be free or ours.
-pub fn ports(role: Role) -> Vec<u16> {
+pub(crate) fn ports(role: Role) -> Vec<u16> {
     // NodePorts are no sockets.
     ports::of(role)
         .map(|entry| entry.port)

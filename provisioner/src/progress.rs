@@ -14,11 +14,11 @@ use self::live::Live;
 use crate::environment::{CancelToken, Event};
 use crate::error::Error;
 use crate::plan::{Plan, Step, shown};
-use crate::preflight::Problem;
+use crate::problem::Problem;
 use crate::untrusted::line;
 
 /// Shows progress on standard error, and the result on standard output.
-pub struct Display {
+pub(crate) struct Display {
     /// `None`: nobody looks.
     live: Option<Live>,
     /// When the step began that a host is at.
@@ -28,7 +28,7 @@ pub struct Display {
 impl Display {
     /// `live`: standard error is a terminal.
     #[must_use]
-    pub fn new(live: bool, cancel: &CancelToken) -> Self {
+    pub(crate) fn new(live: bool, cancel: &CancelToken) -> Self {
         Self {
             live: live.then(|| Live::new(cancel)),
             busy: Mutex::default(),
@@ -36,7 +36,7 @@ impl Display {
     }
 
     /// Shows an event.
-    pub fn show(&self, event: &Event<'_>) {
+    pub(crate) fn show(&self, event: &Event<'_>) {
         match *event {
             Event::Problems(problems) => self.line(told(problems).trim_end()),
             Event::RoundStarted(plan) => self.live.iter().for_each(|it| it.open(plan)),

@@ -7,7 +7,7 @@ use registry_client::hex::to_hex;
 
 /// The sum of these bytes.
 #[must_use]
-pub fn of(bytes: impl AsRef<[u8]>) -> String {
+pub(crate) fn of(bytes: impl AsRef<[u8]>) -> String {
     to_hex(digest::digest(&SHA256, bytes.as_ref()).as_ref())
 }
 
@@ -15,7 +15,7 @@ pub fn of(bytes: impl AsRef<[u8]>) -> String {
 ///
 /// # Errors
 /// If it cannot be read.
-pub fn of_all(reader: impl Read) -> io::Result<String> {
+pub(crate) fn of_all(reader: impl Read) -> io::Result<String> {
     let mut sum = Sum::default();
     pieces(reader, |piece| sum.add(piece))?;
     Ok(sum.finish())

@@ -2,10 +2,11 @@
 //!
 //! `None` always means unknown: no master responded, or its output cannot be parsed. It must never be treated as empty.
 
-pub mod addons;
-pub mod etcd;
-pub mod nodes;
-pub mod records;
+pub(crate) mod addons;
+pub(crate) mod etcd;
+pub(crate) mod nodes;
+pub(crate) mod records;
+pub(crate) mod registry;
 mod requests;
 
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use serde_json::Value;
 
 use self::etcd::EtcdState;
 use self::nodes::{Claim, Node, Pod};
-pub use self::records::Record;
+pub(crate) use self::records::Record;
 use self::records::Records;
 use self::requests::Requests;
 use crate::facts::Facts;
@@ -28,7 +29,7 @@ const VERSION: &str = "version";
 
 /// What the masters report about the cluster.
 #[derive(Clone, Debug)]
-pub struct ClusterState {
+pub(crate) struct ClusterState {
     /// The nodes, by name.
     pub nodes: Option<BTreeMap<String, Node>>,
     /// All pods.
@@ -59,7 +60,7 @@ pub struct ClusterState {
 
 /// A host and what it says.
 #[derive(Clone, Copy, Debug)]
-pub struct Seen<'a> {
+pub(crate) struct Seen<'a> {
     /// What it is for.
     pub role: Role,
     /// What should be.
@@ -70,7 +71,7 @@ pub struct Seen<'a> {
 
 /// The commands that each master runs for [`ClusterState::parse`], by name.
 #[must_use]
-pub fn queries() -> BTreeMap<String, Vec<String>> {
+pub(crate) fn queries() -> BTreeMap<String, Vec<String>> {
     let mut queries = etcd::questions();
     queries.extend(nodes::questions());
     queries.extend(addons::questions());
@@ -92,7 +93,7 @@ pub fn queries() -> BTreeMap<String, Vec<String>> {
 impl ClusterState {
     /// Parses the masters' facts. Workers are not trusted to report on the cluster.
     #[must_use]
-    pub fn parse(hosts: &[Seen<'_>]) -> Self {
+    pub(crate) fn parse(hosts: &[Seen<'_>]) -> Self {
         let masters = Masters(hosts);
         let version = |seen: &Seen<'_>| {
             let version = admin::version(seen.facts.answer(VERSION)?)?;
@@ -127,14 +128,14 @@ impl ClusterState {
 
     /// A node. `None` if it does not exist or the nodes are unknown.
     #[must_use]
-    pub fn node(&self, name: &str) -> Option<&Node> {
+    pub(crate) fn node(&self, name: &str) -> Option<&Node> {
         self.nodes.as_ref()?.get(name)
     }
 }
 
 /// The output of the queries on the masters among these hosts.
 #[derive(Clone, Copy, Debug)]
-pub struct Masters<'a>(pub &'a [Seen<'a>]);
+pub(crate) struct Masters<'a>(pub &'a [Seen<'a>]);
 
 impl<'a> Masters<'a> {
     fn iter(self) -> impl Iterator<Item = &'a Seen<'a>> {
@@ -143,13 +144,13 @@ impl<'a> Masters<'a> {
 
     /// The output on the first master where the query succeeded.
     #[must_use]
-    pub fn output(self, query: &str) -> Option<&'a str> {
+    pub(crate) fn output(self, query: &str) -> Option<&'a str> {
         self.iter().find_map(|seen| seen.facts.answer(query))
     }
 
     /// The objects of the first Kubernetes list that can be parsed.
     #[must_use]
-    pub fn items(self, query: &str) -> Option<Vec<Value>> {
+    pub(crate) fn items(self, query: &str) -> Option<Vec<Value>> {
         #[derive(Deserialize)]
         struct List {
             items: Vec<Value>,

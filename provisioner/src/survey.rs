@@ -8,24 +8,28 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail};
-use config::ConfigErrors;
 use config::cluster::{ClusterSpec, IngressController};
 
 use crate::bundle::{Bundle, Checked};
 use crate::error::Error;
-use crate::execute::Site;
 use crate::facts::{Facts, Query};
 use crate::identity::Identity;
-use crate::phases::registry::Held;
+use crate::input::read_as;
+use crate::inventory;
 use crate::phases::{addons, ingress};
-use crate::plan::{self, Action, Plan, Step, View, view};
-use crate::preflight::{self, Problem};
+use crate::pki;
+use crate::plan::{Action, Plan, Step, View, view};
+use crate::planner;
+use crate::preflight;
+use crate::problem::Problem;
 use crate::render::{self, CgroupDriver, Context, Peer, Texts};
+use crate::site::Site;
 use crate::stack::{self, Stack};
+use crate::state;
 use crate::state::Record;
-use crate::{inventory, pki, state};
+use crate::state::registry::Held;
 
-pub use sick_workers::Assessment;
+pub(crate) use sick_workers::Assessment;
 
 /// How long a question may take that is asked by itself.
 const RETRY_SECONDS: u64 = 15;
@@ -47,7 +51,7 @@ pub struct Wanted {
 }
 
 /// What is.
-pub struct Found {
+pub(crate) struct Found {
     stack: Stack,
     facts: BTreeMap<String, Facts>,
     registry: Option<Held>,
@@ -191,7 +195,7 @@ impl Wanted {
     ///
     /// # Errors
     /// If a master or the registry does not answer.
-    pub fn look(&self, site: &Site<'_>) -> Result<Found> {
+    pub(crate) fn look(&self, site: &Site<'_>) -> Result<Found> {
         // Which of them the cluster has is asked at the same time.
         let any = Stack {
             ingress: stack::ingress::ALL.to_vec(),
@@ -202,7 +206,7 @@ impl Wanted {
             .hosts()
             .filter(|(_, host)| site.host(&host.name).is_ok() && !site.is_skipped(&host.name))
             .map(|(role, host)| {
-                let mut query = view::query(&self.context(&any, role, host), &self.items);
+                let mut query = planner::query(&self.context(&any, role, host), &self.items);
                 query.ports = preflight::ports(role);
                 (host.name.clone(), query)
             })
@@ -238,8 +242,8 @@ impl Wanted {
 
     /// What has to be done, and everything that speaks against it.
     #[must_use]
-    pub fn plan(&self, view: &View<'_>, found: &Found) -> (Plan, Vec<Problem>) {
-        let plan = plan::of(view);
+    pub(crate) fn plan(&self, view: &View<'_>, found: &Found) -> (Plan, Vec<Problem>) {
+        let plan = planner::plan(view);
         let mut problems = preflight::problems(view, found.now_ms());
         problems.extend(preflight::obstacles(view, &plan));
         problems.extend(preflight::members::problems(view));
@@ -253,7 +257,7 @@ impl Wanted {
     /// As [`Wanted::plan`], without the workers that have a fatal problem of their own. `skipped` are the hosts that could not
     /// be asked, with the reasons.
     #[must_use]
-    pub fn assess(
+    pub(crate) fn assess(
         &self,
         view: &mut View<'_>,
         found: &Found,
@@ -300,7 +304,7 @@ impl Wanted {
 
     /// Both beside each other.
     #[must_use]
-    pub fn view<'a>(&'a self, found: &'a Found) -> View<'a> {
+    pub(crate) fn view<'a>(&'a self, found: &'a Found) -> View<'a> {
         let now = found.now_ms / 1000;
         let items = self.items.clone();
         let facts = &found.facts;
@@ -317,7 +321,7 @@ impl Wanted {
 impl Found {
     /// The clock here when the hosts were asked.
     #[must_use]
-    pub fn now_ms(&self) -> i64 {
+    pub(crate) fn now_ms(&self) -> i64 {
         self.now_ms
     }
 }
@@ -361,20 +365,8 @@ fn requested(mut facts: Facts, query: &Query) -> Facts {
 ///
 /// # Errors
 /// Everything that is wrong with it, with line and column.
-pub fn read_spec(file: &Path) -> Result<ClusterSpec> {
+pub(crate) fn read_spec(file: &Path) -> Result<ClusterSpec> {
     read_as(file, ClusterSpec::parse)
-}
-
-/// Makes something of a text file, however it was saved.
-///
-/// # Errors
-/// It cannot be read, is too long or no text, or the parser refuses it.
-pub(crate) fn read_as<T>(
-    file: &Path,
-    parse: impl FnOnce(&str, &Path) -> Result<T, ConfigErrors>,
-) -> Result<T> {
-    daemon::files::parse(file, parse)
-        .map_err(|errors| anyhow::anyhow!("{}", errors.report().trim_end()))
 }
 
 fn now_ms() -> i64 {

@@ -9,7 +9,7 @@ const MAX_LINES: usize = 40;
 
 /// One bounded line, which cannot pass for further lines of the message around it.
 #[must_use]
-pub fn line(text: &str) -> String {
+pub(crate) fn line(text: &str) -> String {
     let text = text.trim();
     let end = text.char_indices().nth(MAX_LINE).map(|(at, _)| at);
     let kept: Vec<&str> = text[..end.unwrap_or(text.len())].lines().collect();
@@ -18,7 +18,7 @@ pub fn line(text: &str) -> String {
 
 /// The last lines of a log, each on a new line and marked as a quotation. Empty for an empty log.
 #[must_use]
-pub fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     let lines = text.lines().rev().filter(|it| !it.trim().is_empty());
     let lines: Vec<&str> = lines.take(MAX_LINES).collect();
     let quote = |it: &str| format!("\n    | {}", line(it));
@@ -27,7 +27,7 @@ pub fn quoted(text: &str) -> String {
 
 /// An error message: its first line, and any others as a quotation.
 #[must_use]
-pub fn message(text: &str) -> String {
+pub(crate) fn message(text: &str) -> String {
     let (first, rest) = text.trim().split_once('\n').unwrap_or((text, ""));
     line(first) + &quoted(rest)
 }

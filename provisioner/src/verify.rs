@@ -17,9 +17,9 @@ use config::cluster::EdgeRoute;
 use serde::Serialize;
 
 use self::fixture::Fixture;
-pub use self::router::Router;
-use crate::execute::{self, Site};
+pub(crate) use self::router::Router;
 use crate::render::registrar::api_name;
+use crate::site::{self, Site};
 use crate::stack::Stack;
 use crate::untrusted;
 
@@ -28,7 +28,7 @@ const SETTLE: Duration = Duration::from_secs(15);
 
 /// The result of one check.
 #[derive(Clone, Debug, Serialize)]
-pub struct Check {
+pub(crate) struct Check {
     /// What was checked: `pod-network`.
     pub name: &'static str,
     /// How it went.
@@ -40,7 +40,7 @@ pub struct Check {
 /// How a check went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// It works.
     Passed,
     /// It does not work.
@@ -58,7 +58,7 @@ type Entry<'a> = (
 
 /// Runs all checks. `unreachable` has the reason for each host that SSH did not reach; the others must be locked.
 #[must_use]
-pub fn run(
+pub(crate) fn run(
     site: &Site<'_>,
     stack: &Stack,
     router: &Router,
@@ -121,7 +121,7 @@ fn of_application(fixture: &Fixture<'_>, router: &Router) -> Vec<Check> {
         ("mesh", no_mesh, &|it| outside::mesh(it, router)),
         ("guard", no_guard, &guard::closed_ports),
     ];
-    execute::all(&entries, |&(name, skipped, check)| match skipped {
+    site::all(&entries, |&(name, skipped, check)| match skipped {
         Some(reason) => Check {
             name,
             result: Outcome::Skipped,

@@ -11,7 +11,7 @@ use super::receipt::{Found, Made, Receipt};
 use super::tree::{self, Tree};
 use crate::component::Trace;
 use crate::layout;
-use crate::plan::difference::unfinished;
+use crate::layout::unfinished;
 use crate::sha256::{self, Sum};
 
 /// What the name of an item says of its content. It was held against it when the item came, and a cluster's items are

@@ -19,8 +19,8 @@ use tar::{Archive, Builder, Header};
 use zeroize::Zeroizing;
 
 use crate::component::Shared;
+use crate::input::read_as;
 use crate::layout;
-use crate::survey::read_as;
 
 /// The one that this program writes. A later one may add fields and files.
 pub(super) const FORMAT: u32 = 1;
@@ -54,11 +54,11 @@ pub struct Manifest {
 }
 
 /// The key material that masters share.
-pub type Keys = BTreeMap<Shared, Zeroizing<String>>;
+pub(crate) type Keys = BTreeMap<Shared, Zeroizing<String>>;
 
 /// A backup but for its snapshot.
 #[derive(Clone)]
-pub struct Backup {
+pub(crate) struct Backup {
     /// What it says of itself.
     pub manifest: Manifest,
     /// `cluster.yaml` as it was.
@@ -82,7 +82,7 @@ fn place(shared: Shared) -> String {
 ///
 /// # Errors
 /// If the output takes no more, or the snapshot is no longer as long as the manifest says.
-pub fn write(
+pub(crate) fn write(
     output: impl Write,
     recipients: &[Box<dyn Recipient + Send>],
     backup: &Backup,
@@ -139,7 +139,7 @@ impl<R: Read> Read for Counted<R> {
 ///
 /// # Errors
 /// It is none, damaged, of a newer version, or for somebody else; and what `then` says.
-pub fn read<T>(
+pub(crate) fn read<T>(
     file: &Path,
     identity: &Path,
     then: impl FnOnce(&Backup, &mut dyn Read) -> Result<T>,

@@ -18,7 +18,7 @@ const KEPT: usize = 7;
 ///
 /// # Errors
 /// Those of `take`, or the file cannot be written.
-pub fn file<T>(place: &Path, take: impl FnOnce(&mut dyn Write) -> Result<T>) -> Result<T> {
+pub(crate) fn file<T>(place: &Path, take: impl FnOnce(&mut dyn Write) -> Result<T>) -> Result<T> {
     let name = || place.display().to_string();
     let mut file = Replacement::begin(place, 0o600).with_context(name)?;
     let taken = take(&mut file)?;
@@ -30,7 +30,7 @@ pub fn file<T>(place: &Path, take: impl FnOnce(&mut dyn Write) -> Result<T>) -> 
 ///
 /// # Errors
 /// As [`file`], or the folder cannot be made or read.
-pub fn folder<T>(
+pub(crate) fn folder<T>(
     folder: &Path,
     cluster: &str,
     now: SystemTime,
@@ -52,7 +52,7 @@ pub fn folder<T>(
 ///
 /// # Errors
 /// Those of `take`, or the program fails. Its arguments are not told, since they may hold a password.
-pub fn program<T>(
+pub(crate) fn program<T>(
     command: &[String],
     spool: &Path,
     take: impl FnOnce(&mut dyn Write) -> Result<T>,

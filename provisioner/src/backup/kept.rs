@@ -11,15 +11,15 @@ use zeroize::Zeroizing;
 use super::archive::{Backup, Keys, Manifest};
 use super::take::{read_keys, save, send};
 use crate::component::Shared;
-use crate::execute::Site;
 use crate::layout;
 use crate::protocol::{NewFile, Request, Source};
+use crate::site::Site;
 
 const SNAPSHOT: &str = "/var/lib/etcd/before-change.db";
 /// The snapshot's manifest and keys. Without this file there is no kept snapshot.
-pub const DESCRIPTION: &str = "/var/lib/etcd/before-change.db.json";
+pub(crate) const DESCRIPTION: &str = "/var/lib/etcd/before-change.db.json";
 /// While any master has this file, the kept snapshot is not replaced.
-pub const IN_PROGRESS: &str = "/var/lib/gatehouse/change-in-progress";
+pub(crate) const IN_PROGRESS: &str = "/var/lib/gatehouse/change-in-progress";
 
 #[derive(Serialize, Deserialize)]
 struct Description {
@@ -47,7 +47,7 @@ impl Description {
 ///
 /// # Errors
 /// etcd does not answer there, or the disk is full.
-pub fn keep(site: &Site<'_>, master: &str) -> Result<()> {
+pub(crate) fn keep(site: &Site<'_>, master: &str) -> Result<()> {
     let new = format!("{SNAPSHOT}.new");
     site.run(master, &["rm", "-f", &new], "")?;
     let (manifest, keys) = save(site, master, &new)?;
@@ -60,7 +60,7 @@ pub fn keep(site: &Site<'_>, master: &str) -> Result<()> {
 }
 
 /// Marks a change as in progress.
-pub(super) fn protect(site: &Site<'_>, master: &str) -> Result<()> {
+pub(crate) fn protect(site: &Site<'_>, master: &str) -> Result<()> {
     site.write(master, vec![private(IN_PROGRESS, String::new())])
 }
 
@@ -68,7 +68,7 @@ pub(super) fn protect(site: &Site<'_>, master: &str) -> Result<()> {
 ///
 /// # Errors
 /// The marker cannot be removed.
-pub fn release(site: &Site<'_>, master: &str) -> Result<()> {
+pub(crate) fn release(site: &Site<'_>, master: &str) -> Result<()> {
     let marker = vec![IN_PROGRESS.to_owned()];
     site.call(master, Request::Remove(marker)).map(drop)
 }
@@ -86,7 +86,7 @@ fn private(path: &str, text: String) -> NewFile {
 ///
 /// # Errors
 /// No master that answers has one, or the output takes no more.
-pub fn take(
+pub(crate) fn take(
     site: &Site<'_>,
     cluster: String,
     recipients: &[Box<dyn Recipient + Send>],

@@ -15,10 +15,11 @@ use zeroize::Zeroizing;
 use super::archive::{self, Backup, Keys, Manifest};
 use super::{COUNT, counted, snapshot_tool};
 use crate::component::Shared;
-use crate::execute::Site;
+use crate::layout;
 use crate::protocol::{Answer, Request};
 use crate::render::admin;
-use crate::{layout, stack};
+use crate::site::Site;
+use crate::stack;
 
 /// Where a master puts snapshots until they have been sent. Mode 0600, as etcdctl makes them.
 const FOLDER: &str = layout::STATE;
@@ -33,7 +34,7 @@ struct Status {
 ///
 /// # Errors
 /// No master has an etcd that answers, or the output takes no more.
-pub fn take(
+pub(crate) fn take(
     site: &Site<'_>,
     cluster: String,
     recipients: &[Box<dyn Recipient + Send>],

@@ -30,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn verify(file: &Path, identity: &Path, bundle: &Bundle) -> Result<(Manifest, Tally)> {
+pub(crate) fn verify(file: &Path, identity: &Path, bundle: &Bundle) -> Result<(Manifest, Tally)> {
     let folder = tempfile::Builder::new()
         .prefix("gatehouse-backup-")
         .tempdir()?;

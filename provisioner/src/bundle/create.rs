@@ -14,7 +14,7 @@ use crate::sha256::Sum;
 
 /// What was made.
 #[derive(Clone, Debug)]
-pub struct Created {
+pub(crate) struct Created {
     /// The items, by name.
     pub items: Vec<Item>,
     /// Files of the releases that no host needs, and what else was passed over.
@@ -23,7 +23,7 @@ pub struct Created {
 
 /// Why no bundle was made. Then nothing was written, either.
 #[derive(Debug, thiserror::Error)]
-pub enum CreateError {
+pub(crate) enum CreateError {
     /// The folder does not make a bundle; everything that is wrong with it.
     #[error("{}", .0.join("\n"))]
     Refused(Vec<String>),
@@ -42,7 +42,7 @@ pub enum CreateError {
 ///
 /// # Errors
 /// Releases lack a licence, two items have one name, there is nothing to pack, or a file cannot be read or written.
-pub fn create(folder: &Path, output: &Path) -> Result<Created, CreateError> {
+pub(crate) fn create(folder: &Path, output: &Path) -> Result<Created, CreateError> {
     refuse_inside(folder, output)?;
     let mut found = Found::default();
     found.components(folder)?;

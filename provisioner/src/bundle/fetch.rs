@@ -16,7 +16,7 @@ use flate2::read::GzDecoder;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::Value;
 
-pub use self::downloads::{Downloads, Mirrors};
+pub(crate) use self::downloads::Downloads;
 use super::create::{Created, create};
 use super::manifest::check_word;
 use crate::stack::official::{self, Download, Kubernetes, LINKERD, Place, Release};
@@ -26,7 +26,7 @@ const AT_ONCE: usize = 4;
 
 /// Which releases.
 #[derive(Clone, Debug)]
-pub struct Order {
+pub(crate) struct Order {
     /// What the others go with.
     pub kubernetes: Kubernetes,
     /// Versions of other components, in place of those that are known to go with it.
@@ -37,7 +37,7 @@ pub struct Order {
 ///
 /// # Errors
 /// A version does not exist, a file is missing or is not what its makers published, or the bundle cannot be written.
-pub fn fetch(order: &Order, downloads: &Downloads, output: &Path) -> Result<Created> {
+pub(crate) fn fetch(order: &Order, downloads: &Downloads, output: &Path) -> Result<Created> {
     for version in order.versions.values() {
         check_word(version).map_err(|reason| anyhow!("the version {version:?} {reason}"))?;
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::licence;
 
 /// Where the manifest stands in a bundle.
-pub const MANIFEST: &str = "bundle.json";
+pub(crate) const MANIFEST: &str = "bundle.json";
 /// The only format so far.
 const FORMAT: u64 = 1;
 /// Longest name of an item: with its folder on a host it must fit into a tar and into a path.

@@ -19,7 +19,7 @@ pub(super) const ORDINARY: &str = "is neither a binary nor an image";
 
 /// Something that is not in the bundle.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeftOut {
+pub(crate) struct LeftOut {
     /// Where it lies in the folder: `etcd/3.5.30/README.md`.
     pub path: String,
     /// Why.

@@ -11,8 +11,9 @@ use daemon::output;
 use super::{ClusterArgs, OK};
 use crate::backup::destination;
 use crate::bundle::Bundle;
+use crate::input::read_as;
 use crate::operations::backup::{self, BackupOptions, Destination, KeyPair, Manifest, Recipients};
-use crate::survey::{read_as, read_spec};
+use crate::survey::read_spec;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -15,10 +15,12 @@ use serde::{Serialize, Serializer};
 use super::terminal::{agreed, approver};
 use super::{ClusterArgs, FAILED, OK, exit_code};
 use crate::component::{Authority, Shared};
-use crate::execute::Site;
+use crate::layout;
 use crate::operations::{self, Environment, Error, Wanted};
+use crate::pki;
 use crate::plan::{Approval, View};
-use crate::{layout, pki, render};
+use crate::render;
+use crate::site::Site;
 
 const DAY: i64 = 24 * 60 * 60;
 /// Authorities are replaced by somebody who has to plan it.

@@ -5,8 +5,8 @@ use clap::{Args, Subcommand};
 
 use super::terminal::agreed;
 use super::{ClusterArgs, FAILED, OK};
-use crate::execute::Site;
 use crate::phases::etcd::defragment::Defragmentation;
+use crate::site::Site;
 
 #[derive(Debug, Args)]
 pub(super) struct EtcdArgs {

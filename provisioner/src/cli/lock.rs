@@ -5,8 +5,8 @@ use clap::{Args, Subcommand};
 use daemon::output;
 
 use super::{FAILED, OK, SpecArgs};
-use crate::execute::Site;
 use crate::facts::Query;
+use crate::site::Site;
 use crate::survey::read_spec;
 
 #[derive(Debug, Args)]

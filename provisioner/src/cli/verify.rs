@@ -9,7 +9,7 @@ use daemon::{output, table};
 use serde_json::json;
 
 use super::{ClusterArgs, FAILED, OK};
-use crate::execute::Site;
+use crate::site::Site;
 use crate::verify::{self, Check, Outcome, Router};
 
 #[derive(Debug, Args)]

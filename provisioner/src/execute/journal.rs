@@ -16,14 +16,14 @@ use crate::plan::Step;
 
 /// The journal of one run.
 #[derive(Debug)]
-pub struct Journal {
+pub(crate) struct Journal {
     path: PathBuf,
     file: Mutex<File>,
 }
 
 /// A line of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// Seconds since 1970.
     pub at: u64,
     /// What happened to the step: `begins`, `done`, `failed`; `finished` ends a run.
@@ -42,7 +42,7 @@ pub struct Entry {
 impl Journal {
     /// The step at which the last run ended without finishing, if it did.
     #[must_use]
-    pub fn left_at(path: &Path) -> Option<Entry> {
+    pub(crate) fn left_at(path: &Path) -> Option<Entry> {
         let text = fs::read_to_string(path).ok()?;
         // The last line may be half written.
         let last = text
@@ -56,7 +56,7 @@ impl Journal {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn begin(path: &Path) -> Result<Self> {
+    pub(crate) fn begin(path: &Path) -> Result<Self> {
         let context = || format!("write the journal {}", path.display());
         if let Some(folder) = path.parent() {
             fs::create_dir_all(folder).with_context(context)?;
@@ -78,7 +78,7 @@ impl Journal {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn record(&self, event: &Event<'_>) -> Result<()> {
+    pub(crate) fn record(&self, event: &Event<'_>) -> Result<()> {
         match *event {
             Event::StepStarted { step, .. } => self.note("begins", Some(step)),
             Event::StepFinished { step, error: None } => self.note("done", Some(step)),
@@ -91,7 +91,7 @@ impl Journal {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn finish(&self) -> Result<()> {
+    pub(crate) fn finish(&self) -> Result<()> {
         self.note("finished", None)
     }
 

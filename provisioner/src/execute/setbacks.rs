@@ -8,7 +8,7 @@ use crate::plan::{Action, Plan, Step};
 
 /// The failures of one run that did not stop it.
 #[derive(Debug, Default)]
-pub struct Setbacks {
+pub(crate) struct Setbacks {
     /// Workers that belonged to the cluster before this run. The failure of any other host stops it.
     workers: BTreeSet<String>,
     /// A worker failed while it was being changed. The change may be the cause, so other workers do not get it.
@@ -24,7 +24,7 @@ pub struct Setbacks {
 impl Setbacks {
     /// For a run in which the failure of one of these workers affects only that worker.
     #[must_use]
-    pub fn new(workers: BTreeSet<String>) -> Self {
+    pub(crate) fn new(workers: BTreeSet<String>) -> Self {
         Self {
             workers,
             ..Self::default()
@@ -51,12 +51,12 @@ impl Setbacks {
     }
 
     /// Notes a step that was not taken because its host is skipped.
-    pub fn skipped(&mut self, step: &Step) {
+    pub(crate) fn skipped(&mut self, step: &Step) {
         self.departure_failed |= step.phase == "departures";
     }
 
     /// Whether a step may still be taken.
-    pub fn allows(&mut self, step: &Step) -> bool {
+    pub(crate) fn allows(&mut self, step: &Step) -> bool {
         if self.holds_rollout && self.tolerates(&step.host) && is_rollout(step) {
             self.held.insert(step.host.clone());
             return false;
@@ -71,7 +71,7 @@ impl Setbacks {
 
     /// What is left undone, beside the hosts that were skipped.
     #[must_use]
-    pub fn report(&self) -> Vec<String> {
+    pub(crate) fn report(&self) -> Vec<String> {
         let mut lines = self.errors.clone();
         if !self.held.is_empty() {
             let held = Vec::from_iter(self.held.iter().map(String::as_str)).join(", ");

@@ -6,7 +6,7 @@ use crate::render;
 
 /// One message for each add-on that is incomplete or down.
 #[must_use]
-pub fn problems(view: &View<'_>) -> Vec<String> {
+pub(crate) fn problems(view: &View<'_>) -> Vec<String> {
     let Some(live) = &view.cluster.objects else {
         return vec!["unknown: no API server responds".to_owned()];
     };

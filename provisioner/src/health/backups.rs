@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::execute::Site;
 use crate::layout;
 use crate::plan::View;
 use crate::render::backup::{FOLDER, STAMP, TIMER};
+use crate::site::Site;
 
 /// Covers the timer's first delay and the time that a backup takes.
 const GRACE_SECONDS: u64 = 900;
 
 /// The state of scheduled backups.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     /// Seconds since the last one; `None`: none is known.
     pub age_seconds: Option<u64>,
     /// Empty if they are on schedule.
@@ -32,7 +32,7 @@ struct Ages {
 impl Report {
     /// Asks the masters, if the file configures backups.
     #[must_use]
-    pub fn of(site: &Site<'_>, view: &View<'_>) -> Option<Self> {
+    pub(crate) fn of(site: &Site<'_>, view: &View<'_>) -> Option<Self> {
         let every = view.spec.backup.as_ref()?.every;
         let masters: Vec<String> = site.masters().map(str::to_owned).collect();
         let ages = site.on_all(&masters, |master| ask(site, master));
@@ -42,7 +42,7 @@ impl Report {
 
     /// One line.
     #[must_use]
-    pub fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         match self.age_seconds {
             Some(age) => format!("the last one is {} old", span(age)),
             None if self.problems.is_empty() => "the first one is pending".to_owned(),

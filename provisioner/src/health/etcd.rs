@@ -10,7 +10,7 @@ use crate::untrusted;
 
 /// The state of etcd.
 #[derive(Debug, Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     /// Members with a vote; 0 if no master gives the member list.
     pub voters: usize,
     /// How many of them answer.
@@ -33,7 +33,7 @@ fn responding_keys<S: Serializer>(count: &usize, serializer: S) -> Result<S::Ok,
 
 /// A member's database. `None`: unknown.
 #[derive(Debug, Serialize)]
-pub struct Database {
+pub(crate) struct Database {
     /// The master.
     pub host: String,
     /// The file's size.
@@ -69,7 +69,7 @@ impl Database {
 impl Report {
     /// Judges what the masters say.
     #[must_use]
-    pub fn of(view: &View<'_>) -> Self {
+    pub(crate) fn of(view: &View<'_>) -> Self {
         // If masters disagree, the longest list is taken, and only those that give it count as answering.
         let lists = view
             .masters()
@@ -116,7 +116,7 @@ impl Report {
 
     /// One line about the quorum.
     #[must_use]
-    pub fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         match (self.answering, self.voters, self.tolerates) {
             (_, 0, _) => "members unknown".to_owned(),
             (answering, voters, tolerates) => {
@@ -127,7 +127,7 @@ impl Report {
 
     /// A line for each database whose size is known, then the problems.
     #[must_use]
-    pub fn details(&self) -> Vec<String> {
+    pub(crate) fn details(&self) -> Vec<String> {
         let size = |it: &Database| {
             let [size, used, quota] = [it.size_bytes?, it.used_bytes?, it.quota_bytes?];
             let [size, used, quota] = [size, used, quota].map(|it| it.div_ceil(1 << 20));

@@ -7,10 +7,10 @@ use anyhow::{Context as _, Result};
 use daemon::timestamp::rfc3339;
 use serde_json::Value;
 
-use crate::execute::Site;
 use crate::phases::addons;
 use crate::plan::View;
 use crate::render::ingress::CLASS;
+use crate::site::Site;
 use crate::untrusted;
 
 /// How long a controller may take to give an accepted Ingress its address.
@@ -20,7 +20,7 @@ const GRACE_SECONDS: i64 = 120;
 ///
 /// # Errors
 /// If Ingresses or their events cannot be listed.
-pub fn problems(site: &Site<'_>, master: &str, view: &View<'_>) -> Result<Vec<String>> {
+pub(crate) fn problems(site: &Site<'_>, master: &str, view: &View<'_>) -> Result<Vec<String>> {
     let list = |arguments: &[&str]| -> Result<Value> {
         let text = super::get(site, master, &[arguments, &["-A", "-o=json"]].concat())?;
         serde_json::from_str(&text).with_context(|| format!("list {}", arguments[0]))

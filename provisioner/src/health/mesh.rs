@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 
-use crate::execute::Site;
+use crate::site::Site;
 use crate::untrusted;
 
 /// One message for each such pod.
 ///
 /// # Errors
 /// If pods or namespaces cannot be listed.
-pub fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
+pub(crate) fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
     // Not JSON: a meshed pod takes 30 kB of it.
     const INJECT: &str = r#"{.metadata.annotations.linkerd\.io/inject}{"\n"}{end}"#;
     const POD: &str = "{.metadata.namespace}|{.metadata.name}|{.spec.hostNetwork}|{.metadata.deletionTimestamp}|\

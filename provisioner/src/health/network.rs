@@ -8,10 +8,10 @@ use anyhow::{Result, bail, ensure};
 use config::cluster::{ClusterSpec, NetworkBackend};
 use config::net::IpRange;
 
-use crate::execute::Site;
 use crate::phases::poll;
 use crate::protocol::{Answer, Reach, Request};
 use crate::render::ingress;
+use crate::site::Site;
 use crate::untrusted;
 
 /// How long flannel and pods may take to settle after a change.
@@ -21,7 +21,7 @@ const PODS_PER_WORKER: usize = 4;
 
 /// A path between two hosts that loses packets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Broken {
+pub(crate) struct Broken {
     /// The sender's host.
     pub from: String,
     /// The receiver's host.
@@ -34,7 +34,7 @@ pub struct Broken {
 ///
 /// # Errors
 /// If the pods cannot be listed.
-pub fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
+pub(crate) fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
     const PODS: &str = r#"-o=jsonpath={range .items[*]}{.spec.nodeName} {.status.podIP} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}"#;
     let mut listed = String::new();
     for (namespace, label) in [
@@ -83,7 +83,7 @@ pub fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
 ///
 /// # Errors
 /// With the likely cause, if it does not work in time.
-pub fn wait(site: &Site<'_>) -> Result<()> {
+pub(crate) fn wait(site: &Site<'_>) -> Result<()> {
     let mut last = Vec::new();
     let works = poll::until(&site.environment.cancel, SETTLE, || {
         last = problems(site, &site.kube().master()?)?;
@@ -112,7 +112,7 @@ fn targets<'a>(listed: &'a str, network: &IpRange) -> BTreeMap<&'a str, Vec<Ipv4
 
 /// The likely cause of each kind of loss, and what to do.
 #[must_use]
-pub fn explain(spec: &ClusterSpec, broken: &[Broken]) -> Vec<String> {
+pub(crate) fn explain(spec: &ClusterSpec, broken: &[Broken]) -> Vec<String> {
     let between = |reach| {
         let paths = broken.iter().filter(|it| it.reach == reach);
         // A request needs its reply, so the direction of the loss is unknown.

@@ -18,7 +18,11 @@ const GRACE: Duration = Duration::from_secs(12);
 ///
 /// # Errors
 /// If the registry does not answer.
-pub fn problems(cancel: &CancelToken, edge: &Edge, spec: &ClusterSpec) -> Result<Vec<String>> {
+pub(crate) fn problems(
+    cancel: &CancelToken,
+    edge: &Edge,
+    spec: &ClusterSpec,
+) -> Result<Vec<String>> {
     let mut problems = Vec::new();
     poll::until(cancel, GRACE, || {
         problems = missing(spec, &registry::instances(edge, &spec.name)?);

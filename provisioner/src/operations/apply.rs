@@ -8,12 +8,14 @@ use super::Departures;
 use crate::environment::{Environment, Event, Proposal};
 use crate::error::Error;
 use crate::execute::journal::Journal;
-use crate::execute::{self, KeyStore, Setbacks, Site};
+use crate::execute::{self, Setbacks};
+use crate::health;
+use crate::inventory;
 use crate::phases::etcd;
 use crate::pki::rotation::{self, Step};
 use crate::plan::View;
+use crate::site::{KeyStore, Site};
 use crate::survey::{Assessment, Wanted};
-use crate::{health, inventory};
 
 /// How often hosts are looked at anew after everything was done. Only what was hidden by a part that did not run, such as
 /// etcd's members while none of them answered, is found later than at first.

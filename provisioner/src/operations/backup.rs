@@ -16,9 +16,9 @@ use crate::backup::{destination, kept, take, trial};
 use crate::bundle::Bundle;
 use crate::environment::Environment;
 use crate::error::Error;
-use crate::execute::Site;
 use crate::layout;
 use crate::render::backup::STAMP;
+use crate::site::Site;
 
 /// Options of [`create`].
 pub struct BackupOptions<'a> {

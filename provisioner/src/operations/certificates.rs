@@ -5,13 +5,14 @@
 use anyhow::Result;
 
 use super::apply::{Anew, ApplyOptions, Reconciler, report_unfinished_run};
+use crate::addons::linkerd;
 use crate::environment::{Environment, Proposal};
 use crate::error::Error;
-use crate::execute::{KeyStore, Site};
-use crate::phases::{addons, authorities, mesh};
+use crate::phases::{addons, authorities};
 use crate::pki::rotation::Step;
 use crate::plan::View;
 use crate::render;
+use crate::site::{KeyStore, Site};
 use crate::survey::Wanted;
 
 /// Renews every certificate, each with a new key. Like every operation here, it also applies whatever else is pending.
@@ -31,7 +32,7 @@ pub fn start_ca_rotation(wanted: &Wanted, environment: &Environment<'_>) -> Resu
     let mut reconciler = Reconciler::connect(wanted, ApplyOptions::default(), environment)?;
     reconciler.run(Anew::Authorities(Step::Trust))?;
     inspected(wanted, &reconciler.site, |site, view| {
-        mesh::rotate(site, view, Step::Trust)?;
+        linkerd::rotate(site, view, Step::Trust)?;
         addons::restart(site, &render::manifests(view.spec, view.stack, view.images))
     })
 }
@@ -54,7 +55,7 @@ pub fn finish_ca_rotation(wanted: &Wanted, environment: &Environment<'_>) -> Res
     reconciler.run(Anew::Authorities(Step::Forget))?;
     inspected(wanted, &reconciler.site, |site, view| {
         authorities::forget_published(site)?;
-        mesh::rotate(site, view, Step::Use)
+        linkerd::rotate(site, view, Step::Use)
     })
 }
 

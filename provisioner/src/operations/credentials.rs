@@ -17,7 +17,7 @@ use time::OffsetDateTime;
 pub use self::accounts::Held;
 use crate::environment::Environment;
 use crate::error::Error;
-use crate::execute::Site;
+use crate::site::Site;
 
 /// Runs kubectl as the cluster's administrator: its arguments, and what it reads. Gives what it writes; a failure has its
 /// last words.

@@ -7,9 +7,9 @@ use config::cluster::ClusterSpec;
 use crate::edge::Edge;
 use crate::environment::Environment;
 use crate::error::Error;
-use crate::execute::Site;
 use crate::phases::registry;
 use crate::protocol::{Answer, Request};
+use crate::site::Site;
 
 /// Options of [`destroy`].
 #[derive(Clone, Copy, Debug, Default)]

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::environment::Environment;
 use crate::error::Error;
-use crate::execute::Site;
 use crate::plan::{Plan, View};
-use crate::preflight::Problem;
+use crate::problem::Problem;
+use crate::site::Site;
 use crate::survey::{Found, Wanted};
 
 /// The steps that would make the hosts match the spec, and the preflight problems.

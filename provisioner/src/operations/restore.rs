@@ -7,15 +7,15 @@ use anyhow::{Context as _, Result};
 use super::Departures;
 use super::apply::{Anew, ApplyOptions, Reconciler, report_unfinished_run};
 use crate::backup::archive::Backup;
-use crate::backup::restore::{self, Restore};
-use crate::backup::{checks, trial};
+use crate::backup::trial;
 use crate::environment::{Environment, Event, Proposal};
 use crate::error::Error;
-use crate::execute::Site;
 use crate::facts::{Facts, Query};
 use crate::phases::record;
 use crate::plan::View;
-use crate::preflight::Problem;
+use crate::problem::Problem;
+use crate::restore::{self, Restore, checks};
+use crate::site::Site;
 use crate::survey::{Found, Wanted};
 
 /// Options of [`restore`](fn@restore).

@@ -6,13 +6,15 @@ use anyhow::{Context as _, Result};
 use serde::{Serialize, Serializer};
 
 use super::{Departures, Preview};
+use crate::addons::linkerd;
 use crate::environment::Environment;
 use crate::error::Error;
-use crate::execute::Site;
-use crate::phases;
+use crate::health;
 use crate::plan::{Seen, View, names};
+use crate::render;
+use crate::site::Site;
 use crate::survey::Wanted;
-use crate::{health, render, untrusted};
+use crate::untrusted;
 
 /// A certificate that ends sooner is told of.
 const SOON_DAYS: i64 = 30;
@@ -275,7 +277,7 @@ fn check(view: &View<'_>, problems: impl FnOnce(&str) -> Result<Vec<String>>) ->
 }
 
 fn mesh(site: &Site<'_>, view: &View<'_>) -> Mesh {
-    let state = phases::mesh::State::of(view);
+    let state = linkerd::State::of(view);
     let mut problems = match state.not_ready {
         Some(names) => names
             .iter()

@@ -1,6 +1,6 @@
 //! What runs in the cluster itself: its name service and the ingress.
 
-pub mod drift;
+pub(crate) mod drift;
 
 use anyhow::{Context as _, Result, anyhow};
 use config::cluster::IngressController;
@@ -8,17 +8,19 @@ use serde_json::{Value, json};
 
 use super::{Phase, ingress, rollout};
 use crate::bundle::Bundle;
-use crate::execute::Site;
 use crate::plan::{Action, Plan, Step, View, names};
+use crate::render;
 use crate::render::ingress::template;
+use crate::sha256;
+use crate::site::Site;
+use crate::stack;
 use crate::state::addons::NOTE;
-use crate::{render, sha256, stack};
 
-pub use crate::render::Manifest;
+pub(crate) use crate::render::Manifest;
 
 const CLASS: &str = "IngressClass";
 
-pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     plan_manifests(phase, view, plan, |it| !it.is_ingress());
     // A meshed ingress needs the injector, and follows it.
     if !view.stack.linkerd {
@@ -26,7 +28,7 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     }
 }
 
-pub(super) fn plan_ingress(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan_ingress(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     plan_manifests(phase, view, plan, Manifest::is_ingress);
     if let Some(first) = view.masters().next() {
         plan.steps
@@ -77,20 +79,20 @@ pub(super) fn is_noted(view: &View<'_>, manifest: &Manifest) -> bool {
 
 /// Whether the cluster has another version of a manifest.
 #[must_use]
-pub fn is_outdated(view: &View<'_>, manifest: &Manifest) -> bool {
+pub(crate) fn is_outdated(view: &View<'_>, manifest: &Manifest) -> bool {
     noted_as(view, &key(manifest)).is_some_and(|it| it != sha256::of(text(manifest)))
 }
 
 /// Whether the cluster has exactly the ingress that would be applied now.
 #[must_use]
-pub fn is_ingress_current(view: &View<'_>) -> bool {
+pub(crate) fn is_ingress_current(view: &View<'_>) -> bool {
     let manifests = render::manifests(view.spec, view.stack, view.images);
     let mut ingress = manifests.iter().filter(|it| it.is_ingress());
     ingress.all(|it| noted_as(view, &key(it)) == Some(sha256::of(text(it))))
 }
 
 /// What is noted under a key.
-pub(super) fn noted_as(view: &View<'_>, key: &str) -> Option<String> {
+pub(crate) fn noted_as(view: &View<'_>, key: &str) -> Option<String> {
     view.cluster.applied.as_ref()?.get(key).cloned()
 }
 
@@ -138,7 +140,7 @@ fn workloads(manifest: &Manifest) -> impl Iterator<Item = (String, String)> {
 ///
 /// # Errors
 /// If they do not become ready in time.
-pub fn restart(site: &Site<'_>, manifests: &[Manifest]) -> Result<()> {
+pub(crate) fn restart(site: &Site<'_>, manifests: &[Manifest]) -> Result<()> {
     for (workload, namespace) in manifests.iter().flat_map(workloads) {
         site.kube()
             .run(&["rollout", "restart", &workload, &namespace], "")?;
@@ -151,7 +153,7 @@ pub fn restart(site: &Site<'_>, manifests: &[Manifest]) -> Result<()> {
 ///
 /// # Errors
 /// If the image has no template, or the patches do not apply to it.
-pub fn complete(manifest: &Manifest, bundle: &Bundle) -> Result<Manifest> {
+pub(crate) fn complete(manifest: &Manifest, bundle: &Bundle) -> Result<Manifest> {
     let mut manifest = manifest.clone();
     let image = stack::ingress::image(IngressController::F5);
     let data = manifest
@@ -174,7 +176,7 @@ pub fn complete(manifest: &Manifest, bundle: &Bundle) -> Result<Manifest> {
 ///
 /// # Errors
 /// If the API server refuses it, or its pods do not become ready in time.
-pub fn run(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
+pub(crate) fn run(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
     let complete = complete(manifest, site.bundle.context("there is no bundle")?)?;
     for class in manifest.objects.iter().filter(|it| it["kind"] == CLASS) {
         replace(site, class)?;
@@ -203,7 +205,7 @@ fn replace(site: &Site<'_>, class: &Value) -> Result<()> {
 }
 
 /// Notes the SHA-256 of what was applied, or forgets it.
-pub(super) fn note(site: &Site<'_>, key: &str, hash: &Value) -> Result<()> {
+pub(crate) fn note(site: &Site<'_>, key: &str, hash: &Value) -> Result<()> {
     let hash = json!({"data": {key: hash}}).to_string();
     let line = [
         "patch",

@@ -5,12 +5,12 @@ use anyhow::{Result, bail};
 
 use super::Phase;
 use crate::component::{Component, Content, File, Shared};
-use crate::execute::{KeyStore, Site};
 use crate::layout;
 use crate::pki::rotation::encryption_keys;
 use crate::plan::{Plan, View};
 use crate::render::etcd::etcdctl;
 use crate::render::{self, admin::kubectl};
+use crate::site::{KeyStore, Site};
 
 /// How long it may take to write all secrets of a cluster.
 const WRITING_SECONDS: u64 = 3600;
@@ -19,7 +19,7 @@ const WRITING_SECONDS: u64 = 3600;
 ///
 /// # Errors
 /// One is still encrypted by an older key.
-pub fn encrypt_anew(site: &Site<'_>, keys: &KeyStore) -> Result<()> {
+pub(crate) fn encrypt_anew(site: &Site<'_>, keys: &KeyStore) -> Result<()> {
     const WRITE: &str =
         r#""$@" get secrets --all-namespaces --output=json | "$@" replace --filename=-"#;
     // What etcd does not tell counts as left: the old key would be forgotten else.
@@ -65,7 +65,7 @@ pub fn encrypt_anew(site: &Site<'_>, keys: &KeyStore) -> Result<()> {
 ///
 /// # Errors
 /// If no API server answers.
-pub fn forget_published(site: &Site<'_>) -> Result<()> {
+pub(crate) fn forget_published(site: &Site<'_>) -> Result<()> {
     let published = "configmap/extension-apiserver-authentication";
     let delete = [
         "delete",
@@ -77,7 +77,7 @@ pub fn forget_published(site: &Site<'_>) -> Result<()> {
     site.kube().run(&delete, "").map(drop)
 }
 
-pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in view.masters() {
         plan.component(phase, view, seen, component());
     }

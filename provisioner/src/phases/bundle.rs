@@ -8,7 +8,7 @@ use crate::plan::view::wanted_items;
 use crate::plan::{Action, Plan, Step, View};
 use crate::render;
 
-pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in &view.hosts {
         let components = render::components(&view.context(seen));
         let missing: BTreeSet<&str> = wanted_items(&components)

@@ -4,7 +4,7 @@ use super::Phase;
 use crate::plan::{Action, Plan, Step, View};
 use crate::render::backup::TIMER;
 
-pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let first = plan.steps.len();
     for seen in view.masters() {
         plan.components(phase, view, seen);

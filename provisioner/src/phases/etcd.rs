@@ -4,8 +4,8 @@
 //! only where etcd has never run on any master of the file.
 
 mod conflicts;
-pub mod data;
-pub mod defragment;
+pub(crate) mod data;
+pub(crate) mod defragment;
 mod membership;
 mod snapshot;
 
@@ -16,79 +16,25 @@ use config::cluster::Host;
 use self::data::has_data;
 use super::Phase;
 use crate::backup::kept;
+pub(crate) use crate::plan::action::EtcdChange as Change;
 use crate::plan::{Action, Plan, Seen, Step, View};
 use crate::render::etcd::{DATA, MEMBER, UNIT, WAL, peer_url};
 use crate::state::Record;
 use crate::state::etcd::{Alarm, Member};
 
-pub use conflicts::{Conflict, conflict};
-pub use membership::run;
-pub use snapshot::plan_snapshot;
+pub(crate) use conflicts::conflict;
+pub(crate) use membership::run;
+pub(crate) use snapshot::plan_snapshot;
 
 /// Which accounts: [`access`](crate::render::etcd::access) by number. Other ones get another.
 pub(crate) const ACCOUNTS: &str = "2";
 
 /// Paths that [`plan`] looks at.
-pub const PATHS: [&str; 5] = [DATA, WAL, MEMBER, kept::DESCRIPTION, kept::IN_PROGRESS];
-
-/// What happens to the membership.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// The host is the first member of a new cluster.
-    Begin,
-    /// The member of a host that leaves is started: the others cannot do without its vote yet.
-    Start,
-    /// The shared keys are read from the masters, for the steps that follow.
-    ReadKeys,
-    /// Members that are there are waited for.
-    Wake,
-    /// The host is added as a learner.
-    Join,
-    /// The learner gets its vote.
-    Promote,
-    /// The others reach its member at another address from now on.
-    Move {
-        /// Its number.
-        id: u64,
-    },
-    /// All voters are waited for, since the next one is about to restart.
-    Settle,
-    /// What etcd holds is kept on the host's disk.
-    Keep,
-    /// The change that the kept snapshot precedes is complete.
-    Complete,
-    /// The member may start only from its own data from now on.
-    Seal,
-    /// These old data directories are deleted.
-    Prune(Vec<String>),
-    /// Alarms of members that no longer exist are cleared.
-    Disarm,
-    /// The host's member leaves.
-    Leave {
-        /// Its number.
-        id: u64,
-        /// Whether it does not take part any more.
-        lost: bool,
-    },
-    /// etcd asks everybody who they are; flannel may touch nothing but its own keys.
-    Accounts,
-    /// The subnet of flannel's that was leased to the host's old address becomes that of its new one.
-    Subnet {
-        /// Where the host was.
-        old: IpAddr,
-    },
-    /// The value of a key that other components read.
-    Put {
-        /// The key.
-        key: &'static str,
-        /// Its value.
-        value: String,
-    },
-}
+pub(crate) const PATHS: [&str; 5] = [DATA, WAL, MEMBER, kept::DESCRIPTION, kept::IN_PROGRESS];
 
 /// Whether etcd is there and does not answer: its members are stopped, or most of them are lost.
 #[must_use]
-pub fn is_asleep(view: &View<'_>) -> bool {
+pub(crate) fn is_asleep(view: &View<'_>) -> bool {
     view.cluster.etcd.members().is_none() && exists(view)
 }
 
@@ -97,7 +43,7 @@ pub(super) fn exists(view: &View<'_>) -> bool {
     view.masters().any(|seen| has_data(seen.facts))
 }
 
-pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     // Preflight reports it.
     if conflict(view).is_some() {
         plan.defer("it is clear which master has etcd's data", |plan| {

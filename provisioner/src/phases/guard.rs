@@ -5,7 +5,7 @@ use crate::plan::{Plan, Seen, View};
 use crate::render::nodeguard;
 
 /// Lets everybody in who is there or comes: first where a guard is running already.
-pub(super) fn plan_arrivals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan_arrivals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let guarded = |seen: &Seen<'_>| seen.facts.is_active(nodeguard::UNIT);
     for first in [true, false] {
         for seen in view.hosts.iter().filter(|seen| guarded(seen) == first) {
@@ -15,7 +15,7 @@ pub(super) fn plan_arrivals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 }
 
 /// Shuts out who has gone.
-pub(super) fn plan_departures(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan_departures(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let Some(after) = view.after_departures() else {
         return;
     };

@@ -9,13 +9,13 @@ use config::cluster::{Ingress, IngressController};
 use serde_json::Value;
 
 use super::{Phase, addons, etcd};
-use crate::execute::Site;
 use crate::facts::Facts;
 use crate::layout;
+pub(crate) use crate::plan::action::IngressChange as Change;
 use crate::plan::{Action, Step, View};
 use crate::protocol::{Answer, Request};
-use crate::render::Manifest;
 use crate::render::ingress::{CLASS, LABEL, NAME, controller, name};
+use crate::site::Site;
 use crate::stack::ingress::{ALL, image};
 use crate::state::addons::{current, selected};
 
@@ -25,18 +25,9 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// More paths than that are not compared.
 const MOST_PATHS: usize = 500;
 
-/// What happens to ingress controllers.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Change {
-    /// It has to answer like the one that gets the requests.
-    Compare(IngressController),
-    /// It goes.
-    Remove(Manifest),
-}
-
 /// Who gets the requests while no API server answers: whose image hosts have.
 #[must_use]
-pub fn installed(facts: &BTreeMap<String, Facts>) -> Option<IngressController> {
+pub(crate) fn installed(facts: &BTreeMap<String, Facts>) -> Option<IngressController> {
     let path = |it| layout::program(image(it));
     let is_on = |it| {
         facts
@@ -101,7 +92,7 @@ pub(super) fn removals(phase: &Phase, view: &View<'_>, host: &str) -> Vec<Step> 
 ///
 /// # Errors
 /// If both answer differently, or no API server answers.
-pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
+pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
     match change {
         Change::Compare(to) => match ask_current(site)? {
             Some(from) if from != *to => compare(site, host, from, *to),

@@ -3,14 +3,13 @@
 mod peers;
 
 use config::cluster::NetworkBackend;
-use serde_json::Value;
 
-pub use self::peers::questions;
+pub(crate) use self::peers::questions;
 use super::{Phase, etcd};
 use crate::plan::{Action, Plan, Step, View};
 use crate::render::flannel;
 
-pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let wanted = flannel::network(view.spec);
     if let Some(first) = view.masters().next()
         && view.cluster.etcd.network.as_deref() != Some(&wanted)
@@ -59,13 +58,4 @@ pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             plan.steps.push(step.alone());
         }
     }
-}
-
-/// The VXLAN port in etcd, if `cluster.yaml` names another. Guards keep it closed until flannel has left it.
-#[must_use]
-pub fn old_vxlan_port(view: &View<'_>) -> Option<u16> {
-    let network: Value = serde_json::from_str(view.cluster.etcd.network.as_deref()?).ok()?;
-    let port = u16::try_from(network["Backend"]["Port"].as_u64()?).ok()?;
-    // Workers of an older cluster can write this key, and must not make guards close a privileged port.
-    (port >= 1024 && port != view.spec.networks.vxlan_port).then_some(port)
 }

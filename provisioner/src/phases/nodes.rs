@@ -13,11 +13,12 @@ use config::cluster::{ClusterSpec, Ingress};
 
 use self::drain::vacate;
 use super::{Phase, etcd, poll, workers};
-use crate::execute::Site;
+pub(crate) use crate::plan::action::NodeChange as Change;
 use crate::plan::{Action, Plan, Seen, Step, View};
 use crate::render::admin::kubectl;
 use crate::render::ingress::{self, WITHOUT_INGRESS};
 use crate::render::{VOLUMES_NODE, registrar};
+use crate::site::Site;
 use crate::state::nodes::{LABEL, VACATED};
 
 /// How long kubelet and pods are waited for when kubelet has begun anew.
@@ -28,27 +29,6 @@ const START: Duration = Duration::from_secs(60);
 
 /// The value of [`VACATED`] on a node that somebody else had cordoned. It stays cordoned afterwards.
 const WAS_CORDONED: &str = "was-cordoned";
-
-/// What happens to a node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// Waited for until Kubernetes takes it for ready, and labelled with its role.
-    Ready,
-    /// Its pods are waited for after kubelet has begun anew.
-    Settle,
-    /// Its ingress pod is waited for before routers learn of it.
-    Serve,
-    /// Its pods go elsewhere for a while.
-    Vacate,
-    /// It takes pods again.
-    Return,
-    /// Its pods go elsewhere, and it is deleted.
-    Drain,
-    /// It is deleted: nobody is there who could end its pods.
-    Delete,
-    /// Every node that is not in the cluster file is deleted.
-    DeleteUnlisted,
-}
 
 /// What goes with a node: its pods, and for good what they keep on its disk.
 fn lost_with(view: &View<'_>, node: &str) -> String {
@@ -141,7 +121,7 @@ pub(super) fn return_step(phase: &Phase, host: &str) -> Step {
     Step::new(phase.name, host, what, reason, Action::Node(Change::Return))
 }
 
-pub(super) fn plan_departures(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan_departures(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let reason = "it is not in the cluster file";
     for record in &view.leaving {
         let name = &record.name;
@@ -169,7 +149,7 @@ pub(super) fn plan_departures(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 ///
 /// # Errors
 /// If the node does not become ready, or a pod does not go, in time.
-pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
+pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
     match change {
         Change::Ready => ready(site, host),
         Change::Settle => {

@@ -8,18 +8,19 @@ use config::cluster::{Runtime, Version};
 
 use super::Phase;
 use crate::component::{Component, Content, File};
-use crate::execute::Site;
+use crate::identity;
 use crate::plan::{Plan, Seen, View};
 use crate::protocol::{NewFile, Source};
+use crate::render;
+use crate::site::Site;
 use crate::state::records::{QUERY, Record, Records, path, remembered};
-use crate::{identity, render};
 
 /// Among the fields that are kept: the release that all API servers have reached.
 const VERSION: &str = "version";
 
 /// A field of `cluster.yaml` that says something else than what the cluster was made with.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Changed {
+pub(crate) struct Changed {
     /// The field: `networks.pods`.
     pub field: String,
     /// What the cluster was made with.
@@ -30,13 +31,13 @@ pub struct Changed {
 
 /// Whether an earlier `apply` has begun to set up a host of this name.
 #[must_use]
-pub fn is_member(view: &View<'_>, host: &str) -> bool {
+pub(crate) fn is_member(view: &View<'_>, host: &str) -> bool {
     remembered(&view.cluster.records).any(|it| it.name == host)
 }
 
 /// A master whose list of hosts cannot be read, and the list's path, unless another master has a good one.
 #[must_use]
-pub fn damaged<'a>(view: &View<'a>) -> Option<(&'a str, String)> {
+pub(crate) fn damaged<'a>(view: &View<'a>) -> Option<(&'a str, String)> {
     let master = view
         .masters()
         .find(|it| it.facts.files.contains_key(&path()) && it.facts.commands.contains_key(QUERY))?;
@@ -66,7 +67,7 @@ fn kept(view: &View<'_>) -> BTreeMap<String, String> {
 
 /// The minor release that all API servers have reached; while they are upgraded that is the older one. `None`: nobody knows.
 #[must_use]
-pub fn reached(view: &View<'_>) -> Option<u16> {
+pub(crate) fn reached(view: &View<'_>) -> Option<u16> {
     let version = view
         .cluster
         .records
@@ -90,7 +91,7 @@ fn release(view: &View<'_>) -> String {
 ///
 /// # Errors
 /// If a master's note cannot be replaced.
-pub fn go_back(site: &Site<'_>, version: &str) -> Result<()> {
+pub(crate) fn go_back(site: &Site<'_>, version: &str) -> Result<()> {
     for master in site.masters() {
         let Ok(text) = site.run(master, &["cat", &path()], "") else {
             continue;
@@ -111,7 +112,7 @@ pub fn go_back(site: &Site<'_>, version: &str) -> Result<()> {
 
 /// Fields that the file has changed although a running cluster keeps them.
 #[must_use]
-pub fn changed(view: &View<'_>) -> Vec<Changed> {
+pub(crate) fn changed(view: &View<'_>) -> Vec<Changed> {
     let was = view.cluster.records.iter().find(|it| !it.kept.is_empty());
     let differs = |(field, is): (String, String)| {
         let was = was?.kept.get(&field)?.clone();
@@ -121,7 +122,7 @@ pub fn changed(view: &View<'_>) -> Vec<Changed> {
 }
 
 /// Everybody who is or was there.
-pub(super) fn plan_arrivals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan_arrivals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let text = serde_json::to_string(&view.identity).expect("an identity is plain text");
     let stored = component("cluster identity", identity::path(), &text);
     for seen in view.masters() {

@@ -8,56 +8,25 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, Result};
 use config::net::IpRange;
 use registry_client::Precondition;
-use registry_client::types::{Instance, Token, Zone, ZoneSpec};
+use registry_client::types::{Instance, ZoneSpec};
 
 use super::{Phase, nodes};
 use crate::edge::Edge;
-use crate::execute::Site;
 use crate::facts::FileFact;
+pub(crate) use crate::plan::action::RegistryChange as Change;
 use crate::plan::{Action, Plan, Seen, Step, View};
 use crate::protocol::{NewFile, Source};
 use crate::render::registrar;
 use crate::sha256;
-
-/// What the registry holds for a cluster. The cluster's name is its tenant.
-#[derive(Clone, Debug, Default)]
-pub struct Held {
-    /// Names that are leased.
-    pub zones: Vec<Zone>,
-    /// Tokens that are valid.
-    pub tokens: Vec<Token>,
-    /// Hosts that announce routes.
-    pub instances: Vec<Instance>,
-    /// PEM of the authorities that sign the registries' certificates, if the file names any.
-    pub authorities: Option<String>,
-}
-
-/// What happens at the registry.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// These names may lead to these addresses, and to no others.
-    Lease {
-        /// `*-apps-7.k8s.example.org`
-        pattern: String,
-        /// The hosts behind it.
-        addresses: Vec<String>,
-    },
-    /// The host gets a token.
-    Token,
-    /// The host's registrar changes to its new token, and the old one is revoked.
-    SwitchToken,
-    /// The host gets the authorities by which it knows the registries.
-    Authorities,
-    /// Tokens of a host that has gone end.
-    Forget,
-}
+use crate::site::Site;
+use crate::state::registry::Held;
 
 impl Held {
     /// Asks the registry.
     ///
     /// # Errors
     /// If it cannot be reached or refuses.
-    pub fn of(edge: &Edge, tenant: &str) -> Result<Self> {
+    pub(crate) fn of(edge: &Edge, tenant: &str) -> Result<Self> {
         Ok(Self {
             authorities: edge.authorities()?,
             zones: edge.ask(async |client| client.zones(Some(tenant)).await)?,
@@ -71,11 +40,11 @@ impl Held {
 ///
 /// # Errors
 /// If the registry cannot be reached or refuses.
-pub fn instances(edge: &Edge, tenant: &str) -> Result<Vec<Instance>> {
+pub(crate) fn instances(edge: &Edge, tenant: &str) -> Result<Vec<Instance>> {
     edge.ask(async |client| client.instances(Some(tenant)).await)
 }
 
-pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let Some(held) = &view.registry else {
         return;
     };
@@ -200,7 +169,7 @@ fn step(phase: &Phase, host: &str, what: &str, reason: &str, change: Change) -> 
 ///
 /// # Errors
 /// If the registry refuses or cannot be reached.
-pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
+pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
     let edge = site
         .edge
         .as_ref()
@@ -244,7 +213,7 @@ pub fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
 ///
 /// # Errors
 /// If the registry refuses or cannot be reached.
-pub fn forget_everything(edge: &Edge, tenant: &str) -> Result<()> {
+pub(crate) fn forget_everything(edge: &Edge, tenant: &str) -> Result<()> {
     let held = Held::of(edge, tenant)?;
     for token in &held.tokens {
         edge.ask(async |client| client.revoke_token(&token.id, true).await)?;
@@ -260,7 +229,7 @@ pub fn forget_everything(edge: &Edge, tenant: &str) -> Result<()> {
 }
 
 /// Paths that the plan looks at.
-pub const PATHS: [&str; 3] = [
+pub(crate) const PATHS: [&str; 3] = [
     registrar::TOKEN,
     registrar::TOKEN_IN_USE,
     registrar::REGISTRY_CA,

@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 
-use crate::execute::Site;
 use crate::render::admin::kubectl;
+use crate::site::Site;
 
 /// How long a rollout is waited for before it is checked whether it can finish at all, and how long after that.
 const PERIODS_SECONDS: [u64; 2] = [30, 150];
@@ -12,7 +12,7 @@ const PERIODS_SECONDS: [u64; 2] = [30, 150];
 ///
 /// # Errors
 /// If they are not in time, with what the cluster says of it.
-pub(super) fn wait(site: &Site<'_>, workload: &str, namespace: &str) -> Result<()> {
+pub(crate) fn wait(site: &Site<'_>, workload: &str, namespace: &str) -> Result<()> {
     let master = site.kube().master()?;
     let line = kubectl(&["rollout", "status", workload, namespace, "--timeout=4s"]);
     let what = format!("{workload} to be ready");

@@ -12,24 +12,24 @@ use super::Phase;
 use super::nodes;
 use crate::component::{Component, Content, File};
 use crate::error::Error;
-use crate::execute::Site;
 use crate::facts::{Facts, FileFact, Query};
 use crate::layout::{self, MASTER_UNITS};
+use crate::plan::capacity::{lacks, lacks_for};
 use crate::plan::difference;
 use crate::plan::{Action, Plan, Seen, Step, View};
-use crate::preflight::{lacks, lacks_for};
 use crate::render::etcd::etcdctl;
 use crate::render::{self, admin::kubectl};
+use crate::site::Site;
 
 /// How long a master's parts may take once it is back.
 const START_SECONDS: u64 = 120;
 
 /// The path that the plan looks at.
-pub fn path() -> String {
+pub(crate) fn path() -> String {
     format!("{}/size", layout::STATE)
 }
 
-pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let others = view.workers().count() > 1;
     let mut hosts: Vec<&Seen<'_>> = view.hosts.iter().collect();
     // Whoever leads etcd is the last master.
@@ -85,7 +85,7 @@ fn component(host: &Host) -> Component {
 ///
 /// # Errors
 /// The command fails, or the host does not come back with what its size asks for.
-pub fn run(site: &Site<'_>, host: &str) -> Result<()> {
+pub(crate) fn run(site: &Site<'_>, host: &str) -> Result<()> {
     let own = site.host(host)?;
     let is_master = site.masters().any(|it| it == host);
     if is_master {

@@ -10,11 +10,11 @@ use crate::stack::Stack;
 use crate::state::nodes::Node;
 
 /// What a worker is asked: which of the bundle's images its runtime has.
-pub fn questions(stack: &Stack) -> BTreeMap<String, Vec<String>> {
+pub(crate) fn questions(stack: &Stack) -> BTreeMap<String, Vec<String>> {
     [("images".to_owned(), images::list(stack))].into()
 }
 
-pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     nodes::plan_unlisted(phase, view, plan);
     let node = |seen: &&Seen<'_>| {
         let node = view.cluster.node(&seen.host.name);

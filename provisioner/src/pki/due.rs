@@ -7,15 +7,19 @@ use crate::component::Certificate;
 use crate::facts::CertificateFact;
 
 /// In seconds.
-pub const DAY: i64 = 24 * 60 * 60;
+pub(crate) const DAY: i64 = 24 * 60 * 60;
 /// How long certificates and the registry's tokens are valid, in seconds.
-pub const LIFETIME: i64 = 365 * DAY;
+pub(crate) const LIFETIME: i64 = 365 * DAY;
 /// How long before they expire both are renewed: after two thirds of their lifetime.
-pub const RENEWED_BEFORE: i64 = LIFETIME / 3;
+pub(crate) const RENEWED_BEFORE: i64 = LIFETIME / 3;
 
 /// Why the certificate on a host is to be made anew; `None`: it is as it should be. `now` in seconds since 1970.
 #[must_use]
-pub fn due(found: Option<&CertificateFact>, wanted: &Certificate, now: i64) -> Option<String> {
+pub(crate) fn due(
+    found: Option<&CertificateFact>,
+    wanted: &Certificate,
+    now: i64,
+) -> Option<String> {
     let Some(found) = found else {
         return Some("is missing".to_owned());
     };

@@ -12,10 +12,11 @@ use zeroize::Zeroizing;
 
 use super::encryption;
 use crate::component::{Authority, Certificate, Shared};
-use crate::{layout, sha256};
+use crate::layout;
+use crate::sha256;
 
 /// Three authorities, the key that signs service accounts' tokens, and how secrets are encrypted: checked and complete.
-pub struct Keyring {
+pub(crate) struct Keyring {
     texts: BTreeMap<Shared, Zeroizing<String>>,
     authorities: BTreeMap<Authority, Signer>,
 }
@@ -29,7 +30,7 @@ impl fmt::Debug for Keyring {
 
 /// Why there is no keyring, or it does not issue a certificate.
 #[derive(Debug, thiserror::Error)]
-pub enum KeyringError {
+pub(crate) enum KeyringError {
     /// Everything that is wrong with what a master holds, by the paths there.
     #[error("{}", .0.join("; "))]
     Unusable(Vec<String>),
@@ -57,7 +58,7 @@ impl Keyring {
     ///
     /// # Errors
     /// The system gives no random numbers.
-    pub fn make(cluster: &str) -> Result<Self, KeyringError> {
+    pub(crate) fn make(cluster: &str) -> Result<Self, KeyringError> {
         Self::make_at(cluster, OffsetDateTime::now_utc())
     }
 
@@ -91,7 +92,7 @@ impl Keyring {
     ///
     /// # Errors
     /// Names everything that is wrong, by its path on masters.
-    pub fn read(parts: &BTreeMap<Shared, String>) -> Result<Self, KeyringError> {
+    pub(crate) fn read(parts: &BTreeMap<Shared, String>) -> Result<Self, KeyringError> {
         let texts = parts
             .iter()
             .map(|(shared, text)| (*shared, Zeroizing::new(text.clone())));
@@ -167,14 +168,14 @@ impl Keyring {
 
     /// SHA-256 of each part, as hosts say it of their files.
     #[must_use]
-    pub fn sums(&self) -> BTreeMap<Shared, String> {
+    pub(crate) fn sums(&self) -> BTreeMap<Shared, String> {
         let texts = self.texts.iter();
         texts.map(|(it, text)| (*it, sha256::of(text))).collect()
     }
 
     /// What stands in the file of this part.
     #[must_use]
-    pub fn text(&self, shared: Shared) -> &str {
+    pub(crate) fn text(&self, shared: Shared) -> &str {
         self.texts.get(&shared).map_or("", |text| text.as_str())
     }
 
@@ -182,7 +183,7 @@ impl Keyring {
     ///
     /// # Errors
     /// A name is none, or the front proxy's authority is to sign a server.
-    pub fn issue(&self, wanted: &Certificate) -> Result<Pair, KeyringError> {
+    pub(crate) fn issue(&self, wanted: &Certificate) -> Result<Pair, KeyringError> {
         self.issue_at(wanted, OffsetDateTime::now_utc())
     }
 

@@ -9,20 +9,20 @@ use super::rotation::{self, Step, is_newest_first, pairs, texts};
 
 /// The anchors. The first one signs issuers, all of them are trusted.
 #[derive(Debug)]
-pub struct Anchors(Vec<Pair>);
+pub(crate) struct Anchors(Vec<Pair>);
 
 impl Anchors {
     /// A first one, for this cluster.
     ///
     /// # Errors
     /// The system gives no random numbers.
-    pub fn make(cluster: &str) -> Result<Self, String> {
+    pub(crate) fn make(cluster: &str) -> Result<Self, String> {
         new_anchor(cluster).map(|it| Self(vec![it]))
     }
 
     /// Those of two files. `None`: there are none.
     #[must_use]
-    pub fn read(certificates: &str, keys: &str) -> Option<Self> {
+    pub(crate) fn read(certificates: &str, keys: &str) -> Option<Self> {
         let pairs = pairs(certificates, keys);
         (!pairs.is_empty()).then_some(Self(pairs))
     }
@@ -32,7 +32,7 @@ impl Anchors {
     ///
     /// # Errors
     /// The system gives no random numbers.
-    pub fn after(mut self, step: Step, cluster: &str) -> Result<Self, String> {
+    pub(crate) fn after(mut self, step: Step, cluster: &str) -> Result<Self, String> {
         let is_newest_first = is_newest_first(&self.0);
         match step {
             Step::Forget => return Ok(self),
@@ -44,7 +44,7 @@ impl Anchors {
 
     /// Their certificates, and their keys.
     #[must_use]
-    pub fn texts(&self) -> [Zeroizing<String>; 2] {
+    pub(crate) fn texts(&self) -> [Zeroizing<String>; 2] {
         texts(&self.0)
     }
 
@@ -52,7 +52,7 @@ impl Anchors {
     ///
     /// # Errors
     /// The anchor has ended or is damaged.
-    pub fn issuer(&self) -> Result<Pair, String> {
+    pub(crate) fn issuer(&self) -> Result<Pair, String> {
         let now = OffsetDateTime::now_utc();
         let [certificates, keys] = self.texts();
         let signer = Signer::read(&certificates, &keys, now)?;

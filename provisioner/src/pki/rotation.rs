@@ -21,7 +21,7 @@ use crate::component::{Authority, Shared};
 
 /// A step from the old to the new.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// The new one is made, and trusted beside the old one.
     Trust,
     /// The new one signs or encrypts.
@@ -50,7 +50,11 @@ pub(super) fn after<T, E>(
 ///
 /// # Errors
 /// A key cannot be made.
-pub fn authorities(keyring: &Keyring, step: Step, cluster: &str) -> Result<Keyring, KeyringError> {
+pub(crate) fn authorities(
+    keyring: &Keyring,
+    step: Step,
+    cluster: &str,
+) -> Result<Keyring, KeyringError> {
     let mut changes = BTreeMap::new();
     for authority in Authority::ALL {
         let places = [
@@ -107,7 +111,7 @@ fn begins(pair: &Pair) -> i64 {
 ///
 /// # Errors
 /// A key cannot be made, or somebody has written the configuration by hand.
-pub fn encryption(keyring: &Keyring, step: Step) -> Result<Keyring, KeyringError> {
+pub(crate) fn encryption(keyring: &Keyring, step: Step) -> Result<Keyring, KeyringError> {
     let keys = keys(keyring)?;
     let numbers: Vec<u32> = keys.iter().map(Key::number).collect();
     let next = numbers.iter().max().map_or(1, |it| it + 1);
@@ -124,7 +128,7 @@ pub fn encryption(keyring: &Keyring, step: Step) -> Result<Keyring, KeyringError
 ///
 /// # Errors
 /// As [`encryption`].
-pub fn encryption_keys(keyring: &Keyring) -> Result<Vec<String>, KeyringError> {
+pub(crate) fn encryption_keys(keyring: &Keyring) -> Result<Vec<String>, KeyringError> {
     Ok(keys(keyring)?.into_iter().map(|it| it.name).collect())
 }
 

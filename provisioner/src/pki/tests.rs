@@ -1,3 +1,4 @@
+use ::certificates::issue::Pair;
 use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;

@@ -6,17 +6,17 @@ use super::{Plan, Step};
 
 /// The destructive steps that the user was shown; `None` before the first question.
 #[derive(Debug, Default)]
-pub struct Approval(Option<BTreeSet<(String, String, Option<String>)>>);
+pub(crate) struct Approval(Option<BTreeSet<(String, String, Option<String>)>>);
 
 impl Approval {
     /// For a command that was approved without a plan.
     #[must_use]
-    pub fn of_harmless_steps() -> Self {
+    pub(crate) fn of_harmless_steps() -> Self {
         Self(Some(BTreeSet::new()))
     }
 
     /// What to say before asking for approval of this plan; `None`: earlier approval covers it.
-    pub fn question(&mut self, plan: &Plan) -> Option<&'static str> {
+    pub(crate) fn question(&mut self, plan: &Plan) -> Option<&'static str> {
         let is_first = self.0.is_none();
         let shown = self.0.get_or_insert_default();
         let before = shown.len();

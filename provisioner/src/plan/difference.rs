@@ -5,11 +5,13 @@ use std::path::Path;
 
 use crate::component::{Authority, Certificate, Component, Content, File, Shared};
 use crate::facts::{CertificateFact, Facts, FileFact};
-use crate::{layout, pki, sha256};
+use crate::layout;
+use crate::pki;
+use crate::sha256;
 
 /// What is known beyond the host itself.
 #[derive(Clone, Debug, Default)]
-pub struct Known {
+pub(crate) struct Known {
     /// Items of the bundle: SHA-256 by name.
     pub items: BTreeMap<String, String>,
     /// Key material that masters share: SHA-256 of what the first complete master has. Empty before there is one.
@@ -23,7 +25,7 @@ pub struct Known {
 impl Known {
     /// Whether something that expires at this time is renewed early.
     #[must_use]
-    pub fn renews_early(&self, expires: i64) -> bool {
+    pub(crate) fn renews_early(&self, expires: i64) -> bool {
         self.renew_before
             .is_some_and(|it| expires < it + pki::LIFETIME)
     }
@@ -31,7 +33,7 @@ impl Known {
 
 /// What has to be done about one component on one host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Change {
+pub(crate) struct Change {
     /// Files to put in place.
     pub write: Vec<File>,
     /// Paths of files that are no longer needed.
@@ -50,15 +52,9 @@ pub struct Change {
     pub reasons: Vec<String>,
 }
 
-/// Where it is noted that a component is being changed. What is noted there was not finished.
-#[must_use]
-pub fn unfinished(component: &str) -> String {
-    format!("{}/unfinished/{component}", layout::STATE)
-}
-
 /// `None`: the component is as it should be.
 #[must_use]
-pub fn of(component: &Component, facts: &Facts, known: &Known) -> Option<Change> {
+pub(crate) fn of(component: &Component, facts: &Facts, known: &Known) -> Option<Change> {
     let mut change = Change::default();
     let mut found = false;
     for file in &component.files {
@@ -110,7 +106,10 @@ pub fn of(component: &Component, facts: &Facts, known: &Known) -> Option<Change>
             change.restart = true;
         }
     }
-    if facts.files.contains_key(&unfinished(component.name)) {
+    if facts
+        .files
+        .contains_key(&layout::unfinished(component.name))
+    {
         change
             .reasons
             .push("an earlier change was not finished".to_owned());
@@ -147,7 +146,7 @@ fn obsolete<'a>(component: &'a Component, facts: &'a Facts) -> impl Iterator<Ite
 }
 
 /// What a host says once a change was made. Key material that does not exist yet stays unknown.
-pub fn make(component: &Component, change: &Change, known: &Known, facts: &mut Facts) {
+pub(crate) fn make(component: &Component, change: &Change, known: &Known, facts: &mut Facts) {
     for file in &change.write {
         let regular = |sha256| FileFact::File {
             sha256,
@@ -181,7 +180,7 @@ pub fn make(component: &Component, change: &Change, known: &Known, facts: &mut F
     for &(name, value) in component.sysctls {
         facts.sysctls.insert(name.to_owned(), value.to_owned());
     }
-    facts.files.remove(&unfinished(component.name));
+    facts.files.remove(&layout::unfinished(component.name));
     if let Some(unit) = component.unit {
         let fact = facts.units.entry(unit.to_owned()).or_default();
         "active".clone_into(&mut fact.state);

@@ -6,7 +6,7 @@ use serde::Serializer;
 
 /// The name that users see.
 #[must_use]
-pub fn standard(name: &str) -> &str {
+pub(crate) fn standard(name: &str) -> &str {
     match name {
         "record" => "inventory",
         "guard" => "node guard",

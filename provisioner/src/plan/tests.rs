@@ -14,6 +14,7 @@ pub(crate) use self::world::spec;
 use super::{Action, Plan};
 use crate::component::Authority;
 use crate::phases;
+use crate::planner;
 use crate::stack::TABLE;
 
 /// As often as `apply` looks at hosts.
@@ -172,7 +173,7 @@ fn whoever_trusts_a_replaced_authority_gets_new_certificates_from_the_present_on
 #[test]
 fn every_part_is_installed_by_one_phase() {
     for part in TABLE {
-        let phases = phases::ALL
+        let phases = planner::ALL
             .iter()
             .filter(|it| it.parts.contains(&part.name));
         // The last phase only takes out of the guards who has gone.
@@ -222,7 +223,7 @@ fn a_node_that_only_the_data_mentions_is_deleted_on_request() {
         let plan = world.look(&spec, |view| {
             view.leaving.clear();
             view.deletes_unlisted = is_requested;
-            crate::plan::of(view)
+            planner::plan(view)
         });
         plan.steps
             .into_iter()

@@ -7,7 +7,7 @@ use crate::untrusted::line;
 
 /// A plan for people.
 #[must_use]
-pub fn shown(plan: &Plan) -> String {
+pub(crate) fn shown(plan: &Plan) -> String {
     if plan.is_empty() {
         return "Nothing to do: every host matches the cluster file.\n".to_owned();
     }

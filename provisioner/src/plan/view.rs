@@ -3,21 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use config::cluster::{ClusterSpec, Host};
+use serde_json::Value;
 
 use super::difference::Known;
+use super::reserved;
 use crate::component::{Component, Content, Shared};
-use crate::facts::{Facts, FileFact, Query};
+use crate::facts::{Facts, FileFact};
 use crate::identity::Identity;
-use crate::phases::{etcd, mesh, network, registry, sizes, workers};
-use crate::render::{self, CgroupDriver, Context, Peer, Texts, backup, nodeguard, registrar};
+use crate::layout;
+use crate::pki;
+use crate::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::stack::Stack;
 use crate::state::etcd::LocalMember;
-use crate::state::{self, ClusterState, Record, Seen, records};
-use crate::{layout, pki, preflight};
+use crate::state::{ClusterState, Record, Seen, records, registry};
 
 /// What should be, beside what is.
 #[derive(Clone, Debug)]
-pub struct View<'a> {
+pub(crate) struct View<'a> {
     /// What should be.
     pub spec: &'a ClusterSpec,
     /// What it is made of.
@@ -57,7 +59,7 @@ pub struct View<'a> {
 impl<'a> View<'a> {
     /// Puts together what the hosts say.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         spec: &'a ClusterSpec,
         stack: &'a Stack,
         images: &'a BTreeMap<String, String>,
@@ -119,36 +121,36 @@ impl<'a> View<'a> {
     }
 
     /// Masters.
-    pub fn masters(&self) -> impl Iterator<Item = &Seen<'a>> {
+    pub(crate) fn masters(&self) -> impl Iterator<Item = &Seen<'a>> {
         self.hosts.iter().filter(|seen| seen.role.is_master())
     }
 
     /// Workers.
-    pub fn workers(&self) -> impl Iterator<Item = &Seen<'a>> {
+    pub(crate) fn workers(&self) -> impl Iterator<Item = &Seen<'a>> {
         self.hosts.iter().filter(|seen| seen.role.is_worker())
     }
 
     /// What the etcd member on a host reports.
     #[must_use]
-    pub fn etcd_on(&self, seen: &Seen<'_>) -> &LocalMember {
+    pub(crate) fn etcd_on(&self, seen: &Seen<'_>) -> &LocalMember {
         self.cluster.etcd.on(&seen.host.name)
     }
 
     /// The operator's own record of a host that masters list.
     #[must_use]
-    pub fn confirmed(&self, listed: &Record) -> Option<&Record> {
+    pub(crate) fn confirmed(&self, listed: &Record) -> Option<&Record> {
         self.inventory.iter().find(|it| it.is_same_host(listed))
     }
 
     /// The operator's records of hosts that leave, and of the old addresses of those that move.
-    pub fn former_hosts(&self) -> impl Iterator<Item = &Record> {
+    pub(crate) fn former_hosts(&self) -> impl Iterator<Item = &Record> {
         let listed = self.leaving.iter().chain(&self.moving);
         listed.filter_map(|it| self.confirmed(it))
     }
 
     /// The leaving hosts to connect to, as the operator's side knows them.
     #[must_use]
-    pub fn hosts_to_reset(&self) -> Vec<Host> {
+    pub(crate) fn hosts_to_reset(&self) -> Vec<Host> {
         let leaving = self
             .leaving
             .iter()
@@ -161,14 +163,14 @@ impl<'a> View<'a> {
     /// Whether the cluster has an API server, and its nodes or add-ons could not be read. Nothing that depends on them is
     /// planned then.
     #[must_use]
-    pub fn is_api_unknown(&self) -> bool {
+    pub(crate) fn is_api_unknown(&self) -> bool {
         let unit = format!("{}/kube-apiserver.service", layout::UNITS);
         self.masters().any(|it| it.facts.files.contains_key(&unit))
             && (self.cluster.nodes.is_none() || self.cluster.applied.is_none())
     }
 
     /// Those that still have their old address beside the new one, from which they go on to speak to the others.
-    pub fn between_addresses(&self) -> impl Iterator<Item = &Record> {
+    pub(crate) fn between_addresses(&self) -> impl Iterator<Item = &Record> {
         let has = |seen: &Seen<'_>, record: &Record| {
             seen.host.name == record.name && seen.facts.machine.addresses.contains(&record.address)
         };
@@ -178,7 +180,7 @@ impl<'a> View<'a> {
 
     /// The same once everybody has gone who leaves; `None`: nobody does, and every host is where it was.
     #[must_use]
-    pub fn after_departures(&self) -> Option<Self> {
+    pub(crate) fn after_departures(&self) -> Option<Self> {
         let moving: Vec<_> = self.between_addresses().cloned().collect();
         if self.leaving.is_empty() && moving.len() == self.moving.len() {
             return None;
@@ -195,20 +197,28 @@ impl<'a> View<'a> {
 
     /// What [`render`] takes for a host.
     #[must_use]
-    pub fn context<'b>(&'b self, seen: &Seen<'b>) -> Context<'b> {
+    pub(crate) fn context<'b>(&'b self, seen: &Seen<'b>) -> Context<'b> {
         Context {
             spec: self.spec,
             stack: self.stack,
             images: self.images,
             texts: &self.texts,
             peers: &self.peers,
-            old_vxlan_port: network::old_vxlan_port(self),
+            old_vxlan_port: old_vxlan_port(self),
             role: seen.role,
             host: seen.host,
             cgroup_driver: CgroupDriver::of(self.spec.version, &seen.facts.receipt),
-            reserved: preflight::reserved::size(self, seen),
+            reserved: reserved::size(self, seen),
         }
     }
+}
+
+/// The VXLAN port in etcd, if `cluster.yaml` names another. Guards keep it closed until flannel has left it.
+fn old_vxlan_port(view: &View<'_>) -> Option<u16> {
+    let network: Value = serde_json::from_str(view.cluster.etcd.network.as_deref()?).ok()?;
+    let port = u16::try_from(network["Backend"]["Port"].as_u64()?).ok()?;
+    // Workers of an older cluster can write this key, and must not make guards close a privileged port.
+    (port >= 1024 && port != view.spec.networks.vxlan_port).then_some(port)
 }
 
 /// Hashes of the key material that masters share, if this one has all of it.
@@ -222,59 +232,8 @@ fn complete_keys(facts: &Facts) -> Option<BTreeMap<Shared, String>> {
         .collect()
 }
 
-/// Everything that a plan wants to know of a host.
-#[must_use]
-pub fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> Query {
-    let components = render::components(context);
-    let mut files = BTreeSet::new();
-    let mut query = Query::default();
-    for component in &components {
-        files.insert(super::difference::unfinished(component.name));
-        for file in &component.files {
-            files.insert(file.path.clone());
-        }
-        query
-            .certificates
-            .extend(component.certificates.iter().map(|it| it.stem.clone()));
-        query.units.extend(component.unit.map(str::to_owned));
-        let sysctls = component.sysctls.iter();
-        query
-            .sysctls
-            .extend(sysctls.map(|&(name, _)| name.to_owned()));
-    }
-    // They may be there from when the file asked for them.
-    for unit in [backup::TIMER, nodeguard::UNIT, registrar::UNIT].map(str::to_owned) {
-        if !query.units.contains(&unit) {
-            query.units.push(unit);
-        }
-    }
-    files.extend(
-        wanted_items(&components)
-            .filter_map(|item| items.get(item))
-            .map(|it| layout::item(it)),
-    );
-    files.extend(registry::PATHS.map(str::to_owned));
-    files.insert(sizes::path());
-    query.commands.extend(network::questions());
-    if context.role.is_worker() {
-        query.commands.extend(workers::questions(context.stack));
-    }
-    if context.role.is_master() {
-        files.extend(Shared::ALL.iter().map(|it| layout::shared(*it).to_owned()));
-        files.extend(etcd::PATHS.map(str::to_owned));
-        query.commands.extend(state::queries());
-        query.commands.extend(etcd::data::questions());
-        if context.spec.components.linkerd {
-            query.commands.extend(mesh::questions());
-        }
-    }
-    query.setup = Some(preflight::setup_query(&components));
-    query.files = files.into_iter().collect();
-    query
-}
-
 /// Names of the bundle's items that these components are made of; some more than once.
-pub fn wanted_items(components: &[Component]) -> impl Iterator<Item = &str> {
+pub(crate) fn wanted_items(components: &[Component]) -> impl Iterator<Item = &str> {
     let files = components.iter().flat_map(|component| &component.files);
     files.filter_map(|file| match &file.content {
         Content::Item(item) => Some(item.as_str()),

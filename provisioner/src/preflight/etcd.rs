@@ -3,9 +3,10 @@
 use super::Problem;
 use crate::component::Shared;
 use crate::facts::FileFact;
+use crate::layout;
+use crate::phases;
 use crate::plan::{Seen, View};
 use crate::render::etcd::DATA;
-use crate::{layout, phases};
 
 pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     let conflict = phases::etcd::conflict(view).map(|it| Problem {

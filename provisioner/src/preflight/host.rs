@@ -14,17 +14,17 @@ mod tests;
 
 #[cfg(test)]
 pub(super) use self::machine::MOST_SKEW_MS;
-pub use self::machine::{lacks, lacks_for};
 pub(super) use self::machine::{machine, taken_ports};
-use super::{Problem, reserved};
+use super::Problem;
 use crate::component::{Component, Content, Trace};
 use crate::facts::SetupQuery;
-use crate::plan::{Action, Plan, Seen, Step, View};
-use crate::{layout, render};
+use crate::layout;
+use crate::plan::{Action, Plan, Seen, Step, View, reserved};
+use crate::render;
 
 /// What a host with these components is asked for these checks.
 #[must_use]
-pub fn setup_query(components: &[Component]) -> SetupQuery {
+pub(crate) fn setup_query(components: &[Component]) -> SetupQuery {
     let mut query = SetupQuery::default();
     query.paths.insert(layout::STORE.to_owned());
     for component in components {
@@ -38,7 +38,11 @@ pub fn setup_query(components: &[Component]) -> SetupQuery {
 
 /// What on the hosts is in the way of a plan. `item_bytes` gives the size of an item of the bundle.
 #[must_use]
-pub fn problems(view: &View<'_>, plan: &Plan, item_bytes: &dyn Fn(&str) -> u64) -> Vec<Problem> {
+pub(crate) fn problems(
+    view: &View<'_>,
+    plan: &Plan,
+    item_bytes: &dyn Fn(&str) -> u64,
+) -> Vec<Problem> {
     let mut problems = Vec::new();
     for seen in &view.hosts {
         let steps = plan.steps.iter().filter(|it| it.host == seen.host.name);

@@ -9,7 +9,8 @@ use super::host::MOST_SKEW_MS;
 use super::problems;
 use crate::facts::{CommandFact, Facts, UnitFact};
 use crate::phases::record;
-use crate::plan::{self, View};
+use crate::plan::View;
+use crate::planner;
 use crate::stack::Stack;
 
 pub(super) const FILE: &str = "\
@@ -139,7 +140,7 @@ fn what_no_api_server_tells_is_not_passed_over_in_silence() {
             .insert(question.to_owned(), succeeded(String::new()));
     }
     let warns_of_loss = |facts: &BTreeMap<String, Facts>| {
-        let steps = with_view(&shrunk, facts, plan::of).steps;
+        let steps = with_view(&shrunk, facts, planner::plan).steps;
         serde_json::to_string(&steps).unwrap().contains("DATA LOSS")
     };
     let problems = told(&shrunk, &facts);

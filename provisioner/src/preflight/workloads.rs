@@ -6,7 +6,7 @@ use crate::plan::{Action, Plan, Step, View};
 
 /// What may keep a plan's steps from succeeding: pods that leave a node as their disruption budgets allow.
 #[must_use]
-pub fn obstacles(view: &View<'_>, plan: &Plan) -> Vec<Problem> {
+pub(crate) fn obstacles(view: &View<'_>, plan: &Plan) -> Vec<Problem> {
     if view.is_api_unknown() && plan.is_empty() {
         return vec![Problem {
             host: "the cluster".to_owned(),

@@ -10,7 +10,8 @@ use indicatif::{MultiProgress, ProgressBar, ProgressState, ProgressStyle};
 
 use crate::environment::CancelToken;
 use crate::plan::{Plan, Step, names};
-use crate::{phases, untrusted};
+use crate::planner;
+use crate::untrusted;
 
 /// How often what moves is drawn anew.
 const TICK: Duration = Duration::from_millis(100);
@@ -152,7 +153,7 @@ impl Live {
         let mut board = self.lock();
         if board.shown != step.phase {
             board.shown = step.phase;
-            let phase = phases::ALL.iter().find(|it| it.name == step.phase);
+            let phase = planner::ALL.iter().find(|it| it.name == step.phase);
             let about = phase.map_or("", |it| it.about);
             let name = self.paint("1", names::standard(step.phase));
             self.line(&format!("{name}  {}", self.paint("2", about)));

@@ -15,7 +15,7 @@ pub(super) const OBJECTS: &str = "add-on objects";
 pub(super) const INGRESS: &str = "ingress";
 
 /// The ConfigMap that says which manifests were applied last: SHA-256 by name.
-pub const NOTE: &str = "gatehouse-manifests";
+pub(crate) const NOTE: &str = "gatehouse-manifests";
 
 const KINDS: &str = "namespaces,serviceaccounts,configmaps,services,deployments,daemonsets,roles,rolebindings,clusterroles,\
                      clusterrolebindings,ingressclasses,poddisruptionbudgets,storageclasses";
@@ -62,7 +62,7 @@ pub(super) fn applied(output: &str) -> Option<BTreeMap<String, String>> {
 
 /// Asks whose pods are behind the NodePorts.
 #[must_use]
-pub fn selected() -> [String; 7] {
+pub(crate) fn selected() -> [String; 7] {
     let label = LABEL.replace('.', "\\.");
     [
         "get".to_owned(),
@@ -77,13 +77,13 @@ pub fn selected() -> [String; 7] {
 
 /// Who gets the requests, by the answer of a master.
 #[must_use]
-pub fn current(answer: Option<&str>) -> Option<IngressController> {
+pub(crate) fn current(answer: Option<&str>) -> Option<IngressController> {
     let answer = answer?.trim();
     ALL.into_iter().find(|it| name(*it) == answer)
 }
 
 /// The same, by what one host says.
 #[must_use]
-pub fn current_of(facts: &Facts) -> Option<IngressController> {
+pub(crate) fn current_of(facts: &Facts) -> Option<IngressController> {
     current(facts.answer(INGRESS))
 }

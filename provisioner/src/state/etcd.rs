@@ -12,14 +12,14 @@ use crate::render::etcd::{QUOTA_VARIABLE, UNIT, etcdctl};
 use crate::render::flannel;
 
 /// Holds the version of etcd's users and roles once authentication is on.
-pub const ACCOUNTS_KEY: &str = "/gatehouse/accounts";
+pub(crate) const ACCOUNTS_KEY: &str = "/gatehouse/accounts";
 
 /// etcd's own quota, which applies where the unit sets none.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
 /// etcd, as all masters report it.
 #[derive(Clone, Debug)]
-pub struct EtcdState {
+pub(crate) struct EtcdState {
     /// By master, in the order of the cluster file.
     masters: Vec<(String, LocalMember)>,
     /// The value of [`ACCOUNTS_KEY`]; empty if it is not set.
@@ -46,7 +46,7 @@ impl EtcdState {
 
     /// What the member on a host reports. Everything is unknown unless the host is a master that was inspected.
     #[must_use]
-    pub fn on(&self, host: &str) -> &LocalMember {
+    pub(crate) fn on(&self, host: &str) -> &LocalMember {
         static UNKNOWN: LocalMember = LocalMember {
             members: None,
             status: None,
@@ -64,13 +64,13 @@ impl EtcdState {
 
     /// The member list of the first master that answers. Preflight checks that all masters agree.
     #[must_use]
-    pub fn members(&self) -> Option<&[Member]> {
+    pub(crate) fn members(&self) -> Option<&[Member]> {
         self.all().find_map(|it| it.members.as_deref())
     }
 
     /// Every alarm that a master reports.
     #[must_use]
-    pub fn alarms(&self) -> Vec<Alarm> {
+    pub(crate) fn alarms(&self) -> Vec<Alarm> {
         let statuses = self.all().filter_map(|it| it.status.as_ref());
         let mut alarms: Vec<Alarm> = statuses.flat_map(Status::alarms).collect();
         alarms.sort();
@@ -80,7 +80,7 @@ impl EtcdState {
 
     /// Whether a member does not answer that master which reaches most of them.
     #[must_use]
-    pub fn is_unwell(&self, member: &Member) -> bool {
+    pub(crate) fn is_unwell(&self, member: &Member) -> bool {
         let reports = self.all().filter_map(|it| it.health.as_ref());
         let widest = reports.max_by_key(|them| them.iter().filter(|it| it.takes_part()).count());
         widest.is_some_and(|them| {
@@ -92,7 +92,7 @@ impl EtcdState {
 
 /// What the member on one master reports.
 #[derive(Clone, Debug)]
-pub struct LocalMember {
+pub(crate) struct LocalMember {
     /// The member list.
     pub members: Option<Vec<Member>>,
     /// Its own status.
@@ -131,20 +131,20 @@ impl LocalMember {
 
     /// Whether it lists the members.
     #[must_use]
-    pub fn responds(&self) -> bool {
+    pub(crate) fn responds(&self) -> bool {
         self.members.is_some()
     }
 
     /// Whether it is the leader.
     #[must_use]
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.status.as_ref().is_some_and(Status::leads)
     }
 }
 
 /// A line of the member list.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Member {
+pub(crate) struct Member {
     /// Its number.
     #[serde(rename = "ID")]
     pub id: u64,
@@ -173,7 +173,7 @@ pub(crate) struct Report {
 
 /// A member's status. Learners and members without a quorum report it too.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Status {
+pub(crate) struct Status {
     /// Who answers.
     pub header: Header,
     /// etcd's version.
@@ -196,7 +196,7 @@ pub struct Status {
 
 /// The header of etcd's responses.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Header {
+pub(crate) struct Header {
     /// The same on all members of one etcd cluster.
     pub cluster_id: u64,
     /// The member that answers.
@@ -208,7 +208,7 @@ pub struct Header {
 
 /// An alarm. While one is raised, the whole cluster refuses writes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Alarm {
+pub(crate) struct Alarm {
     /// `NOSPACE` or `CORRUPT`.
     pub kind: String,
     /// The member that raised it.
@@ -218,13 +218,13 @@ pub struct Alarm {
 impl Alarm {
     /// Whether a database has reached its quota.
     #[must_use]
-    pub fn is_no_space(&self) -> bool {
+    pub(crate) fn is_no_space(&self) -> bool {
         self.kind == "NOSPACE"
     }
 
     /// What it means and what to do.
     #[must_use]
-    pub fn advice(&self) -> String {
+    pub(crate) fn advice(&self) -> String {
         let action = match self.is_no_space() {
             true => "its database has reached the quota. Run `provisioner etcd defragment`",
             false => {
@@ -239,12 +239,12 @@ impl Alarm {
 impl Status {
     /// Whether this member is the leader.
     #[must_use]
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.leader == self.header.member_id
     }
 
     /// The alarms of the whole cluster.
-    pub fn alarms(&self) -> impl Iterator<Item = Alarm> {
+    pub(crate) fn alarms(&self) -> impl Iterator<Item = Alarm> {
         self.errors.iter().filter_map(|error| {
             let field = |name| {
                 let (_, rest) = error.split_once(name)?;
@@ -317,7 +317,7 @@ pub(crate) fn parse_status(answer: &str) -> Option<Status> {
 
 /// A host's lease in etcd.
 #[derive(Clone, Debug)]
-pub struct Lease {
+pub(crate) struct Lease {
     /// The first address of its subnet, which other hosts route to.
     pub gateway: String,
     /// The host's address.

@@ -15,17 +15,17 @@ pub(super) const BUDGETS: &str = "budgets";
 pub(super) const CLAIMS: &str = "claims";
 
 /// What `kubectl get nodes` shows as a node's role.
-pub const LABEL: &str = "node-role.kubernetes.io/worker";
+pub(crate) const LABEL: &str = "node-role.kubernetes.io/worker";
 
 /// Marks a node whose pods we have sent elsewhere, so that whoever comes next takes it back.
-pub const VACATED: &str = "gatehouse/vacated";
+pub(crate) const VACATED: &str = "gatehouse/vacated";
 
 /// A line for each pod: node, name, phase, the kind of its controller, and its emptyDir volumes.
 const POD_LINES: &str = r#"-o=jsonpath={range .items[*]}{.spec.nodeName} {.metadata.namespace}/{.metadata.name} {.status.phase} {.metadata.ownerReferences[?(@.controller==true)].kind} {.spec.volumes[?(@.emptyDir)].name}{"\n"}{end}"#;
 
 /// A node as Kubernetes sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Node {
+pub(crate) struct Node {
     /// Whether it is ready, and labelled with its role.
     pub ready: bool,
     /// Whether we have sent its pods elsewhere and it was not taken back yet.
@@ -38,7 +38,7 @@ pub struct Node {
 
 /// A pod.
 #[derive(Clone, Debug)]
-pub struct Pod {
+pub(crate) struct Pod {
     /// Its node; empty until it is scheduled.
     pub node: String,
     /// `namespace/name`
@@ -53,7 +53,7 @@ pub struct Pod {
 
 /// A claim that is bound to a local volume.
 #[derive(Clone, Debug)]
-pub struct Claim {
+pub(crate) struct Claim {
     /// The node that has the volume.
     pub node: String,
     /// `namespace/name`

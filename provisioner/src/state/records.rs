@@ -13,11 +13,11 @@ use crate::layout;
 use crate::render::Peer;
 
 /// The name of the query that reads the list.
-pub const QUERY: &str = "hosts";
+pub(crate) const QUERY: &str = "hosts";
 
 /// A host as it is noted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Record {
+pub(crate) struct Record {
     /// Its name.
     pub name: String,
     /// What it is for.
@@ -38,7 +38,7 @@ pub struct Record {
 
 /// The file in which a master keeps them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Records {
+pub(crate) struct Records {
     /// The hosts.
     pub hosts: Vec<Record>,
     /// Fields of `cluster.yaml` that a running cluster keeps, as they were. Older lists lack them.
@@ -49,7 +49,7 @@ pub struct Records {
 impl Record {
     /// The hosts of a `cluster.yaml`.
     #[must_use]
-    pub fn all(spec: &ClusterSpec) -> Vec<Self> {
+    pub(crate) fn all(spec: &ClusterSpec) -> Vec<Self> {
         spec.hosts()
             .map(|(role, host)| Self::of(role, host))
             .collect()
@@ -57,7 +57,7 @@ impl Record {
 
     /// Whether both mean the same machine in the same role, however it is reached.
     #[must_use]
-    pub fn is_same_host(&self, other: &Self) -> bool {
+    pub(crate) fn is_same_host(&self, other: &Self) -> bool {
         (&self.name, self.role, self.address) == (&other.name, other.role, other.address)
     }
 
@@ -76,7 +76,7 @@ impl Record {
 
     /// As guards know it.
     #[must_use]
-    pub fn peer(&self) -> Peer {
+    pub(crate) fn peer(&self) -> Peer {
         Peer {
             name: self.name.clone(),
             role: self.role,
@@ -86,7 +86,7 @@ impl Record {
 
     /// As `cluster.yaml` would have it.
     #[must_use]
-    pub fn host(&self) -> Host {
+    pub(crate) fn host(&self) -> Host {
         Host {
             name: self.name.clone(),
             address: self.address,
@@ -104,13 +104,13 @@ impl Record {
 
 /// Where a master keeps the list.
 #[must_use]
-pub fn path() -> String {
+pub(crate) fn path() -> String {
     format!("{}/hosts.json", layout::STATE)
 }
 
 /// Hosts that masters remember and the file does not name.
 #[must_use]
-pub fn leaving(spec: &ClusterSpec, lists: &[Records]) -> Vec<Record> {
+pub(crate) fn leaving(spec: &ClusterSpec, lists: &[Records]) -> Vec<Record> {
     // A host under another name or address is still there: `moved` has it refused.
     let stays = |record: &Record| {
         spec.hosts()
@@ -124,7 +124,7 @@ pub fn leaving(spec: &ClusterSpec, lists: &[Records]) -> Vec<Record> {
 
 /// Hosts of the file that have got another address, as masters remember them.
 #[must_use]
-pub fn moving(spec: &ClusterSpec, lists: &[Records]) -> Vec<Record> {
+pub(crate) fn moving(spec: &ClusterSpec, lists: &[Records]) -> Vec<Record> {
     let mut moving: Vec<Record> = unlike(spec, lists)
         .filter(|(_, record)| has_moved(spec, record))
         .map(|(_, record)| record)
@@ -137,7 +137,7 @@ pub fn moving(spec: &ClusterSpec, lists: &[Records]) -> Vec<Record> {
 /// Hosts of the file that masters remember under another name or role, or whose address was another one's, with what they
 /// remember.
 #[must_use]
-pub fn confused(spec: &ClusterSpec, lists: &[Records]) -> Vec<(String, Record)> {
+pub(crate) fn confused(spec: &ClusterSpec, lists: &[Records]) -> Vec<(String, Record)> {
     let mut confused: Vec<(String, Record)> = unlike(spec, lists)
         .filter(|(_, record)| !has_moved(spec, record))
         .collect();
@@ -170,6 +170,6 @@ fn unlike(spec: &ClusterSpec, lists: &[Records]) -> impl Iterator<Item = (String
 }
 
 /// What masters remember; each host as often as there are masters.
-pub fn remembered(lists: &[Records]) -> impl Iterator<Item = Record> {
+pub(crate) fn remembered(lists: &[Records]) -> impl Iterator<Item = Record> {
     lists.iter().flat_map(|list| list.hosts.iter().cloned())
 }

@@ -9,7 +9,7 @@ pub(super) const QUESTION: &str = "requests";
 
 /// CPUs and bytes by node; `None` for a node with a quantity that cannot be parsed.
 #[derive(Clone, Debug)]
-pub struct Requests(BTreeMap<String, Option<(f64, f64)>>);
+pub(crate) struct Requests(BTreeMap<String, Option<(f64, f64)>>);
 
 impl Requests {
     pub(super) fn parse(output: &str) -> Option<Self> {
@@ -26,7 +26,7 @@ impl Requests {
 
     /// An upper bound: init containers count as if they ran beside the others.
     #[must_use]
-    pub fn of(&self, node: &str) -> Option<Resources> {
+    pub(crate) fn of(&self, node: &str) -> Option<Resources> {
         let (cpus, bytes) = self.0.get(node).copied().unwrap_or(Some((0.0, 0.0)))?;
         Some(Resources {
             cpu_millis: (cpus * 1000.0).round() as u64,

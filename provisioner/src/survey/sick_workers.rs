@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::phases::record;
 use crate::plan::{Plan, View};
-use crate::preflight::Problem;
+use crate::problem::Problem;
 use crate::state::records;
 
 /// A plan, and what is wrong.
 #[derive(Debug)]
-pub struct Assessment {
+pub(crate) struct Assessment {
     /// It has no step for a worker with a fatal problem.
     pub plan: Plan,
     /// All problems, those of such workers too.
@@ -21,7 +21,7 @@ pub struct Assessment {
 impl Assessment {
     /// Whether nothing may be changed.
     #[must_use]
-    pub fn is_blocked(&self) -> bool {
+    pub(crate) fn is_blocked(&self) -> bool {
         let mut problems = self.problems.iter();
         problems.any(|it| it.fatal && !self.expendable.contains(&it.host))
     }

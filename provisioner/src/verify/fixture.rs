@@ -12,11 +12,12 @@ use serde_json::{Value, json};
 use super::image::{self, Image};
 use super::none;
 use super::objects::{self, LABEL, Objects, PROBE};
-use crate::execute::{self, Site};
+use crate::layout;
 use crate::render::admin;
 use crate::render::{images, registrar, volumes};
+use crate::sha256;
+use crate::site::{self, Site};
 use crate::stack::Stack;
-use crate::{layout, sha256};
 
 /// How long pods may take to start.
 const START: Duration = Duration::from_secs(60);
@@ -77,7 +78,7 @@ impl<'a> Fixture<'a> {
     /// Deploys everything, and waits for the pods. It fails if a worker does not run its plain pod.
     pub(super) fn start(&mut self) -> Result<String> {
         self.delete_objects("--wait=false")?;
-        let loaded = execute::all(&self.workers, |worker| self.load(worker));
+        let loaded = site::all(&self.workers, |worker| self.load(worker));
         let (mut workers, mut failures) = (Vec::new(), Vec::new());
         for (worker, result) in self.workers.iter().zip(loaded) {
             match result {
@@ -202,7 +203,7 @@ impl<'a> Fixture<'a> {
                 self.namespace
             )
         });
-        let unloaded = execute::all(&self.workers, |worker| {
+        let unloaded = site::all(&self.workers, |worker| {
             self.unload(worker)
                 .with_context(|| format!("clean up {worker}"))
         });

@@ -10,8 +10,8 @@ use config::ports::{self, API_SERVER};
 
 use super::fixture::Fixture;
 use super::{inside, none};
-use crate::execute;
 use crate::render::nodeguard;
+use crate::site;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// What `nodeguard status` exits with while isolated ports are closed.
@@ -37,7 +37,7 @@ pub(super) fn closed_ports(fixture: &Fixture<'_>) -> Result<String> {
         }
     };
 
-    let is_open = execute::all(&targets, |(_, address)| {
+    let is_open = site::all(&targets, |(_, address)| {
         let stream = TcpStream::connect_timeout(address, CONNECT_TIMEOUT);
         stream
             .and_then(|it| it.local_addr())

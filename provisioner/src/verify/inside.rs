@@ -5,9 +5,9 @@ use anyhow::{Context as _, Result, bail};
 use super::fixture::{Fixture, Pod};
 use super::none;
 use super::objects::{MOUNT, PORT, PROBE, WRITER};
-use crate::execute;
 use crate::health::network::{Broken, explain};
 use crate::protocol::Reach;
+use crate::site;
 
 /// Each worker's pod reaches every other worker's, by TCP and with packets as large as the MTU.
 pub(super) fn pod_network(fixture: &Fixture<'_>) -> Result<String> {
@@ -45,7 +45,7 @@ pub(super) fn pod_network(fixture: &Fixture<'_>) -> Result<String> {
 pub(super) fn api_to_pod(fixture: &Fixture<'_>) -> Result<String> {
     let site = fixture.site;
     let masters: Vec<&str> = site.masters().filter(|it| site.host(it).is_ok()).collect();
-    let results = execute::all(&masters, |master| {
+    let results = site::all(&masters, |master| {
         let get = |path: &str| {
             let get = ["get", "--request-timeout=3s", "--raw", path];
             fixture.kubectl_on(master, &get, "", 10)

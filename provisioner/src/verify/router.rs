@@ -23,7 +23,7 @@ const LONGEST_BODY: usize = 256 << 10;
 
 /// Where the routers are, and which CAs their certificates come from.
 #[derive(Clone)]
-pub struct Router {
+pub(crate) struct Router {
     addresses: Vec<SocketAddr>,
     /// Whether the address was given, so that no proxy of the environment may choose another.
     is_explicit: bool,
@@ -43,7 +43,11 @@ impl Router {
     ///
     /// # Errors
     /// If the CA file cannot be read.
-    pub fn new(spec: &ClusterSpec, address: Option<SocketAddr>, ca: Option<&Path>) -> Result<Self> {
+    pub(crate) fn new(
+        spec: &ClusterSpec,
+        address: Option<SocketAddr>,
+        ca: Option<&Path>,
+    ) -> Result<Self> {
         let ca = ca.or_else(|| spec.registry.as_ref()?.ca.as_deref());
         let pem = ca.map(pki::read_ca).transpose()?.unwrap_or_default();
         let addresses = match address {

@@ -33,7 +33,7 @@ const ROOM: &str = ".bundle-";
 const BAR: &str = "  {prefix:42} {bar:20.green/dim} {bytes:>10} of {total_bytes:10} {msg}";
 
 /// Where releases come from, and where they are kept.
-pub struct Downloads {
+pub(crate) struct Downloads {
     folder: PathBuf,
     /// `None`: everything has to be in the folder.
     internet: Option<Internet>,
@@ -41,7 +41,7 @@ pub struct Downloads {
 }
 
 /// What is asked instead of whom: `registry.k8s.io` -> `https://mirror.example.org/k8s`.
-pub type Mirrors = BTreeMap<String, Url>;
+pub(crate) type Mirrors = BTreeMap<String, Url>;
 
 pub(super) struct Internet {
     client: Client,
@@ -73,7 +73,7 @@ impl Downloads {
     ///
     /// # Errors
     /// If the folder cannot be made, or the system's authorities cannot be read.
-    pub fn online(folder: PathBuf, mirrors: Mirrors) -> Result<Self> {
+    pub(crate) fn online(folder: PathBuf, mirrors: Mirrors) -> Result<Self> {
         fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
         let client = Client::builder()
             .user_agent(concat!("gatehouse-provisioner/", env!("CARGO_PKG_VERSION")))
@@ -89,7 +89,7 @@ impl Downloads {
 
     /// Takes everything from the folder.
     #[must_use]
-    pub fn offline(folder: PathBuf) -> Self {
+    pub(crate) fn offline(folder: PathBuf) -> Self {
         Self {
             folder,
             internet: None,

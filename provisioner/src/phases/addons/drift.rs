@@ -10,7 +10,7 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Objects of one manifest, as `Deployment kube-system/coredns`.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Drift {
+pub(crate) struct Drift {
     /// Deleted, or replaced by an object without our label.
     pub missing: Vec<String>,
     /// A field that we set has another value.
@@ -45,7 +45,7 @@ impl Drift {
 
 /// Compares a manifest with the `live` objects. `is_current`: this version of it was the last one applied.
 #[must_use]
-pub fn of(manifest: &Manifest, is_current: bool, live: &[Value]) -> Drift {
+pub(crate) fn of(manifest: &Manifest, is_current: bool, live: &[Value]) -> Drift {
     let mut drift = Drift::default();
     // A deleted volume may still hold data, which a new one would hand to the next claim.
     for wanted in manifest

@@ -10,7 +10,7 @@ use crate::state::etcd::Member;
 
 /// Why etcd must not be touched.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Conflict {
+pub(crate) struct Conflict {
     /// The master on which it shows.
     pub host: String,
     /// The condition and what to do.
@@ -19,7 +19,7 @@ pub struct Conflict {
 
 /// The first conflict between what masters report, if any.
 #[must_use]
-pub fn conflict(view: &View<'_>) -> Option<Conflict> {
+pub(crate) fn conflict(view: &View<'_>) -> Option<Conflict> {
     cluster_ids(view)
         .or_else(|| member_lists(view))
         .or_else(|| unlisted_data(view))

@@ -5,11 +5,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::Result;
 use daemon::timestamp::rfc3339;
 
-use crate::execute::Site;
 use crate::facts::{Facts, FileFact};
 use crate::protocol::{NewFile, Source};
 use crate::render::etcd::{DATA, MEMBER, SEALED, STATE, UNIT, WAL};
 use crate::sha256;
+use crate::site::Site;
 
 const OLD_DATA: &str = "etcd-old-data";
 const LOG_FILE: &str = "etcd-log-file";
@@ -36,7 +36,7 @@ fn aside(time: &str) -> String {
 
 /// Whether a member can restart from this host's data. etcd decides by the write-ahead log; a failed start leaves other files.
 #[must_use]
-pub fn has_data(facts: &Facts) -> bool {
+pub(crate) fn has_data(facts: &Facts) -> bool {
     let is_there = matches!(
         facts.files.get(WAL),
         Some(FileFact::Folder { empty: false } | FileFact::Link(_))
@@ -90,7 +90,7 @@ pub(super) fn write_member_file(site: &Site<'_>, host: &str, text: &str) -> Resu
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn seal(site: &Site<'_>, host: &str) -> Result<()> {
+pub(crate) fn seal(site: &Site<'_>, host: &str) -> Result<()> {
     write_member_file(site, host, SEALED)
 }
 
@@ -98,7 +98,7 @@ pub fn seal(site: &Site<'_>, host: &str) -> Result<()> {
 ///
 /// # Errors
 /// The unit does not stop, or the directory cannot be renamed.
-pub fn move_aside(site: &Site<'_>, host: &str) -> Result<()> {
+pub(crate) fn move_aside(site: &Site<'_>, host: &str) -> Result<()> {
     const SCRIPT: &str =
         r#"[ ! -e "$0" ] || rmdir "$0" 2>/dev/null || mv --no-target-directory "$0" "$1""#;
     halt(site, host, UNIT)?;
@@ -111,7 +111,7 @@ pub fn move_aside(site: &Site<'_>, host: &str) -> Result<()> {
 ///
 /// # Errors
 /// It does not stop.
-pub fn halt(site: &Site<'_>, host: &str, unit: &str) -> Result<()> {
+pub(crate) fn halt(site: &Site<'_>, host: &str, unit: &str) -> Result<()> {
     // systemctl exits with 5 for a unit that is not installed.
     const SCRIPT: &str = r#"systemctl stop "$0" || [ $? = 5 ]"#;
     site.run(host, &["sh", "-c", SCRIPT, unit], "").map(drop)
@@ -127,7 +127,7 @@ pub(super) fn prune(site: &Site<'_>, host: &str, paths: &[String]) -> Result<()>
 ///
 /// # Errors
 /// `df` fails or its output cannot be parsed.
-pub fn free_bytes(site: &Site<'_>, host: &str, path: &str) -> Result<u64> {
+pub(crate) fn free_bytes(site: &Site<'_>, host: &str, path: &str) -> Result<u64> {
     const SCRIPT: &str = r#"p=$0; until [ -e "$p" ]; do p=$(dirname "$p"); done; df --block-size=1 --output=avail "$p""#;
     let output = site.run(host, &["sh", "-c", SCRIPT, path], "")?;
     let bytes = output.lines().last().and_then(|it| it.trim().parse().ok());

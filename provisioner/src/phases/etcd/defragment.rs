@@ -4,20 +4,20 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 use super::data::free_bytes;
 use super::membership::wait_for_member;
-use crate::execute::Site;
 use crate::plan::View;
 use crate::render::etcd::STATE;
+use crate::site::Site;
 use crate::state::etcd::{Alarm, Status};
 
 /// How long one member may take to compact, or to defragment.
 const TIMEOUT_SECONDS: u64 = 900;
 
 /// From this share of the quota on, a database needs attention.
-pub const NEARLY_FULL_PERCENT: u64 = 80;
+pub(crate) const NEARLY_FULL_PERCENT: u64 = 80;
 
 /// What a defragmentation does.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Defragmentation {
+pub(crate) struct Defragmentation {
     /// The masters in order, each with its quota. The leader is last.
     pub members: Vec<(String, Option<u64>)>,
     /// The revision up to which history is discarded first. API servers do that themselves, but only while they can write.
@@ -31,7 +31,7 @@ impl Defragmentation {
     ///
     /// # Errors
     /// etcd is in a state that defragmentation would make worse.
-    pub fn plan(view: &View<'_>) -> Result<Self> {
+    pub(crate) fn plan(view: &View<'_>) -> Result<Self> {
         if let Some(conflict) = super::conflict(view) {
             bail!("{}: {}", conflict.host, conflict.what);
         }
@@ -81,7 +81,7 @@ impl Defragmentation {
     ///
     /// # Errors
     /// A disk is too full, a member fails, or live data alone fills the quota.
-    pub fn run(&self, site: &Site<'_>, report: impl Fn(&str)) -> Result<()> {
+    pub(crate) fn run(&self, site: &Site<'_>, report: impl Fn(&str)) -> Result<()> {
         let mut full = Vec::new();
         for (host, quota) in &self.members {
             let before = site.etcd(host).status()?.size_bytes;
@@ -133,7 +133,7 @@ impl Defragmentation {
 
 /// Whether so many bytes are close to a quota.
 #[must_use]
-pub fn is_nearly_full(bytes: u64, quota_bytes: u64) -> bool {
+pub(crate) fn is_nearly_full(bytes: u64, quota_bytes: u64) -> bool {
     bytes >= quota_bytes / 100 * NEARLY_FULL_PERCENT
 }
 

@@ -7,9 +7,9 @@ use anyhow::{Context as _, Result, bail};
 
 use super::{ACCOUNTS, Change, data};
 use crate::backup::kept;
-use crate::execute::{KeyStore, Site};
 use crate::render::etcd::{UNIT, access, etcdctl, etcdctl_at, peer_url};
 use crate::render::flannel;
+use crate::site::{KeyStore, Site};
 use crate::state::etcd::{ACCOUNTS_KEY, Member, Report, STATUS};
 
 /// How long a learner may take to catch up.
@@ -23,7 +23,7 @@ const READ: [&str; 2] = ["get", "health"];
 ///
 /// # Errors
 /// If etcd refuses, or is not well enough for a change.
-pub fn run(site: &Site<'_>, keys: &KeyStore, host: &str, change: &Change) -> Result<()> {
+pub(crate) fn run(site: &Site<'_>, keys: &KeyStore, host: &str, change: &Change) -> Result<()> {
     match change {
         Change::Begin => {
             let own = site.host(host)?;

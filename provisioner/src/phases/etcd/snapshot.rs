@@ -6,21 +6,21 @@ use super::{Change, is_asleep};
 use crate::backup::kept::{DESCRIPTION, IN_PROGRESS};
 use crate::component::Content;
 use crate::facts::FileFact;
-use crate::plan::{Action, Plan, Step, View};
-use crate::{layout, phases};
+use crate::layout;
+use crate::plan::{Action, Phase, Plan, Step, View};
 
 /// The components, and binaries, whose versions decide what etcd's data looks like.
 const VERSIONED: [&str; 2] = ["etcd", "kube-apiserver"];
 
 /// Adds a snapshot before the first risky step, or ends the protection of the last one if no such step is left.
-pub fn plan_snapshot(view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan_snapshot(view: &View<'_>, phases: &[Phase], plan: &mut Plan) {
     if is_asleep(view) {
         return;
     }
     match plan.steps.iter().position(is_risky) {
         Some(_) if is_resumed(view) => {}
         Some(first) => keep(view, plan, first),
-        None => complete(view, plan),
+        None => complete(view, phases, plan),
     }
 }
 
@@ -67,9 +67,9 @@ fn keep(view: &View<'_>, plan: &mut Plan, first: usize) {
 }
 
 /// Goes right after etcd's own steps, so that a failing worker does not hold it up.
-fn complete(view: &View<'_>, plan: &mut Plan) {
+fn complete(view: &View<'_>, phases: &[Phase], plan: &mut Plan) {
     const PHASE: &str = "etcd";
-    let rank = |name: &str| phases::ALL.iter().position(|it| it.name == name);
+    let rank = |name: &str| phases.iter().position(|it| it.name == name);
     let earlier = |step: &&Step| rank(step.phase) <= rank(PHASE);
     let place = plan.steps.iter().take_while(earlier).count();
     let marked = view

@@ -14,7 +14,7 @@ use crate::state::etcd::Lease;
 const QUESTION: &str = "flannel-peers";
 
 /// What every host is asked.
-pub fn questions() -> BTreeMap<String, Vec<String>> {
+pub(crate) fn questions() -> BTreeMap<String, Vec<String>> {
     let line = ["ip", "-json", "neighbour", "show", "dev", DEVICE];
     [(QUESTION.to_owned(), line.map(str::to_owned).into())].into()
 }

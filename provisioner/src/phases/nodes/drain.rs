@@ -9,10 +9,10 @@ use serde_json::Value;
 use super::replacements::{self, Workloads};
 use super::{VACATED, WAS_CORDONED, announces, exists, take_back};
 use crate::error::Error;
-use crate::execute::Site;
 use crate::phases::poll;
 use crate::render::admin::kubectl;
 use crate::render::registrar;
+use crate::site::Site;
 use crate::untrusted;
 
 /// How long kubectl may take beside the time that pods have.

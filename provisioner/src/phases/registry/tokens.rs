@@ -10,13 +10,13 @@ use registry_client::types::{Scope, Token, TokenSpec};
 
 use super::Held;
 use crate::edge::Edge;
-use crate::execute::Site;
 use crate::facts::FileFact;
 use crate::phases::poll;
 use crate::pki;
 use crate::plan::{Known, Seen};
 use crate::protocol::{NewFile, Request, Source, UnitAction};
 use crate::render::registrar;
+use crate::site::Site;
 
 /// How long a restarted registrar may take to announce.
 const ANNOUNCEMENT: Duration = Duration::from_secs(30);

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::world::{World, ended, file, spec};
 use super::{settle, told};
 use crate::backup::archive::Manifest;
-use crate::backup::{checks, kept};
+use crate::backup::kept;
 use crate::facts::Facts;
 use crate::health::etcd::Report;
 use crate::phases::etcd::Change;
@@ -13,6 +13,7 @@ use crate::phases::etcd::defragment::Defragmentation;
 use crate::plan::Action;
 use crate::preflight;
 use crate::render::etcd::{DATA, MEMBER, SEALED, WAL};
+use crate::restore::checks;
 
 const MASTERS: [u8; 3] = [1, 2, 3];
 

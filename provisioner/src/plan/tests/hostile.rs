@@ -8,8 +8,10 @@ use crate::execute::Setbacks;
 use crate::facts::{CommandFact, Facts};
 use crate::phases::record;
 use crate::pki::DAY;
-use crate::plan::{self, Action, Plan, View};
-use crate::preflight::{self, Problem};
+use crate::plan::{Action, Plan, View};
+use crate::planner;
+use crate::preflight;
+use crate::problem::Problem;
 use crate::survey::sick_workers::{Assessment, assess};
 
 fn cluster() -> World {
@@ -84,7 +86,7 @@ fn an_answer_that_is_missing_or_unparsable_is_not_taken_for_empty() {
             None => drop(facts.commands.remove(question)),
         });
         world.look(&spec(&[1], &[11, 12]), |view| {
-            let plan = plan::of(view);
+            let plan = planner::plan(view);
             assert!(plan.is_empty(), "{}", told(&plan));
             assert!(preflight::obstacles(view, &plan).iter().any(|it| it.fatal));
         });
@@ -151,7 +153,7 @@ fn assessed(world: &mut World, workers: &[u8], sick: &str) -> Assessment {
             what: "swap is enabled".to_owned(),
             fatal: true,
         });
-        (plan::of(view), problems.collect())
+        (planner::plan(view), problems.collect())
     };
     world.look(&spec(&[1], workers), |view| {
         assess(view, &BTreeMap::new(), plan)

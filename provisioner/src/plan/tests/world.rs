@@ -11,9 +11,11 @@ use crate::backup::kept;
 use crate::component::{Authority, Content, Shared};
 use crate::facts::{CommandFact, Facts, FileFact};
 use crate::layout;
+use crate::layout::unfinished;
 use crate::phases::{addons, etcd, nodes};
-use crate::plan::difference::{self, unfinished};
-use crate::plan::{self, Action, Known, Plan, Step, View};
+use crate::plan::difference;
+use crate::plan::{Action, Known, Plan, Step, View};
+use crate::planner;
 use crate::preflight;
 use crate::render::etcd::{DATA, MEMBER, SEALED, WAL};
 use crate::sha256;
@@ -126,7 +128,7 @@ fn ensure(holds: bool, why: &str) -> Result<(), String> {
 
 impl World {
     pub(super) fn plan(&mut self, spec: &ClusterSpec) -> Plan {
-        self.look(spec, |view| plan::of(view))
+        self.look(spec, |view| planner::plan(view))
     }
 
     pub(super) fn look<T>(

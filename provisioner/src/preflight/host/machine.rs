@@ -1,15 +1,12 @@
 //! The machine itself, and its ports: what is wrong with them whatever the plan is.
 
-use config::plans::Size;
-
 use crate::facts::KERNEL;
+use crate::plan::capacity::lacks;
 use crate::plan::{Seen, View};
 use crate::render;
 
 /// Certificates and leases are of no use between clocks that differ by more.
 pub(crate) const MOST_SKEW_MS: i64 = 5_000;
-/// Machines report a little less memory than they are sold with.
-const MEMORY_TOLERANCE: f64 = 0.9;
 
 pub(crate) fn machine(seen: &Seen<'_>, now_ms: i64, wrong: &mut impl FnMut(bool, String)) {
     let machine = &seen.facts.machine;
@@ -57,34 +54,6 @@ pub(crate) fn machine(seen: &Seen<'_>, now_ms: i64, wrong: &mut impl FnMut(bool,
     for lack in lacks(seen) {
         wrong(false, lack);
     }
-}
-
-/// What a host lacks for its size.
-#[must_use]
-pub fn lacks(seen: &Seen<'_>) -> Vec<String> {
-    let machine = &seen.facts.machine;
-    lacks_for(seen.host.size, machine.cpus, machine.memory_bytes)
-}
-
-/// What is missing for a size where this is there.
-#[must_use]
-pub fn lacks_for(size: Size, cpus: u32, memory: u64) -> Vec<String> {
-    let mut lacks = Vec::new();
-    let wanted = size.cpus();
-    if cpus < wanted {
-        lacks.push(format!(
-            "it has {cpus} CPUs, but its size requires {wanted}"
-        ));
-    }
-    let wanted = size.memory_bytes();
-    #[allow(clippy::cast_precision_loss, reason = "a comparison with a tolerance")]
-    if (memory as f64) < wanted as f64 * MEMORY_TOLERANCE {
-        let (found, wanted) = (memory >> 20, wanted >> 20);
-        lacks.push(format!(
-            "it has {found} MiB of memory, but its size requires {wanted}"
-        ));
-    }
-    lacks
 }
 
 /// Ports that are ours on this host, and that somebody else listens on.

@@ -8,7 +8,7 @@ use config::plans::Size;
 use super::super::tests::{FILE, healthy, spec, succeeded, with_view};
 use super::*;
 use crate::facts::{Facts, FileFact, Place, Proxy, Route, UnitFact};
-use crate::plan;
+use crate::planner;
 
 const ITEM_BYTES: u64 = 10 << 20;
 
@@ -78,7 +78,7 @@ fn components(spec: &ClusterSpec) -> Vec<(String, Vec<Component>)> {
 /// The problems of a plan that restarts every component, and sends items if `sends`.
 fn found(spec: &ClusterSpec, hosts: &Hosts, sends: bool) -> Vec<(bool, String)> {
     with_view(spec, hosts, |view| {
-        let mut plan = plan::of(view);
+        let mut plan = planner::plan(view);
         plan.steps
             .retain(|it| sends || !matches!(it.action, Action::Send(_)));
         let problems = problems(view, &plan, &|_| ITEM_BYTES).into_iter();

@@ -8,7 +8,7 @@ use crate::state::etcd::{Member, STATUS, Status, parse_members, parse_status};
 
 /// Runs `etcdctl` on one master.
 #[derive(Clone, Copy)]
-pub struct Etcd<'a> {
+pub(crate) struct Etcd<'a> {
     site: &'a Site<'a>,
     host: &'a str,
 }
@@ -22,7 +22,7 @@ impl<'a> Etcd<'a> {
     ///
     /// # Errors
     /// As [`Site::run`], with the host's name.
-    pub fn run(self, arguments: &[&str]) -> Result<String> {
+    pub(crate) fn run(self, arguments: &[&str]) -> Result<String> {
         self.run_for(arguments, super::COMMAND_SECONDS)
             .with_context(|| format!("etcd on {}", self.host))
     }
@@ -31,7 +31,7 @@ impl<'a> Etcd<'a> {
     ///
     /// # Errors
     /// As [`Site::run`].
-    pub fn run_for(self, arguments: &[&str], seconds: u64) -> Result<String> {
+    pub(crate) fn run_for(self, arguments: &[&str], seconds: u64) -> Result<String> {
         let line = etcdctl(arguments);
         let line: Vec<&str> = line.iter().map(String::as_str).collect();
         self.site.run_for(self.host, &line, "", seconds)
@@ -41,7 +41,7 @@ impl<'a> Etcd<'a> {
     ///
     /// # Errors
     /// If it does not respond, or its response cannot be parsed.
-    pub fn status(self) -> Result<Status> {
+    pub(crate) fn status(self) -> Result<Status> {
         parse_status(&self.run(&STATUS)?)
             .with_context(|| format!("cannot parse the status of etcd on {}", self.host))
     }
@@ -50,7 +50,7 @@ impl<'a> Etcd<'a> {
     ///
     /// # Errors
     /// As [`Etcd::status`].
-    pub fn members(self) -> Result<Vec<Member>> {
+    pub(crate) fn members(self) -> Result<Vec<Member>> {
         parse_members(&self.run(&["member", "list", "-w", "json"])?)
             .with_context(|| format!("cannot parse etcd's member list on {}", self.host))
     }

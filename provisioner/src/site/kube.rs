@@ -15,7 +15,7 @@ const API_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Runs `kubectl` on a master.
 #[derive(Clone, Copy)]
-pub struct Kube<'a> {
+pub(crate) struct Kube<'a> {
     site: &'a Site<'a>,
     /// `None`: each call looks for one.
     master: Option<&'a str>,
@@ -28,7 +28,7 @@ impl<'a> Kube<'a> {
 
     /// Uses this master, without waiting for its API server.
     #[must_use]
-    pub fn on(self, master: &'a str) -> Self {
+    pub(crate) fn on(self, master: &'a str) -> Self {
         Self {
             master: Some(master),
             ..self
@@ -39,7 +39,7 @@ impl<'a> Kube<'a> {
     ///
     /// # Errors
     /// As [`Kube::master`] and [`Site::run`].
-    pub fn run(self, arguments: &[&str], input: &str) -> Result<String> {
+    pub(crate) fn run(self, arguments: &[&str], input: &str) -> Result<String> {
         self.run_for(arguments, input, COMMAND_SECONDS)
     }
 
@@ -47,7 +47,7 @@ impl<'a> Kube<'a> {
     ///
     /// # Errors
     /// As [`Kube::run`].
-    pub fn run_for(self, arguments: &[&str], input: &str, seconds: u64) -> Result<String> {
+    pub(crate) fn run_for(self, arguments: &[&str], input: &str, seconds: u64) -> Result<String> {
         let line = kubectl(arguments);
         let line: Vec<&str> = line.iter().map(String::as_str).collect();
         self.site.run_for(&self.master()?, &line, input, seconds)
@@ -57,7 +57,7 @@ impl<'a> Kube<'a> {
     ///
     /// # Errors
     /// If none does in time.
-    pub fn master(self) -> Result<String> {
+    pub(crate) fn master(self) -> Result<String> {
         if let Some(master) = self.master {
             return Ok(master.to_owned());
         }

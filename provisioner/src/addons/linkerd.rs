@@ -13,16 +13,19 @@ use config::ports::API_SERVER;
 use serde_json::{Value, json};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::{Phase, addons, rollout};
-use crate::execute::Site;
+use crate::health;
+use crate::layout;
+use crate::phases::{addons, rollout};
 use crate::pki::mesh::Anchors;
 use crate::pki::rotation::Step as Rotation;
-use crate::plan::{Action, Plan, Step, View};
+pub(crate) use crate::plan::action::MeshChange as Change;
+use crate::plan::{Action, Phase, Plan, Step, View};
 use crate::protocol::{NewFile, Source};
 use crate::render::admin::kubectl;
 use crate::render::ingress;
+use crate::sha256;
+use crate::site::Site;
 use crate::state::Masters;
-use crate::{health, layout, sha256};
 
 /// Linkerd's own namespace.
 const NAMESPACE: &str = "linkerd";
@@ -40,17 +43,8 @@ const SOON: i64 = 65 * 24 * 60 * 60;
 /// A little more than the grace period of an ingress pod.
 const INGRESS_EXIT_SECONDS: u64 = 330;
 
-/// What happens to it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// It is installed, or brought up to date, with these arguments and a new issuer. The sum stands for its version.
-    Install(Vec<String>, String),
-    /// It goes.
-    Remove,
-}
-
 /// What a master is asked about it.
-pub fn questions() -> BTreeMap<String, Vec<String>> {
+pub(crate) fn questions() -> BTreeMap<String, Vec<String>> {
     let ask = |rest: &[&str]| {
         let namespace = format!("--namespace={NAMESPACE}");
         let first = ["get", &namespace, "--request-timeout=5s"];
@@ -70,7 +64,7 @@ pub fn questions() -> BTreeMap<String, Vec<String>> {
 
 /// Linkerd's state in the cluster. `None`: no API server reports it.
 #[derive(Debug)]
-pub struct State {
+pub(crate) struct State {
     /// When the issuer's certificate expires, in seconds since 1970.
     pub issuer_end: Option<i64>,
     /// Deployments of which a pod is not ready.
@@ -82,7 +76,7 @@ pub struct State {
 impl State {
     /// Parses the output of [`questions`].
     #[must_use]
-    pub fn of(view: &View<'_>) -> Self {
+    pub(crate) fn of(view: &View<'_>) -> Self {
         let masters = Masters(&view.hosts);
         let (deployments, issuer) = (masters.items("mesh"), masters.output("mesh-issuer"));
         let names = |filter: fn(&&Value) -> bool| {
@@ -120,7 +114,7 @@ fn expiry(issuer: &str) -> Option<i64> {
     Some(issuer.validity().not_after.timestamp())
 }
 
-pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in view.masters() {
         plan.components(phase, view, seen);
     }
@@ -211,7 +205,7 @@ fn arguments(view: &View<'_>) -> Vec<String> {
 ///
 /// # Errors
 /// If a master or the API server refuses it, or its pods do not become ready in time.
-pub fn run(site: &Site<'_>, change: &Change) -> Result<()> {
+pub(crate) fn run(site: &Site<'_>, change: &Change) -> Result<()> {
     match change {
         Change::Install(arguments, sum) => {
             // Its webhooks fail closed: do not add them to a cluster whose API servers cannot reach pods.
@@ -230,7 +224,7 @@ pub fn run(site: &Site<'_>, change: &Change) -> Result<()> {
 ///
 /// # Errors
 /// As [`run`].
-pub fn rotate(site: &Site<'_>, view: &View<'_>, step: Rotation) -> Result<()> {
+pub(crate) fn rotate(site: &Site<'_>, view: &View<'_>, step: Rotation) -> Result<()> {
     if !view.spec.components.linkerd || addons::noted_as(view, NOTE).is_none() {
         return Ok(());
     }

@@ -4,15 +4,16 @@ use std::path::Path;
 
 use config::cluster::ClusterSpec;
 
-use super::archive::Manifest;
+use crate::backup::archive::Manifest;
+use crate::component::Shared;
 use crate::facts::{Facts, FileFact};
+use crate::layout;
 use crate::phases::record;
 use crate::plan::{Seen, View};
-use crate::preflight::Problem;
+use crate::problem::Problem;
 use crate::render::etcd::{DATA, WAL};
 use crate::stack::{numbers, steps};
 use crate::state::ClusterState;
-use crate::{component::Shared, layout};
 
 /// Room for the write-ahead log that etcd preallocates, and for the running cluster meanwhile.
 const SPARE_BYTES: u64 = 256 << 20;
@@ -22,7 +23,7 @@ const MARGIN: i64 = 1_000_000_000;
 
 /// Why a backup does not fit the cluster's file. `saved`: the `cluster.yaml` in the backup.
 #[must_use]
-pub fn mismatches(manifest: &Manifest, saved: &str, spec: &ClusterSpec) -> Vec<Problem> {
+pub(crate) fn mismatches(manifest: &Manifest, saved: &str, spec: &ClusterSpec) -> Vec<Problem> {
     let mut found = Vec::new();
     let (wanted, taken) = (spec.version, &manifest.kubernetes);
     match numbers(taken) {
@@ -61,13 +62,13 @@ fn fixed(spec: &ClusterSpec) -> [(&'static str, String); 3] {
 
 /// The free space that a master needs: for the snapshot, and for the data directory made from it.
 #[must_use]
-pub fn needed_bytes(manifest: &Manifest) -> u64 {
+pub(crate) fn needed_bytes(manifest: &Manifest) -> u64 {
     manifest.bytes.saturating_mul(2).saturating_add(SPARE_BYTES)
 }
 
 /// What a master will report after the restore: it has data and keys, less free space, and no server that answers.
 #[must_use]
-pub fn foresee(facts: &Facts, manifest: &Manifest) -> Facts {
+pub(crate) fn foresee(facts: &Facts, manifest: &Manifest) -> Facts {
     let mut facts = facts.clone();
     facts.commands.retain(|name, _| !name.starts_with("etcd-"));
     for path in [DATA, WAL] {
@@ -81,7 +82,7 @@ pub fn foresee(facts: &Facts, manifest: &Manifest) -> Facts {
 
 /// The view that `apply` will have after the restore. `facts` are those of [`foresee`], in the order of the hosts.
 #[must_use]
-pub fn after<'a>(view: &View<'a>, facts: &'a [Facts]) -> View<'a> {
+pub(crate) fn after<'a>(view: &View<'a>, facts: &'a [Facts]) -> View<'a> {
     let mut after = view.clone();
     let hosts = view.hosts.iter().zip(facts);
     after.hosts = hosts.map(|(seen, facts)| Seen { facts, ..*seen }).collect();
@@ -97,7 +98,7 @@ pub fn after<'a>(view: &View<'a>, facts: &'a [Facts]) -> View<'a> {
 /// Those of preflight's problems that will stop `apply` after the restore. The step from the cluster's current version does not
 /// count: the backup's version replaces it.
 #[must_use]
-pub fn blockers(view: &View<'_>, mut problems: Vec<Problem>) -> Vec<Problem> {
+pub(crate) fn blockers(view: &View<'_>, mut problems: Vec<Problem>) -> Vec<Problem> {
     let wanted = view.spec.version.minor;
     let step = record::reached(view).and_then(|it| steps::kubernetes(it, wanted));
     problems.retain(|it| it.fatal && !step.as_ref().is_some_and(|step| it.what.contains(step)));
@@ -109,7 +110,7 @@ pub fn blockers(view: &View<'_>, mut problems: Vec<Problem>) -> Vec<Problem> {
 /// The new revision is the time in microseconds. No etcd makes a million writes a second, so that is above the revisions of all
 /// earlier restores, even where no member is left to ask. `seen` covers a clock that was wrong.
 #[must_use]
-pub fn bump(snapshot: i64, seen: Option<i64>, now_micros: i64) -> i64 {
+pub(crate) fn bump(snapshot: i64, seen: Option<i64>, now_micros: i64) -> i64 {
     let highest = seen.unwrap_or_default().max(snapshot);
     let target = match now_micros > highest {
         true => now_micros,

@@ -22,7 +22,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// If a master cannot be used, with the reason for every such host.
-    pub fn connect_skipping_workers(
+    pub(crate) fn connect_skipping_workers(
         spec: &'a ClusterSpec,
         bundle: Option<&'a Bundle>,
         environment: &'a Environment<'a>,
@@ -36,7 +36,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// Every master that cannot be used, with the reason.
-    pub fn connect_masters(
+    pub(crate) fn connect_masters(
         spec: &'a ClusterSpec,
         bundle: Option<&'a Bundle>,
         environment: &'a Environment<'a>,
@@ -50,7 +50,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// As [`Site::connect_skipping_workers`].
-    pub fn add_workers(&mut self) -> Result<()> {
+    pub(crate) fn add_workers(&mut self) -> Result<()> {
         let unreachable = self.admit(&self.spec.workers)?;
         self.skip_workers(&unreachable)
     }
@@ -69,7 +69,10 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// If none can.
-    pub fn reach_masters(spec: &'a ClusterSpec, environment: &'a Environment<'a>) -> Result<Self> {
+    pub(crate) fn reach_masters(
+        spec: &'a ClusterSpec,
+        environment: &'a Environment<'a>,
+    ) -> Result<Self> {
         let mut site = Self::new(spec, None, environment)?;
         let unreachable = site.admit(&spec.masters)?;
         if unreachable.len() == spec.masters.len() {
@@ -82,7 +85,7 @@ impl<'a> Site<'a> {
     }
 
     /// Whether `cluster.yaml` lists it under `workers`.
-    pub fn is_worker(&self, host: &str) -> bool {
+    pub(crate) fn is_worker(&self, host: &str) -> bool {
         self.spec.workers.iter().any(|it| it.name == host)
     }
 
@@ -121,7 +124,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// If somebody holds one, with who that is.
-    pub fn lock(&mut self, command: &str, force: bool) -> Result<()> {
+    pub(crate) fn lock(&mut self, command: &str, force: bool) -> Result<()> {
         self.take_locks(command, force, false)
     }
 
@@ -129,7 +132,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// If somebody holds that of another host.
-    pub fn lock_skipping_workers(&mut self, command: &str, force: bool) -> Result<()> {
+    pub(crate) fn lock_skipping_workers(&mut self, command: &str, force: bool) -> Result<()> {
         self.take_locks(command, force, true)
     }
 

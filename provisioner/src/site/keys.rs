@@ -15,7 +15,7 @@ use crate::protocol::{Answer, Request};
 /// The cluster's keys, read from a master on first use.
 ///
 /// It is constructed only from what the hosts reported, so it generates keys only for a cluster that was seen to have none.
-pub struct KeyStore {
+pub(crate) struct KeyStore {
     masters_have_keys: bool,
     keyring: Mutex<Option<Arc<Keyring>>>,
 }
@@ -23,7 +23,7 @@ pub struct KeyStore {
 impl KeyStore {
     /// The keys of the cluster in this view.
     #[must_use]
-    pub fn of(view: &View<'_>) -> Self {
+    pub(crate) fn of(view: &View<'_>) -> Self {
         Self {
             masters_have_keys: !view.known.shared.is_empty(),
             keyring: Mutex::default(),
@@ -34,7 +34,7 @@ impl KeyStore {
     ///
     /// # Errors
     /// If what masters have is damaged.
-    pub fn keyring(&self, site: &Site<'_>) -> Result<Arc<Keyring>> {
+    pub(crate) fn keyring(&self, site: &Site<'_>) -> Result<Arc<Keyring>> {
         let mut kept = held(&self.keyring);
         if let Some(keyring) = &*kept {
             return Ok(Arc::clone(keyring));
@@ -51,7 +51,7 @@ impl KeyStore {
     ///
     /// # Errors
     /// As [`KeyStore::keyring`], and what `change` says.
-    pub fn change(
+    pub(crate) fn change(
         &self,
         site: &Site<'_>,
         change: impl FnOnce(&Keyring) -> Result<Keyring, KeyringError>,

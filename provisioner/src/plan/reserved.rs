@@ -3,7 +3,7 @@
 
 use config::plans::Size;
 
-use super::host::lacks_for;
+use super::capacity::lacks_for;
 use crate::layout;
 use crate::plan::{Seen, View};
 use crate::render::reserved::{self, Resources};
@@ -18,12 +18,12 @@ const MIN_ALLOCATABLE: Resources = Resources {
 
 /// The size whose reservations a node gets; `None`: none for now.
 #[must_use]
-pub fn size(view: &View<'_>, seen: &Seen<'_>) -> Option<Size> {
+pub(crate) fn size(view: &View<'_>, seen: &Seen<'_>) -> Option<Size> {
     decide(view, seen).ok()
 }
 
 /// Why a worker reserves nothing, and what to do about it.
-pub(super) fn warning(view: &View<'_>, seen: &Seen<'_>) -> Option<String> {
+pub(crate) fn warning(view: &View<'_>, seen: &Seen<'_>) -> Option<String> {
     let reason = decide(view, seen).err().filter(|_| seen.role.is_worker())?;
     Some(format!(
         "it reserves no CPU or memory for its own units: {reason}"

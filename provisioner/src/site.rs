@@ -13,9 +13,9 @@ use std::thread;
 use anyhow::{Context as _, Result, anyhow, bail};
 use config::cluster::{ClusterSpec, Host};
 
-pub use self::etcd::Etcd;
-pub use self::keys::KeyStore;
-pub use self::kube::Kube;
+pub(crate) use self::etcd::Etcd;
+pub(crate) use self::keys::KeyStore;
+pub(crate) use self::kube::Kube;
 use crate::bundle::Bundle;
 use crate::component::Probe;
 use crate::edge::Edge;
@@ -31,7 +31,7 @@ use crate::untrusted;
 const COMMAND_SECONDS: u64 = 180;
 
 /// All hosts of a cluster, connected.
-pub struct Site<'a> {
+pub(crate) struct Site<'a> {
     /// What should be.
     pub spec: &'a ClusterSpec,
     /// Everything that is installed; not needed where nothing is.
@@ -60,7 +60,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// Every host that cannot be reached, with the reason.
-    pub fn connect(
+    pub(crate) fn connect(
         spec: &'a ClusterSpec,
         bundle: Option<&'a Bundle>,
         environment: &'a Environment<'a>,
@@ -74,7 +74,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// If the file's registry makes no sense, or its masters belong to different clusters.
-    pub fn reach(
+    pub(crate) fn reach(
         spec: &'a ClusterSpec,
         bundle: Option<&'a Bundle>,
         environment: &'a Environment<'a>,
@@ -114,7 +114,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// Every host that cannot be reached, with the reason.
-    pub fn add(&mut self, hosts: &[Host]) -> Result<()> {
+    pub(crate) fn add(&mut self, hosts: &[Host]) -> Result<()> {
         refuse(&self.join(hosts))
     }
 
@@ -122,7 +122,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// As [`Site::add`].
-    pub fn probe(&mut self, hosts: &[Host]) -> Result<()> {
+    pub(crate) fn probe(&mut self, hosts: &[Host]) -> Result<()> {
         let result = self.add(hosts);
         self.hosts
             .retain(|name, _| hosts.iter().all(|it| it.name != *name));
@@ -162,7 +162,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// If it cannot be reached, or somebody else has locked it.
-    pub fn reconnect(&self, name: &str) -> Result<()> {
+    pub(crate) fn reconnect(&self, name: &str) -> Result<()> {
         let found = self.connected(name)?;
         // With the old connection ends its lock.
         held(&found.remote).take();
@@ -175,22 +175,22 @@ impl<'a> Site<'a> {
     }
 
     /// Leaves a host as it is; the plan's other steps for it are not taken.
-    pub fn skip(&self, host: &str, reason: &str) {
+    pub(crate) fn skip(&self, host: &str, reason: &str) {
         held(&self.skipped).insert(host.to_owned(), reason.to_owned());
     }
 
     /// Starts the next stage of an operation: only these hosts are skipped.
-    pub fn start_stage(&self, skipped: BTreeMap<String, String>) {
+    pub(crate) fn start_stage(&self, skipped: BTreeMap<String, String>) {
         *held(&self.skipped) = skipped;
     }
 
     /// Whether a host is left as it is.
-    pub fn is_skipped(&self, host: &str) -> bool {
+    pub(crate) fn is_skipped(&self, host: &str) -> bool {
         held(&self.skipped).contains_key(host)
     }
 
     /// The hosts that are left as they are, with the reasons.
-    pub fn skipped(&self) -> BTreeMap<String, String> {
+    pub(crate) fn skipped(&self) -> BTreeMap<String, String> {
         held(&self.skipped).clone()
     }
 
@@ -205,7 +205,11 @@ impl<'a> Site<'a> {
     }
 
     /// Does something on hosts at the same time; results in their order.
-    pub fn on_all<R: Send>(&self, hosts: &[String], action: impl Fn(&str) -> R + Sync) -> Vec<R> {
+    pub(crate) fn on_all<R: Send>(
+        &self,
+        hosts: &[String],
+        action: impl Fn(&str) -> R + Sync,
+    ) -> Vec<R> {
         all(hosts, |host| action(host))
     }
 
@@ -213,7 +217,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// If it does not answer.
-    pub fn facts(&self, host: &str, query: Query) -> Result<Facts> {
+    pub(crate) fn facts(&self, host: &str, query: Query) -> Result<Facts> {
         match self.call(host, Request::Facts(query))? {
             Answer::Facts(facts) => Ok(*facts),
             _ => bail!("the host did not report its state"),
@@ -222,13 +226,13 @@ impl<'a> Site<'a> {
 
     /// The Kubernetes API, through any master whose API server is ready.
     #[must_use]
-    pub fn kube(&self) -> Kube<'_> {
+    pub(crate) fn kube(&self) -> Kube<'_> {
         Kube::new(self)
     }
 
     /// etcd, through the member on a master.
     #[must_use]
-    pub fn etcd<'b>(&'b self, host: &'b str) -> Etcd<'b> {
+    pub(crate) fn etcd<'b>(&'b self, host: &'b str) -> Etcd<'b> {
         Etcd::new(self, host)
     }
 
@@ -236,12 +240,12 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// If there is none of that name.
-    pub fn host(&self, name: &str) -> Result<&Host> {
+    pub(crate) fn host(&self, name: &str) -> Result<&Host> {
         Ok(&self.connected(name)?.host)
     }
 
     /// Names of all masters of the file.
-    pub fn masters(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn masters(&self) -> impl Iterator<Item = &str> {
         self.spec.masters.iter().map(|host| host.name.as_str())
     }
 
@@ -249,7 +253,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// What the host says, with the end of its log, or that it is gone.
-    pub fn call(&self, host: &str, request: Request) -> Result<Answer> {
+    pub(crate) fn call(&self, host: &str, request: Request) -> Result<Answer> {
         let remote = self.remote(host)?;
         let answer = remote.call(&request, &mut |told: &Told| {
             if let Told::Waiting {
@@ -271,7 +275,7 @@ impl<'a> Site<'a> {
     }
 
     /// Tells people something about a host.
-    pub fn say(&self, host: &str, text: &str) {
+    pub(crate) fn say(&self, host: &str, text: &str) {
         self.environment.emit(&Event::Progress { host, text });
     }
 
@@ -279,7 +283,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// As [`Site::call`].
-    pub fn write(&self, host: &str, files: Vec<NewFile>) -> Result<()> {
+    pub(crate) fn write(&self, host: &str, files: Vec<NewFile>) -> Result<()> {
         self.call(host, Request::Write(files)).map(drop)
     }
 
@@ -287,7 +291,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// Also if it fails, with what it said.
-    pub fn run(&self, host: &str, line: &[&str], input: &str) -> Result<String> {
+    pub(crate) fn run(&self, host: &str, line: &[&str], input: &str) -> Result<String> {
         self.run_for(host, line, input, COMMAND_SECONDS)
     }
 
@@ -295,7 +299,13 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// As [`Site::run`].
-    pub fn run_for(&self, host: &str, line: &[&str], input: &str, seconds: u64) -> Result<String> {
+    pub(crate) fn run_for(
+        &self,
+        host: &str,
+        line: &[&str],
+        input: &str,
+        seconds: u64,
+    ) -> Result<String> {
         let program = line.first().copied().unwrap_or_default();
         let program = program.rsplit('/').next().unwrap_or_default();
         let line = line.iter().map(|&it| it.to_owned()).collect();
@@ -314,7 +324,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// As [`Site::call`].
-    pub fn try_run(
+    pub(crate) fn try_run(
         &self,
         host: &str,
         line: Vec<String>,
@@ -337,7 +347,13 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// With the last reason, if it does not in time.
-    pub fn wait(&self, host: &str, what: &str, line: Vec<String>, seconds: u64) -> Result<()> {
+    pub(crate) fn wait(
+        &self,
+        host: &str,
+        what: &str,
+        line: Vec<String>,
+        seconds: u64,
+    ) -> Result<()> {
         let wait = Request::Wait {
             what: what.to_owned(),
             probe: Probe::Command(line),
@@ -351,7 +367,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// If it does not start.
-    pub fn start(&self, host: &str, unit: &str) -> Result<()> {
+    pub(crate) fn start(&self, host: &str, unit: &str) -> Result<()> {
         let name = unit.to_owned();
         let action = UnitAction::Start;
         self.call(host, Request::Unit { name, action }).map(drop)
@@ -361,7 +377,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// If it does not stop.
-    pub fn stop(&self, host: &str, unit: &str) -> Result<()> {
+    pub(crate) fn stop(&self, host: &str, unit: &str) -> Result<()> {
         let name = unit.to_owned();
         let action = UnitAction::Stop;
         self.call(host, Request::Unit { name, action }).map(drop)
@@ -371,7 +387,7 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// If one is damaged, here or there, or does not arrive.
-    pub fn send(&self, host: &str, items: &[String]) -> Result<()> {
+    pub(crate) fn send(&self, host: &str, items: &[String]) -> Result<()> {
         let remote = self.remote(host)?;
         let bundle = self.bundle.context("there is no bundle")?;
         let current = bundle.items().iter().map(|item| item.sha256.clone());
@@ -402,7 +418,13 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// As [`Site::send`].
-    pub fn put(&self, host: &str, sha256: &str, bytes: u64, content: impl Read) -> Result<()> {
+    pub(crate) fn put(
+        &self,
+        host: &str,
+        sha256: &str,
+        bytes: u64,
+        content: impl Read,
+    ) -> Result<()> {
         let remote = self.remote(host)?;
         Ok(remote.put(sha256, None, false, bytes, content)?)
     }

@@ -4,6 +4,8 @@
 //! them. Revisions go on far above those that anybody has seen: controllers and kubelets would else wait for changes
 //! that have long happened (etcd's documentation, "Restoring with revision bump").
 
+pub(crate) mod checks;
+
 use std::io::Read;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -11,15 +13,15 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result, bail, ensure};
 use daemon::timestamp::rfc3339;
 
-use super::archive::{self, Backup};
-use super::{checks, kept};
+use crate::backup::archive::{self, Backup};
+use crate::backup::kept;
 use crate::component::{Shared, Trace};
-use crate::execute::Site;
 use crate::layout;
 use crate::phases::etcd::data;
 use crate::protocol::{NewFile, Request, Source};
 use crate::render::etcd::{DATA, STATE, peer_url};
 use crate::sha256;
+use crate::site::Site;
 
 /// The new data directory, until it replaces the old one.
 const STAGED: &str = "/var/lib/etcd/data.restored";
@@ -31,7 +33,7 @@ const UNPACK_SECONDS: u64 = 1800;
 ///
 /// # Errors
 /// It is damaged, or of another cluster than `name`.
-pub fn check(file: &Path, identity: &Path, name: &str) -> Result<Backup> {
+pub(crate) fn check(file: &Path, identity: &Path, name: &str) -> Result<Backup> {
     archive::read(file, identity, |backup, snapshot| {
         let manifest = &backup.manifest;
         if manifest.cluster != name {
@@ -48,7 +50,7 @@ pub fn check(file: &Path, identity: &Path, name: &str) -> Result<Backup> {
 }
 
 /// A restore onto all masters of a site. Each part can be repeated wherever it was cut off.
-pub struct Restore<'a> {
+pub(crate) struct Restore<'a> {
     /// The masters, locked.
     pub site: &'a Site<'a>,
     /// The backup's file.
@@ -67,7 +69,7 @@ impl Restore<'_> {
     ///
     /// # Errors
     /// A master lacks space, or cannot unpack the snapshot. The cluster is then unchanged.
-    pub fn stage(&self, seen: Option<i64>) -> Result<()> {
+    pub(crate) fn stage(&self, seen: Option<i64>) -> Result<()> {
         let now = SystemTime::now();
         let micros = i64::try_from(now.duration_since(UNIX_EPOCH)?.as_micros())?;
         let bump = checks::bump(self.backup.manifest.revision, seen, micros);
@@ -95,7 +97,7 @@ impl Restore<'_> {
     ///
     /// # Errors
     /// The first thing that fails.
-    pub fn switch(&self) -> Result<()> {
+    pub(crate) fn switch(&self) -> Result<()> {
         let site = self.site;
         // The `apply` that follows must not replace the kept snapshot.
         self.on_masters(|master| kept::protect(site, master))?;
@@ -182,7 +184,7 @@ impl Restore<'_> {
 }
 
 /// Starts whatever is installed of the control plane, without waiting.
-pub fn start(site: &Site<'_>) {
+pub(crate) fn start(site: &Site<'_>) {
     for unit in layout::MASTER_UNITS.into_iter().rev() {
         for master in site.masters() {
             // A master that is down, or lacks the unit, must not hold up the others.

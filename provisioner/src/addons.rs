@@ -1,0 +1,3 @@
+//! Add-ons that have their own installer.
+
+pub(crate) mod linkerd;
