@@ -1,3 +1,84 @@
-//! Add-ons that have their own installer.
+//! Add-ons that have their own installer. Each is one [`Addon`] in [`ALL`]; the planner, the preflight checks, the executor, the
+//! CA rotation and `status` know them only through that.
 
-pub(crate) mod linkerd;
+mod linkerd;
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result};
+use config::cluster::ClusterSpec;
+use serde::Serialize;
+
+use crate::pki::rotation::Step as Rotation;
+use crate::plan::action::AddonChange;
+use crate::plan::{Phase, View};
+use crate::problem::Problem;
+use crate::site::Site;
+use crate::stack::addons::Package;
+
+/// Their phases run in this order, after the phase `add-ons`.
+pub(crate) const ALL: &[Addon] = &[linkerd::ADDON];
+
+/// The descriptor of an add-on.
+pub(crate) struct Addon {
+    /// Its name, whether it is enabled, and its bundle items.
+    pub(crate) package: Package,
+    /// Plans its installation, or its removal: this also runs while the add-on is disabled.
+    pub(crate) phase: Phase,
+    /// The commands whose output it needs from the masters, by name.
+    pub(crate) queries: fn() -> BTreeMap<String, Vec<String>>,
+    /// Its preflight checks.
+    pub(crate) preflight: fn(&View<'_>) -> Vec<Problem>,
+    /// Runs a step that it planned.
+    pub(crate) run: fn(&Site<'_>, &AddonChange) -> Result<()>,
+    /// Takes its own CAs through a step of the cluster's CA rotation.
+    pub(crate) rotate_ca: fn(&Site<'_>, &View<'_>, Rotation) -> Result<()>,
+    /// Checks its health.
+    pub(crate) status: fn(&Site<'_>, &View<'_>) -> Report,
+}
+
+impl Addon {
+    /// Its key in `status --json`, and its name in actions.
+    pub(crate) const fn name(&self) -> &'static str {
+        self.package.installer.name
+    }
+}
+
+/// The health of an add-on.
+#[derive(Debug, Serialize)]
+pub(crate) struct Report {
+    pub(crate) version: String,
+    pub(crate) problems: Vec<String>,
+    /// Days until the certificate expires with which it signs others, if it has one.
+    pub(crate) issuer_days: Option<i64>,
+}
+
+pub(crate) fn enabled(spec: &ClusterSpec) -> impl Iterator<Item = &'static Addon> {
+    ALL.iter().filter(|it| (it.package.is_enabled)(spec))
+}
+
+/// Runs a step of the add-on with this name.
+pub(crate) fn run(site: &Site<'_>, name: &str, change: &AddonChange) -> Result<()> {
+    let addon = ALL.iter().find(|it| it.name() == name);
+    (addon.with_context(|| format!("unknown add-on {name}"))?.run)(site, change)
+}
+
+/// Takes the CAs of all enabled add-ons through a step of the rotation.
+pub(crate) fn rotate_cas(site: &Site<'_>, view: &View<'_>, step: Rotation) -> Result<()> {
+    enabled(view.spec).try_for_each(|it| (it.rotate_ca)(site, view, step))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stack;
+
+    #[test]
+    fn every_package_has_a_descriptor_whose_phase_installs_it() {
+        let packages = stack::addons::ALL.iter().map(|it| it.installer.name);
+        assert!(packages.eq(ALL.iter().map(Addon::name)));
+        for addon in ALL {
+            assert_eq!(addon.phase.parts, [addon.name()]);
+        }
+    }
+}

@@ -10,7 +10,6 @@ use anyhow::{Context as _, Result};
 
 use self::setbacks::Consequence;
 pub(crate) use self::setbacks::Setbacks;
-use crate::addons::linkerd;
 use crate::component::{Component, Content, File};
 use crate::environment::Event;
 use crate::error::Error;
@@ -175,7 +174,7 @@ fn act(site: &Site<'_>, keys: &KeyStore, step: &Step) -> Result<()> {
         Action::Etcd(change) => etcd::run(site, keys, host, change),
         Action::Manifest(manifest) => addons::run(site, manifest),
         Action::Ingress(change) => ingress::run(site, host, change),
-        Action::Mesh(change) => linkerd::run(site, change),
+        Action::Addon(name, change) => crate::addons::run(site, name, change),
         Action::Node(change) => nodes::run(site, host, change),
         Action::Resize => sizes::run(site, host),
         Action::Registry(change) => registry::run(site, host, change),

@@ -4,16 +4,33 @@ pub(crate) mod addons;
 pub(crate) mod backups;
 pub(crate) mod etcd;
 pub(crate) mod ingresses;
-pub(crate) mod mesh;
 pub(crate) mod network;
 pub(crate) mod routes;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
+use crate::plan::View;
 use crate::site::Site;
 
+/// A certificate that ends sooner is told of.
+pub(crate) const SOON_DAYS: i64 = 30;
+
+/// Runs a check on a master whose API server answers. A check that cannot run has not passed.
+pub(crate) fn check(
+    view: &View<'_>,
+    problems: impl FnOnce(&str) -> Result<Vec<String>>,
+) -> Vec<String> {
+    let master = view.cluster.api_master.as_deref();
+    or_unchecked(master.context("no API server responds").and_then(problems))
+}
+
+/// The problems that a check found, or the reason why it could not run.
+pub(crate) fn or_unchecked(found: Result<Vec<String>>) -> Vec<String> {
+    found.unwrap_or_else(|error| vec![format!("not checked: {error:#}")])
+}
+
 /// `kubectl get` on one master, without waiting for an API server.
-fn get(site: &Site<'_>, master: &str, arguments: &[&str]) -> Result<String> {
+pub(crate) fn get(site: &Site<'_>, master: &str, arguments: &[&str]) -> Result<String> {
     let line = [&["get", "--request-timeout=10s"], arguments].concat();
     site.kube().on(master).run(&line, "")
 }

@@ -17,7 +17,7 @@ use std::borrow::Cow;
 
 use serde::Serialize;
 
-use self::action::{EtcdChange, IngressChange, MeshChange, NodeChange};
+use self::action::{AddonChange, EtcdChange, IngressChange, NodeChange};
 use crate::component::Component;
 use crate::facts::Facts;
 
@@ -123,7 +123,7 @@ impl Step {
                     )
                     | Action::Etcd(EtcdChange::Leave { .. } | EtcdChange::Prune(_))
                     | Action::Ingress(IngressChange::Remove(_))
-                    | Action::Mesh(MeshChange::Remove)
+                    | Action::Addon(_, AddonChange::Remove)
             ),
         }
     }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::addons::linkerd;
 use crate::component::Shared;
 use crate::facts::Query;
 use crate::layout;
@@ -16,13 +15,12 @@ use crate::preflight;
 use crate::render::{self, Context, backup, nodeguard, registrar};
 use crate::state;
 
-/// Phases that are planned from the cluster's nodes and objects, and wait while those are unknown.
-pub(crate) const NEED_THE_API: [&str; 6] =
-    ["workers", "add-ons", "mesh", "sizes", "departures", CLOSING];
+/// Phases that are planned from the cluster's nodes and objects, and wait while those are unknown. So do those of add-ons.
+const NEED_THE_API: [&str; 5] = ["workers", "add-ons", "sizes", "departures", CLOSING];
 
-/// All of them, in their order.
+/// The phases before those of add-ons, in their order.
 #[rustfmt::skip]
-pub(crate) const ALL: &[Phase] = &[
+const BEFORE_ADD_ONS: &[Phase] = &[
     Phase { name: "record", about: "record the cluster's identity on each host, and the host list on the masters", parts: &[], plan: record::plan_arrivals },
     Phase { name: "bundle", about: "upload binaries and images to the hosts", parts: &[], plan: bundle::plan },
     Phase { name: "guard", about: "allow new hosts in the existing node guards, then install theirs", parts: &["nodeguard"], plan: guard::plan_arrivals },
@@ -32,12 +30,29 @@ pub(crate) const ALL: &[Phase] = &[
     Phase { name: "control plane", about: "API server, controller manager and scheduler, one master at a time", parts: &["kube-apiserver", "admin", "kube-controller-manager", "kube-scheduler", "backup"], plan: control_plane::plan },
     Phase { name: "workers", about: "container runtime, kubelet and kube-proxy", parts: &["containerd", "docker", "images", "volumes", "masters", "kubelet", "kube-proxy"], plan: workers::plan },
     Phase { name: "add-ons", about: "cluster DNS and the ingress controller", parts: &[], plan: addons::plan },
-    Phase { name: "mesh", about: "Linkerd, if enabled, and then the ingress controller", parts: &["linkerd"], plan: linkerd::plan },
+];
+
+/// The phases after them.
+#[rustfmt::skip]
+const AFTER_ADD_ONS: &[Phase] = &[
     Phase { name: "registry", about: "lease the cluster's names and announce its routes", parts: &["registrar"], plan: registry::plan },
     Phase { name: "sizes", about: "resize hosts, one at a time", parts: &[], plan: sizes::plan },
     Phase { name: "departures", about: "drain, remove and reset hosts that are no longer in the cluster file", parts: &[], plan: nodes::plan_departures },
     Phase { name: CLOSING, about: "delete removed hosts from the node guards, the route registry and the host list", parts: &["nodeguard"], plan: guard::plan_departures },
 ];
+
+/// All phases, in their order.
+pub(crate) fn phases() -> impl Iterator<Item = &'static Phase> {
+    let of_addons = crate::addons::ALL.iter().map(|it| &it.phase);
+    BEFORE_ADD_ONS.iter().chain(of_addons).chain(AFTER_ADD_ONS)
+}
+
+fn needs_the_api(phase: &Phase) -> bool {
+    NEED_THE_API.contains(&phase.name)
+        || crate::addons::ALL
+            .iter()
+            .any(|it| it.phase.name == phase.name)
+}
 
 /// The plan for what is seen.
 #[must_use]
@@ -47,8 +62,8 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
         is_partial: is_api_unknown || etcd::is_asleep(view),
         ..Plan::default()
     };
-    for phase in ALL {
-        if is_api_unknown && NEED_THE_API.contains(&phase.name) {
+    for phase in phases() {
+        if is_api_unknown && needs_the_api(phase) {
             plan.defer("an API server responds", |plan| {
                 (phase.plan)(phase, view, plan)
             });
@@ -60,7 +75,7 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
             break;
         }
     }
-    etcd::plan_snapshot(view, ALL, &mut plan);
+    etcd::plan_snapshot(view, &Vec::from_iter(phases()), &mut plan);
     plan
 }
 
@@ -70,7 +85,7 @@ impl Plan {
     pub fn with_deferred(mut self) -> Self {
         self.steps.append(&mut self.deferred);
         self.steps
-            .sort_by_key(|step| ALL.iter().position(|it| it.name == step.phase));
+            .sort_by_key(|step| phases().position(|it| it.name == step.phase));
         self
     }
 }
@@ -117,8 +132,8 @@ pub(crate) fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> 
         files.extend(etcd::PATHS.map(str::to_owned));
         query.commands.extend(state::queries());
         query.commands.extend(etcd::data::questions());
-        if context.spec.components.linkerd {
-            query.commands.extend(linkerd::questions());
+        for addon in crate::addons::enabled(context.spec) {
+            query.commands.extend((addon.queries)());
         }
     }
     query.setup = Some(preflight::setup_query(&components));

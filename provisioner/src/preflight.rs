@@ -9,6 +9,7 @@ mod workloads;
 use config::ports;
 use config::roles::Role;
 
+use crate::addons;
 use crate::phases;
 use crate::plan::{Seen, View};
 use crate::problem::Problem;
@@ -68,19 +69,7 @@ pub(crate) fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
         });
     }
     problems.extend(versions::problems(view));
-    if view.spec.components.linkerd {
-        let version = view.stack.versions.get("linkerd");
-        problems.push(Problem {
-            host: "Linkerd".to_owned(),
-            what: format!(
-                "{} is an edge release: there has been no open-source stable release since \
-                 February 2024. Each release supports only some Kubernetes versions; this one \
-                 needs 1.31 or newer",
-                version.map_or("it", String::as_str)
-            ),
-            fatal: false,
-        });
-    }
+    problems.extend(addons::enabled(view.spec).flat_map(|it| (it.preflight)(view)));
     problems
 }
 

@@ -43,7 +43,7 @@ pub use manifests::{Manifest, manifests};
 
 use crate::component::{Authority, Certificate, Component, Content, File, Probe, Shared};
 use crate::layout;
-use crate::stack::Stack;
+use crate::stack::{Part, Stack, addons};
 
 /// Which address of the Services' network is that of the cluster's DNS.
 const DNS_SERVICE: u32 = 10;
@@ -116,12 +116,12 @@ pub fn components(context: &Context<'_>) -> Vec<Component> {
     context
         .stack
         .parts(context.spec, context.role)
-        .map(|part| component(part.name, context))
+        .map(|part| component(part, context))
         .collect()
 }
 
-fn component(name: &'static str, context: &Context<'_>) -> Component {
-    match name {
+fn component(part: &Part, context: &Context<'_>) -> Component {
+    match part.name {
         "nodeguard" => nodeguard::component(context),
         "etcd" => etcd::component(context),
         "kube-apiserver" => api_server::component(context),
@@ -138,11 +138,11 @@ fn component(name: &'static str, context: &Context<'_>) -> Component {
         "volumes" => volumes::component(context),
         "kubelet" => cgroups::complete(context, kubelet::component(context)),
         "kube-proxy" => kube_proxy::component(context),
-        "linkerd" => Component {
-            files: vec![item("linkerd")],
-            ..empty("linkerd")
-        },
         "registrar" => registrar::component(context),
+        name if addons::ALL.iter().any(|it| it.installer.name == name) => Component {
+            files: part.items.iter().copied().map(item).collect(),
+            ..empty(name)
+        },
         _ => unreachable!("a test renders every part of the table"),
     }
 }

@@ -1,6 +1,7 @@
 //! The one table of what clusters are made of: parts, where they run, what of the bundle they need, which versions go
 //! together. [`render`](crate::render) makes components out of it.
 
+pub(crate) mod addons;
 mod flags;
 pub mod ingress;
 pub mod official;
@@ -33,6 +34,8 @@ pub struct Stack {
     pub ingress: Vec<IngressController>,
     /// Whether there is a service mesh.
     pub linkerd: bool,
+    /// The images of the enabled add-ons, as bundle items.
+    pub addon_images: Vec<&'static str>,
     /// Versions of the bundle's programs, by item.
     pub versions: BTreeMap<String, String>,
 }
@@ -57,6 +60,10 @@ impl Stack {
             runtime: spec.runtime.unwrap_or(preferred),
             ingress: ingress::choose(spec, versions, None),
             linkerd: spec.components.linkerd,
+            addon_images: addons::enabled(spec)
+                .flat_map(|it| it.images)
+                .copied()
+                .collect(),
             versions: versions.clone(),
         };
         let wrong = pairs::wrong(spec, &stack);
@@ -75,6 +82,7 @@ impl Stack {
     ) -> impl Iterator<Item = &'static Part> + 'a {
         TABLE
             .iter()
+            .chain(addons::enabled(spec).map(|it| &it.installer))
             .filter(move |part| part.belongs(spec, self.runtime, role))
     }
 
@@ -105,7 +113,12 @@ impl Stack {
             .filter(|item| self.has_conntrack() || *item != "conntrack")
             .filter(|item| self.needs_etcdutl() || *item != "etcdutl")
             .filter(|item| ingress::is_wanted(&self.ingress, item))
-            .filter(|item| self.linkerd || !item.starts_with("images/linkerd"))
+            .chain(
+                self.addon_images
+                    .iter()
+                    .copied()
+                    .filter(|_| part.name == "images"),
+            )
     }
 
     /// What the bundle must hold for this cluster.

@@ -3,29 +3,46 @@
 //! The anchors and their keys are a Secret, so that etcd's encryption and backups hold them; Linkerd gets the certificates, and
 //! an issuer below the first one.
 
-use std::collections::BTreeMap;
+mod proxies;
+mod state;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use certificates::pem;
 use config::ports::API_SERVER;
 use serde_json::{Value, json};
-use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use self::state::State;
+use super::Addon;
 use crate::health;
 use crate::layout;
 use crate::phases::{addons, rollout};
 use crate::pki::mesh::Anchors;
 use crate::pki::rotation::Step as Rotation;
-pub(crate) use crate::plan::action::MeshChange as Change;
+use crate::plan::action::AddonChange as Change;
 use crate::plan::{Action, Phase, Plan, Step, View};
+use crate::problem::Problem;
 use crate::protocol::{NewFile, Source};
 use crate::render::admin::kubectl;
 use crate::render::ingress;
 use crate::sha256;
 use crate::site::Site;
-use crate::state::Masters;
+use crate::stack;
+
+pub(super) const ADDON: Addon = Addon {
+    package: stack::addons::LINKERD,
+    phase: Phase {
+        name: "mesh",
+        about: "Linkerd, if enabled, and then the ingress controller",
+        parts: &["linkerd"],
+        plan,
+    },
+    queries: state::questions,
+    preflight,
+    run,
+    rotate_ca: rotate,
+    status: state::status,
+};
 
 /// Linkerd's own namespace.
 const NAMESPACE: &str = "linkerd";
@@ -43,78 +60,21 @@ const SOON: i64 = 65 * 24 * 60 * 60;
 /// A little more than the grace period of an ingress pod.
 const INGRESS_EXIT_SECONDS: u64 = 330;
 
-/// What a master is asked about it.
-pub(crate) fn questions() -> BTreeMap<String, Vec<String>> {
-    let ask = |rest: &[&str]| {
-        let namespace = format!("--namespace={NAMESPACE}");
-        let first = ["get", &namespace, "--request-timeout=5s"];
-        kubectl(&[&first[..], rest].concat())
-    };
-    let issuer = [
-        "secret/linkerd-identity-issuer",
-        "--ignore-not-found",
-        r"-o=jsonpath={.data.crt\.pem}",
-    ];
-    [
-        ("mesh".to_owned(), ask(&["deployments", "-o=json"])),
-        ("mesh-issuer".to_owned(), ask(&issuer)),
-    ]
-    .into()
+fn preflight(view: &View<'_>) -> Vec<Problem> {
+    let version = view.stack.versions.get("linkerd");
+    vec![Problem {
+        host: "Linkerd".to_owned(),
+        what: format!(
+            "{} is an edge release: there has been no open-source stable release since \
+             February 2024. Each release supports only some Kubernetes versions; this one \
+             needs 1.31 or newer",
+            version.map_or("it", String::as_str)
+        ),
+        fatal: false,
+    }]
 }
 
-/// Linkerd's state in the cluster. `None`: no API server reports it.
-#[derive(Debug)]
-pub(crate) struct State {
-    /// When the issuer's certificate expires, in seconds since 1970.
-    pub issuer_end: Option<i64>,
-    /// Deployments of which a pod is not ready.
-    pub not_ready: Option<Vec<String>>,
-    /// Installed objects that are known to have been deleted.
-    pub missing: Vec<String>,
-}
-
-impl State {
-    /// Parses the output of [`questions`].
-    #[must_use]
-    pub(crate) fn of(view: &View<'_>) -> Self {
-        let masters = Masters(&view.hosts);
-        let (deployments, issuer) = (masters.items("mesh"), masters.output("mesh-issuer"));
-        let names = |filter: fn(&&Value) -> bool| {
-            let found = deployments.as_ref()?.iter().filter(filter);
-            let names = found.filter_map(|it| it["metadata"]["name"].as_str());
-            Some(names.map(str::to_owned).collect::<Vec<_>>())
-        };
-        let present = names(|_| true);
-        let installed = addons::noted_as(view, DEPLOYMENTS);
-        let installed = installed
-            .as_deref()
-            .unwrap_or("linkerd-proxy-injector")
-            .split_whitespace();
-        let is_gone = |name: &&str| {
-            present
-                .as_ref()
-                .is_some_and(|all| all.iter().all(|it| it != name))
-        };
-        let lacks_issuer = issuer.is_some_and(|it| it.trim().is_empty());
-        let missing = installed
-            .filter(is_gone)
-            .chain(lacks_issuer.then_some("linkerd-identity-issuer"));
-        Self {
-            issuer_end: issuer.and_then(expiry),
-            not_ready: names(|it| it["status"]["readyReplicas"] != it["spec"]["replicas"]),
-            missing: missing.map(str::to_owned).collect(),
-        }
-    }
-}
-
-/// `issuer`: a PEM certificate in base64, as a Secret stores it.
-fn expiry(issuer: &str) -> Option<i64> {
-    let found = pem::certificates(&STANDARD.decode(issuer.trim()).ok()?).ok()?;
-    let (_, issuer) = X509Certificate::from_der(found.first()?).ok()?;
-    Some(issuer.validity().not_after.timestamp())
-}
-
-pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in view.masters() {
         plan.components(phase, view, seen);
     }
@@ -156,7 +116,7 @@ fn plan_control_plane(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     } else {
         return;
     };
-    let action = Action::Mesh(change);
+    let action = Action::Addon(ADDON.name(), change);
     let step = Step::new(phase.name, &first.host.name, what, reason, action);
     plan.steps.push(step.alone());
 }
@@ -205,7 +165,7 @@ fn arguments(view: &View<'_>) -> Vec<String> {
 ///
 /// # Errors
 /// If a master or the API server refuses it, or its pods do not become ready in time.
-pub(crate) fn run(site: &Site<'_>, change: &Change) -> Result<()> {
+fn run(site: &Site<'_>, change: &Change) -> Result<()> {
     match change {
         Change::Install(arguments, sum) => {
             // Its webhooks fail closed: do not add them to a cluster whose API servers cannot reach pods.
@@ -224,8 +184,8 @@ pub(crate) fn run(site: &Site<'_>, change: &Change) -> Result<()> {
 ///
 /// # Errors
 /// As [`run`].
-pub(crate) fn rotate(site: &Site<'_>, view: &View<'_>, step: Rotation) -> Result<()> {
-    if !view.spec.components.linkerd || addons::noted_as(view, NOTE).is_none() {
+fn rotate(site: &Site<'_>, view: &View<'_>, step: Rotation) -> Result<()> {
+    if addons::noted_as(view, NOTE).is_none() {
         return Ok(());
     }
     let next = anchors(site)?.after(step, &site.spec.name);

@@ -83,15 +83,12 @@ fn for_people(status: &Status) -> String {
         };
         section(&mut text, name, summary, problems);
     }
-    if let Some(mesh) = &status.linkerd {
-        let days = mesh.issuer_days;
-        let days = days.map_or("-".to_owned(), |days| days.to_string());
-        let _ = writeln!(
-            text,
-            "linkerd          {}  certificates {days} days",
-            mesh.version
-        );
-        indented(&mut text, &mesh.problems);
+    for (name, addon) in &status.installed {
+        let days = addon
+            .issuer_days
+            .map_or("-".to_owned(), |days| days.to_string());
+        let summary = format!("{}  certificates {days} days", addon.version);
+        section(&mut text, name, &summary, &addon.problems);
     }
     text
 }

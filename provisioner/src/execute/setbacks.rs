@@ -97,7 +97,7 @@ pub(crate) enum Consequence {
 fn is_add_on(step: &Step) -> bool {
     matches!(
         step.action,
-        Action::Manifest(_) | Action::Ingress(_) | Action::Mesh(_)
+        Action::Manifest(_) | Action::Ingress(_) | Action::Addon(..)
     )
 }
 

@@ -5,7 +5,7 @@
 use anyhow::Result;
 
 use super::apply::{Anew, ApplyOptions, Reconciler, report_unfinished_run};
-use crate::addons::linkerd;
+use crate::addons::rotate_cas;
 use crate::environment::{Environment, Proposal};
 use crate::error::Error;
 use crate::phases::{addons, authorities};
@@ -32,7 +32,7 @@ pub fn start_ca_rotation(wanted: &Wanted, environment: &Environment<'_>) -> Resu
     let mut reconciler = Reconciler::connect(wanted, ApplyOptions::default(), environment)?;
     reconciler.run(Anew::Authorities(Step::Trust))?;
     inspected(wanted, &reconciler.site, |site, view| {
-        linkerd::rotate(site, view, Step::Trust)?;
+        rotate_cas(site, view, Step::Trust)?;
         addons::restart(site, &render::manifests(view.spec, view.stack, view.images))
     })
 }
@@ -55,7 +55,7 @@ pub fn finish_ca_rotation(wanted: &Wanted, environment: &Environment<'_>) -> Res
     reconciler.run(Anew::Authorities(Step::Forget))?;
     inspected(wanted, &reconciler.site, |site, view| {
         authorities::forget_published(site)?;
-        linkerd::rotate(site, view, Step::Use)
+        rotate_cas(site, view, Step::Use)
     })
 }
 

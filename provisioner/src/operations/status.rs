@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, Result};
 use serde::{Serialize, Serializer};
 
 use super::{Departures, Preview};
-use crate::addons::linkerd;
+use crate::addons::{self, Report};
 use crate::environment::Environment;
 use crate::error::Error;
 use crate::health;
@@ -15,9 +14,6 @@ use crate::render;
 use crate::site::Site;
 use crate::survey::Wanted;
 use crate::untrusted;
-
-/// A certificate that ends sooner is told of.
-const SOON_DAYS: i64 = 30;
 
 /// Options of [`status`].
 #[derive(Clone, Debug, Default)]
@@ -48,8 +44,9 @@ pub struct Status {
     pub(crate) routes: Option<Checked>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ingress: Option<Checked>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) linkerd: Option<Mesh>,
+    /// The enabled add-ons that have their own installer, by name.
+    #[serde(flatten)]
+    pub(crate) installed: BTreeMap<&'static str, Report>,
 }
 
 impl Status {
@@ -67,8 +64,12 @@ impl Status {
             ("add-ons", Some(&self.addons.problems)),
             ("routes", self.routes.as_ref().map(|it| &it.problems)),
             ("ingress", self.ingress.as_ref().map(|it| &it.problems)),
-            ("linkerd", self.linkerd.as_ref().map(|it| &it.problems)),
         ]);
+        let subjects = subjects.chain(
+            self.installed
+                .iter()
+                .map(|(name, it)| (*name, Some(&it.problems))),
+        );
         let mut lines = Vec::new();
         for (subject, problems) in subjects {
             let line = |problem: &String| format!("{subject}: {}", untrusted::line(problem));
@@ -82,7 +83,7 @@ impl Status {
     pub fn certificate_days(&self) -> Option<i64> {
         let hosts = self.hosts.iter().filter_map(|it| it.certificate_days);
         hosts
-            .chain(self.linkerd.iter().filter_map(|it| it.issuer_days))
+            .chain(self.installed.values().filter_map(|it| it.issuer_days))
             .min()
     }
 }
@@ -106,22 +107,6 @@ fn health_keys<S: Serializer>(healthy: &bool, serializer: S) -> Result<S::Ok, S:
 #[derive(Debug, Serialize)]
 pub(crate) struct Checked {
     pub(crate) problems: Vec<String>,
-}
-
-impl Checked {
-    fn of(found: Result<Vec<String>>) -> Self {
-        Self {
-            problems: found.unwrap_or_else(|error| vec![format!("not checked: {error:#}")]),
-        }
-    }
-}
-
-#[derive(Debug, Serialize)]
-pub(crate) struct Mesh {
-    pub(crate) version: String,
-    pub(crate) problems: Vec<String>,
-    /// Days until the certificate ends that signs those of the proxies.
-    pub(crate) issuer_days: Option<i64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -170,11 +155,13 @@ pub fn status(
     }
     let etcd = health::etcd::Report::of(&view);
     let backups = health::backups::Report::of(&site, &view);
-    let network = check(&view, |master| health::network::problems(&site, master));
-    let ingress = (!view.stack.ingress.is_empty()).then(|| {
-        check(&view, |master| {
+    let network = Checked {
+        problems: health::check(&view, |master| health::network::problems(&site, master)),
+    };
+    let ingress = (!view.stack.ingress.is_empty()).then(|| Checked {
+        problems: health::check(&view, |master| {
             health::ingresses::problems(&site, master, &view)
-        })
+        }),
     });
     let addons = Checked {
         problems: health::addons::problems(&view),
@@ -183,14 +170,16 @@ pub fn status(
         .edge
         .as_ref()
         .filter(|_| view.spec.components.registrar);
-    let routes = edge.map(|edge| {
-        Checked::of(health::routes::problems(
+    let routes = edge.map(|edge| Checked {
+        problems: health::or_unchecked(health::routes::problems(
             &environment.cancel,
             edge,
             view.spec,
-        ))
+        )),
     });
-    let linkerd = view.spec.components.linkerd.then(|| mesh(&site, &view));
+    let installed = addons::enabled(view.spec)
+        .map(|it| (it.name(), (it.status)(&site, &view)))
+        .collect();
     let node_state = |name: &String| match view.cluster.node(name) {
         Some(node) if node.ready => NodeState::Ready,
         None if view.cluster.nodes.is_none() => NodeState::Unknown,
@@ -213,7 +202,7 @@ pub fn status(
         addons,
         routes,
         ingress,
-        linkerd,
+        installed,
     };
     status.healthy = status.problems().is_empty();
     Ok(status)
@@ -250,7 +239,7 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>) -> HostStatus {
     let ends = seen.facts.certificates.values().map(|it| it.not_after);
     let certificate_days = ends.min().map(|end| (end - view.known.now) / 86_400);
     if let Some(days) = certificate_days
-        && days < SOON_DAYS
+        && days < health::SOON_DAYS
     {
         problems.push(format!(
             "a certificate expires in {days} days: run `provisioner apply` to renew it"
@@ -266,48 +255,6 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>) -> HostStatus {
         cpus: machine.cpus,
         memory_bytes: machine.memory_bytes,
         free_bytes: machine.free_bytes,
-    }
-}
-
-/// Runs a check on a master whose API server answers. A check that cannot run has not passed.
-fn check(view: &View<'_>, problems: impl FnOnce(&str) -> Result<Vec<String>>) -> Checked {
-    let master = view.cluster.api_master.as_deref();
-    let master = master.context("no API server responds");
-    Checked::of(master.and_then(problems))
-}
-
-fn mesh(site: &Site<'_>, view: &View<'_>) -> Mesh {
-    let state = linkerd::State::of(view);
-    let mut problems = match state.not_ready {
-        Some(names) => names
-            .iter()
-            .map(|it| format!("{it} has pods that are not ready"))
-            .chain(
-                state
-                    .missing
-                    .iter()
-                    .map(|it| format!("{it} is missing: run `provisioner apply`")),
-            )
-            .chain(check(view, |master| health::mesh::problems(site, master)).problems)
-            .collect(),
-        None => vec!["state unknown: no API server responds".to_owned()],
-    };
-    let end = state.issuer_end;
-    let issuer_days = end.map(|end| (end - view.known.now) / 86_400);
-    if issuer_days.is_some_and(|days| days < SOON_DAYS) {
-        problems.push(
-            "the issuer certificate expires soon: run `provisioner apply` to renew it".to_owned(),
-        );
-    }
-    Mesh {
-        version: view
-            .stack
-            .versions
-            .get("linkerd")
-            .cloned()
-            .unwrap_or_default(),
-        problems,
-        issuer_days,
     }
 }
 
@@ -331,13 +278,28 @@ mod tests {
             },
             backups: None,
             hosts: Vec::new(),
-            network: Checked::of(Ok(Vec::new())),
-            addons: Checked::of(Ok(Vec::new())),
+            network: Checked {
+                problems: Vec::new(),
+            },
+            addons: Checked {
+                problems: Vec::new(),
+            },
             routes: None,
             ingress: None,
-            linkerd: None,
+            installed: [(
+                "linkerd",
+                Report {
+                    version: "edge".to_owned(),
+                    problems: vec!["down".to_owned()],
+                    issuer_days: Some(9),
+                },
+            )]
+            .into(),
         };
+        assert_eq!(status.problems(), ["linkerd: down"]);
+        assert_eq!(status.certificate_days(), Some(9));
         let json = serde_json::to_value(status).unwrap();
+        assert_eq!(json["linkerd"]["issuer_days"], 9);
         assert_eq!(json["healthy"], true);
         assert_eq!(json["well"], true);
         assert_eq!(json["etcd"]["responding"], 2);

@@ -25,8 +25,8 @@ pub(crate) enum Action {
     Manifest(Manifest),
     /// Another ingress controller takes over.
     Ingress(IngressChange),
-    /// The service mesh is installed, or goes.
-    Mesh(MeshChange),
+    /// The add-on of this name is installed or removed by its own installer.
+    Addon(&'static str, AddonChange),
     /// Something happens to a node of the cluster.
     Node(NodeChange),
     /// The host gets the size that the file says.
@@ -101,10 +101,10 @@ pub(crate) enum IngressChange {
     Remove(Manifest),
 }
 
-/// What happens to the service mesh.
+/// What happens to an add-on that has its own installer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum MeshChange {
-    /// It is installed, or brought up to date, with these arguments and a new issuer. The sum stands for its version.
+pub(crate) enum AddonChange {
+    /// It is installed, or brought up to date, with these arguments. The sum stands for its version.
     Install(Vec<String>, String),
     /// It goes.
     Remove,

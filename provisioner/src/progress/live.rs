@@ -153,7 +153,7 @@ impl Live {
         let mut board = self.lock();
         if board.shown != step.phase {
             board.shown = step.phase;
-            let phase = planner::ALL.iter().find(|it| it.name == step.phase);
+            let phase = planner::phases().find(|it| it.name == step.phase);
             let about = phase.map_or("", |it| it.about);
             let name = self.paint("1", names::standard(step.phase));
             self.line(&format!("{name}  {}", self.paint("2", about)));

@@ -24,9 +24,7 @@ const OURS: &str = "gatehouse";
 fn items(stack: &Stack) -> Vec<&'static str> {
     let mut names = vec!["images/pause.tar", "images/dns.tar"];
     names.extend(stack.ingress.iter().map(|it| ingress::image(*it)));
-    if stack.linkerd {
-        names.extend(["images/linkerd-controller.tar", "images/linkerd-proxy.tar"]);
-    }
+    names.extend(&stack.addon_images);
     names
 }
 

@@ -42,7 +42,6 @@ impl Part {
             "nodeguard" => spec.components.nodeguard,
             "backup" => spec.backup.is_some(),
             "volumes" => spec.volumes.is_some(),
-            "linkerd" => spec.components.linkerd,
             // On a worker it has nothing to announce but the ingress.
             "registrar" => {
                 spec.components.registrar
@@ -61,7 +60,7 @@ impl Part {
     }
 }
 
-const fn part(name: &'static str, hosts: Hosts, items: &'static [&'static str]) -> Part {
+pub(super) const fn part(name: &'static str, hosts: Hosts, items: &'static [&'static str]) -> Part {
     Part {
         name,
         hosts,
@@ -71,8 +70,8 @@ const fn part(name: &'static str, hosts: Hosts, items: &'static [&'static str]) 
     }
 }
 
-/// Every part, in the order in which a host starts them.
-pub const TABLE: [Part; 18] = [
+/// Every part other than those of add-ons, in the order in which a host starts them.
+pub const TABLE: [Part; 17] = [
     part("nodeguard", Hosts::All, &["nodeguard"]),
     Part {
         ports: &[ports::ETCD_CLIENT, ports::ETCD_PEER],
@@ -131,8 +130,6 @@ pub const TABLE: [Part; 18] = [
             "images/dns.tar",
             ingress::image(IngressController::IngressNginx),
             ingress::image(IngressController::F5),
-            "images/linkerd-controller.tar",
-            "images/linkerd-proxy.tar",
         ],
     ),
     part("volumes", Hosts::Workers, &[]),
@@ -155,6 +152,5 @@ pub const TABLE: [Part; 18] = [
         ports: &[ports::KUBE_PROXY, ports::INGRESS_HTTP, ports::INGRESS_HTTPS],
         ..part("kube-proxy", Hosts::Workers, &["kube-proxy", "conntrack"])
     },
-    part("linkerd", Hosts::Masters, &["linkerd"]),
     part("registrar", Hosts::All, &["router"]),
 ];

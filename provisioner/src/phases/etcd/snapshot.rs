@@ -13,7 +13,7 @@ use crate::plan::{Action, Phase, Plan, Step, View};
 const VERSIONED: [&str; 2] = ["etcd", "kube-apiserver"];
 
 /// Adds a snapshot before the first risky step, or ends the protection of the last one if no such step is left.
-pub(crate) fn plan_snapshot(view: &View<'_>, phases: &[Phase], plan: &mut Plan) {
+pub(crate) fn plan_snapshot(view: &View<'_>, phases: &[&Phase], plan: &mut Plan) {
     if is_asleep(view) {
         return;
     }
@@ -67,7 +67,7 @@ fn keep(view: &View<'_>, plan: &mut Plan, first: usize) {
 }
 
 /// Goes right after etcd's own steps, so that a failing worker does not hold it up.
-fn complete(view: &View<'_>, phases: &[Phase], plan: &mut Plan) {
+fn complete(view: &View<'_>, phases: &[&Phase], plan: &mut Plan) {
     const PHASE: &str = "etcd";
     let rank = |name: &str| phases.iter().position(|it| it.name == name);
     let earlier = |step: &&Step| rank(step.phase) <= rank(PHASE);

@@ -404,7 +404,7 @@ impl World {
                 self.nodes.retain(|name, _| self.file.contains(name));
             }
             Action::Ingress(_) => ensure(self.answers_etcd(), "no API server")?,
-            Action::Mesh(_) => return Err("nobody asked for a service mesh".to_owned()),
+            Action::Addon(..) => return Err("nobody asked for a service mesh".to_owned()),
             Action::Stop(unit) => return Err(format!("nobody has switched off {unit}")),
             Action::Restart("kubelet.service") => {}
             Action::Restart(unit) => return Err(format!("{unit} is up to date")),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 
+use crate::health;
 use crate::site::Site;
 use crate::untrusted;
 
@@ -18,7 +19,7 @@ pub(crate) fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
                        {.spec.containers[*].name} {.spec.initContainers[*].name}";
     let list = |arguments: &[&str], fields: &str| {
         let format = format!("-o=jsonpath={{range .items[*]}}{fields}|{INJECT}");
-        super::get(site, master, &[arguments, &[&format]].concat())
+        health::get(site, master, &[arguments, &[&format]].concat())
     };
     let running = "--field-selector=status.phase!=Succeeded,status.phase!=Failed";
     let namespaces = list(&["namespaces"], "{.metadata.name}")?;

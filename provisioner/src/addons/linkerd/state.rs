@@ -1,0 +1,125 @@
+//! Linkerd's state in the cluster, and its health.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use certificates::pem;
+use serde_json::Value;
+use x509_parser::prelude::{FromDer as _, X509Certificate};
+
+use super::{DEPLOYMENTS, NAMESPACE, proxies};
+use crate::addons::Report;
+use crate::health;
+use crate::phases::addons;
+use crate::plan::View;
+use crate::render::admin::kubectl;
+use crate::site::Site;
+use crate::state::Masters;
+
+/// Linkerd's state in the cluster. `None`: no API server reports it.
+#[derive(Debug)]
+pub(super) struct State {
+    /// When the issuer's certificate expires, in seconds since 1970.
+    pub(super) issuer_end: Option<i64>,
+    /// Deployments of which a pod is not ready.
+    pub(super) not_ready: Option<Vec<String>>,
+    /// Installed objects that are known to have been deleted.
+    pub(super) missing: Vec<String>,
+}
+
+impl State {
+    /// Parses the output of [`questions`].
+    pub(super) fn of(view: &View<'_>) -> Self {
+        let masters = Masters(&view.hosts);
+        let (deployments, issuer) = (masters.items("mesh"), masters.output("mesh-issuer"));
+        let names = |filter: fn(&&Value) -> bool| {
+            let found = deployments.as_ref()?.iter().filter(filter);
+            let names = found.filter_map(|it| it["metadata"]["name"].as_str());
+            Some(names.map(str::to_owned).collect::<Vec<_>>())
+        };
+        let present = names(|_| true);
+        let installed = addons::noted_as(view, DEPLOYMENTS);
+        let installed = installed
+            .as_deref()
+            .unwrap_or("linkerd-proxy-injector")
+            .split_whitespace();
+        let is_gone = |name: &&str| {
+            present
+                .as_ref()
+                .is_some_and(|all| all.iter().all(|it| it != name))
+        };
+        let lacks_issuer = issuer.is_some_and(|it| it.trim().is_empty());
+        let missing = installed
+            .filter(is_gone)
+            .chain(lacks_issuer.then_some("linkerd-identity-issuer"));
+        Self {
+            issuer_end: issuer.and_then(expiry),
+            not_ready: names(|it| it["status"]["readyReplicas"] != it["spec"]["replicas"]),
+            missing: missing.map(str::to_owned).collect(),
+        }
+    }
+}
+
+/// `issuer`: a PEM certificate in base64, as a Secret stores it.
+fn expiry(issuer: &str) -> Option<i64> {
+    let found = pem::certificates(&STANDARD.decode(issuer.trim()).ok()?).ok()?;
+    let (_, issuer) = X509Certificate::from_der(found.first()?).ok()?;
+    Some(issuer.validity().not_after.timestamp())
+}
+
+/// What a master is asked about it.
+pub(super) fn questions() -> BTreeMap<String, Vec<String>> {
+    let ask = |rest: &[&str]| {
+        let namespace = format!("--namespace={NAMESPACE}");
+        let first = ["get", &namespace, "--request-timeout=5s"];
+        kubectl(&[&first[..], rest].concat())
+    };
+    let issuer = [
+        "secret/linkerd-identity-issuer",
+        "--ignore-not-found",
+        r"-o=jsonpath={.data.crt\.pem}",
+    ];
+    [
+        ("mesh".to_owned(), ask(&["deployments", "-o=json"])),
+        ("mesh-issuer".to_owned(), ask(&issuer)),
+    ]
+    .into()
+}
+
+pub(super) fn status(site: &Site<'_>, view: &View<'_>) -> Report {
+    let state = State::of(view);
+    let mut problems = match state.not_ready {
+        Some(names) => names
+            .iter()
+            .map(|it| format!("{it} has pods that are not ready"))
+            .chain(
+                state
+                    .missing
+                    .iter()
+                    .map(|it| format!("{it} is missing: run `provisioner apply`")),
+            )
+            .chain(health::check(view, |master| {
+                proxies::problems(site, master)
+            }))
+            .collect(),
+        None => vec!["state unknown: no API server responds".to_owned()],
+    };
+    let end = state.issuer_end;
+    let issuer_days = end.map(|end| (end - view.known.now) / 86_400);
+    if issuer_days.is_some_and(|days| days < health::SOON_DAYS) {
+        problems.push(
+            "the issuer certificate expires soon: run `provisioner apply` to renew it".to_owned(),
+        );
+    }
+    Report {
+        version: view
+            .stack
+            .versions
+            .get("linkerd")
+            .cloned()
+            .unwrap_or_default(),
+        problems,
+        issuer_days,
+    }
+}
