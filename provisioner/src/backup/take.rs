@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use config::cluster::Version;
+use config::plans::Plan;
 use daemon::timestamp::rfc3339;
 use serde::Deserialize;
 use zeroize::Zeroizing;
@@ -20,6 +21,9 @@ use crate::protocol::{Answer, Request};
 use crate::render::admin;
 use crate::site::Site;
 use crate::stack;
+
+/// The largest database that etcd recommends.
+const MAX_SINGLE_SNAPSHOT_BYTES: u64 = 8 << 30;
 
 /// Where a master puts snapshots until they have been sent. Mode 0600, as etcdctl makes them.
 const FOLDER: &str = layout::STATE;
@@ -145,6 +149,7 @@ pub(super) fn send(
     recipients: &[Box<dyn Recipient + Send>],
     output: impl Write,
 ) -> Result<()> {
+    check_size(site.spec.plan, backup.manifest.bytes)?;
     let pieces = Pieces {
         site,
         master,
@@ -153,6 +158,17 @@ pub(super) fn send(
         piece: Cursor::default(),
     };
     archive::write(output, recipients, backup, pieces)
+}
+
+/// The tenant is root on a single host, and could fill the disk that holds all clusters' backups.
+fn check_size(plan: Plan, bytes: u64) -> Result<()> {
+    if plan == Plan::Single && bytes > MAX_SINGLE_SNAPSHOT_BYTES {
+        bail!(
+            "the snapshot has {bytes} bytes, and the limit for a single host is 8 GiB: delete \
+             objects, then run `provisioner etcd defragment`"
+        );
+    }
+    Ok(())
 }
 
 /// The snapshot, as it comes over the connection.
@@ -190,5 +206,17 @@ impl Read for Pieces<'_> {
             self.piece = Cursor::new(self.next().map_err(io::Error::other)?);
         }
         self.piece.read(buffer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_single_hosts_snapshot_is_limited() {
+        assert!(check_size(Plan::Single, 8 << 30).is_ok());
+        assert!(check_size(Plan::Single, (8 << 30) + 1).is_err());
+        assert!(check_size(Plan::Clustered, 9 << 30).is_ok());
     }
 }

@@ -78,7 +78,10 @@ fn read_back(folder: &Path, backup: &Backup, restorer: &str) -> Result<Tally> {
         fs::write(folder.join(format!("{name}.key")), pair.key.as_bytes())?;
     }
     let run = |program: &str, arguments: &[&str]| -> Result<Output> {
-        let mut command = Command::new(folder.join(program));
+        // A tenant that is root on its single host can craft the snapshot.
+        let mut command = Command::new("timeout");
+        command.args(["--foreground", "--verbose", "--signal=KILL", "30m"]);
+        command.arg(folder.join(program));
         let command = command.current_dir(folder).env("ETCDCTL_API", "3");
         Ok(command.args(arguments).stdin(Stdio::null()).output()?)
     };
