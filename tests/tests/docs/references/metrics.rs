@@ -17,6 +17,7 @@ fn every_metric_is_listed() {
         table("Registrar", &RegistrarMetrics::new(now).render(now)),
         table("Node guard", &node_guard()),
         table("Provisioner", &provisioner()),
+        table("Broker", &broker()),
     ];
     super::assert_page_ends_with("docs/metrics.md", &page.concat());
 }
@@ -29,6 +30,7 @@ fn alerts_and_the_dashboard_name_only_metrics_that_exist() {
         RegistrarMetrics::new(now).render(now),
         node_guard(),
         provisioner(),
+        broker(),
     ]
     .concat();
     let renamed = read("docs/renamed.md");
@@ -102,6 +104,10 @@ fn node_guard() -> String {
         lost_events: 0,
         reloads: (0, 0),
     })
+}
+
+fn broker() -> String {
+    broker::admin::metrics::Numbers::default().render()
 }
 
 /// The command that writes these needs a cluster, so they are read from its source.
