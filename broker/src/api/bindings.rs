@@ -63,6 +63,7 @@ pub(super) async fn fetch(
     call: Call,
 ) -> Result<Json<Value>, Rejection> {
     let binding = bindings::find(&mut broker.transaction(), &address(&call)).await?;
+    let binding = binding.filter(|it| !it.operation.is_doing(OperationKind::Unbind));
     credentials(
         broker,
         binding.ok_or_else(|| Rejection::NotFound(UNKNOWN.to_owned()))?,
@@ -76,7 +77,7 @@ pub(super) async fn last_operation(
 ) -> Result<Response, Rejection> {
     let binding = bindings::find(&mut broker.transaction(), &address(&call)).await?;
     let operation = binding
-        .ok_or_else(|| Rejection::Gone(UNKNOWN.to_owned()))?
+        .ok_or_else(|| call.query.missing(UNKNOWN))?
         .operation;
     if call.query.operation.is_none_or(|id| id == operation.id) {
         return Ok(polled(&operation, state(&operation, None)));

@@ -120,7 +120,7 @@ pub(super) async fn last_operation(
         .transaction()
         .instance(&call.account.name, &call.instance_id)
         .await?;
-    let cluster = cluster.ok_or_else(|| Rejection::Gone(UNKNOWN.to_owned()))?;
+    let cluster = cluster.ok_or_else(|| call.query.missing(UNKNOWN))?;
     let mut known = [&cluster.operation].into_iter().chain(&cluster.history);
     let operation = known.find(|it| call.query.operation.as_ref().is_none_or(|id| *id == it.id));
     let operation = operation.ok_or_else(|| {

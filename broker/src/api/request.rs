@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+use crate::record::Operation;
 use crate::rejection::Rejection;
 
 const MAX_ID_BYTES: usize = 255;
@@ -74,6 +75,16 @@ impl Options {
         self.accepts_incomplete
             .then_some(())
             .ok_or(Rejection::AsyncRequired)
+    }
+
+    /// The response to a poll of an object that does not exist. A platform takes 410 for the success of a delete.
+    pub(super) fn missing(&self, description: &str) -> Rejection {
+        match &self.operation {
+            Some(id) if id.starts_with(Operation::REMOVAL_PREFIX) => {
+                Rejection::Gone(description.to_owned())
+            }
+            _ => Rejection::NotFound(description.to_owned()),
+        }
     }
 
     /// A delete must name both. Their values do not matter: the plan may have been withdrawn.

@@ -55,9 +55,16 @@ pub enum OperationState {
 }
 
 impl Operation {
+    /// Starts the ID of a delete or an unbind, whose poll must be recognised after its record is gone.
+    pub(crate) const REMOVAL_PREFIX: &str = "delete-";
+
     pub(crate) fn new(kind: OperationKind, now: Millis) -> Self {
+        let prefix = match kind {
+            OperationKind::Delete | OperationKind::Unbind => Self::REMOVAL_PREFIX,
+            _ => "",
+        };
         Self {
-            id: random::name("", 16),
+            id: random::name(prefix, 16),
             kind,
             state: OperationState::InProgress,
             started: now,
