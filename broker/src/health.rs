@@ -6,7 +6,7 @@ use config::broker::Maintenance;
 
 use crate::clock::{Millis, after};
 use crate::driver::Report;
-use crate::record::{Cluster, Health};
+use crate::record::{Chore, Cluster, Health};
 
 /// The longest interval between checks of an unhealthy cluster.
 const UNHEALTHY_EVERY: Duration = Duration::from_secs(60);
@@ -29,6 +29,9 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, config: &Maintenanc
         true => after(now, config.check_every),
         false => after(now, config.check_every.min(UNHEALTHY_EVERY)),
     };
+    if report.workers_down.as_ref().is_some_and(Vec::is_empty) {
+        cluster.attempts.remove(&Chore::Replace);
+    }
     cluster.drift = report.drift;
     cluster.health = Some(Health {
         checked: now,

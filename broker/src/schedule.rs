@@ -132,9 +132,13 @@ pub(crate) fn chores(
             (Chore::Backup, (!every.is_zero()).then_some(backup)),
         ]);
     }
+    // A replacement or a rollback that has begun is finished at any time.
+    let mut states = cluster.slots.iter().map(|it| it.state);
+    let has_departures = states.any(|it| matches!(it, SlotState::Leaving | SlotState::Dead));
     let timed = wanted.into_iter().filter_map(|(chore, at)| {
         let at = at?.max(rested(cluster, chore, config));
-        let waits = chore == Chore::Repair && cluster.drift == Drift::Destructive;
+        let waits =
+            chore == Chore::Repair && cluster.drift == Drift::Destructive && !has_departures;
         Some(match waits {
             true => (
                 cluster.window_opens(&config.maintenance, at.max(now)),
@@ -223,6 +227,8 @@ mod tests {
         assert_eq!(when(&cluster, Chore::Repair), Some(MONDAY + 122 * HOUR));
         cluster.shape.parameters.maintenance_window = Window::parse("03:00-04:00").ok();
         assert_eq!(when(&cluster, Chore::Repair), Some(MONDAY + 3 * HOUR));
+        cluster.slots[4].state = SlotState::Dead;
+        assert_eq!(when(&cluster, Chore::Repair), Some(MONDAY));
     }
 
     #[test]

@@ -93,14 +93,18 @@ fn repair(session: &Session<'_>) -> Result<(), Failure> {
 }
 
 fn replace(session: &Session<'_>) -> Result<(), Failure> {
+    // The last check may be old, and a worker that has recovered must keep its volumes.
+    check(session)?;
     let cluster = session.cluster();
-    let dead = schedule::dead_worker(&cluster, &session.broker.config);
-    converge::fill(session, dead)?;
+    let Some(dead) = schedule::dead_worker(&cluster, &session.broker.config) else {
+        return Ok(());
+    };
+    converge::fill(session, Some(dead))?;
     converge::apply(
         session,
         &cluster.release,
         true,
-        &format!("Replacing {}", dead.unwrap_or_default()),
+        &format!("Replacing {dead}"),
     )
 }
 

@@ -5,6 +5,7 @@ use config::broker::Release;
 use super::hosts;
 use super::session::{Call, Session};
 use crate::failure::Failure;
+use crate::failure::FailureKind::{Step, Timeout, Unreachable};
 use crate::record::{Chore, Cluster, Drift, SlotState};
 use crate::{rollout, slots};
 
@@ -30,7 +31,8 @@ pub(super) fn apply(
         .get(&Chore::Repair)
         .and_then(|it| it.failure.as_ref());
     let mut failures = cluster.operation.failure.iter().chain(repairs);
-    if failures.any(|it| it.is_transient()) {
+    // Other failures, such as a held lock, say nothing about the host, and its pods still need a drain.
+    if failures.any(|it| matches!(it.kind, Unreachable | Step | Timeout)) {
         let leaving = cluster
             .slots
             .iter()
@@ -72,7 +74,6 @@ pub(super) fn settle(session: &Session<'_>, release: &Release) -> Result<(), Fai
         (cluster.is_installed, cluster.is_settled) = (true, true);
         (cluster.drift, cluster.check_at) = (Drift::None, 0);
         cluster.attempts.remove(&Chore::Repair);
-        cluster.attempts.remove(&Chore::Replace);
     });
     recorded.map(drop)
 }
