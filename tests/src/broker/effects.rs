@@ -154,6 +154,7 @@ impl Call<'_> {
         for node in &leaving {
             let mut abandoned = target["abandon"].as_array().into_iter().flatten();
             if abandoned.any(|it| it == node) {
+                self.world.state().abandoned.insert(node.clone());
                 continue;
             }
             if !previous.as_ref().is_some_and(|it| has(it, node)) {

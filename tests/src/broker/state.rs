@@ -36,6 +36,8 @@ pub struct State {
     pub capacity: Option<usize>,
     /// Whether a cluster may be destroyed without a platform's delete or a final backup.
     pub allows_data_loss: bool,
+    /// The nodes that were removed without a drain.
+    pub abandoned: BTreeSet<String>,
     /// The invariants that a broker has broken.
     pub violations: Vec<String>,
     /// The calls that have begun, by verb and cluster.

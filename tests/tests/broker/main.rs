@@ -2,5 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
+mod api;
 mod fleet;
+mod kills;
+mod lifecycle;
+mod maintenance;
+mod platform;
 mod pool;
+mod several;

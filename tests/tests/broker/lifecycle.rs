@@ -1,0 +1,216 @@
+//! Updates, bindings, deletes and restores.
+
+use std::fs;
+
+use harness::broker::{Broker, SERVICE, Verb, until};
+use serde_json::json;
+
+#[test]
+fn an_update_scales_resizes_and_changes_the_plan() {
+    let broker = Broker::start(json!({}));
+    let api = broker.client();
+    let name = api.create("a", "clustered");
+    for (body, nodes) in [
+        (json!({"parameters": {"workers": 5}}), 6),
+        (json!({"parameters": {"workers": 1, "size": "medium"}}), 2),
+        (json!({"plan_id": "large"}), 4),
+        (json!({"plan_id": "clustered"}), 2),
+    ] {
+        api.update("a", body).expect(202);
+        api.succeeds("a");
+        assert!(broker.world.state().has_exactly(&name, nodes));
+    }
+    assert_eq!(broker.world.state().host(&name, "worker-2").size, "medium");
+    assert_eq!(broker.world.state().host(&name, "master-1").size, "small");
+    api.update("a", json!({"plan_id": "single"})).expect(422);
+    let window = json!({"parameters": {"maintenance_window": "Sat 02:00-04:00"}});
+    api.update("a", window).expect(200);
+    assert_eq!(
+        api.fetch("a").expect(200)["parameters"],
+        json!({"workers": 1, "size": "medium", "maintenance_window": "Sat 02:00-04:00"})
+    );
+}
+
+#[test]
+fn an_order_without_enough_hosts_fails_and_releases_what_it_got() {
+    let broker = Broker::start(json!({}));
+    let api = broker.client();
+    let name = api.create("a", "clustered");
+    broker.world.state().capacity = Some(4);
+    api.update("a", json!({"parameters": {"workers": 5}}))
+        .expect(202);
+    assert_eq!(
+        api.wait("a"),
+        json!({
+            "state": "failed",
+            "description": "Updating the cluster failed: no suitable host is available",
+            "instance_usable": true,
+            "update_repeatable": true,
+        })
+    );
+    assert_eq!(api.fetch("a").expect(200)["parameters"], json!({}));
+    broker
+        .world
+        .wait("the rollback", |it| it.has_exactly(&name, 3));
+
+    api.provision("b", "clustered", json!({})).expect(202);
+    assert_eq!(api.wait("b")["state"], "failed");
+    broker.world.wait("the release", |it| it.hosts.len() == 3);
+    api.deprovision("b").expect(202);
+    api.succeeds("b");
+}
+
+#[test]
+fn a_failing_creation_is_retried_then_destroyed_and_hides_the_cause() {
+    let broker = Broker::start(json!({}));
+    let (api, failing) = (broker.client(), broker.world.fail(Verb::Apply, "", "step"));
+    api.provision("a", "single", json!({})).expect(202);
+    let description = "Creating the cluster failed: a step failed";
+    assert_eq!(api.wait("a")["description"], description);
+    assert_eq!(failing.hits(), 3);
+    broker.world.wait("the release", |it| it.hosts.is_empty());
+}
+
+#[test]
+fn an_upgrade_passes_through_every_minor_version() {
+    let broker = Broker::start(json!({}));
+    let api = broker.client();
+    let name = api.create("a", "clustered");
+    broker.offer(&["1.32.0", "1.33.0", "1.33.4", "1.34.1"]);
+    api.update("a", json!({"parameters": {"workers": 3}}))
+        .expect(202);
+    api.succeeds("a");
+    let version = || api.fetch("a").expect(200)["maintenance_info"]["version"].clone();
+    assert_eq!(version(), "1.32.0");
+    let upgrade = || api.update("a", json!({"maintenance_info": {"version": "1.34.1"}}));
+    upgrade().expect(202);
+    api.succeeds("a");
+    upgrade().expect(200);
+    assert_eq!(version(), "1.34.1");
+    let mut state = broker.world.state();
+    assert_eq!(state.count(Verb::Apply, &name), 4);
+    assert!(
+        state
+            .cluster(&name)
+            .nodes
+            .values()
+            .all(|it| it.version.minor == 34)
+    );
+}
+
+#[test]
+fn a_binding_is_issued_rotated_and_revoked_and_its_token_is_never_stored() {
+    let broker = Broker::start(json!({}));
+    let api = broker.client();
+    let name = api.create("a", "single");
+    let (old, new) = ("a/service_bindings/old", "a/service_bindings/new");
+    let access = json!({"role": "view", "namespace": "shop", "expires": "1h"});
+    let blocked = broker.world.block(Verb::Grant, "");
+    let accepted = api.bind("a", "old", access.clone()).expect(202);
+    assert_eq!(api.bind("a", "old", access.clone()).expect(202), accepted);
+    api.bind("a", "old", json!({})).expect(409);
+    api.fetch(old).expect(404);
+    drop(blocked);
+    api.succeeds(old);
+    let binding = api.fetch(old).expect(200);
+    assert_eq!(api.bind("a", "old", access).expect(200), binding);
+    let time = |field: &str| binding["metadata"][field].as_str().unwrap();
+    assert!(time("renew_before") < time("expires_at"));
+    assert_eq!(time("expires_at").len(), "2026-12-31T23:59:59.0Z".len());
+
+    let rotation = json!({"predecessor_binding_id": "old"});
+    api.request("PUT", &format!("{new}?accepts_incomplete=true"), &rotation)
+        .expect(202);
+    api.succeeds(new);
+    let blocked = broker.world.block(Verb::Revoke, "");
+    let unbind = api.deprovision(old).expect(202);
+    api.fetch(old).expect(404);
+    drop(blocked);
+    api.wait_for(old, &unbind).expect(410);
+    api.deprovision(old).expect(410);
+    let token = api.fetch(new).expect(200)["credentials"]["token"].clone();
+    let valid = broker.world.state().cluster(&name).credentials.clone();
+    let access = json!({"role": "view", "namespace": "shop", "lifetime_seconds": 3600});
+    assert_eq!(
+        json!(Vec::from_iter(valid.values())),
+        json!([[token, access]])
+    );
+
+    let store = fs::read(broker.directory().join("state/broker.redb")).unwrap();
+    let store = String::from_utf8_lossy(&store);
+    assert!(store.contains(&name) && token.to_string().contains("secret-token"));
+    assert!(!store.contains("secret-token") && !broker.log().contains("secret-token"));
+}
+
+#[test]
+fn a_deleted_cluster_is_restored_with_its_objects_and_without_its_bindings() {
+    let broker = Broker::start(json!({}));
+    let api = broker.client();
+    let name = api.create("a", "clustered");
+    api.bind("a", "x", json!({})).expect(202);
+    api.succeeds("a/service_bindings/x");
+    api.provision("b", "clustered", json!({"restore": "a"}))
+        .expect(422);
+    api.deprovision("a").expect(202);
+    api.succeeds("a");
+    assert!(broker.world.state().hosts.is_empty());
+    broker.offer(&["1.32.0", "1.33.0"]);
+
+    // A platform deletes an instance whose creation has failed. The backup must survive that.
+    let failing = broker.world.fail(Verb::Restore, "", "invalid");
+    api.provision("b", "clustered", json!({"restore": "a"}))
+        .expect(202);
+    assert_eq!(api.wait("b")["state"], "failed");
+    api.deprovision("b").expect(202);
+    api.succeeds("b");
+    drop(failing);
+
+    let restored = api.provision("c", "clustered", json!({"restore": "b"}));
+    assert_eq!(restored.cluster(), name);
+    api.succeeds("c");
+    assert!(broker.world.state().cluster(&name).objects.contains("a"));
+    let instance = api.fetch("c").expect(200);
+    assert_eq!(instance["service_id"], SERVICE);
+    assert_eq!(instance["maintenance_info"]["version"], "1.32.0");
+    api.fetch("c/service_bindings/x").expect(404);
+}
+
+#[test]
+fn backups_are_purged_when_a_delete_can_no_longer_be_undone() {
+    let broker = Broker::start(json!({"backups": {"undelete_within": "200ms"}}));
+    let api = broker.client();
+    let name = api.create("a", "single");
+    let deleted = api.deprovision("a").expect(202);
+    until("the purge", || {
+        (api.wait_for("a", &deleted).status == 410).then_some(())
+    });
+    assert_eq!(broker.world.state().count(Verb::Backup, &name), 1);
+    assert!(!broker.world.backups().join(&name).exists());
+    api.provision("b", "single", json!({"restore": name}))
+        .expect(400);
+    assert_ne!(api.create("a", "single"), name);
+}
+
+#[test]
+fn a_failing_final_backup_destroys_nothing() {
+    let broker = Broker::start(json!({}));
+    let api = broker.client();
+    let name = api.create("a", "single");
+    let failing = broker.world.fail(Verb::Backup, "", "step");
+    api.deprovision("a").expect(202);
+    let result = api.wait("a");
+    assert_eq!(result["state"], "failed");
+    assert_eq!(result["instance_usable"], true);
+    assert!(broker.world.state().has_exactly(&name, 1));
+    api.fetch("a").expect(200);
+    drop(failing);
+
+    // Once the backup is done there is no way back, so `attempts` does not apply.
+    let failing = broker.world.fail(Verb::Destroy, "", "invalid");
+    api.deprovision("a").expect(202);
+    until("more than 3 attempts", || {
+        (failing.hits() > 3).then_some(())
+    });
+    drop(failing);
+    api.succeeds("a");
+}

@@ -1,0 +1,127 @@
+//! Brokers that share a real etcd, and the format of their records.
+
+use std::sync::Arc;
+
+use harness::address::Claim;
+use harness::broker::{Action, Broker, Moment, Verb, World, until};
+use harness::folder::Folder;
+use harness::servers::etcd::{Cluster, Place};
+use serde_json::{Map, Value, json};
+
+const PREFIX: &str = "/gatehouse-broker/";
+
+struct Site {
+    etcd: Cluster,
+    world: Arc<World>,
+    _place: (Claim, Folder),
+}
+
+impl Site {
+    fn new() -> Self {
+        let (claim, folder) = (Claim::new().unwrap(), Folder::new("etcd").unwrap());
+        Self {
+            etcd: Cluster::start(folder.path(), &[Place::at(&claim)]).unwrap(),
+            world: World::new(),
+            _place: (claim, folder),
+        }
+    }
+
+    fn broker(&self) -> Broker {
+        let etcd = json!({
+            "endpoints": self.etcd.endpoints(),
+            "ca": self.etcd.ca(),
+            "certificate": self.etcd.certificate(),
+            "key": self.etcd.key(),
+        });
+        Broker::start_in(Arc::clone(&self.world), json!({"store": {"etcd": etcd}}))
+    }
+
+    fn get(&self, key: &str) -> Value {
+        let arguments = ["get", "--print-value-only", &format!("{PREFIX}{key}")];
+        serde_json::from_str(&self.etcd.etcdctl(&arguments).unwrap()).unwrap_or_default()
+    }
+
+    fn put(&self, key: &str, value: &Value) {
+        let arguments = ["put", &format!("{PREFIX}{key}"), &value.to_string()];
+        self.etcd.etcdctl(&arguments).unwrap();
+    }
+}
+
+#[test]
+fn two_brokers_share_the_work_and_one_takes_over_from_the_other() {
+    let site = Site::new();
+    let first = site.broker();
+    let held = site.world.hook(|step| match (&*step.node, step.moment) {
+        ("worker-3", Moment::During) => Action::Wait,
+        _ => Action::Proceed,
+    });
+    let name = first
+        .client()
+        .provision("a", "clustered", json!({}))
+        .cluster();
+    held.wait_for_hit();
+
+    // The world reports a violation if both ever work on one cluster.
+    let second = site.broker();
+    let apis = [first.client(), second.client()];
+    let ids = ["b", "c", "d", "e"];
+    for id in ids {
+        let [one, other] = [0, 1].map(|it| apis[it].provision(id, "single", json!({})).cluster());
+        assert_eq!(one, other);
+    }
+    ids.iter().for_each(|id| apis[1].succeeds(id));
+    apis[0].provision("f", "single", json!({})).expect(422);
+    apis[0].bind("b", "x", json!({})).expect(202);
+    apis[1].succeeds("b/service_bindings/x");
+    let [one, other] = [0, 1].map(|it| apis[it].fetch("b/service_bindings/x").expect(200));
+    assert_eq!(one, other);
+    assert_eq!(site.world.state().count(Verb::Apply, ""), 5);
+
+    first.kill();
+    drop(held);
+    apis[1].succeeds("a");
+    let state = site.world.state();
+    assert!(state.has_exactly(&name, 3));
+    assert_eq!(state.count(Verb::Acquire, &name), 3);
+}
+
+#[test]
+fn a_record_of_a_newer_format_is_left_alone() {
+    let site = Site::new();
+    let broker = site.broker();
+    let api = broker.client();
+    let name = api.create("a", "single");
+    let key = format!("cluster/{name}");
+    let mut record = until("its first check", || {
+        Some(site.get(&key)).filter(|it| it["record"]["health"].is_object())
+    });
+    record["format"] = json!(2);
+    record["record"]["check_at"] = json!(0);
+    site.put(&key, &record);
+    until("the error", || broker.log().find("has format 2"));
+    api.deprovision("a").expect(503);
+    api.provision("a", "single", json!({})).expect(503);
+    broker.restart();
+    api.create("b", "single");
+    assert_eq!(site.get(&key), record);
+    assert_eq!(site.world.state().count(Verb::Check, &name), 1);
+}
+
+/// Never regenerate the file: it stands for the stores of brokers in production.
+#[test]
+fn records_of_format_1_are_read() {
+    let site = Site::new();
+    let records: Map<String, Value> = serde_json::from_str(include_str!("format-1.json")).unwrap();
+    records.iter().for_each(|(key, value)| site.put(key, value));
+    let _no_hosts = site.world.hook(|_| Action::Wait);
+    let broker = site.broker();
+    let api = broker.client();
+    assert_eq!(api.fetch("running").expect(200)["plan_id"], "clustered");
+    api.succeeds("running/service_bindings/x");
+    assert_eq!(api.wait("failed")["state"], "failed");
+    api.deprovision("deleted").expect(410);
+    site.world
+        .wait("the update resumes", |it| it.count(Verb::Apply, "") > 0);
+    assert!(!broker.log().contains("ignoring a record"));
+    broker.kill();
+}
