@@ -27,6 +27,8 @@ fn every_limit_has_the_value_that_the_code_enforces() {
         ("nodeguard.yaml", "nodeguard"),
         ("peer file", "peers"),
         ("cluster.yaml", "cluster"),
+        ("broker.yaml", "broker"),
+        ("plans.yaml", "plans"),
     ] {
         let schema = read(&format!("config/schemas/{schema}.json"));
         for (field, range) in ranges(&serde_json::from_str(&schema).unwrap(), "") {
