@@ -80,6 +80,9 @@ Tests and checks:
                   disks fail. Uses release builds; one worker boots Debian's kernel in QEMU. A full run takes about
                   two hours on an idle machine and writes docs/results/provisioner.md. Needs root and x86.
 
+  test osb FILE   Check the broker with schemathesis against FILE, the openapi.yaml of the Open Service Broker API 2.17
+                  (github.com/openservicebrokerapi/servicebroker). Exceptions: tests/schemathesis/osb-exceptions.txt.
+
   test fresh [COMMAND...]
                   Run `./x demo` and `./x test`, or each COMMAND, in a new Debian 12 root that has only git and
                   ca-certificates. Tests COMMITTED changes only. Needs root, and several GB in /var/tmp while it runs.
@@ -125,6 +128,9 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
   bench broker [ROUNDS]
                   Time an order, up to the first kubectl, against `provisioner apply` of the same cluster. Needs root;
                   about a minute for each round (default: 5). Prints the figures of docs/results/broker.md.
+
+  bench fleet     Measure the broker with 100 to 1,000 simulated clusters: latency of last_operation, time of a health
+                  sweep, and memory. About 2 minutes. Prints the first table of docs/results/broker.md.
 
   results nodeguard
                   Run the isolation matrix, mutation, flood and boot tests, and write docs/results/nodeguard.md.
@@ -440,8 +446,15 @@ bench() {
         nodeguard) shift; bench_nodeguard "$@" ;;
         registry) shift; bench_beside registry "$NEEDS_ETCD" "$@" ;;
         broker) shift; demo_cluster broker-timing "$@" ;;
-        *) wrong "bench: choose router, nodeguard, registry or broker" ;;
+        fleet) bench_fleet ;;
+        *) wrong "bench: choose router, nodeguard, registry, broker or fleet" ;;
     esac
+}
+
+bench_fleet() {
+    prepare '' --bins --example simulated-broker --test broker
+    hand_over
+    exec "$target/debug/fleet-bench"
 }
 
 # What stands beside the router on this machine, and the packages it needs.

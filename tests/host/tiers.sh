@@ -9,6 +9,7 @@ CLUSTER='edge hosts parts kubernetes'
 
 tier() {
     [ "${1-}" != fresh ] || { shift; fresh "$@"; return; }
+    [ "${1-}" != osb ] || { shift; osb "$@"; return; }
     which='' names='' repeat='' since='' list=''
     while [ $# -gt 0 ]; do
         case $1 in
@@ -35,6 +36,18 @@ tier() {
             [ -z "$list" ] || wrong 'test: --list works only with long and drills'
             if [ -z "$which" ]; then default_tier; else one_subject; fi ;;
     esac
+    finish
+}
+
+# Not a scenario: the specification's file is not part of this repository.
+osb() {
+    document=$(cd "$caller" && realpath -e -- "${1-}") || wrong "test osb: name the specification's openapi.yaml"
+    require_root
+    prepare 'iproute2:ip schemathesis' --bins --example simulated-broker --test broker
+    # The test has a /tmp of its own.
+    cp "$document" "$target/osb.yaml"
+    stage schemathesis env CARGO_PKG_NAME=gatehouse-tests "$root/tests/host/isolated.sh" \
+        "$target/debug/osb-check" "$target/tools/schemathesis/bin/schemathesis" "$target/osb.yaml"
     finish
 }
 
@@ -108,10 +121,10 @@ long_tier() {
             broker_kills) all="$all edge" ;;
             storm) all="$all edge etcd" ;;
             schemathesis) all="$all edge schemathesis" ;;
-            packages) all="$all edge hosts second-guard debs" ;;
+            packages) all="$all $CLUSTER second-guard debs" ;;
             bpf) all="$all guard bpf" ;;
             checkov) all="$all iproute2:ip checkov" ;;
-            status_page) all="$all iproute2:ip chromium:chromium" ;;
+            status_page | fleet_page) all="$all iproute2:ip chromium:chromium" ;;
             monitoring) all="$all iproute2:ip promtool" ;;
             benches) all="$all benches" ;;
             *) all="$all $CLUSTER" ;;

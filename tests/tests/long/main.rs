@@ -5,6 +5,7 @@
 mod addons;
 mod boots;
 mod broker;
+mod broker_kills;
 mod certificates;
 mod changes;
 mod checkov;
