@@ -54,6 +54,7 @@ impl Broker {
     /// Starts a broker that shares hosts, backups and the key with the world's other brokers.
     #[must_use]
     pub fn start_in(world: Arc<World>, settings: Value) -> Self {
+        world.add_broker();
         let broker = Self {
             process: Mutex::default(),
             world,
@@ -202,6 +203,10 @@ impl Broker {
 
 impl Drop for Broker {
     fn drop(&mut self) {
+        let slot = self.process.get_mut();
+        let process = slot.unwrap_or_else(PoisonError::into_inner);
+        process.iter_mut().for_each(Process::crash);
+        self.world.remove_broker();
         let violations = self.world.state().violations.clone();
         if std::thread::panicking() {
             eprintln!("violations: {violations:#?}");
@@ -209,7 +214,6 @@ impl Drop for Broker {
         }
         assert!(violations.is_empty(), "{violations:#?}");
         assert!(!self.log().contains("panicked"), "a task panicked");
-        self.kill();
     }
 }
 

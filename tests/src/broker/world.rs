@@ -15,10 +15,11 @@ use super::state::{State, Verb};
 use super::{effects, until};
 use crate::folder::Folder;
 
-/// Simulated hosts and clusters. They outlive any broker process.
+/// Simulated hosts and clusters. They outlive broker processes, and end with their last [`super::Broker`].
 pub struct World {
     state: Mutex<State>,
     rules: Mutex<Vec<Weak<Rule>>>,
+    brokers: AtomicUsize,
     folder: Folder,
 }
 
@@ -82,6 +83,7 @@ impl World {
         let world = Arc::new(Self {
             state: Mutex::default(),
             rules: Mutex::default(),
+            brokers: AtomicUsize::new(0),
             folder: Folder::new("world").expect("/tmp is writable"),
         });
         let listener = UnixListener::bind(world.socket()).expect("the path is free");
@@ -151,6 +153,20 @@ impl World {
         files
     }
 
+    pub(super) fn add_broker(&self) {
+        self.brokers.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// The thread of a call may hold the world until the process exits, so `Drop` cannot be relied on to remove its files.
+    pub(super) fn remove_broker(&self) {
+        if self.brokers.fetch_sub(1, Ordering::SeqCst) == 1 {
+            // A backup that is being written makes the removal fail.
+            until("the world's files are removed", || {
+                std::fs::remove_dir_all(self.directory()).ok()
+            });
+        }
+    }
+
     pub(super) fn directory(&self) -> &Path {
         self.folder.path()
     }
@@ -171,13 +187,6 @@ impl World {
             stream: RefCell::new(stream),
         };
         call.send("result", json!(effects::run(&call)))
-    }
-}
-
-impl Drop for World {
-    fn drop(&mut self) {
-        // Ends the thread that accepts.
-        let _ = UnixStream::connect(self.socket());
     }
 }
 

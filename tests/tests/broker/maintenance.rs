@@ -71,7 +71,6 @@ fn old_backups_are_deleted_only_after_a_new_one_has_succeeded() {
     for file in files {
         assert!(std::fs::read_to_string(file).unwrap().contains("objects"));
     }
-    broker.kill();
 }
 
 #[test]

@@ -123,5 +123,4 @@ fn records_of_format_1_are_read() {
     site.world
         .wait("the update resumes", |it| it.count(Verb::Apply, "") > 0);
     assert!(!broker.log().contains("ignoring a record"));
-    broker.kill();
 }
