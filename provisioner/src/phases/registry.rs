@@ -72,6 +72,13 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
                 .push(step(phase, host, what, reason, Change::Authorities));
         }
         let is_new = !seen.facts.units.contains_key(registrar::UNIT);
+        // Its kubelet and the ingress controller are deferred too, so it has nothing to announce yet.
+        if is_new && seen.role.is_worker() && view.is_api_unknown() {
+            plan.defer("an API server responds", |plan| {
+                plan.components(phase, view, seen);
+            });
+            continue;
+        }
         if is_new && seen.role.is_worker() && !view.stack.ingress.is_empty() {
             let (what, reason) = ("wait for its ingress pod", "routers are about to use it");
             let action = Action::Node(nodes::Change::Serve);

@@ -53,6 +53,10 @@ fn a_killed_broker_resumes_a_creation(mut service: OnDemand) -> Shop {
     service.follow(&tenant, &poll, |_| {}).unwrap();
     assert_eq!(service.leased(&name).unwrap(), hosts);
     assert_eq!(service.reimaged, []);
+    // While the API server was still starting, no worker may have been announced to the routers.
+    let log = service.log();
+    let first = |step| log.find(step).unwrap();
+    assert!(first("install kubelet") < first("wait for its ingress pod"));
     let bind = Request::bind(BINDING, PLAN);
     service.complete(&tenant, &bind).unwrap();
     let binding = tenant.send(&Request::fetch(BINDING)).unwrap();
@@ -137,7 +141,14 @@ fn an_unbind_revokes_the_token(shop: &mut Shop) {
 }
 
 fn a_delete_during_a_creation_leaves_nothing(shop: &mut Shop) {
+    // The creation cannot end while the registrar of the only free host, one of its last steps, is starting.
+    const HOLD: &str = "/run/systemd/system/gatehouse-registrar.service.d/hold.conf";
+    let wait =
+        format!("[Service]\nExecStartPre=sh -c 'while test -e {HOLD}; do sleep 0.1; done'\n");
     let service = &mut shop.service;
+    let host = service.reimaged[1].host.clone();
+    let held = service.site.host(&host).write(HOLD, wait.as_bytes(), 0o644);
+    held.unwrap();
     let tenant = service.tenant("globex");
     let order = Request::order("lab", "single", None);
     let accepted = tenant.send(&order).unwrap();
@@ -146,16 +157,18 @@ fn a_delete_during_a_creation_leaves_nothing(shop: &mut Shop) {
         Ok(it.registered(&name)?.contains(&"tokens").then_some(()))
     });
     registered.unwrap();
-    assert_eq!(service.leased(&name).unwrap().len(), 1);
+    assert_eq!(service.leased(&name).unwrap(), [&*host]);
 
     let delete = Request::delete("lab", "single");
-    service.complete(&tenant, &delete).unwrap();
+    let deletion = delete.last_operation(&tenant.send(&delete).unwrap());
+    service.site.host(&host).succeed(&["rm", HOLD]).unwrap();
+    service.follow(&tenant, &deletion.unwrap(), |_| {}).unwrap();
     let creation = order.last_operation(&accepted).unwrap();
     assert_eq!(tenant.send(&creation).unwrap().body["state"], "failed");
     assert_eq!(service.leased(&name).unwrap(), [""; 0]);
     assert_eq!(service.registered(&name).unwrap(), [""; 0]);
-    assert_eq!(service.reimaged.len(), 3);
-    assert!(service.reimaged[2].was_reset);
+    let was_reset = true;
+    assert_eq!(service.reimaged[2..], [Reimaged { host, was_reset }]);
     assert_eq!(service.leased(&shop.name).unwrap().len(), 2);
     assert!(service.registered(&shop.name).unwrap().contains(&"routes"));
 }
