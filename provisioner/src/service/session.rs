@@ -109,7 +109,7 @@ impl Progress {
                 ..
             } if phase != self.phase => {
                 phase.clone_into(&mut self.phase);
-                return Some(format!("{phase} (step {number} of {total})"));
+                return Some(format!("{} (step {number} of {total})", activity(phase)));
             }
             Event::StepFinished {
                 error: Some(error @ Error::Blocked(_)),
@@ -118,6 +118,27 @@ impl Progress {
             _ => {}
         }
         None
+    }
+}
+
+/// A phase in words for a tenant, who has never seen a plan.
+fn activity(phase: &str) -> &str {
+    match phase {
+        "inventory" => "recording the hosts",
+        "bundle" => "uploading software",
+        "node guard" => "isolating the hosts",
+        "pki" => "distributing certificates",
+        "etcd" => "setting up etcd",
+        "network" => "setting up the pod network",
+        "control plane" => "setting up the control plane",
+        "workers" => "setting up the workers",
+        "add-ons" => "installing add-ons",
+        "mesh" => "installing the service mesh",
+        "registry" => "publishing routes",
+        "resize" => "applying host sizes",
+        "host removal" => "removing hosts",
+        "cleanup" => "cleaning up",
+        other => other,
     }
 }
 
@@ -158,4 +179,17 @@ pub(super) fn failure(error: &Error) -> Failure {
         Error::Declined => FailureKind::Declined,
     };
     Failure::new(kind, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::plan::names::standard;
+    use crate::planner::phases;
+
+    #[test]
+    fn every_phase_has_words_for_a_tenant() {
+        for name in phases().map(|it| standard(it.name)) {
+            assert_ne!(super::activity(name), name);
+        }
+    }
 }
