@@ -1,11 +1,12 @@
 //! Bind and unbind, each as one transaction.
 
+use crate::clock;
 use crate::database::{Transaction, keys};
 use crate::parameters::Access;
+use crate::random;
 use crate::record::{Binding, Operation, OperationKind, Phase};
 use crate::rejection::Rejection;
 use crate::shared::Broker;
-use crate::{clock, random};
 
 /// Bindings of one cluster. They are deleted with it, in one transaction.
 const MAX_BINDINGS: usize = 100;

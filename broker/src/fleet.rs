@@ -9,14 +9,15 @@ use std::collections::BTreeSet;
 use config::broker::{BrokerConfig, PlansFile};
 
 pub use self::report::*;
+use crate::backups;
 use crate::clock::Millis;
 use crate::record::{
     Chore, Cluster, Operation, OperationKind, OperationState, Phase, Rollout, RolloutState,
     UpgradeState,
 };
+use crate::rollout;
 use crate::schedule::{self, Task};
 use crate::view::Snapshot;
-use crate::{backups, rollout};
 
 /// A failed update is rolled back, so it needs attention only for this long.
 const FAILED_UPDATE_MILLIS: Millis = 24 * 60 * 60 * 1000;

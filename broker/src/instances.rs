@@ -1,11 +1,12 @@
 //! Provision, update and deprovision, each as one transaction.
 
+use crate::clock;
 use crate::database::{Transaction, keys};
 use crate::orders::{self, Change, Order};
+use crate::random;
 use crate::record::{Cluster, Phase};
 use crate::rejection::Rejection;
 use crate::shared::Broker;
-use crate::{clock, random};
 
 /// Accepts an order, or recognises its repeat.
 pub(crate) async fn provision(broker: &Broker, order: &Order) -> Result<Cluster, Rejection> {

@@ -35,12 +35,12 @@ mod schedule;
 mod slots;
 
 pub mod driver;
-mod health;
 mod orders;
 mod rollout;
 mod view;
 
 pub mod fleet;
+mod health;
 mod shared;
 
 mod bindings;

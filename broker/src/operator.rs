@@ -2,12 +2,14 @@
 
 use config::error::quoted;
 
+use crate::clock;
 use crate::database::{DatabaseError, keys};
+use crate::orders;
+use crate::random;
 use crate::record::{Cluster, Phase, Rollout, RolloutState, Upgrade, UpgradeState};
 use crate::rejection::Rejection;
 use crate::rollout::{self, Step};
 use crate::shared::Broker;
-use crate::{clock, orders, random};
 
 /// Starts to upgrade all clusters to the latest release, in place of any earlier rollout.
 pub(crate) async fn start_rollout(

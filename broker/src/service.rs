@@ -18,14 +18,17 @@ use tokio_rustls::TlsAcceptor;
 use crate::accounts::Accounts;
 use crate::admin::Admin;
 use crate::api::{self, listener};
+use crate::backups;
 use crate::database::keys;
 use crate::driver::{self, Driver};
 use crate::key::Key;
 use crate::orders::{self, Order};
 use crate::provider::Host;
 use crate::shared::{Broker, Counters};
+use crate::slots;
+use crate::upkeep;
 use crate::view::View;
-use crate::{backups, slots, upkeep, workers};
+use crate::workers;
 
 /// The embedded store, in the state directory.
 const STORE_FILE: &str = "broker.redb";

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use crate::operator;
 use crate::schedule::Lane;
 use crate::shared::Broker;
-use crate::{operator, tasks};
+use crate::tasks;
 
 const TICK: Duration = Duration::from_millis(250);
 

@@ -6,13 +6,17 @@ use std::thread;
 
 use super::session::Session;
 use super::{attempt, cancelled, converge, hosts, order};
+use crate::backups;
+use crate::clock;
 use crate::database::keys;
 use crate::driver::Report;
 use crate::failure::{Failure, FailureKind};
+use crate::health;
 use crate::record::{
     Attempt, Backup, Chore, Cluster, Drift, Phase, Rollout, RolloutState, UpgradeState,
 };
-use crate::{backups, clock, health, schedule, slots};
+use crate::schedule;
+use crate::slots;
 
 /// Pods need a moment after an upgrade.
 const CHECKS_AFTER_UPGRADE: u32 = 6;

@@ -7,7 +7,8 @@ use super::session::{Call, Session};
 use crate::failure::Failure;
 use crate::failure::FailureKind::{Step, Timeout, Unreachable};
 use crate::record::{Chore, Cluster, Drift, SlotState};
-use crate::{rollout, slots};
+use crate::rollout;
+use crate::slots;
 
 /// Acquires the hosts that the shape lacks, and marks the surplus and the worker `dead` for removal.
 pub(super) fn fill(session: &Session<'_>, dead: Option<&str>) -> Result<Cluster, Failure> {

@@ -2,10 +2,12 @@
 
 use super::session::{Call, Session};
 use super::{attempt, chores, converge, hosts};
+use crate::backups;
+use crate::clock;
 use crate::database::keys;
 use crate::failure::{Failure, FailureKind};
 use crate::record::{Binding, Cluster, Drift, OperationKind, Phase, SlotState};
-use crate::{backups, clock, schedule};
+use crate::schedule;
 
 pub(super) fn run(session: &Session<'_>) -> Result<(), Failure> {
     let result = attempt(session.claim.job, || {
