@@ -14,6 +14,9 @@ use crate::parameters::{Parameters, invalid};
 use crate::record::{Cluster, Drift, Operation, OperationKind, Phase, Shape, SlotState};
 use crate::rejection::Rejection;
 
+/// Restorable clusters for each cluster of a quota. Their backups share one disk with all tenants'.
+const MAX_DELETED_PER_CLUSTER: usize = 20;
+
 /// A request to provision.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Order {
@@ -218,8 +221,16 @@ pub(crate) fn check_quota(
             "this order would bring you to {used} {what}, and your quota is {limit}: delete or scale down a cluster, or ask the operator"
         )))
     };
-    if before.is_none() && usage.len() >= quota.clusters {
-        return exceeded("clusters", usage.len() + 1, quota.clusters);
+    let clusters = usage.iter().filter(|it| **it > 0).count();
+    if before.is_none_or(|it| it == 0) && clusters >= quota.clusters {
+        return exceeded("clusters", clusters + 1, quota.clusters);
+    }
+    let deleted = usage.len() - clusters;
+    if before.is_none() && deleted >= quota.clusters * MAX_DELETED_PER_CLUSTER {
+        return Err(Rejection::Unprocessable(format!(
+            "you have {deleted} deleted clusters that can still be restored, which is the limit: \
+             restore one, wait until one expires, or ask the operator"
+        )));
     }
     let added = after.saturating_sub(before.unwrap_or(0));
     let hosts = usage.iter().sum::<usize>() + added;

@@ -1,6 +1,8 @@
 //! This broker's copy of the records, and the queues of due tasks that worker threads wait on.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+mod queue;
+
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -8,9 +10,10 @@ use std::time::{Duration, Instant};
 use config::broker::BrokerConfig;
 use store::{Batch, Event, KeyValue, LeaseId, Listing, Revision};
 
+use self::queue::Queue;
 use crate::clock::{self, Millis};
 use crate::database::{DatabaseError, decode, keys};
-use crate::record::{Binding, Chore, Cluster, OperationKind, Rollout};
+use crate::record::{Binding, Chore, Cluster, Operation, OperationKind, Rollout};
 use crate::schedule::{self, Lane, Task};
 
 /// Waiting threads look again this often, in case the clock was set.
@@ -59,8 +62,9 @@ struct State {
     /// Whether the records have been read, and are being watched.
     is_following: bool,
     is_stopping: bool,
-    queues: [BTreeSet<(Millis, String)>; 4],
-    due: HashMap<String, (Millis, Task)>,
+    queues: [Queue; 4],
+    /// The time, task and tenant of each queued record.
+    due: HashMap<String, (Millis, Task, String)>,
     jobs: HashMap<String, Job>,
 }
 
@@ -104,9 +108,8 @@ impl View {
     /// How many of a lane's tasks are due but not started, and how many are running.
     pub(crate) fn load(&self, lane: Lane) -> (usize, usize) {
         let (state, now) = (self.lock(), clock::now());
-        let queue = state.queues[lane as usize].iter();
         let running = state.jobs.values().filter(|it| it.task.lane() == lane);
-        (queue.take_while(|it| it.0 <= now).count(), running.count())
+        (state.queues[lane as usize].count_due(now), running.count())
     }
 
     pub(crate) fn apply(&self, batch: Batch) {
@@ -135,8 +138,8 @@ impl View {
     }
 
     fn requeue(&self, state: &mut State, key: &str) {
-        if let Some((at, task)) = state.due.remove(key) {
-            state.queues[task.lane() as usize].remove(&(at, key.to_owned()));
+        if let Some((at, task, tenant)) = state.due.remove(key) {
+            state.queues[task.lane() as usize].remove(&tenant, &(at, key.to_owned()));
         }
         // A claim on this broker's own lease, without a job, is left from a commit whose response was lost.
         if state.jobs.contains_key(key)
@@ -153,9 +156,10 @@ impl View {
                     .map(|it| (it.not_before, Task::Binding))
             }
         };
-        if let Some((at, task)) = due {
-            state.due.insert(key.to_owned(), (at, task));
-            state.queues[task.lane() as usize].insert((at, key.to_owned()));
+        if let Some(((at, task), (tenant, _))) = due.zip(state.owner(key)) {
+            let tenant = tenant.to_owned();
+            state.queues[task.lane() as usize].insert(&tenant, (at, key.to_owned()));
+            state.due.insert(key.to_owned(), (at, task, tenant));
             self.queued[task.lane() as usize].notify_one();
         }
     }
@@ -281,29 +285,35 @@ impl State {
     fn first(&self, lane: Lane, config: &BrokerConfig) -> Option<(Millis, Job)> {
         let lease = self.lease?;
         let share = lane.threads(&config.operations).div_ceil(2);
-        self.queues[lane as usize].iter().find_map(|(at, key)| {
-            let (tenant, operation) = match self.clusters.get(key) {
-                Some(cluster) => (&cluster.tenant, &cluster.operation),
-                None => self
-                    .bindings
-                    .get(key)
-                    .map(|it| (&it.tenant, &it.operation))?,
-            };
+        let may_start = |tenant: &str| {
             let held = self
                 .jobs
                 .values()
-                .filter(|it| it.task.lane() == lane && it.tenant == *tenant);
-            let job = (held.count() < share).then(|| Job {
-                key: key.clone(),
-                task: self.due[key].1,
-                lease,
-                cancelled: Arc::default(),
-                deadline: Instant::now() + config.operations.timeout,
-                tenant: tenant.clone(),
-                operation: operation.id.clone(),
-            });
-            Some((*at, job?))
-        })
+                .filter(|it| it.task.lane() == lane && it.tenant == tenant);
+            held.count() < share
+        };
+        let ((at, key), tenant) = self.queues[lane as usize].first(may_start)?;
+        let job = Job {
+            key: key.clone(),
+            task: self.due.get(key)?.1,
+            lease,
+            cancelled: Arc::default(),
+            deadline: Instant::now() + config.operations.timeout,
+            tenant: tenant.clone(),
+            operation: self.owner(key)?.1.id.clone(),
+        };
+        Some((*at, job))
+    }
+
+    /// A record's tenant and operation.
+    fn owner(&self, key: &str) -> Option<(&str, &Operation)> {
+        match self.clusters.get(key) {
+            Some(cluster) => Some((&cluster.tenant, &cluster.operation)),
+            None => self
+                .bindings
+                .get(key)
+                .map(|it| (&*it.tenant, &it.operation)),
+        }
     }
 }
 

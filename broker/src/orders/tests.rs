@@ -145,3 +145,15 @@ fn a_tenant_over_its_quota_can_only_shrink() {
     assert!(allows(&[4, 1], Some(4), 5) && !allows(&[4, 1], Some(4), 6));
     assert!(allows(&[8, 8, 8], Some(8), 8));
 }
+
+#[test]
+fn a_tenant_cannot_pile_up_backups_by_ordering_and_deleting() {
+    let quota = Quota {
+        clusters: 1,
+        hosts: 6,
+    };
+    let allows = |usage: &[usize], before| check_quota(usage, before, 1, quota).is_ok();
+    assert_eq!(deleted().usage(), Some(0));
+    assert!(allows(&[0; 19], None) && !allows(&[0; 20], None));
+    assert!(allows(&[0; 20], Some(0)) && !allows(&[0, 1], Some(0)));
+}

@@ -223,12 +223,15 @@ impl Cluster {
         window.map_or(now, |it| it.next_open(now))
     }
 
-    /// The hosts that count against its tenant's quota; `None` once it is deleted.
+    /// The hosts that count against its tenant's quota. A deleted cluster counts with none for as long as it has backups.
     #[must_use]
     pub fn usage(&self) -> Option<usize> {
         let shapes = self.previous_shape.iter().chain([&self.shape]);
         let hosts = shapes.map(|it| it.masters + it.workers).max();
-        hosts.filter(|_| self.phase != Phase::Deleted)
+        match self.phase {
+            Phase::Deleted => (!self.backups.is_empty()).then_some(0),
+            _ => hosts,
+        }
     }
 
     /// The provider's key for one of its nodes.

@@ -31,7 +31,6 @@ fn expect(broker: &Broker, arguments: &[&str], code: i32, expected: &[&str]) -> 
     for part in expected {
         assert!(text.contains(part), "no {part:?} in:\n{text}");
     }
-    println!("$ provisioner fleet {}\n{text}", arguments.join(" "));
     text
 }
 
