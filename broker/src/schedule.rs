@@ -9,6 +9,8 @@ use crate::failure::Failure;
 use crate::record::{Chore, Cluster, Drift, Operation, Phase, SlotState, Upgrade};
 
 const LONGEST_BACKOFF: Duration = Duration::from_secs(60 * 60);
+/// A platform notices a new cluster within one `Retry-After`, and then binds.
+const TIME_TO_BIND: Duration = Duration::from_secs(10);
 
 /// What a worker thread does for one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,10 +114,11 @@ pub(crate) fn chores(
     ];
     if is_running {
         let every = config.backups.every;
-        let backup = cluster
-            .backups
-            .first()
-            .map_or(0, |it| after(it.taken, every));
+        let backup = match (cluster.backups.first(), &cluster.health) {
+            (Some(last), _) => after(last.taken, every),
+            (None, Some(_)) => 0,
+            (None, None) => cluster.check_at,
+        };
         let needs_repair = !cluster.is_settled || cluster.drift != Drift::None;
         wanted.extend([
             (Chore::Replace, dead_worker(cluster, config).map(|_| 0)),
@@ -148,6 +151,11 @@ pub(crate) fn chores(
         })
     });
     timed.collect()
+}
+
+/// When a new cluster is first checked and backed up. At once, both would slow down its first binding.
+pub(crate) fn first_check(config: &BrokerConfig, created: Millis) -> Millis {
+    after(created, config.maintenance.check_every.min(TIME_TO_BIND))
 }
 
 /// When a chore may follow its last attempt.
@@ -229,6 +237,14 @@ mod tests {
         assert_eq!(when(&cluster, Chore::Repair), Some(MONDAY + 3 * HOUR));
         cluster.slots[4].state = SlotState::Dead;
         assert_eq!(when(&cluster, Chore::Repair), Some(MONDAY));
+    }
+
+    #[test]
+    fn a_new_cluster_is_left_alone_for_its_first_binding() {
+        let (mut cluster, config) = (fixtures::running(), fixtures::config());
+        (cluster.health, cluster.check_at) = (None, first_check(&config, MONDAY));
+        let check = (MONDAY + 10_000, Task::Chore(Chore::Check));
+        assert_eq!(next(&cluster, &config, MONDAY), Some(check));
     }
 
     #[test]

@@ -76,7 +76,12 @@ fn create(session: &Session<'_>) -> Result<(), Failure> {
     } else {
         converge::apply(session, release, true, "Creating the cluster")?;
     }
-    session.update(|it| succeed(it, Phase::Running)).map(drop)
+    let check_at = schedule::first_check(&session.broker.config, clock::now());
+    let recorded = session.update(|it| {
+        succeed(it, Phase::Running);
+        it.check_at = check_at;
+    });
+    recorded.map(drop)
 }
 
 fn update(session: &Session<'_>) -> Result<(), Failure> {
