@@ -27,6 +27,7 @@ fn an_ordered_cluster_survives_a_killed_broker_drift_and_a_dead_worker() {
     let mut shop = a_killed_broker_resumes_a_creation(service.unwrap());
     drift_is_repaired(&mut shop);
     scaling_in_resets_and_releases_a_host(&mut shop);
+    a_resize_reaches_the_provider(&mut shop);
     a_dead_worker_is_replaced(&mut shop);
     backups_are_taken_periodically(&mut shop);
     an_unbind_revokes_the_token(&mut shop);
@@ -35,7 +36,9 @@ fn an_ordered_cluster_survives_a_killed_broker_drift_and_a_dead_worker() {
 
 fn a_killed_broker_resumes_a_creation(mut service: OnDemand) -> Shop {
     let tenant = service.tenant("acme");
-    let order = Request::order(SHOP, PLAN, Some(serde_json::json!({"workers": 2})));
+    // Test hosts can be asked for less than they have, not for more: the resize goes from medium to small.
+    let parameters = serde_json::json!({"workers": 2, "size": "medium"});
+    let order = Request::order(SHOP, PLAN, Some(parameters));
     let accepted = tenant.send(&order).unwrap();
     let name = accepted.cluster().unwrap();
     let poll = order.last_operation(&accepted).unwrap();
@@ -91,6 +94,16 @@ fn scaling_in_resets_and_releases_a_host(shop: &mut Shop) {
     assert!(!shop.service.leased(&shop.name).unwrap().contains(&host));
     let was_reset = true;
     assert_eq!(shop.service.reimaged, [Reimaged { host, was_reset }]);
+}
+
+fn a_resize_reaches_the_provider(shop: &mut Shop) {
+    let calls = shop.service.site.home.join("resized");
+    std::fs::write(&calls, "").unwrap();
+    let resize = Request::resize(SHOP, "small");
+    shop.service.complete(&shop.tenant, &resize).unwrap();
+    let expected = format!("{} small\n", shop.host_of("worker-2"));
+    assert_eq!(std::fs::read_to_string(&calls).unwrap(), expected);
+    assert_eq!(ready(&shop.person), ["worker-2"]);
 }
 
 /// The only free host is the one that was just reimaged, so the broker must use its new key.

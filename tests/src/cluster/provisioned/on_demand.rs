@@ -80,7 +80,7 @@ cluster:
     credentials: {{certificate: operator.crt, key: operator.key}}
 plans:
   - {{name: single, description: One host, topology: single}}
-  - {{name: clustered, description: A master and workers, topology: clustered, masters: 1, workers: 1}}
+  - {{name: clustered, description: A master and workers, topology: clustered, masters: 1, workers: 1, sizes: [small, medium]}}
 "#
         );
         site.write("plans.yaml", &plans)

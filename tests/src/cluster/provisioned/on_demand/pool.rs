@@ -42,6 +42,8 @@ impl OnDemand {
         let pool = json!({
             "state": "pool",
             "reimage": {"command": ["sh", "reimage.sh"]},
+            // A test host cannot grow, so the hook only records its calls.
+            "resize": {"command": ["sh", "-c", "echo $GATEHOUSE_HOST $GATEHOUSE_SIZE >>resized"]},
             "ssh": {"key": "ssh-key"},
             "hosts": hosts,
         });

@@ -131,6 +131,12 @@ impl Request {
         Self::change("PATCH", instance, body)
     }
 
+    /// Changes the size of a cluster's workers.
+    #[must_use]
+    pub fn resize(instance: &str, size: &str) -> Self {
+        Self::change("PATCH", instance, json!({"parameters": {"size": size}}))
+    }
+
     /// Creates a binding.
     #[must_use]
     pub fn bind(object: &str, plan: &str) -> Self {
