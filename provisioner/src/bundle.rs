@@ -6,6 +6,7 @@
 mod archive;
 mod checked;
 mod create;
+mod features;
 mod fetch;
 mod image;
 mod layers;

@@ -38,6 +38,8 @@ pub struct Stack {
     pub addon_images: Vec<&'static str>,
     /// Versions of the bundle's programs, by item.
     pub versions: BTreeMap<String, String>,
+    /// Whether the bundle's Gatehouse binaries predate default deny, mutual TLS and WireGuard, and would reject their fields.
+    pub has_old_binaries: bool,
 }
 
 impl Stack {
@@ -65,6 +67,7 @@ impl Stack {
                 .copied()
                 .collect(),
             versions: versions.clone(),
+            has_old_binaries: false,
         };
         let wrong = pairs::wrong(spec, &stack);
         if wrong.is_empty() {

@@ -98,13 +98,14 @@ impl Wanted {
         let bundle = Bundle::open(&place)?;
         let versions = bundle.items().iter();
         let versions = versions.map(|item| (item.name.clone(), item.version.clone()));
-        let stack = Stack::choose(&spec, &versions.collect()).map_err(|reasons| {
+        let mut stack = Stack::choose(&spec, &versions.collect()).map_err(|reasons| {
             let place = place.display();
             anyhow::anyhow!(
                 "{place} cannot be used for this cluster:\n  {}",
                 reasons.join("\n  ")
             )
         })?;
+        stack.has_old_binaries = bundle.has_old_binaries();
         let items = bundle
             .items()
             .iter()

@@ -90,6 +90,9 @@ fn for_people(status: &Status) -> String {
         let summary = format!("{}  certificates {days} days", addon.version);
         section(&mut text, name, &summary, &addon.problems);
     }
+    for notice in &status.notices {
+        section(&mut text, "notice", &untrusted::line(notice), &[]);
+    }
     text
 }
 

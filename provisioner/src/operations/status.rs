@@ -34,6 +34,8 @@ pub struct Status {
     /// What `apply` would do, if [`StatusOptions::plan`] asked for it. It does not affect `healthy`.
     #[serde(skip)]
     pub pending: Option<Preview>,
+    /// What the operator should know, such as a protection that is off. It does not affect `healthy`.
+    pub notices: Vec<String>,
     pub(crate) etcd: health::etcd::Report,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) backups: Option<health::backups::Report>,
@@ -195,6 +197,7 @@ pub fn status(
             .plan
             .as_ref()
             .map(|it| Preview::of(wanted, &found, it, &unreachable)),
+        notices: Vec::new(),
         etcd,
         backups,
         hosts,
@@ -268,6 +271,7 @@ mod tests {
             healthy: true,
             nodes: BTreeMap::new(),
             pending: None,
+            notices: Vec::new(),
             etcd: health::etcd::Report {
                 voters: 3,
                 answering: 2,

@@ -37,6 +37,12 @@ pub fn apps_pattern(spec: &ClusterSpec) -> String {
     format!("*-apps-{}.{}", spec.name, spec.dns.zone)
 }
 
+/// The ports of a worker that routers connect to.
+#[must_use]
+pub fn ingress_ports(_context: &Context<'_>) -> Vec<u16> {
+    vec![INGRESS_HTTP, INGRESS_HTTPS]
+}
+
 pub(super) fn component(context: &Context<'_>) -> Component {
     let dropin = format!(
         "# The user exists while the service runs, and its token belongs to root.\n\
