@@ -32,9 +32,35 @@ extra_ports:
 pods:                     # required
   ranges: [10.244.0.0/16]
   ports: [8443, 10250]    # default: only 8443; 10250 is for metrics-server
+  deny: [10.0.0.0/24]     # closed to pods, in addition to link-local addresses. Default: none
+  allow: [10.0.0.80]      # exceptions. Default: none
+  name_servers: [10.0.0.53]   # exceptions for port 53. Default: none
+
+# Default deny on uplinks. Without this section, only the isolated ports are filtered.
+inbound:
+  mode: enforce           # or audit: report instead of drop
+  services: [10.96.0.0/16]    # required
+  router_ports: [31380, 31390]
+  ssh:
+    ports: [22]
+    from: [10.0.0.0/24]   # default: any source
+  expose:                 # default: none
+    - name: web
+      ports: [8080, 30000-30100]
+      protocol: tcp
+      from: [192.0.2.0/24]
+  internal_devices: [cni0, docker0, flannel*, veth*]   # every other device is an uplink
+  confirm_within: 60s     # default: changes need no confirmation
+
+# WireGuard between the nodes. Default: none.
+tunnel:
+  device: gatehouse0
+  port: 51820
+  required: false         # true: nodes are trusted only through the tunnel
 
 bpf: tcx                  # or xdp, or off
 reverse_path: true        # detects pods that spoof a node's address; disable only if routing is asymmetric
-metrics: 127.0.0.1:9190   # default: none
+metrics: 10.0.7.21:9190   # default: none
+metrics_allow: [10.0.0.9] # required unless `metrics` is a loopback address
 state: /var/lib/nodeguard
 runtime: /run/nodeguard   # control socket, BPF pins

@@ -1,7 +1,9 @@
 //! `nodeguard.yaml`: what the node guard of one node enforces, and its peer drop-ins.
 
 mod agree;
+mod expose;
 mod fields;
+mod inbound;
 mod peers;
 
 use std::fmt;
@@ -9,6 +11,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 pub use agree::agree;
+pub use expose::{Expose, PortRange};
+pub use inbound::{DevicePattern, Inbound, InboundMode, SshAccess, Tunnel};
 pub(crate) use peers::ReadRouter;
 pub use peers::{Node, PeerFile, Router};
 
@@ -49,8 +53,14 @@ pub struct GuardConfig {
     pub reverse_path: bool,
     /// Peers that this node is the gateway to: what they and others send through it passes.
     pub gateway_for: Vec<IpRange>,
-    /// Address of the Prometheus page; loopback only. Absent: none.
+    /// Default deny on uplinks. Absent: only isolated ports are filtered.
+    pub inbound: Option<Inbound>,
+    /// The tunnel between nodes; only with `inbound`.
+    pub tunnel: Option<Tunnel>,
+    /// Address of the Prometheus page. Absent: none.
     pub metrics: Option<SocketAddr>,
+    /// Who may read the page, if it is not on a loopback address.
+    pub metrics_allow: Vec<IpRange>,
     /// Folder of the last good ruleset, which the boot unit loads.
     pub state: PathBuf,
     /// Folder of the control socket and of what keeps the BPF plane in place; gone after a reboot.
@@ -118,6 +128,12 @@ pub struct Pods {
     pub ranges: Vec<IpRange>,
     /// Isolated ports that these pods may reach.
     pub ports: Vec<u16>,
+    /// Destinations that are closed to pods.
+    pub deny: Vec<IpRange>,
+    /// Exceptions to `deny` and to the link-local ranges.
+    pub allow: Vec<IpRange>,
+    /// Exceptions for port 53 only.
+    pub name_servers: Vec<IpRange>,
 }
 
 impl Protocol {

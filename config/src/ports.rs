@@ -34,6 +34,11 @@ pub const INGRESS_HTTPS: u16 = 31390;
 /// flannel's VXLAN (UDP). Unauthenticated, so isolated where flannel is the network; not one of
 /// the eleven.
 pub const FLANNEL_VXLAN: u16 = 8472;
+/// WireGuard between a cluster's nodes (UDP).
+pub const WIREGUARD: u16 = 51820;
+
+/// The isolated ports that routers connect to.
+pub const ROUTED: [u16; 3] = [API_SERVER, INGRESS_HTTP, INGRESS_HTTPS];
 
 /// Ports of a master.
 pub const MASTER: [IsolatedPort; 7] = [

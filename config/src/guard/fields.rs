@@ -95,10 +95,27 @@ impl Mapping for GuardConfig {
             list(placed(ip_range())).of_length(0..=64),
             json!([]),
         );
+        let inbound = f.optional(
+            "inbound",
+            "Default deny for everything that arrives on an uplink. Default: only the isolated \
+             ports are filtered.",
+            mapping(),
+        );
+        let tunnel = f.optional(
+            "tunnel",
+            "The WireGuard tunnel between the cluster's nodes. Requires `inbound`.",
+            mapping(),
+        );
         let metrics = f.optional(
             "metrics",
-            "Listen address for Prometheus metrics; loopback only. Default: disabled.",
+            "Listen address for Prometheus metrics. Default: disabled.",
             placed(socket_address()),
+        );
+        let metrics_allow = f.defaulted(
+            "metrics_allow",
+            "Sources that may read the metrics. Required unless `metrics` is a loopback address.",
+            list(ip_range()).of_length(0..=256),
+            json!([]),
         );
         let state = f.defaulted(
             "state",
@@ -149,14 +166,21 @@ impl Mapping for GuardConfig {
         if let Some(ports) = &extra_ports {
             refuse_twice(f, ports, "this port", |extra| (extra.port, extra.protocol));
         }
-        if let Some(Some(metrics)) = &metrics
-            && !metrics.value.ip().is_loopback()
-        {
-            let message = format!("{} is not a loopback address", metrics.value.ip());
-            f.refuse_item(
-                metrics,
-                InvalidValue::new(message).help("use 127.0.0.1 or [::1]"),
-            );
+        if let (Some(metrics), Some(allow)) = (&metrics, &metrics_allow) {
+            let public = metrics.as_ref().filter(|it| !it.value.ip().is_loopback());
+            match (public, allow.is_empty()) {
+                (Some(metrics), true) => {
+                    let message = format!("{} is not a loopback address", metrics.value.ip());
+                    let help = "list the allowed sources in `metrics_allow`, or use 127.0.0.1";
+                    f.refuse_item(metrics, InvalidValue::new(message).help(help));
+                }
+                (None, false) => f.refuse(
+                    "metrics_allow",
+                    InvalidValue::new("these sources cannot reach the metrics page")
+                        .help("set `metrics` to one of this node's addresses"),
+                ),
+                _ => {}
+            }
         }
 
         let network = network?;
@@ -172,7 +196,7 @@ impl Mapping for GuardConfig {
         if network == PodNetwork::Flannel && !listed {
             extra_ports.push(vxlan);
         }
-        Some(Self {
+        let config = Self {
             cluster: cluster?,
             node: node?,
             role: role?,
@@ -186,10 +210,15 @@ impl Mapping for GuardConfig {
             bpf: bpf?,
             reverse_path: reverse_path?,
             gateway_for: values(gateway_for?),
+            inbound: inbound?,
+            tunnel: tunnel?,
             metrics: metrics?.map(|metrics| metrics.value),
+            metrics_allow: metrics_allow?,
             state: state?,
             runtime: runtime?,
-        })
+        };
+        super::inbound::check(f, &config);
+        Some(config)
     }
 }
 
@@ -232,11 +261,7 @@ impl Mapping for ExtraPort {
         let protocol = f.optional(
             "protocol",
             "The protocol. Default: TCP, UDP and SCTP.",
-            choice(&[
-                ("tcp", Protocol::Tcp),
-                ("udp", Protocol::Udp),
-                ("sctp", Protocol::Sctp),
-            ]),
+            protocol(),
         );
         let name = f.required(
             "name",
@@ -272,6 +297,18 @@ impl Mapping for Pods {
             list(placed(port())).of_length(0..=64),
             json!([API_SERVER]),
         );
+        let mut destinations =
+            |name, about| f.defaulted(name, about, list(ip_range()).of_length(0..=256), json!([]));
+        let deny = destinations(
+            "deny",
+            "Destinations that pods cannot reach, in addition to link-local addresses. The \
+             cluster's own nodes, pods and Services stay reachable. Requires `inbound`.",
+        );
+        let allow = destinations(
+            "allow",
+            "Exceptions to `deny` and to the link-local ranges.",
+        );
+        let name_servers = destinations("name_servers", "Like `allow`, but for port 53 only.");
         if let Some(ranges) = &ranges {
             refuse_twice(f, ranges, "this range", |range| *range);
             for item in ranges.iter().filter(|item| item.value.prefix() == 0) {
@@ -291,8 +328,19 @@ impl Mapping for Pods {
         Some(Self {
             ranges: values(ranges?),
             ports: ports?,
+            deny: deny?,
+            allow: allow?,
+            name_servers: name_servers?,
         })
     }
+}
+
+pub(super) fn protocol() -> Choice<Protocol> {
+    choice(&[
+        ("tcp", Protocol::Tcp),
+        ("udp", Protocol::Udp),
+        ("sctp", Protocol::Sctp),
+    ])
 }
 
 fn bpf_mode() -> Choice<BpfMode> {
@@ -305,7 +353,7 @@ fn bpf_mode() -> Choice<BpfMode> {
 
 /// A device name as the kernel takes it (`dev_valid_name`): up to 15 bytes, no slash, colon or
 /// white space, not `.` or `..`.
-fn device() -> Text<String> {
+pub(super) fn device() -> Text<String> {
     text("a device name", Some("^[^/:\\s]{1,15}$"), |name| {
         let wrong = name.is_empty()
             || name.len() > 15

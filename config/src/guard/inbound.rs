@@ -1,0 +1,285 @@
+//! The `inbound` and `tunnel` sections of `nodeguard.yaml`: default deny on uplinks.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::expose::is_isolated;
+use super::fields::device;
+use super::{Expose, GuardConfig, Protocol};
+use crate::error::{InvalidValue, quoted};
+use crate::net::IpRange;
+use crate::net::kinds::{duration, ip_range, port};
+use crate::ports;
+use crate::reader::kinds::{Boolean, Choice, Text, choice, list, mapping, text};
+use crate::reader::{Fields, Mapping};
+
+/// What may arrive on an uplink, besides the cluster's nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Inbound {
+    /// Whether the rest is dropped or reported.
+    pub mode: InboundMode,
+    /// The cluster's Service ranges.
+    pub services: Vec<IpRange>,
+    /// TCP ports that routers may reach; the role's share of [`ports::ROUTED`] when absent.
+    pub router_ports: Option<Vec<u16>>,
+    /// SSH access.
+    pub ssh: SshAccess,
+    /// Other open ports.
+    pub expose: Vec<Expose>,
+    /// Devices that are not uplinks.
+    pub internal_devices: Vec<DevicePattern>,
+    /// How long a change that can cut SSH access lasts without confirmation.
+    pub confirm_within: Option<Duration>,
+}
+
+/// What happens to a packet that no rule allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum InboundMode {
+    /// It is dropped.
+    Enforce,
+    /// It is reported and accepted.
+    Audit,
+}
+
+/// Who may reach SSH.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SshAccess {
+    /// TCP ports.
+    pub ports: Vec<u16>,
+    /// The allowed sources.
+    pub from: Vec<IpRange>,
+}
+
+/// The WireGuard tunnel between the cluster's nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tunnel {
+    /// The device's name. It need not exist.
+    pub device: String,
+    /// Its UDP port.
+    // In a stored policy, the key `port` always means an isolated port.
+    #[serde(rename = "udp_port")]
+    pub port: u16,
+    /// Whether nodes are trusted only through the tunnel.
+    pub required: bool,
+}
+
+/// A device name, or a prefix followed by `*`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DevicePattern(String);
+
+impl DevicePattern {
+    /// As it is written.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// The part before the `*`, if there is one.
+    #[must_use]
+    pub fn prefix(&self) -> Option<&str> {
+        self.0.strip_suffix('*')
+    }
+
+    /// Whether it matches a device's name.
+    #[must_use]
+    pub fn matches(&self, name: &str) -> bool {
+        self.prefix()
+            .map_or(self.0 == name, |it| name.starts_with(it))
+    }
+}
+
+impl InboundMode {
+    /// Its name in files and reports.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Enforce => "enforce",
+            Self::Audit => "audit",
+        }
+    }
+
+    /// Its reader.
+    pub(crate) fn kind() -> Choice<Self> {
+        choice(&[("enforce", Self::Enforce), ("audit", Self::Audit)])
+    }
+}
+
+impl fmt::Display for InboundMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl Mapping for Inbound {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let mode = f.defaulted(
+            "mode",
+            "`audit` reports unlisted traffic instead of dropping it. Isolated ports and the pod \
+             and Service ranges are closed in both modes.",
+            InboundMode::kind(),
+            json!("enforce"),
+        );
+        let services = f.required(
+            "services",
+            "The cluster's Service CIDRs.",
+            list(ip_range()).of_length(0..=16),
+        );
+        let router_ports = f.optional(
+            "router_ports",
+            "TCP ports of this node that routers may reach. Default: 8443 on a master, 31380 and \
+             31390 on a worker.",
+            list(port()).of_length(0..=16),
+        );
+        let ssh = f.defaulted("ssh", "SSH access.", mapping(), json!({}));
+        let expose = f.defaulted(
+            "expose",
+            "Other open ports of this node, including NodePorts and hostPorts.",
+            list(mapping()).of_length(0..=64),
+            json!([]),
+        );
+        let internal_devices = f.defaulted(
+            "internal_devices",
+            "Devices of pods and of the pod network; a final `*` matches any suffix. Every other \
+             device is an uplink.",
+            list(device_pattern()).of_length(0..=64),
+            json!(["cni0", "docker0", "flannel*", "veth*"]),
+        );
+        let confirm_within = f.optional(
+            "confirm_within",
+            "Roll back a change that can cut SSH access unless `nodeguard confirm` runs within \
+             this time. Default: changes are final.",
+            duration().within(Duration::from_secs(1), Duration::from_secs(3600)),
+        );
+        Some(Self {
+            mode: mode?,
+            services: services?,
+            router_ports: router_ports?.map(port_numbers),
+            ssh: ssh?,
+            expose: expose?,
+            internal_devices: internal_devices?,
+            confirm_within: confirm_within?,
+        })
+    }
+}
+
+impl Mapping for SshAccess {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let ports = f.defaulted(
+            "ports",
+            "The SSH server's ports.",
+            list(port()).of_length(1..=16),
+            json!([22]),
+        );
+        let from = f.defaulted(
+            "from",
+            "Allowed source addresses or CIDR ranges.",
+            list(ip_range()).of_length(1..=256),
+            json!(["0.0.0.0/0", "::/0"]),
+        );
+        Some(Self {
+            ports: port_numbers(ports?),
+            from: from?,
+        })
+    }
+}
+
+impl Mapping for Tunnel {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let device = f.required("device", "The WireGuard device.", device());
+        let port = f.defaulted("port", "Its UDP port.", port(), json!(ports::WIREGUARD));
+        let required = f.defaulted(
+            "required",
+            "Trust nodes only through the tunnel. Otherwise they are accepted on uplinks too.",
+            Boolean,
+            json!(false),
+        );
+        Some(Self {
+            device: device?,
+            port: u16::try_from(port?).ok()?,
+            required: required?,
+        })
+    }
+}
+
+/// Rejects settings that contradict `inbound`, or have no effect without it.
+pub(super) fn check(f: &mut Fields<'_>, config: &GuardConfig) {
+    let of_role = ports::of(config.role).map(|it| (it.port, None, it.name));
+    let extra = config.extra_ports.iter();
+    let extra = extra.map(|it| (it.port, it.protocol, it.name.as_str()));
+    for (port, only, name) in of_role.chain(extra) {
+        let has = |protocol| only.is_none_or(|it| it == protocol);
+        let is_metrics = config.metrics.is_some_and(|it| it.port() == port);
+        if has(Protocol::Tcp) && is_metrics && !config.metrics_allow.is_empty() {
+            f.refuse("metrics", is_isolated(port, name));
+        }
+        if has(Protocol::Udp) && config.tunnel.iter().any(|it| it.port == port) {
+            f.refuse("tunnel", is_isolated(port, name));
+        }
+        // An entry's own reader has checked the roles' ports.
+        let is_extra = ports::of(config.role).all(|it| it.port != port);
+        let exposes = |it: &Expose| is_extra && has(it.protocol) && it.covers(it.protocol, port);
+        if let Some(it) = &config.inbound
+            && (has(Protocol::Tcp) && it.ssh.ports.contains(&port) || it.expose.iter().any(exposes))
+        {
+            f.refuse("inbound", is_isolated(port, name));
+        }
+    }
+    let Some(inbound) = &config.inbound else {
+        let pods = &config.pods;
+        for (field, setting, is_set) in [
+            ("tunnel", "tunnel", config.tunnel.is_some()),
+            ("pods", "pods.deny", !pods.deny.is_empty()),
+            ("pods", "pods.allow", !pods.allow.is_empty()),
+            ("pods", "pods.name_servers", !pods.name_servers.is_empty()),
+        ] {
+            if is_set {
+                let reason = InvalidValue::new(format!("`{setting}` requires `inbound`"));
+                f.refuse(
+                    field,
+                    reason.help("add an `inbound` section, in either mode"),
+                );
+            }
+        }
+        return;
+    };
+    for range in &inbound.services {
+        if let Some(own) = config.addresses.iter().find(|it| range.contains(**it)) {
+            let message = format!("the Service range {range} contains this node's address {own}");
+            let help = "correct `services`: these ranges are closed, even for SSH";
+            f.refuse("inbound", InvalidValue::new(message).help(help));
+        }
+    }
+    if let Some(Tunnel { device, .. }) = &config.tunnel
+        && inbound.internal_devices.iter().any(|it| it.matches(device))
+    {
+        let message = format!("{} matches `inbound.internal_devices`", quoted(device));
+        f.refuse(
+            "tunnel",
+            InvalidValue::new(message).help("rename the device"),
+        );
+    }
+}
+
+fn port_numbers(ports: Vec<u64>) -> Vec<u16> {
+    ports.into_iter().flat_map(u16::try_from).collect()
+}
+
+fn device_pattern() -> Text<DevicePattern> {
+    text(
+        "a device name",
+        Some("^[A-Za-z0-9_.-]{1,15}\\*?$"),
+        |text| {
+            let name = text.strip_suffix('*').unwrap_or(text);
+            let is_valid = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
+            if name.is_empty() || text.len() > 15 || !name.chars().all(is_valid) {
+                let message = format!("{} is not a device name or prefix", quoted(text));
+                return Err(InvalidValue::new(message).help("write for example `cni0` or `cali*`"));
+            }
+            Ok(DevicePattern(text.to_owned()))
+        },
+    )
+}
