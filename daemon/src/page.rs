@@ -1,26 +1,29 @@
-//! A page on loopback: metrics, health, what is in force. Read only.
+//! A page for this host and for listed sources: metrics, health, what is in force. Read only.
 //!
 //! hyper serves it on the runtime of whoever calls [`serve`]; what is answered is the caller's.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener as StdListener};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::net::IpRange;
 use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HOST};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use http_body_util::Full;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use socket2::{Domain, Socket, Type};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 /// Connections served at a time; more wait in the backlog.
 const CONNECTIONS: usize = 64;
+/// The same as the standard library's listeners have.
+const BACKLOG: i32 = 128;
 /// How long a request's head may take, and how long an idle connection is kept.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection may live: scrapers come back anyway.
@@ -41,6 +44,50 @@ pub type Request = http::Request<()>;
 /// What is answered; [`answer`] makes it.
 pub type Response = http::Response<Bytes>;
 
+/// The sources that may read a page, besides the host itself. Clones share one list.
+#[derive(Clone, Debug, Default)]
+pub struct AllowList(Arc<Mutex<Vec<IpRange>>>);
+
+impl AllowList {
+    /// A list of these ranges.
+    #[must_use]
+    pub fn new(ranges: &[IpRange]) -> Self {
+        Self(Arc::new(Mutex::new(ranges.to_vec())))
+    }
+
+    /// Replaces the ranges. An open connection from a removed source is closed at its next request.
+    pub fn set(&self, ranges: &[IpRange]) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = ranges.to_vec();
+    }
+
+    fn admits(&self, client: Client) -> bool {
+        let ranges = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match client {
+            Client::ThisHost => true,
+            Client::Remote(source) => ranges.iter().any(|range| range.contains(source)),
+        }
+    }
+}
+
+/// Where a connection comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Client {
+    ThisHost,
+    Remote(IpAddr),
+}
+
+impl Client {
+    fn of(source: IpAddr, destination: IpAddr) -> Self {
+        // A listener on `[::]` sees IPv4 clients as `::ffff:a.b.c.d`.
+        let canonical = source.to_canonical();
+        if source == destination || canonical.is_loopback() {
+            Self::ThisHost
+        } else {
+            Self::Remote(canonical)
+        }
+    }
+}
+
 /// Listens on the page's address.
 ///
 /// # Errors
@@ -51,6 +98,29 @@ pub fn bind(address: SocketAddr) -> io::Result<StdListener> {
     Ok(listener)
 }
 
+/// Like [`bind`], also for an address that the host gets later, as from DHCP during boot.
+///
+/// # Errors
+/// When the port is in use.
+pub fn bind_early(address: SocketAddr) -> io::Result<StdListener> {
+    match bind(address) {
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
+            tracing::warn!(%address, "metrics are unreachable until this host has the address");
+        }
+        result => return result,
+    }
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    match address {
+        SocketAddr::V4(_) => socket.set_freebind_v4(true)?,
+        SocketAddr::V6(_) => socket.set_freebind_v6(true)?,
+    }
+    socket.set_reuse_address(true)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
+}
+
 /// Serves the page until the runtime ends. `respond` must not block; HEAD is asked like GET.
 ///
 /// # Errors
@@ -59,8 +129,25 @@ pub async fn serve<H>(listener: StdListener, respond: H) -> io::Result<()>
 where
     H: Fn(&Request) -> Response + Send + Sync + 'static,
 {
-    let respond = move |request: &Request| refusal(request).unwrap_or_else(|| respond(request));
-    serve_with(listener, true, respond).await
+    let respond =
+        move |request: &Request, _| refusal(request, false).unwrap_or_else(|| respond(request));
+    serve_with(listener, true, |_| true, respond).await
+}
+
+/// Like [`serve`], for this host and the listed sources. Other connections are closed unread.
+///
+/// # Errors
+/// When the runtime cannot take the listener.
+pub async fn serve_to<H>(listener: StdListener, allow: AllowList, respond: H) -> io::Result<()>
+where
+    H: Fn(&Request) -> Response + Send + Sync + 'static,
+{
+    let respond = move |request: &Request, client| {
+        // Prometheus sends its target's DNS name as the Host.
+        let any_host = client != Client::ThisHost && request.uri().path() == "/metrics";
+        refusal(request, any_host).unwrap_or_else(|| respond(request))
+    };
+    serve_with(listener, true, move |client| allow.admits(client), respond).await
 }
 
 /// Serves health checks from other hosts, one on each connection. Load balancers use any method and
@@ -72,13 +159,15 @@ pub async fn serve_health<H>(listener: StdListener, respond: H) -> io::Result<()
 where
     H: Fn(&Request) -> Response + Send + Sync + 'static,
 {
-    serve_with(listener, false, respond).await
+    serve_with(listener, false, |_| true, move |it, _| respond(it)).await
 }
 
-async fn serve_with<H>(listener: StdListener, keep_alive: bool, respond: H) -> io::Result<()>
-where
-    H: Fn(&Request) -> Response + Send + Sync + 'static,
-{
+async fn serve_with(
+    listener: StdListener,
+    keep_alive: bool,
+    admits: impl Fn(Client) -> bool + Clone + Send + Sync + 'static,
+    respond: impl Fn(&Request, Client) -> Response + Send + Sync + 'static,
+) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
     let respond = Arc::new(respond);
     let places = Arc::new(Semaphore::new(CONNECTIONS));
@@ -87,8 +176,8 @@ where
             .acquire_owned()
             .await
             .expect("the semaphore is never closed");
-        let tcp = match listener.accept().await {
-            Ok((tcp, _)) => tcp,
+        let (tcp, source) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 // Out of descriptors, most likely: trying again at once would spin.
                 tracing::warn!(%error, "admin page: cannot accept a connection");
@@ -96,11 +185,17 @@ where
                 continue;
             }
         };
-        let respond = Arc::clone(&respond);
+        let client = tcp.local_addr().map(|it| Client::of(source.ip(), it.ip()));
+        let Some(client) = client.ok().filter(|it| admits(*it)) else {
+            tracing::debug!(%source, "admin page: source is not allowed");
+            continue;
+        };
+        let (admits, respond) = (admits.clone(), Arc::clone(&respond));
         tokio::spawn(async move {
             let service = service_fn(|request: http::Request<_>| {
-                let response = respond(&request.map(drop));
-                async { Ok::<_, Infallible>(response.map(Full::new)) }
+                let response =
+                    admits(client).then(|| respond(&request.map(drop), client).map(Full::new));
+                async { response.ok_or("source is no longer allowed") }
             });
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
@@ -130,8 +225,8 @@ pub fn json(value: &serde_json::Value) -> Response {
 }
 
 /// What is answered without asking the program.
-fn refusal(request: &Request) -> Option<Response> {
-    if !is_local(request.headers()) {
+fn refusal(request: &Request, any_host: bool) -> Option<Response> {
+    if !any_host && !is_local(request.headers()) {
         let why = "the Host header must be an IP address or localhost\n";
         return Some(answer(StatusCode::FORBIDDEN, TEXT, why));
     }
@@ -202,6 +297,22 @@ mod tests {
         assert!(head.contains("content-length: 8\r\n") && head.ends_with("\r\n\r\n"));
         let refused = ask("POST");
         assert!(refused.starts_with("HTTP/1.1 405 ") && refused.contains("allow: GET, HEAD"));
+    }
+
+    #[test]
+    fn this_host_and_listed_sources_are_admitted() {
+        let allow = AllowList::new(&[IpRange::parse("192.0.2.0/28").unwrap()]);
+        for (source, destination, admitted) in [
+            ("192.0.2.9", "10.0.0.1", true),
+            ("::ffff:192.0.2.9", "::ffff:10.0.0.1", true),
+            ("10.0.0.1", "10.0.0.1", true),
+            ("127.0.0.1", "127.0.0.2", true),
+            ("192.0.2.16", "10.0.0.1", false),
+            ("fd00::2", "fd00::1", false),
+        ] {
+            let client = Client::of(source.parse().unwrap(), destination.parse().unwrap());
+            assert_eq!(allow.admits(client), admitted, "{source}");
+        }
     }
 
     #[test]
