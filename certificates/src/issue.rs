@@ -104,7 +104,7 @@ fn self_signed(
     })
 }
 
-fn may_sign(params: &mut CertificateParams, common_name: &str, path_length: u8) {
+pub(crate) fn may_sign(params: &mut CertificateParams, common_name: &str, path_length: u8) {
     params
         .distinguished_name
         .push(DnType::CommonName, common_name);
@@ -198,7 +198,10 @@ impl Signer {
     }
 }
 
-fn params(now: OffsetDateTime, end: OffsetDateTime) -> Result<CertificateParams, rcgen::Error> {
+pub(crate) fn params(
+    now: OffsetDateTime,
+    end: OffsetDateTime,
+) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.distinguished_name = DistinguishedName::new();
     params.not_before = now - BEFORE;

@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod client_ca;
 mod error;
 pub mod issue;
 pub mod pem;

@@ -17,6 +17,7 @@ credentials:
 ttl: 60s                  # 5s to 1h
 renew: 20s                # at most half of ttl
 admin: 127.0.0.1:9181     # metrics and health; default: none
+# admin_allow: [10.0.0.9] # who may connect; required unless admin is a loopback address
 
 routes:                   # at most 32
   - host: "*-apps-7.k8s.example.org"

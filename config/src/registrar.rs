@@ -29,8 +29,10 @@ pub struct RegistrarConfig {
     pub ttl: Duration,
     /// How often it is renewed; at most half of `ttl`. 20 s.
     pub renew: Duration,
-    /// Address of the page with metrics and health; loopback only. None when absent.
+    /// Address of the page with metrics and health. None when absent.
     pub admin: Option<SocketAddr>,
+    /// The sources that may read that page, besides the host itself.
+    pub admin_allow: Vec<IpRange>,
     /// What is announced: 1 to 32. Announcements of one host agree on everything but endpoint and
     /// check.
     pub routes: Vec<Announcement>,

@@ -127,6 +127,8 @@ pub struct UpstreamTls {
     pub server_name: String,
     /// What proves the endpoint's identity.
     pub trust: UpstreamTrust,
+    /// Whether the router presents its client certificate for this tenant. Off.
+    pub client_certificate: bool,
 }
 
 /// What proves an upstream endpoint's identity.

@@ -414,6 +414,12 @@ fn registrar_refusals() {
         ("ttl: 60s", "ttl: 60s\nadmin: 10.0.0.1:9181"),
         "10.0.0.1 is not a loopback address",
     );
+    for more in ["", "\nadmin: 127.0.0.1:9181"] {
+        registrar(
+            ("ttl: 60s", &format!("admin_allow: [10.0.0.9]{more}")),
+            "admin_allow: has no effect",
+        );
+    }
     registrar(("ttl: 60s", "ttl: 4s"), "ttl: must be from 5s to 1h");
     registrar(("ttl: 60s", "ttl: 61m"), "ttl: must be from 5s to 1h");
 }

@@ -1,6 +1,7 @@
 //! What can be asked of a registry, with types.
 
 use std::fmt::Write as _;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use serde::de::DeserializeOwned;
 use super::connection::Question;
 use super::{Answer, Client, ClientError, DEADLINE, Events, MAX_ANSWER, MAX_LIST, tag_of};
 use crate::limits::{LimitsPage, LimitsSpec, TenantLimits};
+use crate::mutual_tls::{ClientCa, ClientCaRotated, EndpointRoutes, ProbeSpec, Probed};
 use crate::types::{
     Announced, Announcement, Health, HostCoverage, Instance, Instances, NewToken, Revoked, Route,
     RouteSpec, Routes, Token, TokenSpec, Tokens, Zone, ZonePut, ZoneSpec, ZoneTaken, Zones,
@@ -243,6 +245,31 @@ impl Client {
         let question = plain(Method::GET, format!("/v1/hosts/{}", encoded(host)));
         let coverage: Result<HostCoverage, _> = self.json(question, MAX_ANSWER, DEADLINE).await;
         coverage.ok().map(|coverage| coverage.has_certificate)
+    }
+
+    /// The CA of the routers' client certificates for a tenant. A registry without mutual TLS responds with 404.
+    pub async fn client_ca(&self, tenant: &str) -> Result<ClientCa, ClientError> {
+        let question = plain(Method::GET, format!("/v1/client-ca/{}", encoded(tenant)));
+        self.json(question, MAX_ANSWER, DEADLINE).await
+    }
+
+    /// Gives all tenants new client CAs.
+    pub async fn rotate_client_ca(&self) -> Result<ClientCaRotated, ClientError> {
+        let question = plain(Method::POST, "/v1/client-ca".to_owned());
+        self.json(question, MAX_ANSWER, DEADLINE).await
+    }
+
+    /// The routes that lead to an address on this registry's router.
+    pub async fn routes_to(&self, address: IpAddr) -> Result<EndpointRoutes, ClientError> {
+        let path = format!("/v1/endpoints/{}", encoded(&address.to_string()));
+        self.json(plain(Method::GET, path), MAX_ANSWER, DEADLINE)
+            .await
+    }
+
+    /// Makes this registry's router try an endpoint.
+    pub async fn probe(&self, probe: &ProbeSpec) -> Result<Probed, ClientError> {
+        let question = with_body(Method::POST, "/v1/probes".to_owned(), probe);
+        self.json(question, MAX_ANSWER, DEADLINE).await
     }
 
     /// Whether the registry can take changes. Nobody has to prove anything for it.

@@ -16,6 +16,7 @@ mod first_answer;
 pub mod hex;
 pub mod jitter;
 pub mod limits;
+pub mod mutual_tls;
 pub mod named;
 pub mod reason;
 mod runtime;

@@ -19,9 +19,15 @@ pub fn tls<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Tls>, D:
     struct Known {
         server_name: String,
         trust: Trust,
+        #[serde(default)]
+        client_certificate: bool,
     }
     let known = Option::<Known>::deserialize(deserializer)?;
-    Ok(known.map(|Known { server_name, trust }| Tls { server_name, trust }))
+    Ok(known.map(|known| Tls {
+        server_name: known.server_name,
+        trust: known.trust,
+        client_certificate: known.client_certificate,
+    }))
 }
 
 /// A check. One of a kind that is not known is none: a route serves without.

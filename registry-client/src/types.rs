@@ -143,6 +143,9 @@ pub struct SourceTls {
     pub server_name: String,
     /// How the endpoint's certificate is verified.
     pub trust: SourceTrust,
+    /// Mutual TLS: routers present a certificate from the tenant's client CA.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub client_certificate: bool,
 }
 
 /// How an endpoint's certificate is verified. CA bundles appear as digests because they can be
@@ -428,6 +431,9 @@ pub struct Tls {
     pub server_name: String,
     /// How the endpoint's certificate is verified.
     pub trust: Trust,
+    /// Mutual TLS: routers present a certificate from the tenant's client CA.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub client_certificate: bool,
 }
 
 /// How an endpoint's certificate is verified.

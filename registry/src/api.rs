@@ -4,8 +4,10 @@
 //! ([`change`](crate::change)), and answers; who calls was found out before it
 //! ([`auth`](crate::auth)). The OpenAPI document is made of the handlers themselves.
 
+mod client_ca;
 mod conditions;
 mod document;
+mod endpoints;
 pub mod extract;
 mod health;
 mod hosts;
@@ -34,6 +36,7 @@ use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+pub use self::endpoints::Endpoints;
 use super::auth::audit::Change;
 use super::change::{FileNames, Queue, Quota};
 use super::shared::RouteRegistry;
@@ -47,6 +50,8 @@ pub struct Api {
     pub registry: Arc<RouteRegistry>,
     /// Names that stand in files.
     pub files: Arc<dyn FileNames>,
+    /// This router's access to endpoints.
+    pub endpoints: Arc<dyn Endpoints>,
     /// What one tenant may have.
     pub quota: Quota,
     /// Announcements that wait.
@@ -104,6 +109,8 @@ fn parts() -> OpenApiRouter<Arc<Api>> {
             (name = "zones", description = "Host names and addresses that operators lease to tenants"),
             (name = "limits", description = "Traffic limits that operators set for tenants"),
             (name = "tokens", description = "Tenant credentials"),
+            (name = "client-ca", description = "The CAs of the certificates that routers present to endpoints"),
+            (name = "endpoints", description = "Endpoints as this router sees them"),
             (name = "about", description = "Registry health"),
         )
     )]
@@ -136,5 +143,9 @@ fn parts() -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(limits::put, limits::delete))
         .routes(routes!(tokens::list, tokens::create))
         .routes(routes!(tokens::revoke))
+        .routes(routes!(client_ca::get))
+        .routes(routes!(client_ca::rotate))
+        .routes(routes!(endpoints::routes))
+        .routes(routes!(endpoints::probe))
         .routes(routes!(health::health))
 }

@@ -2,6 +2,7 @@
 //! between. The decisions are pure and stand beside the call that makes them.
 
 mod announce;
+pub mod client_ca;
 mod dry_run;
 mod evict;
 mod group;

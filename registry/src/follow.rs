@@ -22,7 +22,7 @@ use registry_client::jitter::{Pauses, fraction};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::keys::{STORE_ID, parse_store_id};
+use super::keys::{CLIENT_CA, STORE_ID, parse_store_id};
 use super::last_known::{Keeper, LastKnown};
 use super::record::{Limits, TicketSecrets};
 use super::route::{RegistryRoute, RouteChange};
@@ -312,6 +312,7 @@ impl<P: Publish> Follower<P> {
 
     fn batch(&mut self, batch: Batch) {
         let revision = batch.revision;
+        self.registry.client_cas.follow(&batch.events);
         let changes = self.registry.view().apply(batch);
         self.take(changes);
         self.progress(revision);
@@ -462,8 +463,14 @@ impl<P: Publish> Follower<P> {
 
 /// What a listing changes in the view, unless it is of another store than the view.
 fn relist(registry: &RouteRegistry, listing: Listing) -> Result<Changes, Foreign> {
+    let secrets = listing
+        .entries
+        .iter()
+        .filter(|it| it.key.starts_with(CLIENT_CA));
+    let secrets: Vec<_> = secrets.cloned().collect();
     let fresh = View::of(listing);
     store_id::check(&registry.view(), &fresh)?;
+    registry.client_cas.learn(&secrets);
     Ok(registry.relist(fresh))
 }
 

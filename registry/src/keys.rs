@@ -12,6 +12,7 @@
 //! token/<id>                                Token
 //! ticket/secrets                            TicketSecrets
 //! ticket/fresh                              nothing; while it is there, the secrets are young
+//! client-ca/<id>                            see `client_cas`
 //! acme/...                                  see `acme`
 //! meta/store-id                             text at random: which store this is
 //! meta/format                               a number: the format of all this; 1 when absent
@@ -36,6 +37,8 @@ pub const TICKET_FRESH: &str = "ticket/fresh";
 pub const ACME: &str = "acme/";
 /// What the keys of ACME orders in progress begin with.
 pub const ACME_ORDERS: &str = "acme/order/";
+/// What the keys of the client CAs' secrets begin with.
+pub const CLIENT_CA: &str = "client-ca/";
 /// Longest name of a store.
 const LONGEST_STORE_ID: usize = 64;
 /// The format of the store's keys.
@@ -81,6 +84,8 @@ pub enum Key<'a> {
     AcmeName,
     /// Any other record of automatic certificates.
     Acme,
+    /// A secret of the client CAs.
+    ClientCa,
     /// [`STORE_ID`].
     StoreId,
     /// [`STORE_FORMAT`].
@@ -116,6 +121,7 @@ impl<'a> Key<'a> {
             "token" => Some(Self::Token(rest)),
             "acme" if rest.starts_with("name/") => Some(Self::AcmeName),
             "acme" => Some(Self::Acme),
+            "client-ca" => Some(Self::ClientCa),
             _ if key == TICKET_SECRETS => Some(Self::TicketSecrets),
             _ if key == TICKET_FRESH => Some(Self::TicketFresh),
             _ if key == STORE_ID => Some(Self::StoreId),

@@ -53,7 +53,7 @@ fn format_of(value: &[u8]) -> u64 {
 #[serde(remote = "Self")]
 pub struct RouteSource {
     /// Where requests go; at least one.
-    #[serde(alias = "restricted_endpoints")]
+    #[serde(alias = "restricted_endpoints", alias = "mutual_tls_endpoints")]
     pub endpoints: Vec<SocketAddr>,
     /// What is spoken towards them.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn a_newer_record_is_read_as_far_as_it_is_understood() {
-        let newer = r#"{"format":3,"zone":7,"endpoints":["10.0.0.1:1"],"protocol":"http2",
+        let newer = r#"{"format":4,"zone":7,"endpoints":["10.0.0.1:1"],"protocol":"http2",
             "tls":{"server_name":"a","trust":"system","alpn":["h2"]},
             "check":{"path":"/","interval":5,"timeout":2,"failures":3,"status":[200]}}"#;
         let read: RouteSource = serde_json::from_str(newer).unwrap();

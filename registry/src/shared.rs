@@ -1,12 +1,13 @@
 //! What the API and the follower share: the store, and the view of it.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
 use super::auth::TokenSource;
+use super::client_cas::ClientCas;
 use super::own_changes::OwnChanges;
 use super::record::Token;
 use super::store::{Revision, Store};
@@ -21,6 +22,8 @@ pub struct RouteRegistry {
     pub locks: TenantLocks,
     /// What the view may not have seen yet of this router's own changes.
     pub own_changes: OwnChanges,
+    /// The secrets of the routers' client CAs.
+    pub client_cas: Arc<ClientCas>,
     view: Mutex<View>,
     followed: watch::Sender<Revision>,
     reachable: watch::Sender<bool>,
@@ -37,6 +40,7 @@ impl RouteRegistry {
             store,
             locks: TenantLocks::default(),
             own_changes: OwnChanges::default(),
+            client_cas: Arc::default(),
             view: Mutex::default(),
             followed: watch::channel(Revision::default()).0,
             reachable: watch::channel(false).0,

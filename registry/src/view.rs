@@ -427,7 +427,7 @@ impl View {
                 None => Err("is not a valid store ID".to_owned()),
             },
             // Routers with `acme:` follow these separately.
-            Some(Key::Acme | Key::AcmeName) => Ok(()),
+            Some(Key::Acme | Key::AcmeName | Key::ClientCa) => Ok(()),
             Some(Key::StoreFormat) if keys::knows_format(&entry.value) => Ok(()),
             Some(Key::StoreFormat) => Err(
                 "marks the store as managed by a newer version: this router will not change it"
@@ -529,7 +529,7 @@ impl View {
                 changes.store_id = true;
                 self.store_id = None;
             }
-            Some(Key::StoreFormat | Key::Acme | Key::AcmeName) => {}
+            Some(Key::StoreFormat | Key::Acme | Key::AcmeName | Key::ClientCa) => {}
         }
     }
 

@@ -10,6 +10,7 @@ mod certificate;
 mod chain;
 mod challenges;
 mod choice;
+mod client_certificate;
 mod directory;
 mod entry;
 mod error;

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use crate::error::InvalidValue;
 use crate::net::IpRange;
 use crate::reader::kinds::{Boolean, mapping};
 use crate::reader::{Fields, Mapping};
@@ -14,6 +15,8 @@ pub struct Edge {
     pub api: EdgeRoute,
     /// `*-apps-NAME.ZONE`.
     pub apps: EdgeRoute,
+    /// Whether routers reach the ingress by mutual TLS. When absent, they do once all are known to support it.
+    pub mutual_tls: Option<bool>,
 }
 
 /// How routers serve one route.
@@ -33,15 +36,26 @@ impl Mapping for Edge {
             mapping(),
             json!({}),
         );
-        let apps = f.defaulted(
+        let apps: Option<EdgeRoute> = f.defaulted(
             "apps",
             "The route *-apps-NAME.ZONE, to the ingress controller.",
             mapping(),
             json!({}),
         );
+        let mutual_tls = f.optional(
+            "mutual_tls",
+            "Mutual TLS from the routers to the ingress. `false`: plain HTTP. `true`: do not wait for routers that cannot be \
+             asked. Default: on, once every router is known to support it.",
+            Boolean,
+        );
+        if mutual_tls == Some(Some(true)) && apps.as_ref().is_some_and(|it| it.passthrough) {
+            let reason = InvalidValue::new("cannot be used with `apps.passthrough`");
+            f.refuse("mutual_tls", reason.help("remove one of the two"));
+        }
         Some(Self {
             api: api?,
             apps: apps?,
+            mutual_tls: mutual_tls?,
         })
     }
 }

@@ -19,13 +19,13 @@ impl Mapping for IngressConfig {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let f5 = f.defaulted(
             "f5",
-            "ConfigMap keys of F5's controller. They override Gatehouse's; `http-snippets` is appended to Gatehouse's.",
+            "ConfigMap keys of F5's controller. They override Gatehouse's; snippets and trusted proxy ranges are appended to them.",
             keys(),
             json!({}),
         );
         let ingress_nginx = f.defaulted(
             "ingress-nginx",
-            "ConfigMap keys of ingress-nginx. They override Gatehouse's; `http-snippet` is appended to Gatehouse's.",
+            "ConfigMap keys of ingress-nginx. They override Gatehouse's; snippets and trusted proxy ranges are appended to them.",
             keys(),
             json!({}),
         );

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{Announcement, Check, Credentials, Probe, RegistrarConfig};
 use crate::announcement::{MOST_ROUTES, TTL_SECONDS};
 use crate::error::{InvalidValue, quoted};
-use crate::net::kinds::{duration, label, socket_address};
+use crate::net::kinds::{duration, ip_range, label, socket_address};
 use crate::net::url::{https_url, url};
 use crate::reader::kinds::{
     Boolean, FilePath, Placed, choice, integer, list, mapping, placed, refuse_twice, text, values,
@@ -59,19 +59,33 @@ impl Mapping for RegistrarConfig {
         );
         let admin = f.optional(
             "admin",
-            "Listen address for metrics and health checks; loopback only. Default: disabled.",
+            "Listen address for metrics and health checks. Default: disabled.",
             placed(socket_address()),
+        );
+        let admin_allow = f.optional(
+            "admin_allow",
+            "Addresses or CIDR ranges that may connect to `admin`, besides the host itself. Required unless `admin` is a loopback address.",
+            list(ip_range()).of_length(1..=256),
         );
         let routes = f.required(
             "routes",
             "The routes to announce, 1 to 32.",
             list(placed(mapping::<Announcement>())).of_length(1..=MOST_ROUTES),
         );
-        if let Some(Some(admin)) = &admin
+        if let (Some(admin), Some(Some(_))) = (&admin, &admin_allow)
+            && admin.as_ref().is_none_or(|it| it.value.ip().is_loopback())
+        {
+            let reason = InvalidValue::new("has no effect unless other hosts can reach `admin`");
+            f.refuse(
+                "admin_allow",
+                reason.help("set `admin` to an address of this host, or remove the field"),
+            );
+        }
+        if let (Some(Some(admin)), Some(None)) = (&admin, &admin_allow)
             && !admin.value.ip().is_loopback()
         {
             let message = format!("{} is not a loopback address", admin.value.ip());
-            let help = "the admin page has no access control: use 127.0.0.1 or [::1]";
+            let help = "list the allowed sources in `admin_allow`, or use 127.0.0.1 or [::1]";
             f.refuse_item(admin, InvalidValue::new(message).help(help));
         }
         if let Some(registries) = &registries {
@@ -103,6 +117,7 @@ impl Mapping for RegistrarConfig {
             ttl: ttl?,
             renew: renew?,
             admin: admin?.map(|admin| admin.value),
+            admin_allow: admin_allow?.unwrap_or_default(),
             routes: values(routes?),
         })
     }

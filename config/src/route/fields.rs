@@ -221,6 +221,12 @@ impl Mapping for UpstreamTls {
             "Disables certificate verification, which is insecure.",
             choice(&[("insecure-accept-any-certificate", ())]),
         );
+        let client_certificate = f.defaulted(
+            "client_certificate",
+            "Mutual TLS: routers present a certificate from the tenant's client CA, which the route registry manages.",
+            Boolean,
+            json!(false),
+        );
         if let (Some(Some(_)), Some(Some(()))) = (&ca, &verify) {
             let reason =
                 InvalidValue::new("conflicts with `ca`: verification cannot be both on and off");
@@ -235,6 +241,7 @@ impl Mapping for UpstreamTls {
         Some(Self {
             server_name: server_name.as_str().to_owned(),
             trust,
+            client_certificate: client_certificate?,
         })
     }
 }

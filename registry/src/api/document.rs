@@ -13,20 +13,25 @@ const HOST: &str = "^(\\*-[a-z0-9]([a-z0-9-]{0,58}[a-z0-9])?\\.|\\*\\.[a-z0-9]([
 /// An address and a port. What the pattern cannot say (groups of IPv6, ports above 65535) is said by
 /// the refusal.
 const ENDPOINT: &str = "^([0-9]{1,3}(\\.[0-9]{1,3}){3}|\\[[0-9a-fA-F:.]{2,45}\\]):[1-9][0-9]{0,4}$";
+/// An IP address.
+const ADDRESS: &str = "^([0-9]{1,3}(\\.[0-9]{1,3}){3}|[0-9a-fA-F:.]{2,45})$";
 /// An address, or a range of them.
 const RANGE: &str = "^([0-9]{1,3}(\\.[0-9]{1,3}){3}|[0-9a-fA-F:.]{2,45})(/[0-9]{1,3})?$";
 /// The id of a token.
 const TOKEN: &str = "^[0-9a-f]{16}$";
 
 /// Parameters, by name, and fields of bodies, by type and name.
-const PARAMETERS: [(&str, &str); 5] = [
+const PARAMETERS: [(&str, &str); 6] = [
+    ("address", ADDRESS),
     ("host", HOST),
     ("pattern", HOST),
     ("tenant", LABEL),
     ("instance", LABEL),
     ("id", TOKEN),
 ];
-const FIELDS: [(&str, &str, &str); 4] = [
+const FIELDS: [(&str, &str, &str); 6] = [
+    ("ProbeSpec", "tenant", LABEL),
+    ("ProbeSpec", "endpoint", ENDPOINT),
     ("Scope", "instance", LABEL),
     ("AnnouncedRoute", "host", HOST),
     ("AnnouncedRoute", "endpoint", ENDPOINT),

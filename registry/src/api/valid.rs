@@ -363,7 +363,7 @@ fn restrictions(prefix: &str, source: &RouteSource) -> Result<(), Problem> {
 }
 
 /// IPv4 in one form, so that no address has two spellings.
-fn endpoint(field: &str, given: SocketAddr) -> Result<SocketAddr, Problem> {
+pub(super) fn endpoint(field: &str, given: SocketAddr) -> Result<SocketAddr, Problem> {
     let ip = given.ip().to_canonical();
     let multicast = match ip {
         IpAddr::V4(ip) => ip.is_multicast() || ip.is_broadcast(),
@@ -425,7 +425,7 @@ fn router_check(check: &Check) -> Result<(), Problem> {
 }
 
 /// Whatever else than certificates was sent with them is not kept: older registrars may send a key.
-fn tls(field: &str, given: Tls) -> Result<Tls, Problem> {
+pub(super) fn tls(field: &str, given: Tls) -> Result<Tls, Problem> {
     if ServerName::try_from(given.server_name.as_str()).is_err() {
         let detail = format!("{field}.server_name: is neither a DNS name nor an IP address");
         return Err(Problem::invalid(detail));

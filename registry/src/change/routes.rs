@@ -263,6 +263,7 @@ pub fn etag(sources: &[Source]) -> String {
 fn source(source: &Source) -> types::Source {
     let tls = source.tls.as_deref().map(|tls| types::SourceTls {
         server_name: tls.server_name.clone(),
+        client_certificate: tls.client_certificate,
         trust: match (&tls.trust, &source.ca) {
             (Trust::CaPem(_), ca) => {
                 types::SourceTrust::CaSha256(ca.as_deref().unwrap_or_default().to_owned())

@@ -2,13 +2,14 @@
 //!
 //! Format 2 adds `weights`, which format 1 may ignore, and `passthrough` and `allow`, which it may not. A record with one
 //! of those two has its endpoints in `restricted_endpoints`. It then lacks a field that format 1 requires, and is left out.
+//! Format 3 adds `tls.client_certificate`, and hides such endpoints from both in `mutual_tls_endpoints`.
 
 use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{RouteSource, format_of};
 
-const FORMAT: u64 = 2;
+const FORMAT: u64 = 3;
 
 impl RouteSource {
     /// As [`super::is_newer`], for the record of a route.
@@ -21,17 +22,20 @@ impl RouteSource {
 // `Self::serialize` and `Self::deserialize` below are the derived functions: see `remote = "Self"`.
 impl Serialize for RouteSource {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let is_restricted = self.passthrough || self.allow.is_some();
-        if !is_restricted && self.weights.is_empty() {
+        let (format, field) = if self.tls.as_ref().is_some_and(|it| it.client_certificate) {
+            (3, "mutual_tls_endpoints")
+        } else if self.passthrough || self.allow.is_some() {
+            (2, "restricted_endpoints")
+        } else if !self.weights.is_empty() {
+            (2, "endpoints")
+        } else {
             return Self::serialize(self, serializer);
-        }
+        };
         let record = Self::serialize(self, serde_json::value::Serializer);
         let mut record = record.map_err(S::Error::custom)?;
-        record["format"] = FORMAT.into();
-        if is_restricted
-            && let Some(endpoints) = record.as_object_mut().and_then(|it| it.remove("endpoints"))
-        {
-            record["restricted_endpoints"] = endpoints;
+        record["format"] = format.into();
+        if let Some(endpoints) = record.as_object_mut().and_then(|it| it.remove("endpoints")) {
+            record[field] = endpoints;
         }
         record.serialize(serializer)
     }
@@ -68,6 +72,20 @@ mod tests {
             let read: RouteSource = serde_json::from_slice(&written).unwrap();
             assert_eq!(read, source);
         }
-        assert!(RouteSource::is_newer(br#"{"format":3}"#));
+        assert!(RouteSource::is_newer(br#"{"format":4}"#));
+    }
+
+    #[test]
+    fn older_routers_find_no_endpoint_that_needs_a_client_certificate() {
+        let tls = json!({"server_name": "a", "trust": "system", "client_certificate": true});
+        let record = json!({"endpoints": ["10.0.0.1:1"], "allow": ["10.0.0.0/8"], "tls": tls});
+        let source: RouteSource = serde_json::from_value(record).unwrap();
+        let stored = serde_json::to_value(&source).unwrap();
+        assert_eq!(stored["format"], 3);
+        assert!(stored["endpoints"].is_null() && stored["restricted_endpoints"].is_null());
+        assert_eq!(
+            serde_json::from_value::<RouteSource>(stored).unwrap(),
+            source
+        );
     }
 }

@@ -1,6 +1,8 @@
 //! A registry to ask.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,11 +11,12 @@ use axum::body::Body;
 use config::route::HostMatch;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Request};
+use registry_client::mutual_tls::{EndpointRoute, ProbeSpec};
 use serde_json::{Value, json};
 use tokio::task::AbortHandle;
 use tower::ServiceExt as _;
 
-use crate::api::{Api, app};
+use crate::api::{Api, Endpoints, app};
 use crate::auth::{Caller, Change, Role};
 use crate::change::{FileNames, Queue, Quota};
 use crate::follow::{Follower, Publish};
@@ -63,6 +66,18 @@ impl FileNames for OneFile {
 
     fn has_certificate(&self, host: &HostMatch) -> bool {
         host.to_string() != "bare.a.example.org"
+    }
+}
+
+struct NoProxy;
+
+impl Endpoints for NoProxy {
+    fn routes_to(&self, _: IpAddr) -> Vec<EndpointRoute> {
+        Vec::new()
+    }
+
+    fn probe(&self, _: ProbeSpec) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> {
+        Box::pin(async { Err("there is no proxy".to_owned()) })
     }
 }
 
@@ -132,6 +147,7 @@ impl Lab {
         let app = app(Arc::new(Api {
             registry: Arc::clone(&registry),
             files: Arc::new(OneFile),
+            endpoints: Arc::new(NoProxy),
             quota: Quota {
                 routes: MOST,
                 instances: MOST_INSTANCES,

@@ -1,5 +1,6 @@
 //! `router registry`: what operators and tenants ask of the route registry.
 
+mod client_ca;
 mod copy;
 mod instance;
 mod limits;
@@ -112,6 +113,9 @@ enum Object {
     /// Manage tenants' traffic limits: list, set, delete
     #[command(subcommand)]
     Limits(limits::LimitsCommand),
+    /// Manage the CAs with which endpoints verify routers: get, rotate
+    #[command(subcommand)]
+    ClientCa(client_ca::ClientCaCommand),
     /// Copy all data to another store: from a router's embedded store to etcd, or back
     ///
     /// Copies zones, limits, tokens, routes and announcements. Valid tokens stay valid and revoked
@@ -140,6 +144,7 @@ pub(super) fn registry(args: &RegistryArgs) -> anyhow::Result<u8> {
         Object::Token(command) => token::run(command, connection),
         Object::Zone(command) => zone::run(command, connection),
         Object::Limits(command) => limits::run(command, connection),
+        Object::ClientCa(command) => client_ca::run(command, connection),
         Object::Copy(args) => copy::run(args, connection.json),
     }
 }

@@ -145,6 +145,7 @@ pub(super) fn first(
     let last_good = LastGood::new(state.unwrap_or(Path::new("")), &loaded.file);
     let read = read(loaded, Basis::Ended(&last_good), now)?;
     let mut interner = Interner::default();
+    interner.client_cas = read.router.registry.is_some().then(Arc::default);
     let mut before = Before::Ended(Ended::new(&last_good));
     let nothing = FileRules::default();
     let merged = merge(

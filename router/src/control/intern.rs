@@ -15,6 +15,7 @@ use config::limits::TrafficLimits;
 use config::route::{self, UpstreamProtocol};
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
+use registry::client_cas::ClientCas;
 use registry_client::types::Check;
 
 use super::names::expand;
@@ -34,6 +35,8 @@ pub(super) struct Interner {
     tls: HashTable<Used<InternedTls>>,
     configs: ClientConfigs,
     hasher: RandomState,
+    /// `None` without a route registry.
+    pub(super) client_cas: Option<Arc<ClientCas>>,
     pub(super) tenants: Arc<Tenants>,
     /// What the DNS names of endpoints resolve to.
     pub(super) addresses: Addresses,
@@ -112,17 +115,27 @@ impl Interner {
         tenant: &Arc<str>,
         server_name: &str,
         trust: Trust<'_>,
+        client_certificate: bool,
     ) -> Result<TlsHandle, UpstreamTlsError> {
         let hash = self.hasher.hash_one((&**tenant, server_name, trust));
         let known = self.tls.find(hash, |Used { value, .. }| {
             *value.server_name == *server_name
                 && value.trust.borrowed() == trust
+                && value.made.has_client_certificate() == client_certificate
                 && value.tenant == *tenant
         });
         let made = match known {
             Some(known) => Arc::clone(&known.value.made),
             None => {
-                let made = Arc::new(self.configs.for_upstream(server_name, trust)?);
+                let mut made = self.configs.for_upstream(server_name, trust)?;
+                if client_certificate {
+                    let cas = self
+                        .client_cas
+                        .as_ref()
+                        .ok_or(UpstreamTlsError::NoRegistry)?;
+                    made = made.with_client_certificate(cas, tenant);
+                }
+                let made = Arc::new(made);
                 let value = InternedTls {
                     tenant: Arc::clone(tenant),
                     server_name: server_name.into(),

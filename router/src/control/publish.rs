@@ -1,6 +1,7 @@
 //! The configuration in force, and how it is replaced.
 
 mod automatic;
+mod endpoints;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use config::limits::TenantLimits;
 use config::route::HostMatch;
 use config::router::RouterConfig;
 use registry::change::FileNames;
+use registry::client_cas::ClientCas;
 use registry::route::RegistryUpdate;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -390,6 +392,15 @@ impl Control {
     /// The keys of session tickets, if the process was started with a registry.
     pub fn shared_tickets(&self) -> Option<SharedTickets> {
         self.published.load().certificates.shared_tickets().cloned()
+    }
+
+    /// The secrets of the client CAs, for the route registry to fill.
+    pub fn client_cas(&self) -> Arc<ClientCas> {
+        lock(&self.state)
+            .interner
+            .client_cas
+            .clone()
+            .unwrap_or_default()
     }
 
     /// The settings the process was started with.

@@ -383,7 +383,12 @@ impl Edit<'_> {
             let (address, weight) = (*address, *weight);
             let made = tls.as_deref().map(|tls| {
                 let trust = trust(&tls.trust);
-                self.interner.tls(&route.tenant, &tls.server_name, trust)
+                self.interner.tls(
+                    &route.tenant,
+                    &tls.server_name,
+                    trust,
+                    tls.client_certificate,
+                )
             });
             match made.transpose() {
                 Ok(tls) => wanted.push(Wanted {
@@ -467,7 +472,7 @@ fn released(target: Arc<RouteTarget>) -> Arc<Upstream> {
     Arc::clone(&target.upstream)
 }
 
-fn trust(trust: &record::Trust) -> Trust<'_> {
+pub(super) fn trust(trust: &record::Trust) -> Trust<'_> {
     match trust {
         record::Trust::CaPem(pem) => Trust::Authorities(pem.as_bytes()),
         record::Trust::System => Trust::System,

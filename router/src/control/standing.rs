@@ -351,7 +351,7 @@ fn intern<'a>(
                 UpstreamTrust::System => (None, Trust::System),
                 UpstreamTrust::InsecureAcceptAny => (None, Trust::InsecureAcceptAny),
             };
-            let made = interner.tls(tenant, &tls.server_name, trust);
+            let made = interner.tls(tenant, &tls.server_name, trust, tls.client_certificate);
             Some(made.map_err(|error| Unusable::Tls(ca, error))?)
         }
     };

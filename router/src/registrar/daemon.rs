@@ -54,7 +54,7 @@ pub fn serve(file: &Path, loaded: Loaded) -> anyhow::Result<()> {
         };
         let listener = match loaded.admin {
             Some(address) => {
-                let bound = page::bind(address);
+                let bound = page::bind_early(address);
                 Some(bound.with_context(|| format!("admin: cannot listen on {address}"))?)
             }
             None => None,
@@ -99,6 +99,7 @@ pub(super) struct Registrar {
     /// The registry that was called last.
     calling: usize,
     metrics: Arc<RegistrarMetrics>,
+    admin_allow: page::AllowList,
     checks: JoinSet<()>,
     /// Counts reloads, so that late results of old checks are not taken for new ones.
     generation: u64,
@@ -122,6 +123,7 @@ impl Registrar {
             begun: Instant::now(),
             registries: Registries::new(&loaded),
             state: State::new(loaded.settings, wanted, Instant::now()),
+            admin_allow: page::AllowList::new(&loaded.admin_allow),
             loaded,
             leaving: None,
             departures: JoinSet::new(),
@@ -143,8 +145,10 @@ impl Registrar {
     /// Shows the page, for as long as the runtime lives.
     pub(super) fn show(&self, listener: TcpListener) {
         let metrics = Arc::clone(&self.metrics);
+        let allow = self.admin_allow.clone();
         tokio::spawn(async move {
-            let served = page::serve(listener, move |request| respond(&metrics, request)).await;
+            let served =
+                page::serve_to(listener, allow, move |request| respond(&metrics, request)).await;
             if let Err(error) = served {
                 tracing::error!(%error, "cannot serve the metrics page");
             }
@@ -312,6 +316,7 @@ impl Registrar {
             }
         };
         self.refused = None;
+        self.admin_allow.set(&loaded.admin_allow);
         if loaded.admin != self.loaded.admin {
             tracing::warn!("the change to admin takes effect only after a restart");
         }

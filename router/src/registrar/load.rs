@@ -9,6 +9,7 @@ use certificates::pem::authorities;
 use config::ConfigErrors;
 use config::announcement::MOST_PEM_BYTES;
 use config::error::InvalidValue;
+use config::net::IpRange;
 use config::net::kinds::check_label;
 use config::registrar::{Announcement, Credentials as ConfiguredCredentials, RegistrarConfig};
 use config::route::{UpstreamTls, UpstreamTrust};
@@ -36,6 +37,8 @@ pub struct Loaded {
     pub settings: Settings,
     /// Where metrics are shown.
     pub admin: Option<SocketAddr>,
+    /// The other hosts that may read them.
+    pub admin_allow: Vec<IpRange>,
     /// What is announced, and when.
     pub wanted: Vec<Wanted>,
     /// Everything that was read: what has to be watched.
@@ -127,6 +130,7 @@ fn read_all(file: &Path, sources: &mut Vec<PathBuf>) -> Result<Loaded, ConfigErr
         registries,
         credentials,
         admin: config.admin,
+        admin_allow: config.admin_allow,
         wanted,
         sources: sources.clone(),
     })
@@ -151,7 +155,12 @@ fn unusable(config: &Path, error: ClientError) -> ConfigErrors {
 
 fn announced(announcement: Announcement) -> Result<Wanted, ConfigErrors> {
     let tls = match announcement.tls {
-        Some(UpstreamTls { server_name, trust }) => Some(Tls {
+        Some(UpstreamTls {
+            server_name,
+            trust,
+            client_certificate,
+        }) => Some(Tls {
+            client_certificate,
             server_name,
             trust: match trust {
                 UpstreamTrust::Ca(file) => Trust::CaPem(certificates(&file)?),

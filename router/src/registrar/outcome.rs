@@ -45,6 +45,17 @@ fn refused(problem: &Problem, error: &ClientError) -> Outcome {
             retry_after: None,
             elsewhere: true,
         },
+        // One router that was rolled back must not take the route from all the others.
+        _ if problem
+            .detail
+            .contains("unknown field `client_certificate`") =>
+        {
+            Outcome::Failed {
+                error: format!("{error}: upgrade this router for mutual TLS"),
+                retry_after: None,
+                elsewhere: true,
+            }
+        }
         // Nobody it knows, or no registry at all.
         StatusCode::UNAUTHORIZED | StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => {
             Outcome::Unwelcome(refusal())
@@ -72,6 +83,27 @@ mod tests {
             address: "https://a.example".parse().unwrap(),
             problem: Box::new(problem),
         }))
+    }
+
+    #[test]
+    fn a_registry_without_mutual_tls_is_skipped() {
+        let problem = Box::new(Problem {
+            status: StatusCode::UNPROCESSABLE_ENTITY,
+            reason: Some("invalid".to_owned()),
+            detail: "unknown field `client_certificate`, expected `server_name` or `trust`"
+                .to_owned(),
+            host: None,
+            retry_after: None,
+        });
+        let address = "https://a.example".parse().unwrap();
+        let outcome = outcome(Err(ClientError::Refused { address, problem }));
+        assert!(matches!(
+            outcome,
+            Outcome::Failed {
+                elsewhere: true,
+                ..
+            }
+        ));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The registrar's page on loopback: metrics and health.
+//! The registrar's page: metrics and health.
 
 use std::time::Instant;
 
@@ -9,7 +9,7 @@ use super::state::{Outcome, State};
 use crate::observe::metrics::{RegistrarMetrics, RouteNumbers};
 use crate::registrar::health::Health;
 
-/// Answers a request to the page; [`daemon::page::serve`] asks.
+/// Answers a request to the page; [`daemon::page::serve_to`] asks.
 pub fn respond(metrics: &RegistrarMetrics, request: &Request) -> Response {
     match request.uri().path() {
         "/metrics" => answer(StatusCode::OK, METRICS, metrics.render(Instant::now())),

@@ -73,6 +73,7 @@ fn wanted(name: &str, endpoint: SocketAddr) -> Wanted {
 
 fn loaded(authority: &Authority, registries: &[&Scripted], wanted: Vec<Wanted>) -> Loaded {
     Loaded {
+        admin_allow: Vec::new(),
         tenant: "acme".to_owned(),
         instance: "w1".to_owned(),
         registries: registries

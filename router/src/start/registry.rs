@@ -24,7 +24,7 @@ use config::router::{RegistryConfig, RegistryStore};
 use daemon::drain::Drain;
 use registry::api::{Api, app};
 use registry::change::sweep::sweep;
-use registry::change::{Queue, Quota};
+use registry::change::{Queue, Quota, client_ca};
 use registry::follow::{Follower, Publish};
 use registry::last_known::LastKnown;
 use registry::left_behind;
@@ -135,6 +135,7 @@ pub(super) fn serve(
     let app = app(Arc::new(Api {
         registry: Arc::clone(registry),
         files: Arc::clone(control) as _,
+        endpoints: Arc::clone(control) as _,
         quota: Quota {
             routes: api.routes_per_tenant as usize,
             instances: api.instances_per_tenant as usize,
@@ -168,7 +169,10 @@ async fn run(
         Ok(store) => store,
         Err(error) => return drop(ready.send(Err(FollowError::Store(error)))),
     };
-    let registry = Arc::new(RouteRegistry::new(store));
+    let mut registry = RouteRegistry::new(store);
+    registry.client_cas = control.client_cas();
+    registry.client_cas.load(&config.state);
+    let registry = Arc::new(registry);
     let _following = Following {
         registry: Arc::clone(&registry),
         metrics: Arc::clone(&metrics),
@@ -214,6 +218,8 @@ async fn run(
         upkeep,
         beside,
         sweep(&registry),
+        registry.client_cas.keep_saved(&config.state),
+        client_ca::keep_stored(&registry),
         follower.run()
     );
 }

@@ -5,11 +5,14 @@ use std::sync::{Arc, OnceLock};
 use certificates::pem::{NoSystemAuthorities, authorities, system_authorities};
 use certificates::signature::{verify_tls12_signature, verify_tls13_signature};
 use certificates::trust::verifier;
+use registry::client_cas::ClientCas;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+
+use super::client_certificate::ClientCertificate;
 
 /// Sessions kept per upstream; rustls keeps them in groups of eight, one group per server name.
 const SESSIONS: usize = 8;
@@ -23,6 +26,23 @@ pub struct UpstreamTls {
     pub http2: Arc<ClientConfig>,
     /// Name sent as SNI and checked.
     pub server_name: ServerName<'static>,
+}
+
+impl UpstreamTls {
+    /// The same with mutual TLS: the router presents a certificate from this tenant's client CA.
+    #[must_use]
+    pub fn with_client_certificate(mut self, cas: &Arc<ClientCas>, tenant: &str) -> Self {
+        let certificate = Arc::new(ClientCertificate::new(Arc::clone(cas), tenant));
+        for config in [&mut self.http1, &mut self.http2] {
+            Arc::make_mut(config).client_auth_cert_resolver = Arc::clone(&certificate) as _;
+        }
+        self
+    }
+
+    /// Whether the router presents a certificate.
+    pub fn has_client_certificate(&self) -> bool {
+        self.http1.client_auth_cert_resolver.has_certs()
+    }
 }
 
 /// Makes the TLS configurations of upstreams; holds what they all share.
@@ -52,6 +72,11 @@ pub enum UpstreamTlsError {
     /// The certificate authorities are of no use.
     #[error("CA bundle: {0}")]
     InvalidAuthorities(String),
+    /// A client certificate is wanted, and there is no CA to issue it.
+    #[error(
+        "`client_certificate` needs the route registry: add `registry` to router.yaml and restart the router"
+    )]
+    NoRegistry,
     /// The system has no certificate authorities.
     #[error(transparent)]
     NoSystemAuthorities(#[from] NoSystemAuthorities),

@@ -37,6 +37,8 @@ pub struct Ingress<'a> {
     pub http: Vec<SocketAddr>,
     /// Where it takes HTTPS, and the certificate for it.
     pub https: Option<(Vec<SocketAddr>, &'a Leaf)>,
+    /// The CA, in PEM, from which HTTPS clients need a certificate.
+    pub client_ca: Option<&'a str>,
     /// `keepalive_timeout`, in seconds; NGINX's default is 75.
     pub keepalive_seconds: u32,
     /// Whether the plain port speaks HTTP/2 with prior knowledge, and nothing else.
@@ -61,6 +63,7 @@ impl<'a> Ingress<'a> {
             namespace: None,
             http: vec![address],
             https: None,
+            client_ca: None,
             keepalive_seconds: 75,
             plain_http2: false,
             websocket: None,
@@ -83,6 +86,9 @@ impl<'a> Ingress<'a> {
         std::fs::write(home.join("files/large"), pattern(LARGE))?;
         if let Some((_, leaf)) = &self.https {
             leaf.write(&home, "ingress")?;
+        }
+        if let Some(ca) = self.client_ca {
+            std::fs::write(home.join("client-ca.crt"), ca)?;
         }
         // A killed one leaves its pid file, and we wait for the new one's.
         let _ = std::fs::remove_file(home.join("nginx.pid"));
@@ -128,6 +134,11 @@ impl<'a> Ingress<'a> {
             }
             listen.push_str(&format!(
                 "    ssl_certificate {home}/ingress.crt;\n    ssl_certificate_key {home}/ingress.key;\n"
+            ));
+        }
+        if self.client_ca.is_some() {
+            listen.push_str(&format!(
+                "    ssl_client_certificate {home}/client-ca.crt;\n    ssl_verify_client on;\n"
             ));
         }
         let websocket = self.websocket.map_or_else(String::new, |address| {

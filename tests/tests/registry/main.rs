@@ -10,6 +10,7 @@ mod embedded_store;
 mod etcd_store;
 mod limits;
 mod metrics;
+mod mutual_tls;
 mod registrar;
 mod restore;
 mod route_options;

@@ -96,6 +96,7 @@ impl Aim {
                             .replace("{pattern}", name)
                             .replace("{tenant}", tenant)
                             .replace("{instance}", instance)
+                            .replace("{address}", &self.endpoint_of_a.ip().to_string())
                             .replace("{id}", &self.token_of_a),
                     );
                 }
@@ -139,6 +140,11 @@ impl Aim {
             ],
             ("put", "/v1/limits/{tenant}") => vec![Some(json!({"per_tenant": {"requests": 1}}))],
             ("put", _) => vec![Some(json!({"addresses": [b.ip()], "shared": true}))],
+            ("post", "/v1/probes") => {
+                let tls =
+                    json!({"server_name": "a", "trust": "system", "client_certificate": true});
+                vec![Some(json!({"tenant": A, "endpoint": a, "tls": tls}))]
+            }
             ("post", _) => vec![
                 Some(json!({"tenant": A, "note": "stolen"})),
                 Some(json!({"tenant": B, "note": "stolen"})),
@@ -172,6 +178,7 @@ impl Attempt {
                     "/v1/instances",
                     "/v1/zones",
                     "/v1/limits",
+                    "/v1/client-ca/globex",
                     HOST_OF_B,
                 ];
                 !as_a && (open.contains(&path) || own.contains(&path))
@@ -284,6 +291,11 @@ fn a_stolen_credential_opens_nothing_of_another_tenant() {
 
     let mut watching = watch(&thief.with_token[1]);
     the_victim_moves(&mut fleet);
+    // The first request for a client CA stores their secret.
+    fleet
+        .operator(0)
+        .succeed("GET", "/v1/client-ca/acme", None)
+        .unwrap();
     let before = everything(&mut fleet);
     every_call_is_aimed_at_the_victim(&fleet, &thief);
     assert!(everything(&mut fleet) == before, "something has changed");

@@ -83,6 +83,9 @@ pub(super) struct AddArgs {
     /// traffic
     #[arg(long, requires = "tls_server_name", conflicts_with = "tls_ca")]
     tls_insecure_accept_any_certificate: bool,
+    /// Mutual TLS: routers present a certificate from the tenant's client CA
+    #[arg(long, requires = "tls_server_name")]
+    tls_client_certificate: bool,
     /// Relay TLS connections by server name (SNI) without decrypting them
     #[arg(long, conflicts_with_all = ["protocol", "tls_server_name", "check_path"])]
     passthrough: bool,
@@ -218,6 +221,7 @@ pub(super) fn spec(args: &AddArgs) -> anyhow::Result<RouteSpec> {
             Some(Tls {
                 server_name: server_name.clone(),
                 trust,
+                client_certificate: args.tls_client_certificate,
             })
         }
     };
@@ -328,6 +332,9 @@ fn source(source: &Source) -> [String; 4] {
         source.source.clone(),
         endpoints.collect::<Vec<_>>().join(","),
         match &source.tls {
+            Some(tls) if tls.client_certificate => {
+                format!("{}, {}, mutual", tls.server_name, trust(tls))
+            }
             Some(tls) => format!("{}, {}", tls.server_name, trust(tls)),
             None => "no".to_owned(),
         },

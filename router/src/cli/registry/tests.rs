@@ -125,6 +125,7 @@ HOST             TENANT  PROTOCOL   ENDPOINTS                    SOURCES
     assert!(matches!(
         tls,
         Some(SourceTls {
+            client_certificate: false,
             trust: SourceTrust::System,
             ..
         })

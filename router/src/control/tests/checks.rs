@@ -104,6 +104,7 @@ fn a_route_without_an_endpoint_that_can_be_used_is_not_checked() {
     let good = checked(A, &["10.0.0.1:443"], "/");
     let mut bad = good.clone();
     bad.endpoints[0].tls = Some(Arc::new(Tls {
+        client_certificate: false,
         server_name: "a.example.org".to_owned(),
         trust: Trust::CaPem("rubbish".to_owned()),
     }));

@@ -39,6 +39,7 @@ fn endpoint(address: &str, tls: Option<Tls>) -> RegistryEndpoint {
 
 fn tls(trust: Trust) -> Tls {
     Tls {
+        client_certificate: false,
         server_name: "ingress.test".to_owned(),
         trust,
     }

@@ -11,15 +11,15 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use registry_client::types::Check;
 
 use super::schedule::Job;
-use crate::upstream::Stream;
 use crate::upstream::connect::{ConnectError, Wanted, connect_to_check};
+use crate::upstream::{Endpoint, Stream};
 
 /// Bytes that an answer's head may have.
 pub(crate) const HEAD_BYTES: usize = 32 << 10;
 
 /// Why a check failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ProbeError {
+pub(crate) enum ProbeError {
     /// There was no connection.
     #[error("cannot connect: {0}")]
     Connect(#[from] ConnectError),
@@ -43,18 +43,25 @@ pub(super) enum ProbeError {
 /// Connects as a request would, TLS included; with a path, asks for it as well. Takes at most as
 /// long as the check allows.
 pub(super) async fn probe(job: &Job) -> Result<(), ProbeError> {
-    let check = &job.spec.check;
+    check_once(&job.endpoint, &job.spec.check, &host(&job.spec.host)).await
+}
+
+/// The same for any endpoint, with this Host header.
+pub(crate) async fn check_once(
+    endpoint: &Endpoint,
+    check: &Check,
+    host: &str,
+) -> Result<(), ProbeError> {
     let timeout = patience(check);
     let attempt = async {
-        let stream = connect_to_check(&job.endpoint, timeout).await?;
+        let stream = connect_to_check(endpoint, timeout).await?;
         let Some(path) = &check.path else {
             return Ok(());
         };
-        let host = host(&job.spec.host);
-        let status = match job.endpoint.protocol.into() {
-            Wanted::Http1 => ask_http1(stream, path, &host).await?,
+        let status = match endpoint.protocol.into() {
+            Wanted::Http1 => ask_http1(stream, path, host).await?,
             Wanted::Http2 => {
-                let scheme = if job.endpoint.tls.is_some() {
+                let scheme = if endpoint.tls.is_some() {
                     "https"
                 } else {
                     "http"
