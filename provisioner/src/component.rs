@@ -146,8 +146,10 @@ pub struct Certificate {
     pub organization: Option<String>,
     /// Names and addresses that it is valid for.
     pub names: Vec<String>,
-    /// Whether servers may show it; it is a client's in any case.
+    /// Whether servers may show it.
     pub server: bool,
+    /// Whether clients may.
+    pub client: bool,
     /// The user that owns both files.
     pub owner: Option<&'static str>,
 }

@@ -8,6 +8,7 @@ pub(crate) mod control_plane;
 pub(crate) mod etcd;
 pub(crate) mod guard;
 pub(crate) mod ingress;
+pub(crate) mod mutual_tls;
 pub(crate) mod network;
 pub(crate) mod nodes;
 pub(crate) mod poll;

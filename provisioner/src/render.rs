@@ -11,6 +11,7 @@ pub mod etcd;
 pub mod flannel;
 mod image_pulls;
 pub mod images;
+pub(crate) mod ingress_certificate;
 mod kube_proxy;
 mod kubeconfig;
 mod kubelet;
@@ -136,6 +137,7 @@ fn component(part: &Part, context: &Context<'_>) -> Component {
         "docker" => docker::component(context),
         "images" => images::component(context),
         "volumes" => volumes::component(context),
+        "ingress-certificate" => ingress_certificate::component(),
         "kubelet" => cgroups::complete(context, kubelet::component(context)),
         "kube-proxy" => kube_proxy::component(context),
         "registrar" => registrar::component(context),
@@ -227,6 +229,7 @@ fn client(stem: &str, authority: Authority, user: &str, group: Option<&str>) -> 
         organization: group.map(str::to_owned),
         names: Vec::new(),
         server: false,
+        client: true,
         owner: None,
     }
 }

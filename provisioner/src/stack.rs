@@ -4,6 +4,7 @@
 pub(crate) mod addons;
 mod flags;
 pub mod ingress;
+pub mod mutual_tls;
 pub mod official;
 mod pairs;
 mod parts;
@@ -32,6 +33,8 @@ pub struct Stack {
     pub runtime: Runtime,
     /// Ingress controllers of the workers. The first one gets the requests.
     pub ingress: Vec<IngressController>,
+    /// How routers reach the ingress.
+    pub mutual_tls: mutual_tls::MutualTls,
     /// Whether there is a service mesh.
     pub linkerd: bool,
     /// The images of the enabled add-ons, as bundle items.
@@ -61,6 +64,7 @@ impl Stack {
             kubernetes: spec.version,
             runtime: spec.runtime.unwrap_or(preferred),
             ingress: ingress::choose(spec, versions, None),
+            mutual_tls: mutual_tls::MutualTls::default(),
             linkerd: spec.components.linkerd,
             addon_images: addons::enabled(spec)
                 .flat_map(|it| it.images)

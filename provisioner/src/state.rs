@@ -4,6 +4,7 @@
 
 pub(crate) mod addons;
 pub(crate) mod etcd;
+pub(crate) mod mutual_tls;
 pub(crate) mod nodes;
 pub(crate) mod records;
 pub(crate) mod registry;
@@ -76,6 +77,7 @@ pub(crate) fn queries() -> BTreeMap<String, Vec<String>> {
     queries.extend(nodes::questions());
     queries.extend(addons::questions());
     queries.extend(requests::questions());
+    queries.extend(mutual_tls::questions());
     queries.extend([
         (
             addons::INGRESS.to_owned(),

@@ -27,6 +27,7 @@ use crate::site::Site;
 use crate::stack::{self, Stack};
 use crate::state;
 use crate::state::Record;
+use crate::state::mutual_tls::{Decision, Routers};
 use crate::state::registry::Held;
 
 pub(crate) use sick_workers::Assessment;
@@ -55,6 +56,7 @@ pub(crate) struct Found {
     stack: Stack,
     facts: BTreeMap<String, Facts>,
     registry: Option<Held>,
+    mutual_tls: Decision,
     identity: Identity,
     inventory: Vec<Record>,
     now_ms: i64,
@@ -219,7 +221,14 @@ impl Wanted {
         let now_ms = now_ms();
         let facts = ask(site, &queries)?;
         let current = facts.values().find_map(state::addons::current_of);
-        let stack = self.stack_of(current.or_else(|| ingress::installed(&facts)));
+        let mut stack = self.stack_of(current.or_else(|| ingress::installed(&facts)));
+        let mutual_tls = Decision::new(
+            &self.spec,
+            stack.has_old_binaries,
+            &facts,
+            Routers::ask(site),
+        );
+        stack.mutual_tls.clone_from(&mutual_tls.now);
         let missing = self.missing_items(&stack);
         if !missing.is_empty() {
             let missing = missing.join(", ");
@@ -229,6 +238,7 @@ impl Wanted {
             stack,
             facts,
             registry,
+            mutual_tls,
             identity: site.identity.clone(),
             inventory: [
                 &self.previous[..],
@@ -311,6 +321,7 @@ impl Wanted {
         let facts = &found.facts;
         let mut view = View::new(&self.spec, &found.stack, &self.images, facts, items, now);
         view.registry.clone_from(&found.registry);
+        view.mutual_tls.clone_from(&found.mutual_tls);
         view.can_resize |= found.has_resizer;
         view.texts.clone_from(&self.texts);
         view.identity.clone_from(&found.identity);

@@ -8,7 +8,7 @@ set -eu
 
 # Debian 12: what the hosts run, with the libraries that a minimal root lacks.
 PARTS_STABLE='etcd-server etcd-client containerd runc containernetworking-plugins docker.io kubernetes-client busybox-static
-    nginx nginx-common libssl3 libpcre2-8-0 zlib1g libcrypt1 conntrack libnetfilter-conntrack3 libnfnetlink0 libmnl0'
+    nginx nginx-common libnginx-mod-stream libssl3 libpcre2-8-0 zlib1g libcrypt1 conntrack libnetfilter-conntrack3 libnfnetlink0 libmnl0'
 # Debian 14 before and after its release, with the versions that the tests passed with. Its Go programs run on Debian 12. The
 # archive keeps only the latest version of a package, so another one is used too, and named whenever tests run.
 PARTS_NEWER='etcd-server=3.5.30 etcd-client=3.5.30 kubectl=1.36.4 containerd=2.1.9'

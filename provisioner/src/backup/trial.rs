@@ -66,6 +66,7 @@ fn read_back(folder: &Path, backup: &Backup, restorer: &str) -> Result<Tally> {
     )?;
     for (name, common_name, server) in [("server", "trial", true), ("root", "root", false)] {
         let pair = keys.issue(&Certificate {
+            client: true,
             stem: name.to_owned(),
             authority: Authority::Etcd,
             common_name: common_name.to_owned(),

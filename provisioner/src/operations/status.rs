@@ -172,13 +172,20 @@ pub fn status(
         .edge
         .as_ref()
         .filter(|_| view.spec.components.registrar);
-    let routes = edge.map(|edge| Checked {
+    let mut routes = edge.map(|edge| Checked {
         problems: health::or_unchecked(health::routes::problems(
             &environment.cancel,
             edge,
             view.spec,
         )),
     });
+    if let Some(routes) = &mut routes {
+        routes
+            .problems
+            .extend(health::or_unchecked(health::mutual_tls::problems(
+                &site, &view,
+            )));
+    }
     let installed = addons::enabled(view.spec)
         .map(|it| (it.name(), (it.status)(&site, &view)))
         .collect();
@@ -207,6 +214,7 @@ pub fn status(
         ingress,
         installed,
     };
+    status.notices.extend(health::mutual_tls::notices(&view));
     status.healthy = status.problems().is_empty();
     Ok(status)
 }

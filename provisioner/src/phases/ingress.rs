@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail};
 use config::cluster::{Ingress, IngressController};
 use serde_json::Value;
 
-use super::{Phase, addons, etcd};
+use super::{Phase, addons, etcd, mutual_tls};
 use crate::facts::Facts;
 use crate::layout;
 pub(crate) use crate::plan::action::IngressChange as Change;
@@ -98,6 +98,7 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             Some(from) if from != *to => compare(site, host, from, *to),
             _ => Ok(()),
         },
+        Change::Advance(from, to) => mutual_tls::advance(site, host, *from, to),
         Change::Remove(manifest) => addons::remove(site, manifest),
     }
 }

@@ -10,7 +10,7 @@ use config::net::IpRange;
 use registry_client::Precondition;
 use registry_client::types::{Instance, ZoneSpec};
 
-use super::{Phase, nodes};
+use super::{Phase, mutual_tls, nodes};
 use crate::edge::Edge;
 use crate::facts::FileFact;
 pub(crate) use crate::plan::action::RegistryChange as Change;
@@ -45,6 +45,7 @@ pub(crate) fn instances(edge: &Edge, tenant: &str) -> Result<Vec<Instance>> {
 }
 
 pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+    mutual_tls::plan_record(phase, view, plan);
     let Some(held) = &view.registry else {
         return;
     };
@@ -101,6 +102,7 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             ));
         }
     }
+    mutual_tls::plan_advance(phase, view, plan);
 }
 
 /// Names no longer lead to who has gone.
@@ -236,7 +238,8 @@ pub(crate) fn forget_everything(edge: &Edge, tenant: &str) -> Result<()> {
 }
 
 /// Paths that the plan looks at.
-pub(crate) const PATHS: [&str; 3] = [
+pub(crate) const PATHS: [&str; 4] = [
+    crate::state::mutual_tls::RECORD,
     registrar::TOKEN,
     registrar::TOKEN_IN_USE,
     registrar::REGISTRY_CA,

@@ -196,14 +196,14 @@ impl Keyring {
             return Err(KeyringError::NotItsPurpose(wanted.stem.clone()));
         }
         let usages = [
-            ExtendedKeyUsagePurpose::ClientAuth,
-            ExtendedKeyUsagePurpose::ServerAuth,
+            wanted.client.then_some(ExtendedKeyUsagePurpose::ClientAuth),
+            wanted.server.then_some(ExtendedKeyUsagePurpose::ServerAuth),
         ];
         let subject = Subject {
             common_name: &wanted.common_name,
             organization: wanted.organization.as_deref(),
             names: &wanted.names,
-            usages: if wanted.server { &usages } else { &usages[..1] },
+            usages: &Vec::from_iter(usages.into_iter().flatten()),
         };
         let issued = self.authorities[&wanted.authority].issue(&subject, now);
         issued.map_err(|error| KeyringError::Make {

@@ -165,6 +165,7 @@ mod tests {
             organization: None,
             names: vec!["10.0.7.11".to_owned()],
             server: true,
+            client: true,
             owner: None,
         };
         let began = OffsetDateTime::now_utc() - Duration::days(900);

@@ -27,6 +27,7 @@ fn apiserver() -> Certificate {
         .map(str::to_owned)
         .to_vec(),
         server: true,
+        client: true,
         owner: None,
     }
 }

@@ -7,6 +7,7 @@ use config::cluster::IngressController;
 use super::Change;
 use crate::component::Component;
 use crate::render::Manifest;
+use crate::stack::mutual_tls::{MutualTls, Stage};
 
 /// What is done in a step. Each phase executes its own.
 #[derive(Clone, Debug)]
@@ -99,6 +100,8 @@ pub(crate) enum IngressChange {
     Compare(IngressController),
     /// It goes.
     Remove(Manifest),
+    /// The routers are checked at this stage of mutual TLS, and the masters record the next.
+    Advance(Stage, MutualTls),
 }
 
 /// What happens to an add-on that has its own installer.

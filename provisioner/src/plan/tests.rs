@@ -2,6 +2,7 @@
 
 mod etcd;
 mod hostile;
+mod mutual_tls;
 mod pinned;
 mod renewal;
 mod world;

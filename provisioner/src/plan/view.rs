@@ -15,6 +15,7 @@ use crate::pki;
 use crate::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::stack::Stack;
 use crate::state::etcd::LocalMember;
+use crate::state::mutual_tls::Decision;
 use crate::state::{ClusterState, Record, Seen, records, registry};
 
 /// What should be, beside what is.
@@ -52,6 +53,8 @@ pub(crate) struct View<'a> {
     pub peers: Vec<Peer>,
     /// What the routers' registry holds for this cluster, if there is one.
     pub registry: Option<registry::Held>,
+    /// What this round does about mutual TLS to the ingress.
+    pub mutual_tls: Decision,
     /// What is known beyond single hosts.
     pub known: Known,
 }
@@ -110,6 +113,7 @@ impl<'a> View<'a> {
             can_resize: !spec.resize.command.is_empty(),
             peers,
             registry: None,
+            mutual_tls: Decision::default(),
             known: Known {
                 items,
                 shared,

@@ -4,6 +4,7 @@ use config::cluster::{ClusterSpec, EdgeRoute, Ingress};
 use config::ports::{API_SERVER, INGRESS_HTTP, INGRESS_HTTPS};
 use serde_json::{Value, json};
 
+use super::ingress_certificate::SERVER_NAME;
 use super::{Context, at, authority, empty, item, live, text, unit, unit_file, yaml};
 use crate::component::{Authority, Component};
 use crate::layout;
@@ -85,16 +86,24 @@ fn config(context: &Context<'_>) -> String {
     let (spec, host) = (context.spec, context.host);
     let mut routes: Vec<Value> = Vec::new();
     if context.role.is_worker() && spec.components.ingress != Ingress::Off {
-        let port = match spec.edge.apps.passthrough {
-            true => INGRESS_HTTPS,
-            false => INGRESS_HTTP,
-        };
-        let route = json!({
+        let stage = context.stack.mutual_tls.stage;
+        let mut route = json!({
             "host": apps_pattern(spec),
-            "endpoint": at(host.address, port),
+            "endpoint": at(host.address, stage.port(spec)),
             "check": check(&format!("http://{}/healthz", at(host.address, INGRESS_HTTP)), INGRESS_FAILURES),
         });
-        routes.push(with_options(route, &spec.edge.apps));
+        if stage.is_announced() {
+            route["tls"] = json!({
+                "server_name": SERVER_NAME,
+                "ca": authority(Authority::Cluster),
+                "client_certificate": true,
+            });
+        }
+        let options = EdgeRoute {
+            passthrough: stage.is_passthrough(spec),
+            ..spec.edge.apps.clone()
+        };
+        routes.push(with_options(route, &options));
     }
     if context.role.is_master() {
         let route = json!({

@@ -2,6 +2,7 @@
 
 mod flags;
 mod hosts;
+mod mutual_tls;
 mod objects;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,7 +4,7 @@ use config::cluster::{ClusterSpec, Ingress, IngressController, Runtime};
 use config::ports;
 use config::roles::Role;
 
-use super::ingress;
+use super::{ingress, mutual_tls};
 
 /// A part of a cluster, as each host of its role has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +42,7 @@ impl Part {
             "nodeguard" => spec.components.nodeguard,
             "backup" => spec.backup.is_some(),
             "volumes" => spec.volumes.is_some(),
+            "ingress-certificate" => mutual_tls::announces_ingress(spec),
             // On a worker it has nothing to announce but the ingress.
             "registrar" => {
                 spec.components.registrar
@@ -71,7 +72,7 @@ pub(super) const fn part(name: &'static str, hosts: Hosts, items: &'static [&'st
 }
 
 /// Every part other than those of add-ons, in the order in which a host starts them.
-pub const TABLE: [Part; 17] = [
+pub const TABLE: [Part; 18] = [
     part("nodeguard", Hosts::All, &["nodeguard"]),
     Part {
         ports: &[ports::ETCD_CLIENT, ports::ETCD_PEER],
@@ -152,5 +153,6 @@ pub const TABLE: [Part; 17] = [
         ports: &[ports::KUBE_PROXY, ports::INGRESS_HTTP, ports::INGRESS_HTTPS],
         ..part("kube-proxy", Hosts::Workers, &["kube-proxy", "conntrack"])
     },
+    part("ingress-certificate", Hosts::Workers, &[]),
     part("registrar", Hosts::All, &["router"]),
 ];

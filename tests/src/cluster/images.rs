@@ -22,11 +22,13 @@ const PAUSE: &str = "trap 'exit 0' TERM INT; while :; do sleep 86400 & wait $!; 
 
 /// Answers with the name of its pod. Process 1 has no signal handlers by default, and a pod whose process 1 ignores SIGTERM
 /// costs every drain its 30 seconds of grace. `/cgi-bin/scheme` tells how the client came, as the application hears it.
+/// `/cgi-bin/forwarded` lists all `X-` headers.
 const SERVE: &str = "#!/bin/sh
 trap 'exit 0' TERM INT
 mkdir -p /www/cgi-bin
 printf '#!/bin/sh\nprintf \"Content-Type: text/plain\\r\\n\\r\\n$HTTP_X_FORWARDED_PROTO\"' >/www/cgi-bin/scheme
-chmod 755 /www/cgi-bin/scheme
+printf '#!/bin/sh\nprintf \"Content-Type: text/plain\\r\\n\\r\\n\"; env | grep ^HTTP_X_' >/www/cgi-bin/forwarded
+chmod 755 /www/cgi-bin/scheme /www/cgi-bin/forwarded
 hostname >/www/index.html
 echo ok >/www/healthz
 httpd -f -v -p \"${PORT:-80}\" -h /www &
@@ -141,11 +143,14 @@ impl Image {
 
     fn controller(self, parts: &Parts, path: &str) -> Result<Self> {
         let nginx = parts.file(Release::Stable, "/usr/sbin/nginx")?;
-        self.program(parts, &nginx, "/usr/sbin/nginx")?.program(
-            parts,
-            &program::binary("ingress")?,
-            path,
+        let stream = "/usr/lib/nginx/modules/ngx_stream_module.so";
+        self.add(
+            stream,
+            Content::Copy(parts.file(Release::Stable, stream)?),
+            0o644,
         )
+        .program(parts, &nginx, "/usr/sbin/nginx")?
+        .program(parts, &program::binary("ingress")?, path)
     }
 
     /// What Linkerd's double installs.

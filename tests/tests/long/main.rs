@@ -18,6 +18,7 @@ mod killed;
 mod library;
 mod monitoring;
 mod mutants;
+mod mutual_tls;
 mod nft_floods;
 mod official;
 mod packages;

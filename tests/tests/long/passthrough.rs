@@ -1,4 +1,4 @@
-//! A running cluster switches to TLS passthrough and gets an allow list for its API. Needs root.
+//! A running cluster switches from mutual TLS to passthrough and back, and gets an allow list for its API. Needs root.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -95,5 +95,12 @@ fn kubectl_and_applications_work_through_passthrough_routes() {
     site.settled().unwrap();
     let denied = admin.try_kubectl(&["get", "nodes"], "").unwrap();
     assert!(denied.stderr.contains("access denied"), "{}", denied.stderr);
+    assert_eq!(verify(&site), ["exec", "logs"]);
+
+    site.edit_cluster(", apps: {passthrough: true}", "")
+        .unwrap();
+    site.apply().unwrap();
+    let status = site.provision(&["status"], 0).unwrap().stdout;
+    assert!(!status.contains("mutual TLS"), "{status}");
     assert_eq!(verify(&site), ["exec", "logs"]);
 }

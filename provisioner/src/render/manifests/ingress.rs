@@ -2,7 +2,9 @@
 //! Service with these ports can change from one to the other.
 
 mod f5;
+mod forwarded;
 mod ingress_nginx;
+mod mutual_tls;
 
 use config::cluster::{ClusterSpec, IngressController};
 use config::ports::{INGRESS_HTTP, INGRESS_HTTPS};
@@ -107,11 +109,19 @@ fn objects(
     objects
 }
 
-/// A ConfigMap's content: the operator's keys override the defaults, except that the value of `snippet` is appended.
-fn config(mut defaults: Value, overrides: &[(String, String)], snippet: &str) -> Value {
+/// A ConfigMap's content: the operator's keys override the defaults, except that snippets and trusted ranges are appended.
+fn config(mut defaults: Value, overrides: &[(String, String)]) -> Value {
     for (key, value) in overrides {
-        let kept = defaults[key].as_str().filter(|_| key == snippet);
-        defaults[key] = [kept.unwrap_or_default(), value].concat().into();
+        let value = match defaults[key].as_str() {
+            Some(ours) if key.trim_end_matches('s').ends_with("-snippet") => {
+                format!("{ours}{value}")
+            }
+            Some(ours) if [f5::TRUSTED, ingress_nginx::TRUSTED].contains(&key.as_str()) => {
+                format!("{ours},{value}")
+            }
+            _ => value.clone(),
+        };
+        defaults[key] = value.into();
     }
     json!({ "data": defaults })
 }

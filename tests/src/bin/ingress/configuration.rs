@@ -145,6 +145,7 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
         if with_tls.contains(host.as_str()) {
             text.push_str(settings.tls);
         }
+        let _ = writeln!(text, "{}", settings.host);
         if host == "_" {
             text.push_str("  location = /healthz { access_log off; return 200; }\n");
         }
@@ -162,13 +163,14 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
         }
         text.push_str("}\n");
     }
-    text.push_str("}\n");
+    let _ = writeln!(text, "}}\nstream {{\n{}\n}}", settings.stream);
     text
 }
 
 fn head(http: &str) -> String {
     format!(
-        "daemon off; pid {PID}; error_log stderr warn; worker_processes 1;\n\
+        "load_module /usr/lib/nginx/modules/ngx_stream_module.so;\n\
+         daemon off; pid {PID}; error_log stderr warn; worker_processes 1;\n\
          worker_shutdown_timeout 240s;\n\
          events {{ worker_connections 1024; }}\n\
          http {{ access_log /dev/stdout; server_tokens off;\n\

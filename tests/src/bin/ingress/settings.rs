@@ -6,6 +6,10 @@ use serde_json::Value;
 pub(crate) struct Settings {
     /// For the `http` block.
     pub(crate) http: String,
+    /// For the `stream` block.
+    pub(crate) stream: String,
+    /// For each `server` block.
+    pub(crate) host: String,
     /// For each `upstream` block.
     pub(crate) upstream: String,
     /// For each server of an upstream.
@@ -50,9 +54,18 @@ impl Settings {
                 http += &format!("{line}\n");
             }
         }
+        if let Some(header) = data["real-ip-header"].as_str() {
+            http += &real_ip(
+                header,
+                get("set-real-ip-from", ""),
+                get("real-ip-recursive", "false"),
+            );
+        }
         let keepalive = data["keepalive"].as_str();
         Self {
             http,
+            stream: format!("{}\nmap_hash_max_size 2048;", get("stream-snippets", "")),
+            host: get("server-snippets", "").to_owned(),
             upstream: keepalive
                 .map(|it| format!("keepalive {it};"))
                 .unwrap_or_default(),
@@ -97,27 +110,37 @@ impl Settings {
             ],
         );
         let trusts_router = get("use-forwarded-headers", "false") == "true";
-        let [scheme, port, client] = match trusts_router {
+        if trusts_router {
+            http += &real_ip(
+                "X-Forwarded-For",
+                get("proxy-real-ip-cidr", "0.0.0.0/0"),
+                "true",
+            );
+        }
+        // It believes these from any source: `proxy-real-ip-cidr` applies only to the client's address.
+        let [scheme, port, host] = match trusts_router {
             true => [
                 "$http_x_forwarded_proto",
                 "$http_x_forwarded_port",
-                "$http_x_forwarded_for",
+                "$http_x_forwarded_host",
             ],
-            false => ["$scheme", "$server_port", "$remote_addr"],
+            false => ["$scheme", "$server_port", "$http_host"],
         };
         http += &format!(
             "proxy_buffers 4 {}; underscores_in_headers {}; proxy_next_upstream_tries 3;\n\
              map $http_upgrade $upgrade {{ default upgrade; '' ''; }}\n\
              proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $upgrade;\n\
-             proxy_set_header Host $http_host; proxy_set_header X-Forwarded-Host $http_host;\n\
+             proxy_set_header Host $http_host; proxy_set_header X-Forwarded-Host {host};\n\
              proxy_set_header X-Forwarded-Proto {scheme}; proxy_set_header X-Forwarded-Port {port};\n\
-             proxy_set_header X-Forwarded-For {client};\n{}\n",
+             proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Real-IP $remote_addr;\n{}\n",
             get("proxy-buffer-size", "4k"),
             switch(get("enable-underscores-in-headers", "false")),
             get("http-snippet", ""),
         );
         Self {
             http,
+            stream: get("stream-snippet", "").to_owned(),
+            host: get("server-snippet", "").to_owned(),
             upstream: "keepalive 320;".to_owned(),
             server: "max_fails=0".to_owned(),
             tls: if trusts_router { "" } else { REDIRECT },
@@ -134,6 +157,17 @@ fn directives(data: &Value, unit: &str, rows: &[(&str, &str, &str)]) -> String {
         )
     };
     rows.iter().map(line).collect()
+}
+
+fn real_ip(header: &str, sources: &str, recursive: &str) -> String {
+    let mut text = format!(
+        "real_ip_header {header}; real_ip_recursive {};\n",
+        switch(recursive)
+    );
+    for source in sources.split_terminator(',') {
+        text += &format!("set_real_ip_from {source};\n");
+    }
+    text
 }
 
 fn switch(value: &str) -> &'static str {

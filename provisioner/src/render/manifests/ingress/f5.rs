@@ -7,7 +7,8 @@ use config::cluster::{ClusterSpec, IngressController};
 use serde_json::{Value, json};
 
 use super::{
-    CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, NAMESPACE, class, daemon_set, field, objects,
+    CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, NAMESPACE, class, daemon_set, field,
+    forwarded, mutual_tls, objects,
 };
 use crate::render::manifests::{CONFIG_MAP, Manifest, object, rule};
 use crate::render::registrar::api_name;
@@ -19,6 +20,8 @@ const CONTROLLER: &str = "nginx.org/ingress-controller";
 const TEMPLATE: &str = "nginx-ingress-template";
 const TEMPLATE_DIRECTORY: &str = "/etc/gatehouse";
 const SNIPPETS: &str = "http-snippets";
+/// The key of the sources that may set the client's address.
+pub(super) const TRUSTED: &str = "set-real-ip-from";
 /// Servers of Ingress objects listen there, whatever its flags say of the default one.
 const HTTP: u16 = 80;
 const HTTPS: u16 = 443;
@@ -40,7 +43,7 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
     pod["spec"]["volumes"] = json!([{"name": "template", "configMap": {"name": TEMPLATE}}]);
     // It reads the template only at startup.
     pod["metadata"]["annotations"]["gatehouse/template"] = template::revision().into();
-    objects.push(set);
+    objects.extend(mutual_tls::with_listener(set, NAME, stack, HTTP));
     Manifest {
         name: "F5 ingress controller",
         objects,
@@ -54,11 +57,7 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         // `redirect-to-https` makes X-Forwarded-Proto https.
         "ssl-redirect": "false",
         "redirect-to-https": "true",
-        // Only routers and the cluster's own nodes get through the node guard, and routers drop what clients claim to have been
-        // forwarded.
-        "real-ip-header": "X-Forwarded-For",
-        "real-ip-recursive": "true",
-        "set-real-ip-from": "0.0.0.0/0",
+        "stream-snippets": mutual_tls::stream_snippet(),
         "client-max-body-size": "0",
         "proxy-buffering": "false",
         "proxy-buffer-size": HEAD_SIZE,
@@ -73,11 +72,7 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         // The name that resolves to the routers in every cluster.
         "external-status-address": api_name(spec),
     });
-    let passthrough = spec.edge.apps.passthrough;
-    if let (true, Some(keys)) = (passthrough, defaults.as_object_mut()) {
-        // No router removes the fields that a client sends.
-        keys.retain(|key, _| !key.contains("real-ip"));
-    }
+    let passthrough = stack.mutual_tls.stage.is_passthrough(spec);
     let mut snippets = format!(
         "{}large_client_header_buffers 4 {HEAD_SIZE};\n\
          proxy_request_buffering off;\n\
@@ -87,6 +82,14 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
          absolute_redirect off;\n",
         template::variables(passthrough)
     );
+    // With passthrough, no router removes the headers that a client sends.
+    if !passthrough {
+        defaults["real-ip-header"] = "X-Forwarded-For".into();
+        defaults["real-ip-recursive"] = "true".into();
+        defaults[TRUSTED] = forwarded::sources(spec).join(",").into();
+        defaults["server-snippets"] = forwarded::SERVER_SNIPPET.into();
+        snippets += &forwarded::http_snippet(spec);
+    }
     if stack.linkerd {
         // Linkerd's proxy accepts every connection and reports a dead pod by status. An application may send the same
         // statuses, so they must not mark its pods as failed.
@@ -94,7 +97,7 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         defaults["max-fails"] = "0".into();
     }
     defaults[SNIPPETS] = snippets.into();
-    super::config(defaults, &spec.ingress_config.f5, SNIPPETS)
+    super::config(defaults, &spec.ingress_config.f5)
 }
 
 /// What it has to see of the whole cluster.
@@ -144,10 +147,7 @@ fn container(stack: &Stack, image: &str) -> Value {
             field("POD_NAME", "metadata.name"),
             field("POD_NAMESPACE", "metadata.namespace"),
         ],
-        "ports": [
-            {"name": "http", "containerPort": HTTP},
-            {"name": "https", "containerPort": HTTPS},
-        ],
+        "ports": mutual_tls::ports(stack, HTTP, HTTPS),
         "volumeMounts": [{"name": "template", "mountPath": TEMPLATE_DIRECTORY, "readOnly": true}],
         // Until every worker's kube-proxy has heard that it goes.
         "lifecycle": {"preStop": {"exec": {"command": ["/bin/sleep", "5"]}}},

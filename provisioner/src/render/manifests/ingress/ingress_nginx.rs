@@ -3,7 +3,10 @@
 use config::cluster::{ClusterSpec, IngressController};
 use serde_json::{Value, json};
 
-use super::{CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, class, daemon_set, field, objects};
+use super::{
+    CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, class, daemon_set, field, forwarded,
+    mutual_tls, objects,
+};
 use crate::render::manifests::{Manifest, rule};
 use crate::render::registrar::api_name;
 use crate::stack::{self, Stack};
@@ -11,6 +14,8 @@ use crate::stack::{self, Stack};
 pub(super) const NAME: &str = "ingress-nginx";
 const CONTROLLER: &str = "k8s.io/ingress-nginx";
 const SNIPPET: &str = "http-snippet";
+/// The key of the sources that may set the client's address.
+pub(super) const TRUSTED: &str = "proxy-real-ip-cidr";
 /// Which of them writes the addresses into Ingress objects.
 const LEADER: &str = "ingress-controller-leader";
 /// Where it listens in its pod. Above 1023, so that it needs no right to do so.
@@ -22,7 +27,8 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
     let class = (!stack.ingress.contains(&IngressController::F5)).then(|| class(CONTROLLER));
     let mut objects = objects(NAME, [everywhere(), at_home()], config(spec, stack), class);
     let overrides = &spec.ingress_config.ingress_nginx;
-    objects.push(daemon_set(NAME, stack, overrides, &container(spec, image)));
+    let set = daemon_set(NAME, stack, overrides, &container(spec, stack, image));
+    objects.extend(mutual_tls::with_listener(set, NAME, stack, HTTP));
     Manifest {
         name: "ingress controller",
         objects,
@@ -32,9 +38,8 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
 /// Limits and timeouts that match the router's defaults, and the operator's own keys.
 fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
     let mut defaults = json!({
-        // Only routers and the cluster's own nodes get through the node guard, and routers drop what clients claim to have been
-        // forwarded: the fields say the truth, https among it.
-        "use-forwarded-headers": "true",
+        "use-forwarded-headers": "false",
+        "stream-snippet": mutual_tls::stream_snippet(),
         "allow-snippet-annotations": "false",
         "proxy-body-size": "0",
         "proxy-request-buffering": "off",
@@ -46,14 +51,18 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         "proxy-connect-timeout": CONNECT_SECONDS.to_string(),
         "proxy-read-timeout": IDLE_SECONDS.to_string(),
         "proxy-send-timeout": IDLE_SECONDS.to_string(),
-        SNIPPET: "proxy_socket_keepalive on;\n",
         // By default a reload closes WebSockets after four minutes.
         "worker-shutdown-timeout": format!("{IDLE_SECONDS}s"),
     });
-    if spec.edge.apps.passthrough {
-        // No router removes the fields that a client sends.
-        defaults["use-forwarded-headers"] = "false".into();
+    let mut snippet = "proxy_socket_keepalive on;\n".to_owned();
+    // With passthrough, no router removes the headers that a client sends.
+    if !stack.mutual_tls.stage.is_passthrough(spec) {
+        defaults["use-forwarded-headers"] = "true".into();
+        defaults[TRUSTED] = forwarded::sources(spec).join(",").into();
+        defaults["server-snippet"] = forwarded::SERVER_SNIPPET.into();
+        snippet += &forwarded::http_snippet(spec);
     }
+    defaults[SNIPPET] = snippet.into();
     let version = stack.version(stack::ingress::image(IngressController::IngressNginx));
     if version.is_some_and(|it| (stack::at(1, 13, 0)..stack::at(1, 13, 3)).contains(&it)) {
         // These releases default to 8k, which NGINX rejects beside larger buffers.
@@ -63,7 +72,7 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         // Linkerd's proxy accepts every connection and reports a dead pod by status.
         defaults["proxy-next-upstream"] = "error timeout http_502 http_503 http_504".into();
     }
-    super::config(defaults, &spec.ingress_config.ingress_nginx, SNIPPET)
+    super::config(defaults, &spec.ingress_config.ingress_nginx)
 }
 
 /// What it has to see of the whole cluster.
@@ -104,7 +113,7 @@ fn at_home() -> Vec<Value> {
         .collect()
 }
 
-fn container(spec: &ClusterSpec, image: &str) -> Value {
+fn container(spec: &ClusterSpec, stack: &Stack, image: &str) -> Value {
     let probe = json!({
         "httpGet": {"path": "/healthz", "port": 10254},
         "periodSeconds": 5,
@@ -135,10 +144,7 @@ fn container(spec: &ClusterSpec, image: &str) -> Value {
             field("POD_NAME", "metadata.name"),
             field("POD_NAMESPACE", "metadata.namespace"),
         ],
-        "ports": [
-            {"name": "http", "containerPort": HTTP},
-            {"name": "https", "containerPort": HTTPS},
-        ],
+        "ports": mutual_tls::ports(stack, HTTP, HTTPS),
         "lifecycle": {"preStop": {"exec": {"command": ["/wait-shutdown"]}}},
         "livenessProbe": probe,
         "readinessProbe": probe,

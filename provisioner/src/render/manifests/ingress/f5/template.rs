@@ -39,10 +39,10 @@ const PATCHES: [Patch; 5] = [
     },
 ];
 
-/// Defines the variables that the patches use. Requests from inside the cluster have no forwarded headers.
+/// Defines the variables that the patches use. `$gatehouse_untrusted` is 0 for requests from routers.
 const VARIABLES: &str = "\
 map $http_upgrade $gatehouse_connection { default upgrade; '' ''; }
-map $http_x_forwarded_for $gatehouse_forwarded_for { default $http_x_forwarded_for; '' $remote_addr; }
+map $gatehouse_untrusted$http_x_forwarded_for $gatehouse_forwarded_for { default $remote_addr; ~^0. $http_x_forwarded_for; }
 map $http_x_forwarded_port $gatehouse_forwarded_port { default $http_x_forwarded_port; '' $server_port; }
 map $http_host $gatehouse_host { default $http_host; '' $host; }
 ";

@@ -1,0 +1,47 @@
+//! The certificate with which a worker's ingress proves to routers that it belongs to the cluster.
+
+use super::{empty, text};
+use crate::component::{Authority, Certificate, Component, Trace};
+
+/// The name that routers verify. The CA tells clusters apart.
+pub(crate) const SERVER_NAME: &str = "ingress.gatehouse.internal";
+/// Only root may enter it: the pod's user ID may be another user's on the host.
+const PRIVATE: &str = "/var/lib/gatehouse-ingress";
+/// The directory that the controller's pod mounts.
+pub(super) const DIRECTORY: &str = "/var/lib/gatehouse-ingress/tls";
+/// Certificate and key in one file there, so that one rename replaces both.
+pub(super) const FILE: &str = "ingress.pem";
+const STEM: &str = "/etc/kubernetes/pki/ingress";
+/// Next to its output, so that `apply` notices if the directory was emptied.
+const SCRIPT: &str = "/var/lib/gatehouse-ingress/tls/install.sh";
+
+pub(super) fn component() -> Component {
+    let script = format!(
+        "# Gives the ingress controller, which runs as user 101, its certificate and key.\n\
+         set -eu\n\
+         umask 077\n\
+         chmod 0700 {PRIVATE}\n\
+         cat {STEM}.crt {STEM}.key >{PRIVATE}/new\n\
+         chown 101 {PRIVATE}/new\n\
+         sync {PRIVATE}/new\n\
+         mv {PRIVATE}/new {DIRECTORY}/{FILE}\n\
+         sync {DIRECTORY}\n"
+    );
+    Component {
+        files: vec![text(SCRIPT, script)],
+        certificates: vec![Certificate {
+            stem: STEM.to_owned(),
+            authority: Authority::Cluster,
+            common_name: SERVER_NAME.to_owned(),
+            organization: None,
+            names: vec![SERVER_NAME.to_owned()],
+            server: true,
+            // The API server would accept a client certificate from this CA as a user.
+            client: false,
+            owner: None,
+        }],
+        commands: vec![vec!["sh".to_owned(), SCRIPT.to_owned()]],
+        leaves: vec![Trace::Folder(PRIVATE.to_owned())],
+        ..empty("ingress-certificate")
+    }
+}

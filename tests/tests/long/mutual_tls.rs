@@ -1,0 +1,214 @@
+//! A serving cluster switches to mutual TLS, and keeps it through rotations, a restore and a change of ingress controller. Needs root.
+
+use harness::cluster::bundle::Bundle;
+use harness::cluster::provisioned::{ClusterPlan, Person, Site, ZONE, shop};
+use harness::cluster::wait;
+use serde_json::json;
+
+const CLUSTER: &str = "acme-7";
+const CA: &str = "/etc/kubernetes/pki/ca.crt";
+const INGRESS: &str = "/etc/kubernetes/pki/ingress";
+
+fn status(site: &Site, code: i32) -> String {
+    site.provision(&["status"], code).unwrap().stdout
+}
+
+fn on_w1(site: &Site, script: &str) -> String {
+    site.host("w1").succeed(&["sh", "-c", script]).unwrap()
+}
+
+fn without_loss(site: &Site, person: &Person, name: &str, commands: &[&[&str]]) {
+    let run = || {
+        for command in commands {
+            site.provision(&[command, &["--yes"][..]].concat(), 0)
+                .unwrap();
+        }
+    };
+    person.meanwhile(name, &shop(CLUSTER), run).unwrap();
+    site.settled().unwrap();
+}
+
+fn a_custom_route_keeps_the_plain_port_open(site: &Site, person: &Person) {
+    let (operator, worker) = (site.fleet.operator(0), site.host("w1").host().v4);
+    let path = format!("/v1/routes/custom-apps-{CLUSTER}.{ZONE}?tenant={CLUSTER}");
+    let route = json!({"endpoints": [format!("{worker}:31380")]});
+    operator.succeed("PUT", &path, Some(&route)).unwrap();
+    site.edit_cluster("{mutual_tls: false}", "{}").unwrap();
+    without_loss(site, person, "mutual-tls-on", &[&["apply"]]);
+    let text = status(site, 0);
+    assert!(
+        text.contains("still open to routers: the route custom-"),
+        "{text}"
+    );
+    operator.succeed("DELETE", &path, None).unwrap();
+    without_loss(site, person, "plain-port-closes", &[&["apply"]]);
+    assert!(!status(site, 0).contains("mutual TLS"));
+}
+
+fn each_side_verifies_the_other(site: &Site) {
+    let (operator, worker) = (site.fleet.operator(0), site.host("w1").host().v4);
+    let zone = json!({"addresses": [worker]});
+    operator
+        .succeed("PUT", "/v1/zones/other/other.example.org", Some(&zone))
+        .unwrap();
+    let ca = on_w1(site, &format!("cat {CA}"));
+    for (tenant, ca, client_certificate, passes) in [
+        (CLUSTER, &*ca, true, true),
+        (CLUSTER, &*ca, false, false),
+        ("other", &*ca, true, false),
+        (CLUSTER, &*site.fleet.ca.pem(), true, false),
+    ] {
+        let tls = json!({"server_name": "ingress.gatehouse.internal", "trust": {"ca-pem": ca}, "client_certificate": client_certificate});
+        let probe = json!({"tenant": tenant, "endpoint": format!("{worker}:31390"), "tls": tls});
+        let result = operator
+            .succeed("POST", "/v1/probes", Some(&probe))
+            .unwrap();
+        assert_eq!(result["error"].is_null(), passes, "{probe}: {result}");
+    }
+}
+
+fn the_ingress_certificate_is_no_identity_at_the_api_server(site: &Site) {
+    let request = format!(
+        "curl -s --cacert {CA} --cert {INGRESS}.crt --key {INGRESS}.key https://127.0.0.1:8443/api"
+    );
+    let response = on_w1(site, &request);
+    assert!(response.contains("Unauthorized"), "{response}");
+}
+
+fn forwarded_headers_count_from_routers_only(site: &Site, person: &Person) {
+    let seen = person
+        .get(&format!("{}cgi-bin/forwarded", shop(CLUSTER)))
+        .unwrap();
+    let client = site.fleet.client.v4;
+    for header in [
+        &*format!("FOR={client}"),
+        &format!("REAL_IP={client}"),
+        "PORT=443",
+        "PROTO=https",
+    ] {
+        assert!(seen.contains(header), "{header}: {seen}");
+    }
+    let headers = format!(
+        "--header 'Host: shop-apps-{CLUSTER}.{ZONE}' --header 'X-Forwarded-For: 192.0.2.9' --header 'X-Forwarded-Host: forged' \
+         --header 'X-Forwarded-Port: forged' --header 'X-Forwarded-Proto: forged'"
+    );
+    let node = site.host("w1").host().v4;
+    let pod = [
+        "exec",
+        "deploy/shop",
+        "--",
+        "sh",
+        "-c",
+        &format!(
+            "wget -qO- {headers} http://ingress-nginx.ingress-nginx.svc.cluster.local/cgi-bin/forwarded"
+        ),
+    ];
+    for seen in [
+        site.kubectl("m1", &pod).unwrap(),
+        on_w1(
+            site,
+            &format!("curl -sS {headers} http://{node}:31380/cgi-bin/forwarded"),
+        ),
+    ] {
+        assert!(seen.contains("HTTP_X_FORWARDED_FOR="), "{seen}");
+        let mut believed = seen.lines().filter(|it| !it.contains("_ORIGINAL_"));
+        assert!(
+            believed.all(|it| !it.contains("forged") && !it.contains("192.0.2.9")),
+            "{seen}"
+        );
+    }
+}
+
+fn status_notices_a_lost_certificate_and_apply_replaces_it(site: &Site) {
+    on_w1(site, "rm -r /var/lib/gatehouse-ingress/tls/*");
+    let text = status(site, 1);
+    assert!(text.contains("cannot reach w1 by mutual TLS"), "{text}");
+    site.apply().unwrap();
+    site.settled().unwrap();
+}
+
+fn rotations_lose_no_request(site: &Site, person: &Person) {
+    let operator = site.fleet.operator(0);
+    operator.succeed("POST", "/v1/client-ca", None).unwrap();
+    status(site, 0);
+    without_loss(site, person, "client-ca-rotation", &[&["apply"]]);
+    let trusted = [
+        "get",
+        "configmap/nginx-ingress-routers",
+        "-n=ingress-nginx",
+        r"-o=jsonpath={.data.ca\.crt}",
+    ];
+    let new = operator
+        .succeed("GET", &format!("/v1/client-ca/{CLUSTER}"), None)
+        .unwrap();
+    assert_eq!(new["certificate"], site.kubectl("m1", &trusted).unwrap());
+    let rotation = [
+        &["certs", "rotate-ca"][..],
+        &["certs", "rotate-ca", "--finish"],
+    ];
+    without_loss(site, person, "ca-rotation-with-mutual-tls", &rotation);
+}
+
+fn a_backup_from_before_the_switch_does_not_downgrade(site: &Site, person: &Person) {
+    let restore = ["restore", "--yes", "plain.backup", "--identity=backup.key"];
+    site.provision(&restore, 0).unwrap();
+    let status = wait::until_ok("a healthy cluster", || site.provision(&["status"], 0));
+    assert!(!status.unwrap().stdout.contains("mutual TLS"));
+    each_side_verifies_the_other(site);
+    wait::until_true("the shop", || {
+        (0..10).all(|_| {
+            person
+                .get(&shop(CLUSTER))
+                .is_ok_and(|it| it.ends_with(" 200"))
+        })
+    })
+    .unwrap();
+}
+
+#[test]
+fn only_routers_reach_the_ingress_and_no_change_loses_a_request() {
+    let bundle = Bundle::current().unwrap();
+    let site = Site::start("mutual-tls", &["m1", "w1", "w2"], bundle.folder()).unwrap();
+    let more = "edge: {mutual_tls: false}\ncomponents: {ingress: ingress-nginx}\n".to_owned();
+    site.write_cluster(&ClusterPlan {
+        more,
+        ..ClusterPlan::new(1, 2)
+    })
+    .unwrap();
+    site.apply().unwrap();
+    let person = site.open_shop(CLUSTER, &["w1", "w2"]).unwrap();
+    assert!(status(&site, 0).contains("mutual TLS is off"));
+    forwarded_headers_count_from_routers_only(&site, &person);
+    site.make_backup_key().unwrap();
+    let backup = [
+        "backup",
+        "create",
+        "--recipients=backup.pub",
+        "--output=plain.backup",
+    ];
+    site.provision(&backup, 0).unwrap();
+
+    a_custom_route_keeps_the_plain_port_open(&site, &person);
+    each_side_verifies_the_other(&site);
+    the_ingress_certificate_is_no_identity_at_the_api_server(&site);
+    forwarded_headers_count_from_routers_only(&site, &person);
+    status_notices_a_lost_certificate_and_apply_replaces_it(&site);
+
+    site.edit_cluster("ingress: ingress-nginx", "ingress: f5")
+        .unwrap();
+    without_loss(
+        &site,
+        &person,
+        "controller-switch-with-mutual-tls",
+        &[&["apply"]],
+    );
+    each_side_verifies_the_other(&site);
+    forwarded_headers_count_from_routers_only(&site, &person);
+    rotations_lose_no_request(&site, &person);
+    a_backup_from_before_the_switch_does_not_downgrade(&site, &person);
+
+    site.edit_cluster("edge: {}", "edge: {mutual_tls: false}")
+        .unwrap();
+    without_loss(&site, &person, "mutual-tls-off", &[&["apply"]]);
+    forwarded_headers_count_from_routers_only(&site, &person);
+}
