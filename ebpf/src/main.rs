@@ -11,8 +11,9 @@ mod tables;
 use aya_ebpf::bindings::{TC_ACT_SHOT, xdp_action};
 use aya_ebpf::macros::{classifier, xdp};
 use aya_ebpf::programs::{TcContext, XdpContext};
-use ebpf_common::decide::{Action, Tables, concerns, decide, flags};
-use ebpf_common::packet::{Flow, Heads, complete, heads};
+use ebpf_common::decide::{Action, Tables, concerns, flags};
+use ebpf_common::inbound::decide;
+use ebpf_common::packet::{Flow, Heads, complete, heads, opens_connection};
 use ebpf_common::table::{CLASS_OWN, FLAG_PEER, Transport, Unparsed, drop_index, unparsed_index};
 
 use crate::frame::Packet;
@@ -96,14 +97,14 @@ fn refused(packet: &Packet, outer: Option<u16>, device: u32) -> bool {
         }
         return false;
     }
-    if !concerns(&found, &Maps) {
+    if !concerns(&found, &Maps) && !opens_connection(packet, &found) {
         return false;
     }
     let mut flow = Flow::EMPTY;
     if complete(packet, &found, &mut flow).is_err() {
         return false;
     }
-    match decide(&flow, &Maps) {
+    match decide(&flow, device, &Maps) {
         Action::Pass => false,
         Action::Drop { reason, slot } => {
             tables::count(drop_index(reason, flow.family, slot));

@@ -7,9 +7,10 @@ use aya_ebpf::macros::map;
 use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
 use aya_ebpf::maps::{Array, HashMap, PerCpuArray};
 use ebpf_common::decide::Tables;
+use ebpf_common::inbound::{self, InboundTables};
 use ebpf_common::table::{
-    ANSWERS_COME, Family, MOMENT, MOST_COUNTERS, MOST_DESTINATIONS, MOST_HOSTS, MOST_PORTS,
-    MOST_RANGES, PortEntry, Transport, port_index,
+    ANSWERS_COME, Family, MOMENT, MOST_COUNTERS, MOST_DESTINATIONS, MOST_HOSTS, MOST_INBOUND,
+    MOST_PORTS, MOST_RANGES, PortEntry, Transport, port_index,
 };
 
 #[map]
@@ -28,6 +29,8 @@ static HOSTS6: HashMap<[u8; 16], u8> = HashMap::with_max_entries(MOST_HOSTS, BPF
 static RANGES4: LpmTrie<[u8; 4], u8> = LpmTrie::with_max_entries(MOST_RANGES, 0);
 #[map]
 static RANGES6: LpmTrie<[u8; 16], u8> = LpmTrie::with_max_entries(MOST_RANGES, 0);
+#[map]
+static INBOUND: LpmTrie<inbound::Key, u16> = LpmTrie::with_max_entries(MOST_INBOUND, 0);
 #[map]
 static CONFIG: Array<u32> = Array::with_max_entries(1, 0);
 #[map]
@@ -81,6 +84,16 @@ impl Tables for Maps {
     fn is_source(&self, port: u16) -> bool {
         let last = word(&SOURCES, u32::from(port));
         last != 0 && now().wrapping_sub(last) < ANSWERS_COME
+    }
+}
+
+impl InboundTables for Maps {
+    #[inline(always)]
+    fn inbound(&self, key: inbound::Key) -> u16 {
+        match INBOUND.get(Key::new(inbound::HEADER_BITS + 128, key)) {
+            Some(value) => *value,
+            None => 0,
+        }
     }
 }
 

@@ -20,6 +20,7 @@ mod error;
 #[doc(hidden)]
 pub mod fuzz;
 mod image;
+mod inbound;
 #[allow(
     unsafe_code,
     reason = "bpf(2) has no safe wrapper for links; each call is a struct of numbers"
@@ -34,6 +35,7 @@ pub use attach::{Attachment, Detached, Device, Mode, Refusal, State};
 pub use counters::{Counters, Drops};
 pub use error::BpfError;
 pub use image::Changes;
+pub use inbound::DefaultDeny;
 pub use plane::{OBJECT_SHA256, Plane, ProgramSize, teardown};
 pub use policy::unparsed;
 pub use tables::{Classes, Flags, Port, Tables, protocol};

@@ -36,8 +36,9 @@ reach a node's isolated ports:
     worker  10250 10256 31380 31390        (a single node has both)
     and UDP 8472 if the pod network is flannel; TCP, UDP and SCTP, IPv4 and IPv6
 
-nftables enforces the policy; BPF drops the same packets earlier and at lower cost. Other ports, \
-including SSH, are not affected. Stopping or killing the daemon leaves the rules in place: only \
+nftables enforces the policy; BPF drops the same packets earlier and at lower cost. With an `inbound` \
+section, all other incoming traffic is dropped too, unless it is listed. \
+Stopping or killing the daemon leaves the rules in place: only \
 `teardown` removes them.
 
     # /etc/nodeguard/nodeguard.yaml
@@ -116,11 +117,17 @@ enum Command {
     /// Probe the isolated ports from this machine and compare the result with the policy
     ///
     /// Run it on a node, a router or any other machine that has a copy of a node's files. It connects
-    /// once to every isolated TCP port of every node. Exits with 1 if a port that should be blocked
+    /// once to every isolated TCP port of every node and, with default deny, to samples of the other
+    /// ports. Exits with 1 if a port that should be blocked
     /// is reachable or the reverse, and with 3 if a node does not respond at all.
     Verify(verify::VerifyArgs),
     /// Make the daemon reload its configuration now
     Reload(reload::ReloadArgs),
+    /// Keep a change that can cut SSH access; run it over a new SSH connection
+    ///
+    /// With `inbound.confirm_within`, such a change is rolled back unless it is confirmed in time.
+    /// Reloads the files first. Exits with 0 if nothing is pending, and with 1 after a rollback.
+    Confirm(DaemonArgs),
     /// Remove all rules and BPF programs from this node
     ///
     /// This is the only way to reopen the isolated ports. Stop the daemon first. The saved policy is
@@ -157,6 +164,7 @@ pub fn main() -> ExitCode {
         Command::Explain(args) => explain::explain(&args),
         Command::Verify(args) => verify::verify(&args),
         Command::Reload(args) => reload::reload(&args),
+        Command::Confirm(args) => reload::confirm(&args),
         Command::Teardown(args) => teardown::teardown(&args),
         Command::Completions(args) => args.print(Cli::command()).map(|()| OK).map_err(Into::into),
         Command::ManPages(args) => args.write(Cli::command()).map(|()| OK).map_err(Into::into),

@@ -15,11 +15,13 @@
 //! No rule that lets a peer in looks at a connection's state, so a peer that is removed is cut with its next packet. State
 //! says one thing only: that a packet answers somebody here, whose port happens to have an isolated number.
 
+mod inbound;
 mod sets;
 
 use config::guard::Protocol;
 use config::net::IpRange;
 
+pub use inbound::{AUDIT_COUNTER, DENIALS};
 pub use sets::TOLD_SETS;
 
 use crate::policy::Policy;
@@ -50,8 +52,13 @@ pub const COUNTED_SETS: [&str; 4] = ["stranger", "pod", "relayed", "spoofed"];
 pub fn compile(policy: &Policy, around: &Surroundings) -> Ruleset {
     let mut sets = sets::sets(policy, around);
     sets.extend(sets::more_sets(policy, around));
+    let mut counters = vec![LOOPBACK_COUNTER];
+    if let Some(it) = &policy.inbound {
+        sets.extend(inbound::sets(policy, it, around));
+        counters.extend(inbound::counters());
+    }
     Ruleset {
-        counters: vec![LOOPBACK_COUNTER],
+        counters,
         sets,
         chains: chains(policy, around),
     }
@@ -59,7 +66,9 @@ pub fn compile(policy: &Policy, around: &Surroundings) -> Ruleset {
 
 fn chains(policy: &Policy, around: &Surroundings) -> Vec<Chain> {
     let has_services = policy.role.is_worker();
+    let is_tracked = has_services || policy.inbound.is_some();
     let mut chains = drops();
+    chains.extend(has_two_paths(policy).then(inbound::known_node));
     chains.extend([
         chain("known", None, known(policy, around)),
         chain(
@@ -71,7 +80,7 @@ fn chains(policy: &Policy, around: &Surroundings) -> Vec<Chain> {
             ],
         ),
         chain("through", None, through()),
-        chain("senders", None, senders()),
+        chain("senders", None, senders(policy)),
         chain("passed-on", None, passed_on(policy, around)),
         chain(
             "sources",
@@ -95,40 +104,41 @@ fn chains(policy: &Policy, around: &Surroundings) -> Vec<Chain> {
             ],
         ),
         chain("isolated", None, isolated(has_services)),
+    ]);
+    let mut prerouting = vec![
+        rule("isolated-port", [is_numbered()], goto("isolated")),
+        rule("to-loopback", [is_to_loopback()], goto("loopback-address")),
+    ];
+    let mut forward = Vec::new();
+    if let Some(it) = &policy.inbound {
+        chains.extend(inbound::chains(policy, it, prerouting));
+        (prerouting, forward) = (inbound::prerouting(it), inbound::forward(it));
+    }
+    forward.push(rule(
+        "forward-isolated-port",
+        [is_numbered()],
+        goto("towards"),
+    ));
+    chains.extend([
         chain(
             "prerouting",
-            filter(Hook::Prerouting, if has_services { TRACKED } else { FIRST }),
-            vec![
-                rule("isolated-port", [is_numbered()], goto("isolated")),
-                rule("to-loopback", [is_to_loopback()], goto("loopback-address")),
-            ],
+            filter(Hook::Prerouting, if is_tracked { TRACKED } else { FIRST }),
+            prerouting,
         ),
         chain("delivered", None, delivered(has_services)),
         chain("own", None, own(has_services)),
         chain(
             "input",
             // Whether a Service has turned it here is settled with the first packet of a connection. Where there are no
-            // Services, connection tracking is spared.
+            // Services and no default deny, connection tracking is spared.
             Some(Base {
-                kind: if has_services {
-                    Kind::Nat
-                } else {
-                    Kind::Filter
-                },
+                kind: if is_tracked { Kind::Nat } else { Kind::Filter },
                 hook: Hook::Input,
-                priority: if has_services { 0 } else { FIRST },
+                priority: if is_tracked { 0 } else { FIRST },
             }),
             vec![rule("input-isolated-port", [is_numbered()], goto("own"))],
         ),
-        chain(
-            "forward",
-            filter(Hook::Forward, FIRST),
-            vec![rule(
-                "forward-isolated-port",
-                [is_numbered()],
-                goto("towards"),
-            )],
-        ),
+        chain("forward", filter(Hook::Forward, FIRST), forward),
     ]);
     if around.has_ipvs {
         chains.extend(redirected());
@@ -256,20 +266,35 @@ fn to_nodes(names: [&'static str; 6], chain: &'static str) -> [Rule; 6] {
 }
 
 /// Who sent it? Whoever is not let in by name here, is not let in.
-fn senders() -> Vec<Rule> {
+fn senders(policy: &Policy) -> Vec<Rule> {
     use Field::{SourceV4, SourceV6};
-    let from = |name, field, set| rule(name, [in_set([field], set)], goto("known"));
+    let known = if has_two_paths(policy) {
+        "known-node"
+    } else {
+        "known"
+    };
+    let node = |name, field, set| rule(name, [in_set([field], set)], goto(known));
+    let router = |name, field, set| {
+        let mut matches = vec![in_set([field], set)];
+        matches.extend(policy.inbound.as_ref().map(|_| port_in("router_ports")));
+        rule(name, matches, goto("known"))
+    };
     let mut rules = vec![
-        from("from-node-v4", SourceV4, "nodes4"),
-        from("from-node-v6", SourceV6, "nodes6"),
-        from("from-router-v4", SourceV4, "routers4"),
-        from("from-router-v6", SourceV6, "routers6"),
-        from("from-router-range-v4", SourceV4, "router_ranges4"),
-        from("from-router-range-v6", SourceV6, "router_ranges6"),
+        node("from-node-v4", SourceV4, "nodes4"),
+        node("from-node-v6", SourceV6, "nodes6"),
+        router("from-router-v4", SourceV4, "routers4"),
+        router("from-router-v6", SourceV6, "routers6"),
+        router("from-router-range-v4", SourceV4, "router_ranges4"),
+        router("from-router-range-v6", SourceV6, "router_ranges6"),
     ];
     rules.extend(pods(["from-pod-v4", "from-pod-v6"]));
     rules.push(rule("from-stranger", [], goto("stranger")));
     rules
+}
+
+/// Whether the reverse path check must allow for a tunnel.
+fn has_two_paths(policy: &Policy) -> bool {
+    policy.reverse_path && policy.tunnel().is_some()
 }
 
 /// On its way to another node. Whose gateway this node is, by its files or by its bridge, is judged by who sent it.
@@ -468,6 +493,7 @@ fn drops() -> Vec<Chain> {
                 remembers: Some(Remembrance {
                     fields: vec![source, destination, Protocol, DestinationPort],
                     set,
+                    renews: false,
                 }),
                 ..silent(name)
             };

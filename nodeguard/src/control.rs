@@ -31,6 +31,13 @@ pub enum Question {
         /// Whether to follow them although a safeguard objects.
         force: bool,
     },
+    /// To reload, and to try a change that was rolled back again.
+    Retry {
+        /// As for a reload.
+        force: bool,
+    },
+    /// To reload, and to make a pending change final.
+    Confirm,
 }
 
 /// The daemon's answer.

@@ -32,6 +32,10 @@ pub struct Devices {
     pub addresses: BTreeSet<IpAddr>,
     /// On which device each of them is.
     pub homes: BTreeMap<IpAddr, u32>,
+    /// The devices that have an address. One address may be on several.
+    pub addressed: BTreeSet<u32>,
+    /// The IPv4 broadcast addresses of their networks.
+    pub broadcasts: BTreeSet<IpAddr>,
 }
 
 /// A device.
@@ -95,6 +99,11 @@ impl Devices {
                     && let Some(address) = address_of(&message)
                 {
                     devices.addresses.insert(address);
+                    devices.addressed.insert(message.header.index);
+                    if let (IpAddr::V4(it), prefix @ ..31) = (address, message.header.prefix_len) {
+                        let last = it.to_bits() | u32::MAX >> prefix;
+                        devices.broadcasts.insert(IpAddr::V4(last.into()));
+                    }
                     devices.homes.insert(address, message.header.index);
                 }
             },

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use config::guard::Protocol;
 use serde::Serialize;
 
 use crate::policy::Policy;
+use crate::policy::inbound::Link;
+use crate::protocol::IpProtocol;
 use crate::verdict::{Packet, Pass, Reason, Stage, Verdict, Way, judge};
 
 /// A question about a packet.
@@ -18,11 +19,27 @@ pub struct Question {
     /// To whom.
     pub destination: IpAddr,
     /// Above IP.
-    pub protocol: Protocol,
-    /// To which port.
+    pub protocol: IpProtocol,
+    /// To which port, or of which ICMP type.
     pub port: u16,
     /// Whether it comes by another device than the one that an answer would leave by.
     pub by_another_device: bool,
+    /// What matters to default deny.
+    #[serde(flatten)]
+    pub context: Context,
+}
+
+/// What a packet's addresses do not say. The default is a new connection on an uplink.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Context {
+    /// The kind of device that it arrives on.
+    pub link: Link,
+    /// It is a reply, or an ICMP error about an accepted connection.
+    pub reply: bool,
+    /// Its destination is the broadcast address of one of the node's networks.
+    pub broadcast: bool,
+    /// Its source is in a pod subnet whose next hop is a node.
+    pub routed_pod: bool,
 }
 
 /// What is asked at one stage, and the answer.
@@ -55,6 +72,12 @@ pub struct Explanation {
 pub fn explain(policy: &Policy, own: &BTreeSet<IpAddr>, question: Question) -> Explanation {
     let is_own = |address: IpAddr| own.contains(&address) || address.is_loopback();
     let is_here = own.contains(&question.destination);
+    let context = question.context;
+    // RFC 792 and RFC 4443, section 2.1.
+    let is_error = matches!(
+        (question.protocol, question.port),
+        (IpProtocol::ICMP, 3..=5 | 11 | 12) | (IpProtocol::ICMPV6, ..128)
+    );
     let packet = Packet {
         source: question.source,
         destination: question.destination,
@@ -66,7 +89,14 @@ pub fn explain(policy: &Policy, own: &BTreeSet<IpAddr>, question: Question) -> E
                 && !question.by_another_device,
             is_here: is_here || question.destination.is_loopback(),
             reverse_path: !question.by_another_device,
-            is_answer: false,
+            is_answer: context.reply,
+            is_related: context.reply && is_error,
+            link: context.link,
+            is_to_group: context.broadcast
+                || question.destination.is_multicast()
+                || question.destination == Ipv4Addr::BROADCAST,
+            is_from_here: is_own(question.source),
+            is_from_routed_pod: context.routed_pod,
             is_bridged: false,
         },
     };
@@ -75,7 +105,7 @@ pub fn explain(policy: &Policy, own: &BTreeSet<IpAddr>, question: Question) -> E
         hook: hook(stage),
         verdict: judge(policy, &packet, stage),
     };
-    let (next, changed) = if packet.way.is_here {
+    let (next, changed) = if packet.way.is_here || packet.way.is_to_group {
         (Stage::Delivery, Stage::ChangedDelivery)
     } else {
         (Stage::Forwarding, Stage::ChangedForwarding)
@@ -122,7 +152,9 @@ impl Explanation {
             port,
             ..
         } = self.question;
-        let name = policy.port_name(protocol, port);
+        let name = protocol
+            .transport()
+            .and_then(|it| policy.port_name(it, port));
         let name = name.map_or(String::new(), |name| format!(" ({name})"));
         let verdict = if self.passes { "PASS" } else { "DROP" };
         let mut out = format!(
@@ -168,8 +200,19 @@ pub fn because(verdict: &Verdict) -> String {
         Verdict::Pass(Pass::AllowedPod(range)) => {
             format!("pass: the source is a pod in {range}, and pods may reach this port")
         }
+Verdict::Pass(Pass::InternalDevice) => "pass: the device is not an uplink".to_owned(),
+Verdict::Pass(Pass::RoutedPod) => "pass: the source is a pod that is routed through a node".to_owned(),
+Verdict::Pass(Pass::IcmpError) => "pass: ICMP error about an accepted connection".to_owned(),
+Verdict::Pass(Pass::NetworkControl) => "pass: neighbour discovery, MLD, IGMP or DHCP".to_owned(),
+Verdict::Pass(Pass::Exposed(name)) => format!("pass: `{name}` opens this port to this source"),
+Verdict::Pass(Pass::Gateway) => "pass: routed for a range in `gateway_for`".to_owned(),
+Verdict::Pass(Pass::Audited(reason)) => format!("pass: audit mode; `enforce` would {}", because(&Verdict::Drop(*reason))),
+Verdict::Drop(Reason::Unlisted) => "drop: no rule in `inbound` allows this packet".to_owned(),
+Verdict::Drop(Reason::ClusterRange) => "drop: pod and Service addresses are closed from outside the cluster".to_owned(),
+Verdict::Drop(Reason::Plaintext) => "drop: nodes and pods must use the tunnel".to_owned(),
+Verdict::Drop(Reason::Egress) => "drop: the destination is link-local or in `pods.deny`".to_owned(),
         Verdict::Drop(Reason::Stranger) => {
-            "drop: the source is neither a node of the cluster nor a router".to_owned()
+            "drop: the source is neither a node of the cluster nor a router that may reach this port".to_owned()
         }
         Verdict::Drop(Reason::Pod) => {
             "drop: the source is a pod, and `pods.ports` does not list this port".to_owned()
@@ -206,7 +249,8 @@ mod tests {
             let question = Question {
                 source: source.parse().unwrap(),
                 destination: destination.parse().unwrap(),
-                protocol: Protocol::Tcp,
+                protocol: config::guard::Protocol::Tcp.into(),
+                context: Context::default(),
                 port: 10250,
                 by_another_device: false,
             };

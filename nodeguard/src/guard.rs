@@ -7,6 +7,7 @@ mod events;
 mod fast;
 mod idle;
 mod report;
+mod trial;
 
 pub use idle::{Last, hold, hold_if_open, status_without_daemon};
 
@@ -17,17 +18,20 @@ use std::time::{Instant, SystemTime};
 use config::guard::GuardConfig;
 use daemon::files::Ignored;
 
+use crate::audit::Audit;
 use crate::bpf::Tables;
 use crate::compile::compile;
+use crate::deadline::Deadline;
 use crate::devices::Devices;
 use crate::drops::{Drops, Plane};
 use crate::load::{load, load_config};
 use crate::lock::Lock;
 use crate::nft::drift::Integrity;
-use crate::nft::{Done, Nft, NftError};
+use crate::nft::{Done, Nft, NftError, conntrack};
 use crate::policy::Policy;
 use crate::ruleset::Ruleset;
 use crate::safeguard::objections;
+use crate::sockets;
 use crate::state::Store;
 use crate::surroundings::Surroundings;
 use events::EventLog;
@@ -54,6 +58,11 @@ pub struct Guard {
     not_stored: Option<String>,
     fast: FastPlane,
     drops: Drops,
+    audit: Audit,
+    /// When a pending change is rolled back.
+    deadline: Deadline,
+    /// Why the metrics page is not served, if so.
+    page_problem: Option<String>,
     log: EventLog,
     repairs: BTreeMap<String, u64>,
     followed: BTreeMap<String, u64>,
@@ -121,7 +130,7 @@ impl Guard {
             policy,
             origin,
             damage,
-        } = Last::good(Some(&config));
+        } = Last::settled(Some(&config));
         if let Some(error) = damage {
             tracing::error!(%error, "cannot read the last good policy");
         }
@@ -142,6 +151,9 @@ impl Guard {
             ignored: Vec::new(),
             not_stored: None,
             drops: Drops::default(),
+            audit: Audit::default(),
+            deadline: Deadline::load(&config.runtime),
+            page_problem: None,
             log: EventLog::new(Instant::now()),
             repairs: BTreeMap::new(),
             followed: BTreeMap::new(),
@@ -185,7 +197,8 @@ impl Guard {
         if is_as_before {
             tracing::info!("adopted the intact nftables table of the previous daemon");
         } else {
-            self.nft.replace(&self.ruleset)?;
+            let starts_tracking = self.policy.inbound.is_some();
+            keeping_connections(starts_tracking, || self.nft.replace(&self.ruleset))?;
         }
         // Without a policy of its own, this daemon does not know what it should be. Routes change by themselves.
         if let (Some(Integrity::Drifted { what }), Origin::Stored, false) =
@@ -207,7 +220,20 @@ impl Guard {
     /// # Errors
     /// Everything that is wrong; then nothing has changed.
     pub fn reload(&mut self, force: bool) -> Result<(), Refused> {
-        let result = self.try_reload(force);
+        self.load_files(force, false)
+    }
+
+    /// Like [`Guard::reload`], and starts a new trial of a change that was rolled back.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn retry(&mut self, force: bool) -> Result<(), Refused> {
+        self.load_files(force, true)
+    }
+
+    fn load_files(&mut self, force: bool, retry: bool) -> Result<(), Refused> {
+        self.roll_back_if_due();
+        let result = self.try_reload(force, retry);
         self.reloads.at = SystemTime::now();
         match &result {
             Ok(()) => {
@@ -230,7 +256,7 @@ impl Guard {
         result
     }
 
-    fn try_reload(&mut self, force: bool) -> Result<(), Refused> {
+    fn try_reload(&mut self, force: bool, retry: bool) -> Result<(), Refused> {
         let loaded = load(&self.file)
             .map_err(|errors| Refused(errors.errors().iter().map(ToString::to_string).collect()))?;
         for ignored in &loaded.ignored {
@@ -249,6 +275,7 @@ impl Guard {
             }
         }
         self.follow(loaded.config);
+        let policy = self.with_trial(policy, retry);
         if policy == self.policy && self.origin == Origin::Files && self.broken.is_none() {
             return Ok(());
         }
@@ -258,17 +285,20 @@ impl Guard {
             Refused(vec![reason])
         })?;
         self.origin = Origin::Files;
+        self.save();
+        Ok(())
+    }
+
+    fn save(&mut self) {
         self.not_stored = self.store.save(&self.policy).err().map(|error| {
             tracing::error!(%error, "cannot save the active policy for the next boot");
             error.to_string()
         });
-        Ok(())
     }
 
     /// Takes over what is not policy.
     fn follow(&mut self, config: GuardConfig) {
         for (is_other, field) in [
-            (config.metrics != self.config.metrics, "metrics"),
             (config.runtime != self.config.runtime, "runtime"),
             (config.state != self.config.state, "state"),
         ] {
@@ -291,10 +321,12 @@ impl Guard {
     /// what nftables would let through.
     fn apply(&mut self, policy: Policy) -> Result<(), NftError> {
         let ruleset = compile(&policy, &self.around);
-        let tables = Tables::of(&policy, &self.devices.addresses);
+        let tables = Tables::on(&policy, &self.devices);
         self.count_drops();
         self.fast.loosen(&tables);
-        let done = match self.nft.update(&self.ruleset, &ruleset) {
+        let starts_tracking = policy.inbound.is_some() && self.policy.inbound.is_none();
+        let update = || self.nft.update(&self.ruleset, &ruleset);
+        let done = match keeping_connections(starts_tracking, update) {
             Ok(done) => done,
             Err(error) => {
                 // Back to what nftables still has.
@@ -303,7 +335,7 @@ impl Guard {
             }
         };
         if done == Done::Replaced {
-            self.drops.restart(Plane::Nftables);
+            self.restart_counts();
         }
         self.fast.tighten(&tables);
         let (nodes, routers) = (policy.nodes.len(), policy.routers.len());
@@ -314,6 +346,7 @@ impl Guard {
             peers = policy.peers(),
             "policy applied"
         );
+        self.prune_audit(&policy);
         self.policy = policy;
         self.ruleset = ruleset;
         self.applied = SystemTime::now();
@@ -322,7 +355,7 @@ impl Guard {
     }
 
     fn tables(&self) -> Tables {
-        Tables::of(&self.policy, &self.devices.addresses)
+        Tables::on(&self.policy, &self.devices)
     }
 
     /// Looks whether nftables still holds what it should, and mends it if not. Cheap when nothing
@@ -344,7 +377,7 @@ impl Guard {
         };
         match self.nft.replace(&self.ruleset) {
             Ok(()) => {
-                self.drops.restart(Plane::Nftables);
+                self.restart_counts();
                 tracing::warn!(
                     ?what,
                     "the nftables table was modified externally: repaired"
@@ -392,8 +425,12 @@ impl Guard {
             tracing::info!(added = ?came, removed = ?went, ?came, ?went, "node addresses changed");
             let changes = came.len() + went.len();
             *self.followed.entry("address".to_owned()).or_default() += changes as u64;
-            // nftables asks the kernel whether an address is this node's.
-            let tables = Tables::of(&self.policy, &devices.addresses);
+        }
+        if devices.addresses != self.devices.addresses
+            || devices != self.devices && self.policy.inbound.is_some()
+        {
+            // nftables asks the kernel for this node's addresses and device names.
+            let tables = Tables::on(&self.policy, &devices);
             self.fast.loosen(&tables);
             self.fast.tighten(&tables);
         }
@@ -427,7 +464,7 @@ impl Guard {
             Ok(done) => {
                 tracing::debug!(?done, "rules updated for the node's routes and devices");
                 if done == Done::Replaced {
-                    self.drops.restart(Plane::Nftables);
+                    self.restart_counts();
                 }
                 (self.ruleset, self.around) = (ruleset, around);
             }
@@ -475,7 +512,34 @@ impl Guard {
         self.broken.is_none()
     }
 
+    /// Records why the metrics page is not served, or that it is.
+    pub fn set_page_problem(&mut self, problem: Option<String>) {
+        if problem.is_some() && problem != self.page_problem {
+            tracing::error!(error = problem, "cannot serve metrics");
+        }
+        self.page_problem = problem;
+    }
+
+    fn restart_counts(&mut self) {
+        self.drops.restart(Plane::Nftables);
+        self.audit.restart();
+    }
+
     fn repaired(&mut self, what: &str) {
         *self.repairs.entry(what.to_owned()).or_default() += 1;
     }
+}
+
+/// Makes a change to nftables that may start connection tracking, without losing open connections.
+fn keeping_connections<T>(starts_tracking: bool, change: impl FnOnce() -> T) -> T {
+    let track = || {
+        if starts_tracking && let Err(error) = conntrack::track(&sockets::connections()) {
+            tracing::warn!(%error, "cannot track existing connections: outgoing ones may stall");
+        }
+    };
+    track();
+    let result = change();
+    // For connections that were opened meanwhile.
+    track();
+    result
 }

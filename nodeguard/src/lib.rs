@@ -1,14 +1,18 @@
 //! The node guard: the isolated ports of a node answer to the cluster's own nodes and to the
-//! routers, and to nobody else.
+//! routers, and to nobody else. With `inbound`, everything else is closed too, unless it is listed.
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
 #![deny(unsafe_code)]
 
+pub mod protocol;
+
+pub mod deadline;
 pub mod devices;
 pub mod lock;
 pub mod policy;
 pub mod ruleset;
+pub mod sockets;
 
 pub mod load;
 pub mod nft;
@@ -18,6 +22,7 @@ pub mod state;
 pub mod status;
 pub mod verdict;
 
+pub mod audit;
 pub mod bpf;
 pub mod control;
 pub mod drops;

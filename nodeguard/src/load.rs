@@ -7,6 +7,7 @@ use config::guard::{GuardConfig, PeerFile, agree};
 use config::{ConfigError, ConfigErrors};
 use daemon::files::{Ignored, YamlFiles, parse, yaml_files};
 
+use crate::policy::inbound::Inbound;
 use crate::policy::{GuardedPort, Node, Owner, Policy, role_ports};
 
 /// What the files say, together.
@@ -138,6 +139,7 @@ impl Loaded {
                 .map(named)
                 .collect(),
             gateway_for: config.gateway_for.clone(),
+            inbound: Inbound::of(config),
         }
     }
 }

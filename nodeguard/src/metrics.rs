@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use config::guard::InboundMode;
 use daemon::prometheus::{Kind, Page};
 
 use crate::drops::Key;
-use crate::status::{Health, Status};
+use crate::status::{Confirmation, Health, InboundStatus, Status};
 
 /// What the page shows.
 pub struct Numbers<'a> {
@@ -172,5 +173,40 @@ pub fn render(numbers: &Numbers<'_>) -> String {
         );
         page.sample(&[("origin", &policy.origin)], 1);
     }
+    inbound(&mut page, status.inbound.as_ref());
     page.finish()
+}
+
+fn inbound(page: &mut Page, status: Option<&InboundStatus>) {
+    page.family(
+        "nodeguard_inbound_mode",
+        Kind::Gauge,
+        "1 for the mode of default deny that is in force: enforce, audit or off.",
+    );
+    for mode in [Some(InboundMode::Enforce), Some(InboundMode::Audit), None] {
+        let name = mode.map_or("off", InboundMode::as_str);
+        page.sample(
+            &[("mode", name)],
+            u64::from(status.map(|it| it.mode) == mode),
+        );
+    }
+    page.family(
+        "nodeguard_inbound_confirmation",
+        Kind::Gauge,
+        "1 for the state of the last change that can cut SSH access: confirmed, pending or \
+         rolled-back.",
+    );
+    let current = status.map_or(Confirmation::Confirmed, |it| it.confirmation);
+    for state in [
+        Confirmation::Confirmed,
+        Confirmation::Pending,
+        Confirmation::RolledBack,
+    ] {
+        page.sample(&[("state", state.as_str())], u64::from(state == current));
+    }
+    page.counter(
+        "nodeguard_audited_packets_total",
+        "Packets that audit mode accepted and enforce mode would drop.",
+        status.map_or(0, |it| it.audited_packets),
+    );
 }

@@ -6,6 +6,7 @@
 
 mod attributes;
 mod channel;
+pub mod conntrack;
 pub mod counts;
 pub mod drift;
 mod elements;

@@ -3,14 +3,20 @@
 //! It is a value that can be stored: the last good one is what a node enforces before its network
 //! comes up ([`crate::state`]).
 
+pub mod access;
+pub mod inbound;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use config::guard::Protocol;
+use config::guard::{Protocol, Tunnel};
 use config::net::IpRange;
 use config::ports;
 use config::roles::Role;
 use serde::{Deserialize, Serialize};
+
+use access::{Access, Trial};
+use inbound::Inbound;
 
 /// Who may reach which ports of which nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +45,9 @@ pub struct Policy {
     /// Peers that this node is the gateway to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gateway_for: Vec<IpRange>,
+    /// Default deny on uplinks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inbound: Option<Inbound>,
 }
 
 /// A port that is isolated somewhere.
@@ -119,6 +128,7 @@ impl Policy {
             reverse_path: true,
             virtual_addresses: BTreeMap::new(),
             gateway_for: Vec::new(),
+            inbound: None,
         }
     }
 
@@ -142,6 +152,48 @@ impl Policy {
         self.nodes.iter().chain(&self.virtual_addresses)
     }
 
+    /// The addresses of all nodes, virtual ones included.
+    pub fn node_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.holders()
+            .flat_map(|(_, node)| node.addresses.iter().copied())
+    }
+
+    /// The name of the node or virtual address that has this address.
+    #[must_use]
+    pub fn node_at(&self, address: IpAddr) -> Option<&String> {
+        let found = self
+            .holders()
+            .find(|(_, node)| node.addresses.contains(&address));
+        found.map(|(name, _)| name)
+    }
+
+    /// Whether a port is isolated on this node.
+    #[must_use]
+    pub fn isolates_here(&self, protocol: Protocol, port: u16) -> bool {
+        let mut own = self.ports.iter().filter(|it| it.on.covers(self.role));
+        own.any(|it| it.port == port && it.protocols().any(|its| its == protocol))
+    }
+
+    /// The tunnel between nodes.
+    #[must_use]
+    pub fn tunnel(&self) -> Option<&Tunnel> {
+        self.inbound.as_ref()?.tunnel.as_ref()
+    }
+
+    /// The settings that await confirmation.
+    #[must_use]
+    pub fn pending(&self) -> Option<&Access> {
+        let inbound = self.inbound.as_ref()?;
+        matches!(inbound.trial, Some(Trial::Pending { .. })).then_some(&inbound.access)
+    }
+
+    /// The same with any pending change undone.
+    #[must_use]
+    pub fn rolled_back(mut self) -> Self {
+        self.inbound.iter_mut().for_each(Inbound::roll_back);
+        self
+    }
+
     /// The addresses of the files by which this node may be reached.
     pub fn own_addresses(&self) -> impl Iterator<Item = IpAddr> {
         let this = self.nodes.get(&self.node);
@@ -158,8 +210,16 @@ impl Policy {
     /// The policy in one line.
     #[must_use]
     pub fn summary(&self) -> String {
+        let inbound = self.inbound.as_ref().map_or(String::new(), |it| {
+            let trial = match it.trial {
+                None => "",
+                Some(Trial::Pending { .. }) => ", awaiting `nodeguard confirm`",
+                Some(Trial::RolledBack { .. }) => ", after a rollback",
+            };
+            format!("; default deny is in {} mode{trial}", it.access.mode)
+        });
         format!(
-            "{} and {} of {} may reach the isolated ports of {}, a {}",
+            "{} and {} of {} may reach the isolated ports of {}, a {}{inbound}",
             counted(self.nodes.len(), "node"),
             counted(self.routers.len(), "router"),
             self.cluster,

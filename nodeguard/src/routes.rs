@@ -14,6 +14,7 @@ use netlink_packet_route::route::{
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use crate::devices::dump;
+use crate::policy::Policy;
 
 /// Number of the main table.
 const MAIN: u32 = RouteHeader::RT_TABLE_MAIN as u32;
@@ -28,6 +29,8 @@ pub struct Routes {
     devices: BTreeMap<IpRange, BTreeSet<u32>>,
     /// Lengths of prefixes that there are, of both families.
     lengths: BTreeSet<u8>,
+    /// Routes that have a gateway.
+    gateways: BTreeSet<(IpRange, IpAddr)>,
 }
 
 impl Routes {
@@ -69,10 +72,13 @@ impl Routes {
             _ => Ipv6Addr::UNSPECIFIED.into(),
         };
         let mut devices = Vec::new();
+        let mut gateway = None;
         for attribute in &route.attributes {
             match attribute {
                 RouteAttribute::Destination(RouteAddress::Inet(it)) => base = (*it).into(),
                 RouteAttribute::Destination(RouteAddress::Inet6(it)) => base = (*it).into(),
+                RouteAttribute::Gateway(RouteAddress::Inet(it)) => gateway = Some((*it).into()),
+                RouteAttribute::Gateway(RouteAddress::Inet6(it)) => gateway = Some((*it).into()),
                 RouteAttribute::Oif(device) => devices.push(*device),
                 RouteAttribute::MultiPath(hops) => {
                     devices.extend(hops.iter().map(|hop| hop.interface_index));
@@ -80,10 +86,36 @@ impl Routes {
                 _ => {}
             }
         }
-        self.add(
-            IpRange::around(base, header.destination_prefix_length),
-            devices,
-        );
+        let range = IpRange::around(base, header.destination_prefix_length);
+        self.add(range, devices);
+        if let Some(gateway) = gateway {
+            self.add_gateway(range, gateway);
+        }
+    }
+
+    /// Adds the gateway of a route.
+    pub fn add_gateway(&mut self, range: IpRange, gateway: IpAddr) {
+        self.gateways.insert((range, gateway));
+    }
+
+    /// The pod subnets whose gateway is a node of the cluster, as with flannel's host-gw backend.
+    #[must_use]
+    pub fn pod_subnets(&self, policy: &Policy) -> Vec<IpRange> {
+        let nodes: BTreeSet<IpAddr> = policy.node_addresses().collect();
+        let is_of_pods = |it: &IpRange| {
+            policy
+                .pods
+                .iter()
+                .any(|pods| pods.prefix() <= it.prefix() && pods.overlaps(it))
+        };
+        let by_nodes = self
+            .gateways
+            .iter()
+            .filter(|(_, gateway)| nodes.contains(gateway));
+        by_nodes
+            .map(|(range, _)| *range)
+            .filter(is_of_pods)
+            .collect()
     }
 
     /// Adds a route.

@@ -4,10 +4,12 @@
 //! views of it. It knows just the few expressions that the guard needs.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use config::guard::Protocol;
+use config::guard::{DevicePattern, PortRange, Protocol};
 use config::net::IpRange;
+
+use crate::protocol::IpProtocol;
 
 /// Name of the guard's table, of family inet.
 pub const TABLE: &str = "nodeguard";
@@ -87,6 +89,10 @@ pub enum KeyPart {
     Device,
     /// `ether_addr`.
     Mac,
+    /// `ifname`.
+    DeviceName,
+    /// `icmpv6_type`.
+    IcmpV6Type,
 }
 
 /// An element of a set.
@@ -96,6 +102,10 @@ pub enum Element {
     Value(Vec<Datum>),
     /// A range of addresses.
     Range(IpRange),
+    /// A range of addresses with a range of ports.
+    RangeAndPorts(IpRange, PortRange),
+    /// Device names.
+    Devices(DevicePattern),
 }
 
 /// A part of an element's value.
@@ -115,6 +125,40 @@ pub enum Datum {
     Device(u32),
     /// The hardware address of a device.
     Mac([u8; 6]),
+    /// The number of a protocol without ports.
+    OtherProtocol(u8),
+    /// An ICMPv6 type.
+    IcmpV6Type(u8),
+}
+
+impl Datum {
+    /// The address, if it is one.
+    #[must_use]
+    pub fn address(self) -> Option<IpAddr> {
+        match self {
+            Self::V4(it) => Some(it.into()),
+            Self::V6(it) => Some(it.into()),
+            _ => None,
+        }
+    }
+
+    /// The protocol, if it is one.
+    #[must_use]
+    pub fn protocol(self) -> Option<IpProtocol> {
+        match self {
+            Self::Protocol(it) => Some(it.into()),
+            Self::OtherProtocol(it) => Some(IpProtocol(it)),
+            _ => None,
+        }
+    }
+}
+
+impl From<IpProtocol> for Datum {
+    fn from(protocol: IpProtocol) -> Self {
+        protocol
+            .transport()
+            .map_or(Self::OtherProtocol(protocol.0), Self::Protocol)
+    }
 }
 
 /// IPv4 or IPv6.
@@ -208,6 +252,8 @@ pub struct Remembrance {
     pub fields: Vec<Field>,
     /// The set.
     pub set: &'static str,
+    /// Whether every packet restarts the element's timeout.
+    pub renews: bool,
 }
 
 /// A condition.
@@ -250,6 +296,16 @@ pub enum Match {
     /// `fib saddr . iif oif missing`: an answer would not leave by the device that the packet
     /// came by.
     ReversePathMissing,
+    /// `FIELD VALUE`.
+    Is(Field, Datum),
+    /// `FIELD != VALUE`.
+    IsNot(Field, Datum),
+    /// `iifname NAME`.
+    DeviceNamed(String),
+    /// `fib daddr type unicast`: addressed to one other host.
+    DestinationIsForeign,
+    /// `ct state related`.
+    Related,
 }
 
 /// A field of a packet.
@@ -274,6 +330,10 @@ pub enum Field {
     Device,
     /// `ether daddr`: whom the frame was for.
     FrameDestination,
+    /// `iifname`.
+    DeviceName,
+    /// `icmpv6 type`; the packet must be ICMPv6.
+    IcmpV6Type,
 }
 
 /// What becomes of a packet.

@@ -8,6 +8,7 @@
     reason = "tokio cannot check that a descriptor stays open; each call says why it does"
 )]
 mod announced;
+mod metrics_page;
 
 use std::fs;
 use std::io;
@@ -28,6 +29,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::control::{self, Answer, MAX_LINE, Question};
 use crate::guard::Guard;
+use metrics_page::MetricsPage;
 
 /// How often the guard looks without being told to. What nobody announces, such as a detached BPF
 /// link, is mended within this time; it promises a second.
@@ -54,7 +56,7 @@ type Asked = (Question, oneshot::Sender<Answer>);
 /// Serves until SIGTERM or SIGINT. Everything stays enforced when it returns.
 ///
 /// # Errors
-/// If the control socket or the metrics page cannot be had.
+/// If the control socket cannot be had.
 pub fn serve(guard: Guard) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -69,25 +71,13 @@ async fn run(guard: Guard) -> anyhow::Result<()> {
     let hangup = signal(SignalKind::hangup())?;
     let mut ruleset_changes = announced::ruleset()?;
     let device_changes = announced::devices()?;
-    let (sources, metrics, folder) = {
-        let config = guard.config();
-        (guard.sources(), config.metrics, config.runtime.clone())
-    };
+    let (sources, folder) = (guard.sources(), guard.config().runtime.clone());
     let guard = Arc::new(Mutex::new(guard));
     let mut watcher = Watcher::new(hangup, WatchOptions::default(), sources);
     let (ask, mut questions) = mpsc::channel(QUESTIONS);
     let listener = listen(&folder)?;
     tokio::spawn(answer_questions(listener, ask));
-    if let Some(address) = metrics {
-        let listener = page::bind(address)
-            .with_context(|| format!("metrics page: cannot listen on {address}"))?;
-        let guard = Arc::clone(&guard);
-        tokio::spawn(async move {
-            if let Err(error) = page::serve(listener, move |request| show(&guard, request)).await {
-                tracing::error!(%error, "the metrics page failed");
-            }
-        });
-    }
+    let mut page = MetricsPage::default();
     let mut looks = interval(LOOK);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The first look comes at once: anything may have changed between the guard's own and the
@@ -97,16 +87,24 @@ async fn run(guard: Guard) -> anyhow::Result<()> {
     notify(READY);
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "started");
     loop {
+        // A port that is in use must not stop peer changes and rollbacks, so it is only reported.
+        let failure = page.update(&guard).await.err();
+        lock(&guard).set_page_problem(failure.map(|it| format!("{it:#}")));
         tokio::select! {
             _ = terminate.recv() => break,
             _ = interrupt.recv() => break,
             _ = looks.tick() => {
                 let mut guard = lock(&guard);
+                guard.roll_back_if_due();
                 guard.mend_nftables();
                 guard.mend_bpf();
                 guard.log_events();
             }
-            _ = device_looks.tick() => lock(&guard).refresh_devices(),
+            _ = device_looks.tick() => {
+                let mut guard = lock(&guard);
+                guard.refresh_devices();
+                guard.collect_audit();
+            }
             ready = ruleset_changes.readable_mut() => {
                 let mut ready = ready?;
                 ready.get_inner_mut().drain()?;
@@ -131,7 +129,7 @@ async fn run(guard: Guard) -> anyhow::Result<()> {
                 let mut guard = lock(&guard);
                 // Whoever asked may have gone away.
                 let _ = reply.send(answer(&mut guard, question));
-                if let Question::Reload { .. } = question {
+                if question != Question::Status {
                     watcher.loaded(guard.sources());
                 }
             }
@@ -150,14 +148,17 @@ fn lock(guard: &Mutex<Guard>) -> MutexGuard<'_, Guard> {
 }
 
 fn answer(guard: &mut Guard, question: Question) -> Answer {
-    match question {
-        Question::Status => Answer::Status(Box::new(guard.status())),
-        Question::Reload { force } => match guard.reload(force) {
-            Ok(()) => Answer::Reloaded {
-                summary: guard.summary(),
-            },
-            Err(refused) => Answer::Refused { reasons: refused.0 },
+    let result = match question {
+        Question::Status => return Answer::Status(Box::new(guard.status())),
+        Question::Reload { force } => guard.reload(force),
+        Question::Retry { force } => guard.retry(force),
+        Question::Confirm => guard.confirm(),
+    };
+    match result {
+        Ok(()) => Answer::Reloaded {
+            summary: guard.summary(),
         },
+        Err(refused) => Answer::Refused { reasons: refused.0 },
     }
 }
 

@@ -21,7 +21,10 @@ use crate::policy::{GuardedPort, Owner, Policy};
 const FILE: &str = "policy.json";
 
 /// Counts up when what is stored changes its meaning. A newer one than ours is not understood.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
+
+/// The format of a policy without `inbound`, which older programs enforce in full.
+const FIRST_FORMAT: u32 = 1;
 
 /// No file of this kind is longer; what is longer is not read into memory.
 const MAX_BYTES: u64 = 64 << 20;
@@ -102,9 +105,9 @@ impl Store {
         let bytes = fs::read(&path).map_err(io)?;
         let stored: Stored =
             serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
-        if stored.format != FORMAT {
+        if !(FIRST_FORMAT..=FORMAT).contains(&stored.format) {
             return Err(damaged(format!(
-                "it has format {}, expected {FORMAT}",
+                "it has format {}, expected {FIRST_FORMAT} to {FORMAT}",
                 stored.format
             )));
         }
@@ -140,7 +143,7 @@ impl Store {
     pub fn save(&self, policy: &Policy) -> Result<(), StateError> {
         let path = self.folder.join(FILE);
         let stored = Stored {
-            format: FORMAT,
+            format: policy.inbound.as_ref().map_or(FIRST_FORMAT, |_| FORMAT),
             policy: policy.clone(),
         };
         let save = || -> io::Result<()> {
@@ -242,7 +245,7 @@ mod tests {
         assert_eq!(mode & 0o777, 0o600);
         let text = fs::read_to_string(&file).unwrap();
         for (damage, says) in [
-            (text.replace("\"format\": 1", "\"format\": 2"), "format 2"),
+            (text.replace("\"format\": 1", "\"format\": 3"), "format 3"),
             (text[..text.len() / 2].to_owned(), "EOF"),
             (String::new(), "EOF"),
         ] {

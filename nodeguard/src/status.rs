@@ -2,10 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::net::IpAddr;
 
+use config::guard::InboundMode;
 use serde::{Deserialize, Serialize};
 
+use crate::policy::access::Trial;
 use crate::policy::counted;
+use crate::policy::inbound::Inbound;
+
+/// The problem of a guard that has rolled a change back.
+pub const ROLLED_BACK: &str = "a change to `inbound.mode` or `inbound.ssh` was not confirmed in time and \
+    was rolled back: correct it, or run `nodeguard reload --retry`";
 
 /// How a node guard is doing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +41,92 @@ pub struct Status {
     pub bpf: BpfStatus,
     /// What was dropped, summed over ports.
     pub drops: Vec<DropStatus>,
+    /// Default deny, if it is configured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inbound: Option<InboundStatus>,
+}
+
+/// The state of default deny.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InboundStatus {
+    /// The mode in force.
+    pub mode: InboundMode,
+    /// The state of the last change that can cut SSH access.
+    pub confirmation: Confirmation,
+    /// What `enforce` would have dropped, busiest first.
+    pub audited: Vec<AuditedStatus>,
+    /// All audited packets since the daemon started, including those not in `audited`.
+    pub audited_packets: u64,
+}
+
+/// The state of a change that can cut SSH access.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Confirmation {
+    /// It is final, or there was none.
+    Confirmed,
+    /// It awaits `nodeguard confirm`.
+    Pending,
+    /// It timed out.
+    RolledBack,
+}
+
+impl Confirmation {
+    /// The state of a policy.
+    #[must_use]
+    pub fn of(inbound: &Inbound) -> Self {
+        match inbound.trial {
+            None => Self::Confirmed,
+            Some(Trial::Pending { .. }) => Self::Pending,
+            Some(Trial::RolledBack { .. }) => Self::RolledBack,
+        }
+    }
+
+    /// Its name in reports.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Confirmed => "confirmed",
+            Self::Pending => "pending",
+            Self::RolledBack => "rolled-back",
+        }
+    }
+}
+
+/// Packets that only audit mode let in.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditedStatus {
+    /// Their source.
+    pub source: IpAddr,
+    /// The protocol's name or number.
+    pub protocol: String,
+    /// The destination port; `None` for a protocol without ports, and for the rest of a port scan.
+    pub port: Option<u16>,
+    /// How many.
+    pub packets: u64,
+}
+
+impl InboundStatus {
+    fn write(&self, out: &mut String) -> std::fmt::Result {
+        writeln!(
+            out,
+            "inbound   {}, {}",
+            self.mode,
+            self.confirmation.as_str()
+        )?;
+        if !self.audited.is_empty() {
+            writeln!(out, "would drop")?;
+        }
+        for it in &self.audited {
+            let port = it.port.map_or(String::new(), |port| format!(" {port}"));
+            writeln!(
+                out,
+                "  {:>10}  {:<15}  {}{port}",
+                it.packets, it.source, it.protocol
+            )?;
+        }
+        Ok(())
+    }
 }
 
 /// The verdict over a node guard.
@@ -151,6 +245,9 @@ impl Status {
 
     fn write(&self, out: &mut String) -> std::fmt::Result {
         let health = match self.health {
+            Health::Ok if self.inbound.iter().any(|it| it.mode == InboundMode::Audit) => {
+                "ok: isolated ports are blocked; other unlisted traffic is only audited"
+            }
             Health::Ok => "ok: the policy is fully enforced",
             Health::Degraded => "degraded: isolated ports are blocked, but there are problems",
             Health::Open => "OPEN: isolated ports are not protected",
@@ -190,6 +287,9 @@ impl Status {
                 policy.peers
             )?;
             writeln!(out, "ports     {}", policy.ports.join(" "))?;
+        }
+        if let Some(inbound) = &self.inbound {
+            inbound.write(out)?;
         }
         let enforcing = if self.nftables.enforcing {
             "enforcing"

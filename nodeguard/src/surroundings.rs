@@ -1,9 +1,9 @@
 //! What the ruleset takes from the node itself and not from the files.
 //!
 //! All of it only lets friends in sooner, or looks again where somebody else has changed a packet: what is not known yet, as
-//! at a boot, shuts nobody out and opens nothing.
+//! at a boot, opens nothing, and shuts out only pods that are routed without encapsulation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use crate::devices::{Devices, Nature};
@@ -23,6 +23,8 @@ pub struct Surroundings {
     pub cards: BTreeSet<[u8; 6]>,
     /// Whether IPVS redirects packets here.
     pub has_ipvs: bool,
+    /// The indices of its devices, by name.
+    pub indices: BTreeMap<String, u32>,
 }
 
 impl Surroundings {
@@ -36,6 +38,9 @@ impl Surroundings {
         let links = || devices.links.iter();
         Self {
             routes,
+            indices: links()
+                .map(|(index, it)| (it.name.clone(), *index))
+                .collect(),
             bridges: links()
                 .filter(|(_, device)| device.nature == Nature::Bridge)
                 .map(|(index, _)| *index)

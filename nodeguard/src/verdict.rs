@@ -3,6 +3,8 @@
 //! `nodeguard explain` shows it, the isolation matrix expects it, and the property tests hold both
 //! planes against it.
 
+mod inbound;
+
 use std::fmt;
 use std::net::IpAddr;
 
@@ -10,7 +12,9 @@ use config::guard::Protocol;
 use config::net::IpRange;
 use serde::{Deserialize, Serialize};
 
+use crate::policy::inbound::{Link, within};
 use crate::policy::{Owner, Policy};
+use crate::protocol::IpProtocol;
 
 /// What the decision is made from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,15 +24,21 @@ pub struct Packet {
     /// Whom it is for.
     pub destination: IpAddr,
     /// Its protocol above IP.
-    pub protocol: Protocol,
-    /// Its destination port.
+    pub protocol: IpProtocol,
+    /// Its destination port or ICMP type; ignored for other protocols.
     pub port: u16,
     /// How it came and where it goes, which the addresses do not say.
     pub way: Way,
 }
 
+impl Packet {
+    fn is_to(&self, protocol: Protocol, port: u16) -> bool {
+        (self.protocol, self.port) == (protocol.into(), port)
+    }
+}
+
 /// What only the node that a packet is on knows about it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Way {
     /// It came in by the loopback device: the node talks to itself.
     pub by_loopback: bool,
@@ -40,6 +50,16 @@ pub struct Way {
     pub is_answer: bool,
     /// A bridge of this node carries it from one port to another.
     pub is_bridged: bool,
+    /// The kind of device that it arrived on.
+    pub link: Link,
+    /// Its destination is a broadcast or multicast address.
+    pub is_to_group: bool,
+    /// Its source is an address of this node.
+    pub is_from_here: bool,
+    /// Its source is in a pod subnet whose next hop is a node, as with flannel's host-gw backend.
+    pub is_from_routed_pod: bool,
+    /// Connection tracking relates it to an accepted connection, as it does an ICMP error.
+    pub is_related: bool,
 }
 
 /// What becomes of a packet.
@@ -71,6 +91,20 @@ pub enum Pass {
     Router(String),
     /// From a pod of the cluster, to a port that pods may reach.
     AllowedPod(IpRange),
+    /// It did not arrive on an uplink.
+    InternalDevice,
+    /// From a pod of another node, without encapsulation.
+    RoutedPod,
+    /// An ICMP error about an accepted connection.
+    IcmpError,
+    /// Neighbour discovery, multicast group management or DHCP.
+    NetworkControl,
+    /// SSH, the metrics page or an `expose` entry, by name.
+    Exposed(String),
+    /// Routed from or to a range in `gateway_for`.
+    Gateway,
+    /// Only because of audit mode.
+    Audited(Reason),
 }
 
 /// Why a packet is dropped.
@@ -89,16 +123,29 @@ pub enum Reason {
     Spoofed,
     /// It came from outside for 127.0.0.0/8.
     Loopback,
+    /// It arrived on an uplink, and no rule allows it.
+    Unlisted,
+    /// It is from outside the cluster, for a pod or Service address.
+    ClusterRange,
+    /// It has the address of a node or pod, and bypassed the required tunnel.
+    Plaintext,
+    /// It is forwarded to a destination that is closed to pods.
+    #[serde(rename = "pod-egress")]
+    Egress,
 }
 
 impl Reason {
     /// Every one.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 9] = [
         Self::Stranger,
         Self::Pod,
         Self::Relayed,
         Self::Spoofed,
         Self::Loopback,
+        Self::Unlisted,
+        Self::ClusterRange,
+        Self::Plaintext,
+        Self::Egress,
     ];
 
     /// Its name in metrics and logs.
@@ -110,6 +157,10 @@ impl Reason {
             Self::Relayed => "relayed",
             Self::Spoofed => "spoofed",
             Self::Loopback => "loopback",
+            Self::Unlisted => "unlisted",
+            Self::ClusterRange => "cluster-range",
+            Self::Plaintext => "plaintext",
+            Self::Egress => "pod-egress",
         }
     }
 }
@@ -146,25 +197,43 @@ pub fn judge(policy: &Policy, packet: &Packet, stage: Stage) -> Verdict {
     if is_loopback && stage == Stage::Arrival {
         return Verdict::Drop(Reason::Loopback);
     }
+    let default_deny = policy.inbound.as_ref().and_then(|it| match stage {
+        Stage::Arrival => Some(inbound::arrival(policy, it, packet)),
+        Stage::Forwarding | Stage::ChangedForwarding => inbound::egress(policy, it, packet),
+        Stage::Delivery | Stage::ChangedDelivery => None,
+    });
+    match (default_deny, judge_port(policy, packet, stage)) {
+        (Some(verdict @ Verdict::Drop(_)), _)
+        | (Some(verdict @ Verdict::Pass(Pass::Audited(_))), Verdict::Pass(_))
+        | (Some(verdict), Verdict::Pass(Pass::NotIsolated | Pass::NotIsolatedThere))
+        | (_, verdict) => verdict,
+    }
+}
+
+/// The verdict of the isolated ports alone.
+fn judge_port(policy: &Policy, packet: &Packet, stage: Stage) -> Verdict {
     let isolated = policy.isolated();
-    let Some(owners) = isolated.get(&(packet.protocol, packet.port)) else {
+    let transport = packet.protocol.transport();
+    let Some(owners) = transport.and_then(|it| isolated.get(&(it, packet.port))) else {
         return Verdict::Pass(Pass::NotIsolated);
     };
     // Only where connections are tracked anyway does anybody know.
     let is_passed_on = matches!(stage, Stage::Forwarding | Stage::ChangedForwarding);
-    if packet.way.is_answer && !is_passed_on && policy.role.is_worker() {
+    let skips_replies =
+        policy.role.is_worker() || policy.inbound.is_some() && stage != Stage::Arrival;
+    if packet.way.is_answer && !is_passed_on && skips_replies {
         return Verdict::Pass(Pass::Answer);
     }
     let covered = |role| owners.iter().any(|owner: &Owner| owner.covers(role));
     let is_listed = policy
         .holders()
         .any(|(_, node)| node.addresses.contains(&packet.destination) && covered(node.role));
-    let is_here = packet.way.is_here && covered(policy.role);
+    let is_here = (packet.way.is_here || packet.way.is_to_group) && covered(policy.role);
     if !is_listed && !is_here {
         return Verdict::Pass(Pass::NotIsolatedThere);
     }
     let is_relayed = match stage {
-        Stage::Arrival => !is_listed,
+        Stage::Arrival => !is_listed && !packet.way.is_to_group,
         Stage::Delivery => false,
         // Tenants have no say in what a mere master does with a destination.
         Stage::ChangedDelivery => policy.role.is_worker(),
@@ -188,9 +257,7 @@ pub fn judge(policy: &Policy, packet: &Packet, stage: Stage) -> Verdict {
         ),
     };
     match verdict {
-        Verdict::Pass(_) if policy.reverse_path && !packet.way.reverse_path => {
-            Verdict::Drop(Reason::Spoofed)
-        }
+        Verdict::Pass(_) if !is_on_path(policy, packet) => Verdict::Drop(Reason::Spoofed),
         verdict => verdict,
     }
 }
@@ -198,7 +265,7 @@ pub fn judge(policy: &Policy, packet: &Packet, stage: Stage) -> Verdict {
 /// Judges a packet at its arrival, and where it then goes if nobody changes its destination.
 #[must_use]
 pub fn judge_direct(policy: &Policy, packet: &Packet) -> Verdict {
-    let next = if packet.way.is_here {
+    let next = if packet.way.is_here || packet.way.is_to_group {
         Stage::Delivery
     } else {
         Stage::Forwarding
@@ -211,14 +278,34 @@ pub fn judge_direct(policy: &Policy, packet: &Packet) -> Verdict {
 
 /// The node or router that the source belongs to.
 fn peer(policy: &Policy, packet: &Packet) -> Option<Pass> {
-    let mut nodes = policy.holders();
-    if let Some((name, _)) = nodes.find(|(_, node)| node.addresses.contains(&packet.source)) {
-        return Some(Pass::Node(name.clone()));
+    let node = policy.node_at(packet.source).cloned();
+    node.map(Pass::Node).or_else(|| router(policy, packet))
+}
+
+/// The router that the source belongs to, if routers may reach the port.
+fn router(policy: &Policy, packet: &Packet) -> Option<Pass> {
+    if let Some(inbound) = &policy.inbound
+        && !inbound
+            .router_ports
+            .iter()
+            .any(|it| packet.is_to(Protocol::Tcp, *it))
+    {
+        return None;
     }
-    let mut routers = policy.routers.iter();
-    let of = |ranges: &[IpRange]| ranges.iter().any(|range| range.contains(packet.source));
-    let (name, _) = routers.find(|(_, ranges)| of(ranges))?;
+    let (name, _) = policy
+        .routers
+        .iter()
+        .find(|(_, ranges)| within(ranges, packet.source))?;
     Some(Pass::Router(name.clone()))
+}
+
+/// The reverse path check. Nodes switch to a tunnel one by one, so their route back proves nothing then.
+fn is_on_path(policy: &Policy, packet: &Packet) -> bool {
+    let way = packet.way;
+    let has_two_paths = policy.tunnel().is_some() && policy.node_at(packet.source).is_some();
+    !policy.reverse_path
+        || way.reverse_path
+        || has_two_paths && way.link != Link::Internal && !way.is_from_here
 }
 
 fn pod_or(policy: &Policy, packet: &Packet, otherwise: Reason) -> Verdict {
@@ -243,6 +330,11 @@ pub(crate) mod tests {
         reverse_path: true,
         is_answer: false,
         is_bridged: false,
+        link: Link::Uplink,
+        is_to_group: false,
+        is_from_here: false,
+        is_from_routed_pod: false,
+        is_related: false,
     };
     const ELSEWHERE: Way = Way {
         is_here: false,
@@ -272,7 +364,7 @@ pub(crate) mod tests {
         Packet {
             source: source.parse().unwrap(),
             destination: destination.parse().unwrap(),
-            protocol: Protocol::Tcp,
+            protocol: Protocol::Tcp.into(),
             port,
             way,
         }

@@ -1,21 +1,25 @@
 //! Whether isolated ports answer as the policy says, tried from wherever this runs: a node, a router, or anybody's machine.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::thread;
 use std::time::Duration;
 
 use config::guard::Protocol;
+use config::ports::ROUTED;
 use serde::Serialize;
 
-use crate::explain::{Question, explain};
+use crate::explain::{Context, Question, explain};
+use crate::policy::inbound::{Link, within};
 use crate::policy::{Node, Policy};
 
 /// How long a port may stay silent. The first packet is sent again after a second.
 const PATIENCE: Duration = Duration::from_millis(2500);
 /// How many ports are tried at once.
 const AT_ONCE: usize = 64;
+/// Samples of what default deny closes: a hostPort, node-exporter, and both ends of the NodePort range.
+const UNLISTED: [u16; 4] = [80, 9100, 30_000, 32_767];
 
 /// A port, what the policy says of it, and what was found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -90,12 +94,15 @@ pub fn verify(policy: &Policy, awake: u16) -> Vec<Trial> {
     let awake: BTreeSet<IpAddr> = answers
         .clone()
         .filter(|((_, _, port, _), (_, found))| {
-            *port == awake && matches!(found, Found::Answer | Found::Refusal)
+            // Default deny may close the liveness port to this machine.
+            (*port == awake || policy.inbound.is_some())
+                && matches!(found, Found::Answer | Found::Refusal)
         })
         .map(|((_, address, ..), _)| *address)
         .collect();
     answers
         .filter(|((.., name), _)| !name.is_empty())
+        .filter(|((node, _, port, _), (from, _))| !is_unknown(policy, node, *from, *port))
         .map(|((node, address, port, name), (from, found))| {
             let allowed = from.is_some_and(|from| allows(policy, node, from, *address, *port));
             Trial {
@@ -124,9 +131,40 @@ fn ports<'a>(
             port.on.covers(node.role) && port.protocols().any(|it| it == Protocol::Tcp)
         });
         let isolated = isolated.map(|port| (port.port, port.name.clone()));
-        let all = isolated.chain([(awake, String::new())]);
+        let all = isolated
+            .chain(samples(policy))
+            .chain([(awake, String::new())]);
         all.map(|(port, its)| (name.to_owned(), *address, port, its))
     })
+}
+
+/// With default deny: the first port of each open TCP range, and some that are normally closed.
+fn samples(policy: &Policy) -> BTreeMap<u16, String> {
+    let Some(inbound) = &policy.inbound else {
+        return BTreeMap::new();
+    };
+    let mut samples = BTreeMap::from(UNLISTED.map(|port| (port, "other".to_owned())));
+    for entry in inbound
+        .openings()
+        .iter()
+        .filter(|it| it.protocol == Protocol::Tcp)
+    {
+        let name = entry.name.as_deref().unwrap_or("expose");
+        samples.extend(entry.ports.iter().map(|it| (it.first, name.to_owned())));
+    }
+    samples.retain(|port, _| policy.port_name(Protocol::Tcp, *port).is_none());
+    samples
+}
+
+/// Whether the result depends on the `router_ports` of another role, which this node's file need not list.
+fn is_unknown(policy: &Policy, node: &str, source: Option<IpAddr>, port: u16) -> bool {
+    policy
+        .inbound
+        .iter()
+        .any(|it| !it.router_ports.contains(&port))
+        && ROUTED.contains(&port)
+        && policy.nodes[node].role != policy.role
+        && source.is_some_and(|it| policy.routers.values().any(|ranges| within(ranges, it)))
 }
 
 /// What that node's guard would say, by the function that its rules are tested against.
@@ -142,9 +180,16 @@ fn allows(policy: &Policy, node: &str, source: IpAddr, destination: IpAddr, port
     let question = Question {
         source,
         destination,
-        protocol: Protocol::Tcp,
+        protocol: Protocol::Tcp.into(),
         port,
         by_another_device: false,
+        context: Context {
+            link: policy
+                .tunnel()
+                .and(policy.node_at(source))
+                .map_or(Link::Uplink, |_| Link::Tunnel),
+            ..Context::default()
+        },
     };
     explain(&theirs, &its.addresses.iter().copied().collect(), question).passes
 }

@@ -2,17 +2,17 @@
 //! what the guard does not cover.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::path::Path;
+use std::fs;
+use std::net::IpAddr;
 
 use config::guard::Protocol;
 use config::ports;
 
 use crate::devices::Devices;
 use crate::policy::Policy;
+use crate::policy::inbound::{Inbound, Link, within};
 use crate::ruleset::TABLE;
+use crate::sockets;
 use crate::surroundings::Surroundings;
 
 /// Files that nftables' own service loads.
@@ -78,7 +78,12 @@ impl Scene {
 #[must_use]
 pub fn warnings(policy: &Policy, scene: &Scene) -> Vec<String> {
     let mut warnings = addresses(policy, scene);
-    warnings.extend(uncovered(policy, scene));
+    if !policy.inbound.as_ref().is_some_and(Inbound::enforces) {
+        warnings.extend(uncovered(policy, scene));
+    }
+    if let Some(inbound) = &policy.inbound {
+        warnings.extend(default_deny(policy, inbound, scene));
+    }
     if scene.has_ipvs {
         warnings.push(
             "IPVS is redirecting packets on this node (kube-proxy in ipvs mode?): packets that \
@@ -113,6 +118,42 @@ pub fn warnings(policy: &Policy, scene: &Scene) -> Vec<String> {
                 taken.join(",")
             ));
         }
+    }
+    warnings
+}
+
+/// Settings of `inbound` that do not fit this node.
+fn default_deny(policy: &Policy, inbound: &Inbound, scene: &Scene) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (address, index) in &scene.devices.homes {
+        let Some(name) = scene.devices.links.get(index).map(|it| &it.name) else {
+            continue;
+        };
+        match inbound.link(name) {
+            Link::Internal if policy.node_at(*address).is_some() => warnings.push(format!(
+                "{name} has the node address {address}, but default deny does not apply to it: \
+                 remove it from `inbound.internal_devices`"
+            )),
+            Link::Uplink if within(&policy.pods, *address) => warnings.push(format!(
+                "{name} has the pod address {address}, but counts as an uplink, so pod traffic on \
+                 it is dropped: add it to `inbound.internal_devices`"
+            )),
+            _ => {}
+        }
+    }
+    if scene.has_ipvs {
+        warnings.push(
+            "pods can reach link-local addresses and `pods.deny` through an IPVS Service: use \
+             kube-proxy's iptables or nftables mode"
+                .to_owned(),
+        );
+    }
+    if policy.pending().is_some() {
+        warnings.push(
+            "a change to `inbound` will be rolled back: to keep it, run `nodeguard confirm` over a \
+             new SSH connection"
+                .to_owned(),
+        );
     }
     warnings
 }
@@ -195,52 +236,20 @@ fn uncovered(policy: &Policy, scene: &Scene) -> Vec<String> {
 
 /// Ports of TCP and UDP sockets that are not for the node itself alone.
 fn listeners() -> BTreeSet<(Protocol, u16)> {
-    const LISTENS: &str = "0A";
-    const UNCONNECTED: &str = "07";
-    let mut found = BTreeSet::new();
-    for (file, protocol, state) in [
-        ("tcp", Protocol::Tcp, LISTENS),
-        ("tcp6", Protocol::Tcp, LISTENS),
-        ("udp", Protocol::Udp, UNCONNECTED),
-        ("udp6", Protocol::Udp, UNCONNECTED),
-    ] {
-        let Ok(file) = File::open(Path::new("/proc/thread-self/net").join(file)) else {
-            continue;
-        };
-        for line in BufReader::new(file).lines().skip(1).map_while(Result::ok) {
-            let mut fields = line.split_whitespace().skip(1);
-            let (Some(local), Some(_), Some(its)) = (fields.next(), fields.next(), fields.next())
-            else {
-                continue;
-            };
-            if its != state {
-                // Those that listen come first, and a busy node has many others.
-                if protocol == Protocol::Tcp {
-                    break;
-                }
-                continue;
-            }
-            found.extend(open_port(local).map(|port| (protocol, port)));
-        }
-    }
-    found
-}
-
-/// The port of a socket in the kernel's words (`0100007F:1F90`), unless it is bound to a loopback address.
-fn open_port(local: &str) -> Option<u16> {
-    let (address, port) = local.split_once(':')?;
-    // Words of four bytes, each in the machine's order.
-    let words = address.as_bytes().chunks(8).map(|word| {
-        let word = std::str::from_utf8(word).ok()?;
-        Some(u32::from_str_radix(word, 16).ok()?.to_ne_bytes())
-    });
-    let bytes = words.collect::<Option<Vec<_>>>()?.concat();
-    let address: IpAddr = match <[u8; 4]>::try_from(&*bytes) {
-        Ok(bytes) => Ipv4Addr::from(bytes).into(),
-        Err(_) => Ipv6Addr::from(<[u8; 16]>::try_from(&*bytes).ok()?).into(),
-    };
-    let port = u16::from_str_radix(port, 16).ok()?;
-    (!address.to_canonical().is_loopback()).then_some(port)
+    // Those that listen come first, and a busy node has many others.
+    let tcp = |table| sockets::list(table).take_while(|it| it.state == sockets::LISTENING);
+    let udp = |table| sockets::list(table).filter(|it| it.state == sockets::UNCONNECTED);
+    let tcp = tcp("tcp")
+        .chain(tcp("tcp6"))
+        .map(|it| (Protocol::Tcp, it.local));
+    let udp = udp("udp")
+        .chain(udp("udp6"))
+        .map(|it| (Protocol::Udp, it.local));
+    let open = tcp
+        .chain(udp)
+        .filter(|(_, local)| !local.ip().is_loopback());
+    open.map(|(protocol, local)| (protocol, local.port()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -336,13 +345,17 @@ mod tests {
     }
 
     #[test]
-    fn sockets_for_the_node_itself_are_nobody_else_s_business() {
-        let v4 = u32::from_ne_bytes([127, 0, 0, 1]);
-        assert_eq!(open_port(&format!("{v4:08X}:1F90")), None);
-        assert_eq!(open_port("00000000:1F90"), Some(8080));
-        assert_eq!(open_port(&format!("{:032X}:0016", 0)), Some(22));
-        let last = u32::from_ne_bytes([0, 0, 0, 1]);
-        assert_eq!(open_port(&format!("{:024X}{last:08X}:0016", 0)), None);
-        assert_eq!(open_port("nonsense"), None);
+    fn devices_on_the_wrong_side_of_default_deny_are_named() {
+        let (mut policy, mut scene) = node();
+        let text = "{cluster: acme, node: m1, role: master, addresses: [10.0.0.1], \
+                    pods: {ranges: [10.244.0.0/16]}, inbound: {services: []}}";
+        let config = config::guard::GuardConfig::parse(text, "nodeguard.yaml".as_ref()).unwrap();
+        (policy.inbound, policy.pods) = (Inbound::of(&config), config.pods.ranges);
+        scene.listeners = [22, 6443].map(|port| (Protocol::Tcp, port)).into();
+        assert_eq!(warnings(&policy, &scene), Vec::<String>::new());
+        add(&mut scene, "10.244.1.1");
+        assert!(warnings(&policy, &scene)[0].contains("counts as an uplink"));
+        scene.devices.links.get_mut(&2).unwrap().name = "veth0".to_owned();
+        assert!(warnings(&policy, &scene)[0].contains("default deny does not apply"));
     }
 }

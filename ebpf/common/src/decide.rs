@@ -66,6 +66,10 @@ pub fn decide<T: Tables>(flow: &Flow, tables: &T) -> Action {
     if entry.0 == 0 {
         return Action::Pass;
     }
+    // Checked early because it spares established connections the hash lookup.
+    if !flow.opens && may_be_an_answer(flow, tables) {
+        return Action::Pass;
+    }
     // Who sent it comes before whom it is for: most that comes to these ports comes from peers.
     let Some(reason) = refusal(flow, entry, tables) else {
         return Action::Pass;

@@ -77,7 +77,10 @@ impl Event {
                 3 => Transport::Other,
                 _ => return None,
             },
-            reason: *Reason::ALL.get(usize::from(reason))?,
+            reason: Reason::BY_PORT
+                .into_iter()
+                .chain(Reason::INBOUND)
+                .nth(usize::from(reason))?,
             tags,
         })
     }

@@ -13,5 +13,6 @@
 
 pub mod decide;
 pub mod event;
+pub mod inbound;
 pub mod packet;
 pub mod table;

@@ -184,6 +184,13 @@ pub fn complete<F: Frame>(frame: &F, heads: &Heads, flow: &mut Flow) -> Result<(
     Ok(())
 }
 
+/// Whether the packet opens a TCP or SCTP connection.
+#[inline(always)]
+pub fn opens_connection<F: Frame>(frame: &F, heads: &Heads) -> bool {
+    matches!(heads.transport, Transport::Tcp | Transport::Sctp)
+        && matches!(opens(frame, heads), Ok(true))
+}
+
 /// Where a first fragment ends before it would say, it counts as one that does: nobody who answers sends such.
 #[inline(always)]
 fn opens<F: Frame>(frame: &F, heads: &Heads) -> Result<bool, Unparsed> {

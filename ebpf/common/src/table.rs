@@ -14,6 +14,8 @@ pub const HOSTS6: &str = "HOSTS6";
 pub const RANGES4: &str = "RANGES4";
 /// Map of ranges of IPv6 sources: longest prefix to flags.
 pub const RANGES6: &str = "RANGES6";
+/// Map of default deny: see [`crate::inbound`].
+pub const INBOUND: &str = "INBOUND";
 /// Map of one word: [`HAS_RANGES4`], [`HAS_RANGES6`], [`HAS_ANSWERS`] and [`KNOWS_SOURCES`].
 pub const CONFIG: &str = "CONFIG";
 /// Map of when isolated UDP ports were last the source of a packet to nobody of ours: by port, in [`MOMENT`]s.
@@ -33,6 +35,8 @@ pub const MOST_DESTINATIONS: u32 = 16_384;
 pub const MOST_HOSTS: u32 = 65_536;
 /// Ranges of each family.
 pub const MOST_RANGES: u32 = 16_384;
+/// Entries of default deny.
+pub const MOST_INBOUND: u32 = 65_536;
 /// Ports with counters of their own: numbers 1 to 255. What is dropped whatever its port counts
 /// under 0.
 pub const MOST_SLOTS: u32 = 256;
@@ -70,6 +74,8 @@ pub const FLAG_PEER: u8 = 1;
 pub const FLAG_POD: u8 = 2;
 /// Flag of a source: an address of this node, which never comes in from outside.
 pub const FLAG_OWN: u8 = 4;
+/// Flag of a source: a node of the cluster. Set only with default deny.
+pub const FLAG_NODE: u8 = 8;
 
 /// IP version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -126,11 +132,17 @@ pub enum Reason {
     Spoofed = 2,
     /// The destination is in 127.0.0.0/8.
     Loopback = 3,
+    /// No rule of default deny allows it.
+    Unlisted = 4,
+    /// It is from outside the cluster, for a pod or Service address.
+    ClusterRange = 5,
 }
 
 impl Reason {
-    /// Each of them.
-    pub const ALL: [Self; 4] = [Self::Stranger, Self::Pod, Self::Spoofed, Self::Loopback];
+    /// Those with a counter for each slot.
+    pub const BY_PORT: [Self; 4] = [Self::Stranger, Self::Pod, Self::Spoofed, Self::Loopback];
+    /// Those of default deny, with one counter for each family.
+    pub const INBOUND: [Self; 2] = [Self::Unlisted, Self::ClusterRange];
 }
 
 /// Why a frame is left to nftables without a judgement.
@@ -208,7 +220,12 @@ pub const fn port_index(transport: Transport, port: u16) -> u32 {
 #[inline(always)]
 #[must_use]
 pub const fn drop_index(reason: Reason, family: Family, slot: u8) -> u32 {
-    (reason as u32 * 2 + family as u32) * MOST_SLOTS + slot as u32
+    let kind = reason as u32 * 2 + family as u32;
+    match kind.checked_sub(DROPS / MOST_SLOTS) {
+        // In the spare counters at the end: a daemon reads the pinned map of the version before it.
+        Some(inbound) => LOST_EVENTS + 1 + inbound,
+        None => kind * MOST_SLOTS + slot as u32,
+    }
 }
 
 const DROPS: u32 = 4 * 2 * MOST_SLOTS;

@@ -1,5 +1,8 @@
 //! Links: which device runs which program. Each is pinned, so that it outlives the process and the
-//! next one can put its program in the place of this one's.
+//! next one can put its program in the place of this one's. Kernels without tcx get [`tc`] filters.
+
+mod rtnetlink;
+mod tc;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,9 +13,14 @@ use std::path::{Path, PathBuf};
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::if_nametoindex;
 
+use self::rtnetlink::Direction;
+use self::tc::Filters;
 use super::bpffs::{Pins, failure};
 use super::error::BpfError;
 use super::kernel;
+
+const NOT_FIRST: &str =
+    "another tc filter has priority 1 and runs before the guard: give it a higher number";
 
 /// A device that is to be guarded, in the network namespace of the calling thread.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +36,7 @@ pub struct Device {
 /// Where in the kernel a program is attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mode {
-    /// At tcx ingress.
+    /// At tcx ingress, or at classic tc if the kernel has no tcx.
     Tcx,
     /// In the driver.
     Xdp,
@@ -83,6 +91,8 @@ pub enum State {
     Attached(Mode),
     /// At tcx ingress, because XDP was refused.
     Fallback(Refusal),
+    /// At classic tc, because the kernel has no tcx; with what falls short of the request, if anything.
+    Classic(Option<String>),
     /// Not at all: nftables alone.
     Refused(Refusal),
 }
@@ -96,9 +106,9 @@ pub enum Refusal {
     /// The driver has no native XDP, or not with this MTU or these queues.
     #[error("the driver does not support native XDP in its current configuration")]
     NoNativeXdp,
-    /// Linux older than 6.6.
-    #[error("this kernel does not support tcx (requires Linux 6.6)")]
-    NoTcx,
+    /// Linux older than 6.6, where the fallback failed too.
+    #[error("this kernel has no tcx, and classic tc (modules sch_ingress and cls_bpf) failed: {0}")]
+    NoTc(String),
     /// Frames do not begin with an Ethernet header there.
     #[error("not an Ethernet device")]
     NotEthernet,
@@ -136,6 +146,7 @@ type Place = (u32, Hook);
 pub(super) struct Links {
     folder: PathBuf,
     held: BTreeMap<Place, Held>,
+    filters: Filters,
 }
 
 struct Held {
@@ -149,6 +160,7 @@ impl Links {
         Self {
             folder: pins.links(),
             held: BTreeMap::new(),
+            filters: Filters::default(),
         }
     }
 
@@ -163,7 +175,7 @@ impl Links {
         let mut complete = true;
         for device in wanted {
             let is_watched = admit(device, ethernet).is_err()
-                || self.ensure(device, Hook::Out, program).is_ok()
+                || self.watch_device(device, program)
                 // Pods and their devices go at any time.
                 || admit(device, ethernet).is_err();
             complete &= is_watched;
@@ -179,6 +191,7 @@ impl Links {
         programs: &Programs<'_>,
     ) -> Result<Vec<Attachment>, BpfError> {
         let mut kept = BTreeSet::new();
+        let mut kept_filters = BTreeSet::new();
         let mut report = Vec::new();
         for device in wanted {
             let state = match admit(device, ethernet) {
@@ -192,11 +205,18 @@ impl Links {
             if is_watched {
                 kept.insert((device.index, Hook::Out));
             }
+            let egress = (device.index, Direction::Egress);
+            if programs.out.is_some() && self.filters.contains(egress) {
+                kept_filters.insert(egress);
+            }
+            let ingress = (device.index, Direction::Ingress);
             match &state {
+                State::Classic(_) => drop(kept_filters.insert(ingress)),
                 State::Attached(mode) => drop(kept.insert((device.index, Hook::from(*mode)))),
                 State::Fallback(_) => drop(kept.insert((device.index, Hook::Tcx))),
                 // Whatever is still attached is better than nothing.
                 State::Refused(_) => {
+                    kept_filters.insert(ingress);
                     let hooks = Hook::ALL.into_iter();
                     kept.extend(
                         hooks
@@ -217,6 +237,8 @@ impl Links {
                 remove(&path)?;
             }
         }
+        let keep = |chain| kept_filters.contains(&chain);
+        self.filters.retain(keep).map_err(BpfError::Filters)?;
         Ok(report)
     }
 
@@ -236,7 +258,23 @@ impl Links {
                 },
             })
         };
-        self.held.iter().filter_map(broken).collect()
+        let filters = self.filters.drifted().map(|(index, name)| Detached {
+            index,
+            name: name.to_owned(),
+            mode: Mode::Tcx,
+        });
+        self.held.iter().filter_map(broken).chain(filters).collect()
+    }
+
+    /// Whether the program sees everything that leaves by the device.
+    fn watch_device(&mut self, device: &Device, program: (BorrowedFd<'_>, u32)) -> bool {
+        match self.ensure(device, Hook::Out, program) {
+            Err(error) if lacks_tcx(&error) => {
+                let chain = (device.index, Direction::Egress);
+                matches!(self.filters.ensure(chain, &device.name, program), Ok(true))
+            }
+            result => result.is_ok(),
+        }
     }
 
     fn guard(&mut self, device: &Device, programs: &Programs<'_>) -> State {
@@ -250,7 +288,15 @@ impl Links {
         match (self.ensure(device, Hook::Tcx, programs.tcx), refusal) {
             (Ok(()), None) => State::Attached(Mode::Tcx),
             (Ok(()), Some(refusal)) => State::Fallback(refusal),
-            (Err(error), _) => State::Refused(tcx_refusal(&error)),
+            (Err(error), refusal) if lacks_tcx(&error) => {
+                let chain = (device.index, Direction::Ingress);
+                match self.filters.ensure(chain, &device.name, programs.tcx) {
+                    Ok(true) => State::Classic(refusal.map(|it| format!("XDP unavailable: {it}"))),
+                    Ok(false) => State::Classic(Some(NOT_FIRST.to_owned())),
+                    Err(error) => State::Refused(gone_or(&error, Refusal::NoTc)),
+                }
+            }
+            (Err(error), _) => State::Refused(gone_or(&error, Refusal::Other)),
         }
     }
 
@@ -351,11 +397,15 @@ fn xdp_refusal(error: &io::Error) -> Refusal {
     }
 }
 
-fn tcx_refusal(error: &io::Error) -> Refusal {
+/// Linux before 6.6 rejects tcx as an unknown attach type.
+fn lacks_tcx(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(libc::EINVAL)
+}
+
+fn gone_or(error: &io::Error, other: fn(String) -> Refusal) -> Refusal {
     match error.raw_os_error() {
-        Some(libc::EINVAL) => Refusal::NoTcx,
         Some(libc::ENODEV) => Refusal::Gone,
-        _ => Refusal::Other(error.to_string()),
+        _ => other(error.to_string()),
     }
 }
 
@@ -409,6 +459,13 @@ fn remove(path: &Path) -> Result<(), BpfError> {
         let _ = kernel::detach(link.as_fd());
     }
     fs::remove_file(path).map_err(|error| failure(path, "cannot be removed", error))
+}
+
+/// Removes the guard's classic tc filters from the network namespace of the calling thread.
+pub(super) fn remove_filters() -> Result<(), BpfError> {
+    Filters::default()
+        .retain(|_| false)
+        .map_err(BpfError::Filters)
 }
 
 /// Detaches everything that is pinned.

@@ -139,6 +139,16 @@ impl Books {
                 });
             }
         }
+        for (reason, family) in inbound_kinds() {
+            let packets = self.total(Account::Drops(reason, family, None))?;
+            counters.drops.push(Drops {
+                reason,
+                family,
+                port: None,
+                slot: 0,
+                packets,
+            });
+        }
         for why in Unparsed::COUNTED {
             let sum = self.total(Account::Fixed(unparsed_index(why)))?;
             counters.unparsed.push((why, sum));
@@ -257,6 +267,7 @@ impl Ledger {
         });
         let unparsed = Unparsed::COUNTED.map(|why| Account::Fixed(unparsed_index(why)));
         drops
+            .chain(inbound_kinds().map(|(reason, family)| Account::Drops(reason, family, None)))
             .chain(unparsed)
             .chain([Account::Fixed(LOST_EVENTS)])
             .collect()
@@ -304,7 +315,12 @@ impl Ledger {
 }
 
 fn kinds() -> impl Iterator<Item = (Reason, Family)> {
-    let reasons = Reason::ALL.into_iter();
+    let reasons = Reason::BY_PORT.into_iter();
+    reasons.flat_map(|reason| Family::ALL.map(|family| (reason, family)))
+}
+
+fn inbound_kinds() -> impl Iterator<Item = (Reason, Family)> {
+    let reasons = Reason::INBOUND.into_iter();
     reasons.flat_map(|reason| Family::ALL.map(|family| (reason, family)))
 }
 

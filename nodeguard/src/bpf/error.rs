@@ -59,6 +59,9 @@ pub enum BpfError {
     /// Two ports count under one number.
     #[error("two isolated ports share counter slot {0}")]
     SharedSlot(u8),
+    /// Filters of classic tc could not be listed or deleted.
+    #[error("cannot remove the guard's tc filters")]
+    Filters(#[source] io::Error),
     /// The folder of pins.
     #[error("{}: {what}", path.display())]
     Pins {

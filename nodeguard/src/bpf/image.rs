@@ -6,10 +6,11 @@ use std::net::IpAddr;
 use config::guard::Protocol;
 use config::net::IpRange;
 use ebpf_common::table::{
-    FLAG_OWN, MOST_DESTINATIONS, MOST_HOSTS, MOST_RANGES, PortEntry, port_index,
+    FLAG_OWN, MOST_DESTINATIONS, MOST_HOSTS, MOST_INBOUND, MOST_RANGES, PortEntry, port_index,
 };
 
 use super::error::BpfError;
+use super::inbound::DefaultDeny;
 use super::tables::{Tables, transport};
 
 /// The content of the maps that the programs decide by.
@@ -24,6 +25,7 @@ pub(super) struct Image {
     /// Which port counts under which number.
     pub(super) slots: BTreeMap<u8, (Protocol, u16)>,
     pub(super) has_answers: bool,
+    pub(super) inbound: DefaultDeny,
 }
 
 /// What an update wrote.
@@ -68,6 +70,9 @@ impl Image {
         }
         image.ranges = united(&image.ranges);
         image.has_answers = tables.has_answers;
+        image.inbound = tables.inbound.clone();
+        let entries = image.inbound.uplinks.len() + image.inbound.rules.len();
+        room(entries, "inbound rules", MOST_INBOUND)?;
         fits(&image.destinations, "destinations", MOST_DESTINATIONS)?;
         fits(&image.hosts, "sources", MOST_HOSTS)?;
         for v4 in [true, false] {
@@ -83,6 +88,7 @@ impl Image {
         if self.ports.is_empty() {
             return Self {
                 ports: BTreeMap::new(),
+                inbound: self.inbound.loosened(&next.inbound),
                 slots: self.slots.clone(),
                 ..next.clone()
             };
@@ -107,6 +113,7 @@ impl Image {
             ranges: united(&either(&self.ranges, &next.ranges, |old, new| old | new)),
             slots: self.slots.clone(),
             has_answers: self.has_answers || next.has_answers,
+            inbound: self.inbound.loosened(&next.inbound),
         }
     }
 }

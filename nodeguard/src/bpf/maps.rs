@@ -7,13 +7,15 @@ use aya::Ebpf;
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
 use config::net::IpRange;
+use ebpf_common::inbound;
 use ebpf_common::table::{
     CONFIG, DESTINATIONS4, DESTINATIONS6, HAS_ANSWERS, HAS_RANGES4, HAS_RANGES6, HOSTS4, HOSTS6,
-    KNOWS_SOURCES, PORTS, RANGES4, RANGES6,
+    INBOUND, KNOWS_SOURCES, PORTS, RANGES4, RANGES6,
 };
 
 use super::error::BpfError;
 use super::image::{Changes, Image};
+use super::inbound::Entries;
 
 /// The maps, and what stands in them.
 pub(super) struct Maps {
@@ -23,6 +25,7 @@ pub(super) struct Maps {
     hosts: Addresses,
     ranges4: LpmTrie<MapData, [u8; 4], u8>,
     ranges6: LpmTrie<MapData, [u8; 16], u8>,
+    inbound: Prefixes,
     /// Whether what leaves by the devices is watched.
     knows_sources: bool,
     /// Follows every single write, so that it is true after a failure as well.
@@ -39,6 +42,7 @@ impl Maps {
             hosts: Addresses::of(bpf, HOSTS4, HOSTS6)?,
             ranges4: taken(bpf, RANGES4)?,
             ranges6: taken(bpf, RANGES6)?,
+            inbound: Prefixes(taken(bpf, INBOUND)?),
             knows_sources: false,
             image: Image::default(),
         })
@@ -58,6 +62,11 @@ impl Maps {
     /// whom it concerns, and last who may no longer.
     pub(super) fn write(&mut self, next: &Image) -> Result<Changes, BpfError> {
         let mut changes = Changes::default();
+        let current = &mut self.image.inbound;
+        let staying = current.loosened(&next.inbound).uplinks;
+        self.inbound.write(&mut current.uplinks, &staying)?;
+        self.inbound
+            .write(&mut current.rules, &next.inbound.rules)?;
         // Where no port is isolated every source passes, and the maps need no room for the old ones.
         let (hosts, ranges) = if self.image.ports.is_empty() {
             (next.hosts.clone(), next.ranges.clone())
@@ -80,11 +89,15 @@ impl Maps {
         changes.ranges += self.set_ranges(&next.ranges)?;
         self.configure(&next.ranges, next.has_answers)?;
         self.image.has_answers = next.has_answers;
+        self.inbound
+            .write(&mut self.image.inbound.uplinks, &next.inbound.uplinks)?;
         Ok(changes)
     }
 
-    /// Empties the map of ports: every packet passes, and nftables judges alone.
+    /// Removes all ports and uplinks: every packet passes, and nftables judges alone.
     pub(super) fn surrender(&mut self) -> Result<(), BpfError> {
+        self.inbound
+            .write(&mut self.image.inbound.uplinks, &Entries::new())?;
         self.set_ports(&BTreeMap::new()).map(drop)
     }
 
@@ -160,6 +173,25 @@ impl Maps {
         }
         let result = self.config.set(0, word, 0);
         result.map_err(|source| write_error(CONFIG, source))
+    }
+}
+
+/// The map of default deny.
+struct Prefixes(LpmTrie<MapData, inbound::Key, u16>);
+
+impl Prefixes {
+    fn write(&mut self, current: &mut Entries, next: &Entries) -> Result<(), BpfError> {
+        let (gone, written) = difference(current, next);
+        for (bits, key) in gone {
+            unless_absent(INBOUND, self.0.remove(&Key::new(bits, key)))?;
+            current.remove(&(bits, key));
+        }
+        for ((bits, key), value) in written {
+            let result = self.0.insert(&Key::new(bits, key), value, 0);
+            result.map_err(|source| write_error(INBOUND, source))?;
+            current.insert((bits, key), value);
+        }
+        Ok(())
     }
 }
 

@@ -245,6 +245,7 @@ impl Plane {
 /// # Errors
 /// If something could not be removed.
 pub fn teardown(pins: &Path) -> Result<(), BpfError> {
+    attach::remove_filters()?;
     let pins = Pins::at(pins);
     // Whatever else a folder of that name holds is not ours.
     if !pins.is_bpffs() {

@@ -7,13 +7,27 @@ use config::net::IpRange;
 
 use ebpf_common::table::{self, Unparsed};
 
-use super::{Classes, Counters, Flags, Port, Tables};
+use super::{Classes, Counters, DefaultDeny, Flags, Port, Tables};
+use crate::devices::Devices;
 use crate::policy::{Owner, Policy};
 use crate::ruleset::Family;
 use crate::verdict::Reason;
 
 impl Tables {
-    /// The tables of a policy on a node with these addresses, be they in a file or not.
+    /// The tables of a policy on a node with these devices.
+    #[must_use]
+    pub fn on(policy: &Policy, devices: &Devices) -> Self {
+        let mut tables = Self::of(policy, &devices.addresses);
+        if let Some(inbound) = &policy.inbound {
+            tables.inbound = DefaultDeny::of(policy, inbound, devices);
+            for address in policy.node_addresses() {
+                *tables.hosts.entry(address).or_default() |= Flags::NODE;
+            }
+        }
+        tables
+    }
+
+    /// The tables of the isolated ports on a node with these addresses, be they in a file or not.
     ///
     /// Only what is decided on arrival is here: what a Service makes of a packet later, and whether
     /// an answer would leave by the same device, is for nftables to judge.
@@ -63,6 +77,7 @@ impl Tables {
             hosts,
             ranges,
             has_answers: policy.role.is_worker(),
+            inbound: DefaultDeny::default(),
         }
     }
 }
@@ -118,6 +133,8 @@ impl From<table::Reason> for Reason {
             table::Reason::Pod => Self::Pod,
             table::Reason::Spoofed => Self::Spoofed,
             table::Reason::Loopback => Self::Loopback,
+            table::Reason::Unlisted => Self::Unlisted,
+            table::Reason::ClusterRange => Self::ClusterRange,
         }
     }
 }

@@ -8,10 +8,13 @@ use config::guard::Protocol;
 use config::net::IpRange;
 use ebpf_common::decide;
 use ebpf_common::event::address;
+use ebpf_common::inbound::{InboundTables, Key};
 use ebpf_common::table::{
-    CLASS_MASTER, CLASS_NODE, CLASS_OWN, CLASS_WORKER, FLAG_OWN, FLAG_PEER, FLAG_POD, Family,
-    HAS_ANSWERS, HAS_RANGES4, HAS_RANGES6, KNOWS_SOURCES, PortEntry, Transport,
+    CLASS_MASTER, CLASS_NODE, CLASS_OWN, CLASS_WORKER, FLAG_NODE, FLAG_OWN, FLAG_PEER, FLAG_POD,
+    Family, HAS_ANSWERS, HAS_RANGES4, HAS_RANGES6, KNOWS_SOURCES, PortEntry, Transport,
 };
+
+use super::DefaultDeny;
 
 /// Which ports are isolated, where, and from whom. Addresses are canonical: IPv4-mapped ones do not
 /// occur.
@@ -27,6 +30,8 @@ pub struct Tables {
     pub ranges: BTreeMap<IpRange, Flags>,
     /// Answers to masqueraded connections may come to isolated ports: nftables has to tell them from knocks.
     pub has_answers: bool,
+    /// Default deny.
+    pub inbound: DefaultDeny,
 }
 
 /// An isolated port.
@@ -72,6 +77,8 @@ impl Flags {
     pub const POD: Self = Self(FLAG_POD);
     /// An address of this node. Nothing comes in from outside with it.
     pub const OWN: Self = Self(FLAG_OWN);
+    /// A node of the cluster.
+    pub const NODE: Self = Self(FLAG_NODE);
 
     /// As it stands in the maps.
     #[must_use]
@@ -145,6 +152,12 @@ impl decide::Tables for Tables {
             }
         }
         flags.bits()
+    }
+}
+
+impl InboundTables for Tables {
+    fn inbound(&self, key: Key) -> u16 {
+        self.inbound.look_up(key)
     }
 }
 

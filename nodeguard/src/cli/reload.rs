@@ -1,4 +1,4 @@
-//! `nodeguard reload`: a daemon reads its files now, and says what came of it.
+//! `nodeguard reload` and `confirm`: a daemon reads its files now, and says what came of it.
 
 use anyhow::bail;
 use clap::Args;
@@ -15,11 +15,26 @@ pub(super) struct ReloadArgs {
     /// of them, or omit this node or all masters
     #[arg(long)]
     force: bool,
+    /// Apply a change that was rolled back again; it then needs `nodeguard confirm`
+    #[arg(long)]
+    retry: bool,
 }
 
 pub(super) fn reload(args: &ReloadArgs) -> anyhow::Result<u8> {
-    let runtime = args.daemon.runtime();
-    let question = Question::Reload { force: args.force };
+    let force = args.force;
+    let question = match args.retry {
+        true => Question::Retry { force },
+        false => Question::Reload { force },
+    };
+    request(&args.daemon, question, "the active policy is unchanged\n")
+}
+
+pub(super) fn confirm(daemon: &DaemonArgs) -> anyhow::Result<u8> {
+    request(daemon, Question::Confirm, "nothing was confirmed\n")
+}
+
+fn request(daemon: &DaemonArgs, question: Question, on_failure: &str) -> anyhow::Result<u8> {
+    let runtime = daemon.runtime();
     match ask(&runtime, question)? {
         None => bail!(
             "the daemon is not running: no control socket is listening in {}",
@@ -33,7 +48,7 @@ pub(super) fn reload(args: &ReloadArgs) -> anyhow::Result<u8> {
             for reason in reasons {
                 output::complain(&format!("{}\n", reason.trim_end()));
             }
-            output::complain("the active policy is unchanged\n");
+            output::complain(on_failure);
             Ok(FAILED)
         }
         Some(Answer::Status(_)) => bail!("unexpected response from the daemon"),

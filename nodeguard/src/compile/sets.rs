@@ -20,13 +20,13 @@ pub const TOLD_SETS: [[&str; 2]; 4] = [
 ];
 
 /// Whoever is dropped is told of once in this time, and of so many at a time: a flood may come from anywhere.
-const TOLD: Memory = Memory {
+pub(super) const TOLD: Memory = Memory {
     seconds: 10,
     most: 64,
 };
 
 /// What peers' packets are looked up in first. Beyond this many it would cost more memory than it saves time.
-const MOST_WAYS: usize = 100_000;
+pub(super) const MOST_WAYS: usize = 100_000;
 
 /// All sets.
 pub(super) fn sets(policy: &Policy, around: &Surroundings) -> Vec<Set> {
@@ -126,7 +126,7 @@ fn numbers(ports: BTreeSet<u16>) -> Set {
     Set::of("port_numbers", &[KeyPart::Port], ports)
 }
 
-fn port_set(name: &'static str, ports: &BTreeSet<(Protocol, u16)>) -> Set {
+pub(super) fn port_set(name: &'static str, ports: &BTreeSet<(Protocol, u16)>) -> Set {
     let element =
         |(protocol, port): &(Protocol, u16)| vec![Datum::Protocol(*protocol), Datum::Port(*port)];
     let key = [KeyPart::Protocol, KeyPart::Port];
@@ -138,7 +138,7 @@ fn device_set(name: &'static str, devices: &BTreeSet<u32>) -> Set {
     Set::of(name, &[KeyPart::Device], devices)
 }
 
-fn datum(address: IpAddr) -> Datum {
+pub(super) fn datum(address: IpAddr) -> Datum {
     match address {
         IpAddr::V4(it) => Datum::V4(it),
         IpAddr::V6(it) => Datum::V6(it),
@@ -159,7 +159,7 @@ fn address_sets(names: [&'static str; 2], hosts: Vec<IpRange>) -> [Set; 2] {
     ]
 }
 
-fn range_sets(names: [&'static str; 2], ranges: &[IpRange]) -> [Set; 2] {
+pub(super) fn range_sets(names: [&'static str; 2], ranges: &[IpRange]) -> [Set; 2] {
     let of = |name, key, is_v4: bool| {
         let mine: Vec<IpRange> = ranges
             .iter()
@@ -180,7 +180,7 @@ fn range_sets(names: [&'static str; 2], ranges: &[IpRange]) -> [Set; 2] {
 
 /// The ranges that lie in no other one, once each: an interval set takes no overlap, and two CIDR
 /// ranges overlap only where one lies in the other.
-fn outermost(ranges: &[IpRange]) -> BTreeSet<IpRange> {
+pub(super) fn outermost(ranges: &[IpRange]) -> BTreeSet<IpRange> {
     let all: BTreeSet<IpRange> = ranges.iter().copied().collect();
     let inside = |it: &IpRange| {
         all.iter()
@@ -210,8 +210,18 @@ fn ways(policy: &Policy, around: &Surroundings) -> [Set; 2] {
     let own: Vec<IpAddr> = policy.own_addresses().collect();
     let mut ways = [Vec::new(), Vec::new()];
     if policy.reverse_path {
-        for peer in peers(policy).filter(|it| !own.contains(it)) {
-            for device in around.routes.ways_to(peer) {
+        // With default deny these sets open every port, so routers have their own.
+        let peers: Vec<IpAddr> = match policy.inbound {
+            Some(_) => policy.node_addresses().collect(),
+            None => peers(policy).collect(),
+        };
+        let tunnel = policy
+            .tunnel()
+            .and_then(|it| around.indices.get(&it.device));
+        let is_direct = policy.tunnel().is_none_or(|it| !it.required);
+        for peer in peers.into_iter().filter(|it| !own.contains(it)) {
+            let direct = around.routes.ways_to(peer).filter(|_| is_direct);
+            for device in direct.chain(tunnel.copied()) {
                 for own in own.iter().filter(|own| own.is_ipv4() == peer.is_ipv4()) {
                     let way = vec![datum(peer), datum(*own), Datum::Device(device)];
                     ways[usize::from(peer.is_ipv6())].push(way);

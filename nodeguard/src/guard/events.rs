@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use ebpf_common::event::Event;
 
 use crate::bpf;
-use crate::compile::{COUNTED_SETS, TOLD_SETS};
+use crate::compile::{COUNTED_SETS, DENIALS, TOLD_SETS};
 use crate::policy::Policy;
+use crate::protocol::IpProtocol;
 use crate::ruleset::Datum;
 use crate::verdict::Reason;
 
@@ -32,7 +33,7 @@ pub(super) struct EventLog {
 struct Knock {
     source: IpAddr,
     destination: IpAddr,
-    protocol: Option<config::guard::Protocol>,
+    protocol: Option<IpProtocol>,
     port: u16,
     reason: Reason,
 }
@@ -62,7 +63,7 @@ impl EventLog {
         let knock = Knock {
             source: event.source(),
             destination: event.destination(),
-            protocol: bpf::protocol(event.transport),
+            protocol: bpf::protocol(event.transport).map(Into::into),
             port: event.destination_port,
             reason: event.reason.into(),
         };
@@ -76,7 +77,7 @@ impl EventLog {
             self.again.insert(knock, 0);
             let name = knock
                 .protocol
-                .and_then(|it| policy.port_name(it, knock.port));
+                .and_then(|it| policy.port_name(it.transport()?, knock.port));
             tracing::info!(
                 source = %knock.source,
                 destination = %knock.destination,
@@ -117,31 +118,21 @@ impl EventLog {
     }
 }
 
-/// What an element of one of [`TOLD_SETS`] tells.
+/// What an element of a set of recent drops tells.
 fn knock(set: &str, data: &[Datum]) -> Option<Knock> {
-    let mut names = TOLD_SETS.iter().zip(COUNTED_SETS);
+    let isolated = TOLD_SETS.into_iter().zip(COUNTED_SETS);
+    let mut names = isolated.chain(DENIALS.map(|it| (it.logged, it.reason.as_str())));
     let (_, reason) = names.find(|(sets, _)| sets.contains(&set))?;
-    let mut reasons = Reason::ALL.into_iter();
-    let address = |datum: Datum| match datum {
-        Datum::V4(it) => Some(IpAddr::V4(it)),
-        Datum::V6(it) => Some(IpAddr::V6(it)),
-        _ => None,
-    };
-    let [
-        source,
-        destination,
-        Datum::Protocol(protocol),
-        Datum::Port(port),
-    ] = *data
-    else {
+    let [source, destination, protocol, Datum::Port(port)] = *data else {
         return None;
     };
+    let protocol = protocol.protocol()?;
     Some(Knock {
-        source: address(source)?,
-        destination: address(destination)?,
+        source: source.address()?,
+        destination: destination.address()?,
         protocol: Some(protocol),
-        port,
-        reason: reasons.find(|it| it.as_str() == reason)?,
+        port: protocol.transport().map_or(0, |_| port),
+        reason: Reason::ALL.into_iter().find(|it| it.as_str() == reason)?,
     })
 }
 

@@ -15,8 +15,8 @@ use crate::status::DeviceStatus;
 use super::events::EventLog;
 
 /// Why a device has tcx although XDP was asked for, as far as the device itself says so.
-const BOND: &str = "using tcx: XDP would prevent adding devices to the bond";
-const VETH: &str = "using tcx: XDP would cost a pod most of its throughput";
+const BOND: &str = "XDP would prevent adding devices to the bond";
+const VETH: &str = "XDP would cost a pod most of its throughput";
 
 /// Why a device has no BPF that somebody wanted there.
 const BRIDGED: &str = "a bridge or bridge port: nftables filters there before BPF would";
@@ -296,8 +296,8 @@ impl FastPlane {
                 note: self
                     .spared
                     .get(index)
-                    .filter(|_| attached == "tcx" && self.mode_of(&device.name) == BpfMode::Xdp)
-                    .map(|it| (*it).to_owned()),
+                    .filter(|_| attached != "off" && self.mode_of(&device.name) == BpfMode::Xdp)
+                    .map(|why| format!("using {attached}: {why}")),
             }
         };
         let mut all: Vec<DeviceStatus> = devices.links.iter().map(status).collect();
@@ -326,6 +326,7 @@ fn outcome(attachment: &Attachment) -> (&'static str, Option<String>) {
         State::Attached(Mode::Tcx) => ("tcx", None),
         State::Attached(Mode::Xdp) => ("xdp", None),
         State::Fallback(why) => ("tcx", Some(format!("XDP unavailable: {why}"))),
+        State::Classic(problem) => ("tc", problem.clone()),
         State::Refused(why) => ("off", Some(why.to_string())),
     }
 }

@@ -2,22 +2,25 @@
 
 use std::path::Path;
 
-use config::guard::GuardConfig;
+use config::guard::{GuardConfig, InboundMode};
 
-use crate::compile::compile;
+use crate::audit::Audit;
+use crate::compile::{AUDIT_COUNTER, compile};
+use crate::deadline::Deadline;
 use crate::devices::Devices;
 use crate::load::extra_ports;
 use crate::nft::drift::Integrity;
 use crate::nft::{Nft, NftError};
 use crate::policy::Policy;
+use crate::policy::inbound::Inbound;
 use crate::ruleset::Ruleset;
 use crate::state::{StateError, Store};
-use crate::status::{BpfStatus, Health, NftablesStatus, PolicyStatus, Status};
+use crate::status::{BpfStatus, Health, NftablesStatus, PolicyStatus, ROLLED_BACK, Status};
 use crate::surroundings::Surroundings;
 use crate::warnings::{Scene, warnings};
 
 use super::Origin;
-use super::report::{drop_statuses, of_nftables, ports};
+use super::report::{drop_statuses, inbound_status, of_nftables, ports};
 
 /// What is enforced where no daemon is.
 #[derive(Debug)]
@@ -31,9 +34,8 @@ pub struct Last {
 }
 
 impl Last {
-    pub(super) fn good(config: Option<&GuardConfig>) -> Self {
-        let folder = config.map_or_else(|| Path::new(crate::STATE), |config| &config.state);
-        let store = Store::new(folder);
+    fn good(config: Option<&GuardConfig>) -> Self {
+        let store = store(config);
         let (stored, damage) = match store.load() {
             Ok(stored) => (stored, None),
             Err(error) => (None, Some(error)),
@@ -45,7 +47,16 @@ impl Last {
                 let (cluster, node) = (name(|it| &it.cluster), name(|it| &it.node));
                 let shut = Policy::shut(cluster, node, config.map(|config| config.role));
                 let extra = config.into_iter().flat_map(extra_ports);
-                let shut = shut.with_ports(extra.chain(store.ports_named()));
+                let mut shut = shut.with_ports(extra.chain(store.ports_named()));
+                if let Some(config) = config
+                    && let Some(mut inbound) = Inbound::of(config)
+                {
+                    // Nothing is known to be confirmed.
+                    if config.inbound.iter().any(|it| it.confirm_within.is_some()) {
+                        inbound.access.mode = InboundMode::Audit;
+                    }
+                    (shut.pods, shut.inbound) = (config.pods.ranges.clone(), Some(inbound));
+                }
                 (shut, Origin::Shut)
             }
         };
@@ -55,6 +66,23 @@ impl Last {
             damage,
         }
     }
+
+    /// Like [`Last::good`], but rolls back a change whose deadline passed while no daemon ran.
+    pub(super) fn settled(config: Option<&GuardConfig>) -> Self {
+        let mut last = Self::good(config);
+        let runtime = config.map_or_else(|| Path::new(crate::RUNTIME), |config| &config.runtime);
+        if last.policy.pending().is_some() && Deadline::load(runtime).has_passed() {
+            last.policy = last.policy.rolled_back();
+            tracing::error!("{ROLLED_BACK}");
+            // If this fails, the next reader finds the same deadline.
+            let _ = store(config).save(&last.policy);
+        }
+        last
+    }
+}
+
+fn store(config: Option<&GuardConfig>) -> Store {
+    Store::new(config.map_or_else(|| Path::new(crate::STATE), |config| &config.state))
 }
 
 /// Enforces the last good policy, or shuts everything isolated where there is none. For the boot
@@ -63,7 +91,7 @@ impl Last {
 /// # Errors
 /// If nftables cannot be had.
 pub fn hold(config: Option<&GuardConfig>) -> Result<Last, NftError> {
-    let last = Last::good(config);
+    let last = Last::settled(config);
     // There is no network to look around in yet.
     Nft::open()?.replace(&compile(&last.policy, &Surroundings::default()))?;
     Ok(last)
@@ -77,10 +105,16 @@ pub fn hold(config: Option<&GuardConfig>) -> Result<Last, NftError> {
 /// If nftables cannot be had.
 pub fn hold_if_open() -> Result<Option<Last>, NftError> {
     let mut nft = Nft::open()?;
-    if nft.is_there()? {
+    let is_pending = Last::good(None).policy.pending().is_some();
+    let last = Last::settled(None);
+    let has_rolled_back = is_pending && last.policy.pending().is_none();
+    if !has_rolled_back && nft.is_there()? {
         return Ok(None);
     }
-    let last = Last::good(None);
+    if has_rolled_back {
+        // The attached programs still enforce the change.
+        let _ = crate::bpf::teardown(&Path::new(crate::RUNTIME).join("bpf"));
+    }
     nft.replace(&compile(&last.policy, &Surroundings::default()))?;
     Ok(Some(last))
 }
@@ -126,8 +160,10 @@ pub fn status_without_daemon(config: Option<&GuardConfig>) -> Result<Status, Nft
     ];
     problems.extend(damage.map(|error| format!("cannot read the last good policy: {error}")));
     problems.extend(what.into_iter().map(|what| format!("nftables: {what}")));
+    let mut audit = Audit::default();
     let drops = if enforcing {
         let counts = nft.counts(&ruleset)?;
+        audit.read(&counts, AUDIT_COUNTER);
         of_nftables(&counts)
             .into_iter()
             .filter(|(_, packets)| *packets > 0)
@@ -165,5 +201,6 @@ pub fn status_without_daemon(config: Option<&GuardConfig>) -> Result<Status, Nft
             devices: Vec::new(),
         },
         drops: drop_statuses(&policy, &drops),
+        inbound: inbound_status(&policy, &audit),
     })
 }

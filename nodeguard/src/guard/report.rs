@@ -2,17 +2,21 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::audit::Audit;
 use crate::bpf::Counters;
-use crate::compile::{COUNTED_SETS, LOOPBACK_COUNTER};
+use crate::compile::{AUDIT_COUNTER, COUNTED_SETS, DENIALS, LOOPBACK_COUNTER};
 use crate::drops::{Key, Plane};
+use crate::explain::{Context, Question, explain};
 use crate::metrics::{Numbers, render};
 use crate::nft::counts::Counts;
 use crate::policy::Policy;
+use crate::policy::inbound::within;
 use crate::ruleset::Family;
 use crate::status::{
-    BpfStatus, DaemonStatus, DropStatus, Health, NftablesStatus, PolicyStatus, Status,
+    BpfStatus, Confirmation, DaemonStatus, DropStatus, Health, InboundStatus, NftablesStatus,
+    PolicyStatus, ROLLED_BACK, Status,
 };
-use crate::verdict::Reason;
+use crate::verdict::{Pass, Reason, Verdict};
 use crate::warnings::{Scene, warnings};
 
 use super::{Guard, Origin};
@@ -65,6 +69,7 @@ impl Guard {
             nftables,
             bpf,
             drops: drop_statuses(&self.policy, &drops),
+            inbound: inbound_status(&self.policy, &self.audit),
         }
     }
 
@@ -81,10 +86,51 @@ impl Guard {
         })
     }
 
+    /// Reads the kernel's audit entries before they expire.
+    pub fn collect_audit(&mut self) {
+        if self.policy.inbound.iter().any(|it| !it.enforces()) {
+            self.count_drops();
+        }
+    }
+
+    /// Removes from the audit report what the next policy allows or drops.
+    pub(super) fn prune_audit(&mut self, next: &Policy) {
+        let exceptions = |policy: &Policy| {
+            let auditing = policy.inbound.clone().filter(|it| !it.enforces());
+            auditing.map(|it| (it.allow, it.name_servers))
+        };
+        // Entries have no destination, so those of pods cannot be judged again.
+        let keeps_pods = exceptions(next) == exceptions(&self.policy);
+        self.audit.retain(|&(source, protocol, port)| {
+            if within(&next.pods, source) {
+                return keeps_pods;
+            }
+            let own = next
+                .own_addresses()
+                .find(|it| it.is_ipv4() == source.is_ipv4());
+            let Some(destination) = own.or(next.own_addresses().next()) else {
+                return false;
+            };
+            let question = Question {
+                source,
+                destination,
+                protocol,
+                port: port.unwrap_or(0),
+                by_another_device: false,
+                context: Context::default(),
+            };
+            let steps = explain(next, &[destination].into(), question).steps;
+            matches!(steps[0].verdict, Verdict::Pass(Pass::Audited(_)))
+        });
+    }
+
     /// Takes in the counters of both planes.
     pub(super) fn count_drops(&mut self) {
         match self.nft.counts(&self.ruleset) {
-            Ok(counts) => self.drops.read(Plane::Nftables, of_nftables(&counts)),
+            Ok(counts) => {
+                self.drops.read(Plane::Nftables, of_nftables(&counts));
+                self.audit.read(&counts, AUDIT_COUNTER);
+            }
             Err(error) => tracing::warn!(%error, "cannot read the nftables counters"),
         }
         if let Some(counters) = self.fast.counters() {
@@ -106,6 +152,10 @@ impl Guard {
                     .to_owned(),
             ),
         }
+        if self.policy.inbound.as_ref().map(Confirmation::of) == Some(Confirmation::RolledBack) {
+            problems.push(ROLLED_BACK.to_owned());
+        }
+        problems.extend(self.page_problem.clone());
         let refused = self.reloads.reasons.iter();
         problems.extend(refused.map(|reason| format!("rejected: {reason}")));
         let stored = self.not_stored.iter();
@@ -125,6 +175,15 @@ impl Guard {
         }
         problems
     }
+}
+
+pub(super) fn inbound_status(policy: &Policy, audit: &Audit) -> Option<InboundStatus> {
+    policy.inbound.as_ref().map(|it| InboundStatus {
+        mode: it.access.mode,
+        confirmation: Confirmation::of(it),
+        audited: audit.report(),
+        audited_packets: audit.packets(),
+    })
 }
 
 /// The isolated ports of this node, by protocol where not for all.
@@ -180,14 +239,19 @@ pub(super) fn of_nftables(counts: &Counts) -> Vec<(Key, u64)> {
             all.push((key, count.packets));
         }
     }
-    if let Some(count) = counts.named.get(LOOPBACK_COUNTER) {
+    let mut named = |counter, reason, family| {
         let key = Key {
             plane: Plane::Nftables,
-            reason: Reason::Loopback,
-            family: Family::V4,
+            reason,
+            family,
             port: None,
         };
-        all.push((key, count.packets));
+        all.extend(counts.named.get(counter).map(|it| (key, it.packets)));
+    };
+    named(LOOPBACK_COUNTER, Reason::Loopback, Family::V4);
+    for denial in DENIALS {
+        named(denial.counters[0], denial.reason, Family::V4);
+        named(denial.counters[1], denial.reason, Family::V6);
     }
     all
 }

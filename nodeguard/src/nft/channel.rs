@@ -163,6 +163,23 @@ impl Channel {
         Err(NftError::Unanswered)
     }
 
+    /// Sends one request and reads its acknowledgement.
+    pub(super) fn command(&mut self, request: &[u8]) -> Result<(), NftError> {
+        self.send(request)?;
+        self.receive()?;
+        match Replies::new(&self.buffer)
+            .next()
+            .transpose()?
+            .map(|it| it.body)
+        {
+            Some(Body::Verdict { errno: 0, .. }) => Ok(()),
+            Some(Body::Verdict { errno, .. }) => {
+                Err(NftError::Io(io::Error::from_raw_os_error(errno)))
+            }
+            _ => Err(NftError::Unanswered),
+        }
+    }
+
     fn send(&mut self, bytes: &[u8]) -> Result<(), NftError> {
         // Answers to something that was given up are answers to nothing now.
         while matches!(self.receive(), Ok(true) | Err(NftError::Lost)) {}

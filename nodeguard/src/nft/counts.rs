@@ -18,6 +18,8 @@ pub struct Counts {
     pub named: BTreeMap<String, Count>,
     /// By the name of the counted set, and then by element.
     pub sets: BTreeMap<String, BTreeMap<PortKey, Count>>,
+    /// Elements that rules added to counted sets, with their packets.
+    pub recorded: Vec<(Vec<Datum>, u64)>,
 }
 
 /// The key of counted sets: what was asked for by which family and protocol.
@@ -43,6 +45,13 @@ pub(super) fn read(channel: &mut Channel, ruleset: &Ruleset) -> Result<Counts, N
     for set in ruleset.sets.iter().filter(|set| set.counted) {
         let mut seen = Vec::new();
         picture::elements_of(channel, set.name, &mut seen)?;
+        if set.memory.is_some() {
+            let parse = |it: &SeenElement| {
+                Some((elements::parse_key(&set.key, &it.key)?, it.count?.packets))
+            };
+            counts.recorded.extend(seen.iter().filter_map(parse));
+            continue;
+        }
         counts
             .sets
             .insert(set.name.to_owned(), of_elements(set, &seen));

@@ -102,7 +102,7 @@ fn element_drift(set: &Set, seen: &[SeenElement]) -> Option<String> {
             (
                 &*it.key,
                 if it.end { element::F_INTERVAL_END } else { 0 },
-                None,
+                it.last.as_deref(),
             )
         })
         .collect();

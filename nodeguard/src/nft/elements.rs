@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use config::guard::Protocol;
 use config::net::IpRange;
 
 use super::uapi::family;
+use crate::protocol::IpProtocol;
 use crate::ruleset::{Datum, Element, Family, KeyPart, Set};
 
 /// An element as the kernel has it. A range is two of them: its first key, and the first key that
@@ -15,6 +15,8 @@ pub(super) struct WireElement {
     pub(super) key: Vec<u8>,
     /// Whether this is where a range ends (`NFT_SET_ELEM_INTERVAL_END`).
     pub(super) end: bool,
+    /// The last key of a concatenation of ranges, which is a single element.
+    pub(super) last: Option<Vec<u8>>,
 }
 
 /// The number of a key's type in the `nft` program (`enum datatypes` of its `datatype.h`): six
@@ -30,6 +32,8 @@ pub(super) fn key_type(key: &[KeyPart]) -> u32 {
                 KeyPart::Port => 13,
                 KeyPart::Mac => 9,
                 KeyPart::Device => 20,
+                KeyPart::IcmpV6Type => 29,
+                KeyPart::DeviceName => 41,
             }
     })
 }
@@ -54,6 +58,7 @@ pub(super) fn wire_elements(set: &Set) -> impl Iterator<Item = WireElement> {
 
 /// One element of a set.
 pub(super) fn wire(element: &Element, interval: bool) -> impl Iterator<Item = WireElement> {
+    let mut last = None;
     let (first, end) = match element {
         Element::Value(data) => {
             let key = value_key(data);
@@ -61,12 +66,28 @@ pub(super) fn wire(element: &Element, interval: bool) -> impl Iterator<Item = Wi
             (key, end)
         }
         Element::Range(range) => range_keys(range),
+        Element::RangeAndPorts(range, ports) => {
+            let (lowest, highest) = bounds(range);
+            last = Some(value_key(&[highest, Datum::Port(ports.last)]));
+            (value_key(&[lowest, Datum::Port(ports.first)]), None)
+        }
+        Element::Devices(pattern) => {
+            let stem = pattern
+                .prefix()
+                .map_or_else(|| name_key(pattern.as_str().as_bytes()), Vec::from);
+            (name_key(&stem), after(&stem).map(|it| name_key(&it)))
+        }
     };
     let first = WireElement {
         key: first,
         end: false,
+        last,
     };
-    std::iter::once(first).chain(end.map(|key| WireElement { key, end: true }))
+    std::iter::once(first).chain(end.map(|key| WireElement {
+        key,
+        end: true,
+        last: None,
+    }))
 }
 
 /// What a key of the kernel stands for, part by part.
@@ -86,7 +107,9 @@ pub(super) fn parse_key(parts: &[KeyPart], key: &[u8]) -> Option<Vec<Datum>> {
                 family::IPV6 => Family::V6,
                 _ => return None,
             }),
-            KeyPart::Protocol => Datum::Protocol(protocol(*bytes.first()?)?),
+            KeyPart::Protocol => IpProtocol(*bytes.first()?).into(),
+            KeyPart::IcmpV6Type => Datum::IcmpV6Type(*bytes.first()?),
+            KeyPart::DeviceName => return None,
             KeyPart::Port => Datum::Port(u16::from_be_bytes(bytes.try_into().ok()?)),
             KeyPart::Device => Datum::Device(u32::from_ne_bytes(bytes.try_into().ok()?)),
             KeyPart::Mac => Datum::Mac(bytes.try_into().ok()?),
@@ -98,17 +121,39 @@ pub(super) fn parse_key(parts: &[KeyPart], key: &[u8]) -> Option<Vec<Datum>> {
     Some(data)
 }
 
-fn part_len(part: KeyPart) -> usize {
+pub(super) fn part_len(part: KeyPart) -> usize {
     match part {
         KeyPart::V4 | KeyPart::Device => 4,
-        KeyPart::V6 => 16,
+        KeyPart::V6 | KeyPart::DeviceName => 16,
         KeyPart::Mac => 6,
-        KeyPart::Family | KeyPart::Protocol => 1,
+        KeyPart::Family | KeyPart::Protocol | KeyPart::IcmpV6Type => 1,
         KeyPart::Port => 2,
     }
 }
 
-fn value_key(data: &[Datum]) -> Vec<u8> {
+/// A device name, padded as the kernel has it.
+pub(super) fn name_key(name: &[u8]) -> Vec<u8> {
+    let mut key = name.to_vec();
+    key.resize(part_len(KeyPart::DeviceName), 0);
+    key
+}
+
+/// The first and the last address of a range.
+fn bounds(range: &IpRange) -> (Datum, Datum) {
+    let prefix = u32::from(range.prefix());
+    match range.base() {
+        IpAddr::V4(base) => {
+            let last = base.to_bits() | u32::MAX.unbounded_shr(prefix);
+            (Datum::V4(base), Datum::V4(last.into()))
+        }
+        IpAddr::V6(base) => {
+            let last = base.to_bits() | u128::MAX.unbounded_shr(prefix);
+            (Datum::V6(base), Datum::V6(last.into()))
+        }
+    }
+}
+
+pub(super) fn value_key(data: &[Datum]) -> Vec<u8> {
     let mut key = Vec::with_capacity(36);
     for datum in data {
         // Nothing to do for the first one.
@@ -118,7 +163,8 @@ fn value_key(data: &[Datum]) -> Vec<u8> {
             Datum::V6(address) => key.extend_from_slice(&address.octets()),
             Datum::Family(Family::V4) => key.push(family::IPV4),
             Datum::Family(Family::V6) => key.push(family::IPV6),
-            Datum::Protocol(protocol) => key.push(number(*protocol)),
+            Datum::Protocol(protocol) => key.push(protocol.number()),
+            Datum::OtherProtocol(number) | Datum::IcmpV6Type(number) => key.push(*number),
             Datum::Port(port) => key.extend_from_slice(&port.to_be_bytes()),
             // The kernel compares it with a number of its own.
             Datum::Device(index) => key.extend_from_slice(&index.to_ne_bytes()),
@@ -165,26 +211,10 @@ fn after(key: &[u8]) -> Option<Vec<u8>> {
     None
 }
 
-/// Assigned numbers of protocols (IANA, `IPPROTO_*`).
-fn number(protocol: Protocol) -> u8 {
-    match protocol {
-        Protocol::Tcp => 6,
-        Protocol::Udp => 17,
-        Protocol::Sctp => 132,
-    }
-}
-
-fn protocol(number: u8) -> Option<Protocol> {
-    match number {
-        6 => Some(Protocol::Tcp),
-        17 => Some(Protocol::Udp),
-        132 => Some(Protocol::Sctp),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use config::guard::Protocol;
+
     use super::*;
 
     fn range(text: &str) -> Vec<(Vec<u8>, bool)> {

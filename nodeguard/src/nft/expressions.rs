@@ -6,7 +6,9 @@ use std::net::IpAddr;
 use config::net::IpRange;
 
 use super::attributes::Writer;
+use super::elements::{name_key, value_key};
 use super::uapi::{element, expression as nft, family, object};
+use crate::protocol::IpProtocol;
 use crate::ruleset::{Field, Match, Rule, Verdict};
 
 /// The first register, of 16 bytes (`NFT_REG_1`). Register 0 holds the verdict.
@@ -31,7 +33,12 @@ pub(super) fn write(writer: &mut Writer, rule: &Rule) {
         program.load_all(&it.fields);
         program.push("dynset", |data| {
             data.text(nft::DYNSET_SET, it.set);
-            data.number(nft::DYNSET_OPERATION, nft::DYNSET_ADD);
+            let operation = if it.renews {
+                nft::DYNSET_UPDATE
+            } else {
+                nft::DYNSET_ADD
+            };
+            data.number(nft::DYNSET_OPERATION, operation);
             data.number(nft::DYNSET_SREG_KEY, FIRST);
         });
     }
@@ -91,18 +98,28 @@ impl Program<'_> {
                 });
                 self.equals(&[nft::CT_REPLY]);
             }
+            Match::Is(field, value) => {
+                self.load_all(&[*field]);
+                self.equals(&value_key(&[*value]));
+            }
+            Match::IsNot(field, value) => {
+                self.load_all(&[*field]);
+                self.differs(&value_key(&[*value]));
+            }
+            Match::DeviceNamed(name) => {
+                self.load_all(&[Field::DeviceName]);
+                self.equals(&name_key(name.as_bytes()));
+            }
+            Match::DestinationIsForeign => {
+                self.fib(nft::FIB_TYPE, nft::FIB_DADDR);
+                self.equals(&nft::FOREIGN_ADDRESS.to_ne_bytes());
+            }
+            Match::Related => self.ct_bit(nft::CT_STATE, nft::CT_RELATED),
             Match::Forwarded => {
                 self.meta(nft::META_OIF, FIRST);
                 self.differs(&0_u32.to_ne_bytes());
             }
-            Match::DestinationChanged => {
-                self.push("ct", |data| {
-                    data.number(nft::CT_DREG, FIRST);
-                    data.number(nft::CT_KEY, nft::CT_STATUS);
-                });
-                self.mask(&nft::CT_DST_NAT.to_ne_bytes());
-                self.differs(&0_u32.to_ne_bytes());
-            }
+            Match::DestinationChanged => self.ct_bit(nft::CT_STATUS, nft::CT_DST_NAT),
             Match::ReversePathMissing => {
                 self.fib(
                     nft::FIB_OIF,
@@ -111,6 +128,15 @@ impl Program<'_> {
                 self.equals(&0_u32.to_ne_bytes());
             }
         }
+    }
+
+    fn ct_bit(&mut self, key: u32, bit: u32) {
+        self.push("ct", |data| {
+            data.number(nft::CT_DREG, FIRST);
+            data.number(nft::CT_KEY, key);
+        });
+        self.mask(&bit.to_ne_bytes());
+        self.differs(&0_u32.to_ne_bytes());
     }
 
     /// Bytes of a network header mean an address only once the family is known.
@@ -180,6 +206,10 @@ impl Program<'_> {
         if fields.contains(&Field::FrameDestination) {
             self.meta(nft::META_IIFTYPE, FIRST);
             self.equals(&nft::ETHERNET.to_ne_bytes());
+        }
+        if fields.contains(&Field::IcmpV6Type) {
+            self.meta(nft::META_L4PROTO, FIRST);
+            self.equals(&[IpProtocol::ICMPV6.0]);
         }
         let mut words = 0;
         for place in &places {
@@ -288,6 +318,12 @@ fn place(field: Field) -> Place {
         Field::Family => (Source::Meta(nft::META_NFPROTO), 1, None),
         Field::Protocol => (Source::Meta(nft::META_L4PROTO), 1, None),
         Field::DestinationPort => (Source::Header(nft::TRANSPORT_HEADER, 2), 2, None),
+        Field::DeviceName => (Source::Meta(nft::META_IIFNAME), 16, None),
+        Field::IcmpV6Type => (
+            Source::Header(nft::TRANSPORT_HEADER, 0),
+            1,
+            Some(family::IPV6),
+        ),
         Field::Device => (Source::Meta(nft::META_IIF), 4, None),
         Field::FrameDestination => (Source::Header(nft::LINK_HEADER, 0), 6, None),
     };

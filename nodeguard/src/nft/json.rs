@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use config::net::IpRange;
 use nftables::expr::{
     CT, CTDir, Expression, Fib, FibFlag, FibResult, Meta, MetaKey, NamedExpression, Payload,
-    PayloadField, Prefix,
+    PayloadField, Prefix, Range,
 };
 use nftables::helper::get_current_ruleset_raw;
 use nftables::schema;
@@ -148,7 +148,9 @@ fn key_part(part: KeyPart) -> SetType {
     match part {
         KeyPart::V4 => SetType::Ipv4Addr,
         KeyPart::V6 => SetType::Ipv6Addr,
-        KeyPart::Family | KeyPart::Device => SetType::Mark,
+        KeyPart::Family | KeyPart::Device | KeyPart::DeviceName | KeyPart::IcmpV6Type => {
+            SetType::Mark
+        }
         KeyPart::Mac => SetType::EtherAddr,
         KeyPart::Protocol => SetType::InetProto,
         KeyPart::Port => SetType::InetService,
@@ -159,6 +161,12 @@ fn element(element: &Element) -> Expression<'static> {
     match element {
         Element::Value(data) => concatenated(data.iter().map(|it| datum(*it)).collect()),
         Element::Range(range) => range_expression(range),
+        Element::RangeAndPorts(range, ports) => {
+            let ends = [ports.first, ports.last].map(|it| datum(Datum::Port(it)));
+            let ports = Expression::Range(Box::new(Range { range: ends }));
+            concatenated(vec![range_expression(range), ports])
+        }
+        Element::Devices(pattern) => Expression::String(pattern.as_str().to_owned().into()),
     }
 }
 
@@ -169,6 +177,7 @@ fn datum(datum: Datum) -> Expression<'static> {
         Datum::Family(it) => text::family(it).into(),
         Datum::Protocol(it) => text::protocol(it).into(),
         Datum::Port(port) => return Expression::Number(u32::from(port)),
+        Datum::OtherProtocol(it) | Datum::IcmpV6Type(it) => return Expression::Number(it.into()),
         Datum::Device(index) => index.to_string().into(),
         Datum::Mac(address) => text::mac(address).into(),
     };
@@ -226,7 +235,7 @@ fn rule(chain: &'static str, rule: &Rule) -> NfListObject<'static> {
     );
     statements.extend(rule.remembers.as_ref().map(|it| {
         Statement::Set(stmt::Set {
-            op: SetOp::Add,
+            op: if it.renews { SetOp::Update } else { SetOp::Add },
             elem: concatenated(it.fields.iter().map(|it| field(*it)).collect()),
             set: format!("@{}", it.set).into(),
         })
@@ -274,6 +283,20 @@ fn condition(condition: &Match) -> Vec<Statement<'static>> {
                 matches(port, Operator::EQ, &format!("@{set}")),
             ];
         }
+        Match::Is(it, value) => (field(*it), datum(*value)),
+        Match::IsNot(it, value) => {
+            let (left, right, op) = (field(*it), datum(*value), Operator::NEQ);
+            return vec![Statement::Match(MatchStatement { left, right, op })];
+        }
+        Match::DeviceNamed(name) => (
+            field(Field::DeviceName),
+            Expression::String(name.clone().into()),
+        ),
+        Match::DestinationIsForeign => (
+            fib(FibResult::Type, &[FibFlag::Daddr]),
+            Expression::String("unicast".into()),
+        ),
+        Match::Related => return vec![matches(ct("state", None), Operator::IN, "related")],
         Match::Answer => (ct("direction", None), Expression::String("reply".into())),
         Match::SourceIsLocal => (
             fib(FibResult::Type, &[FibFlag::Saddr]),
@@ -325,6 +348,8 @@ fn field(field: Field) -> Expression<'static> {
         Field::Family => meta(MetaKey::Nfproto),
         Field::Protocol => meta(MetaKey::L4proto),
         Field::DestinationPort => payload("th", "dport"),
+        Field::DeviceName => meta(MetaKey::Iifname),
+        Field::IcmpV6Type => payload("icmpv6", "type"),
         Field::Device => meta(MetaKey::Iif),
         Field::FrameDestination => payload("ether", "daddr"),
     }

@@ -192,7 +192,7 @@ fn new_set(batch: &mut Batch, set: &Set, index: usize) {
         writer.number(set::KEY_LEN, number(elements::key_len(&set.key)));
         // Required by the kernel, for references within the transaction.
         writer.number(set::ID, number(index + 1));
-        if set.key == [KeyPart::Device] {
+        if matches!(set.key[..], [KeyPart::Device | KeyPart::DeviceName]) {
             // For `nft list`, which would turn the numbers round; the kernel does not read it.
             let mut order = vec![set::KEY_BYTE_ORDER, 4];
             order.extend_from_slice(&set::HOST_ORDER.to_ne_bytes());
@@ -203,6 +203,16 @@ fn new_set(batch: &mut Batch, set: &Set, index: usize) {
             writer.raw(set::TIMEOUT, &milliseconds.to_be_bytes());
             writer.nest(set::DESCRIPTION, |it| {
                 it.number(set::DESCRIPTION_SIZE, memory.most.into());
+            });
+        }
+        if set_flags(set) & set::F_CONCAT != 0 {
+            writer.nest(set::DESCRIPTION, |it| {
+                it.nest(set::DESCRIPTION_CONCAT, |list| {
+                    for part in &set.key {
+                        let len = number(elements::part_len(*part));
+                        list.nest(element::ITEM, |item| item.number(set::FIELD_LEN, len));
+                    }
+                });
             });
         }
         if set.counted {
@@ -216,7 +226,11 @@ fn new_set(batch: &mut Batch, set: &Set, index: usize) {
 
 /// Flags that a set is made with.
 pub(super) fn set_flags(set: &Set) -> u32 {
-    let interval = if set.interval { set::F_INTERVAL } else { 0 };
+    let interval = match (set.interval, set.key.len()) {
+        (false, _) => 0,
+        (true, 1) => set::F_INTERVAL,
+        (true, _) => set::F_INTERVAL | set::F_CONCAT,
+    };
     let memory = set.memory.map_or(0, |_| set::F_TIMEOUT | set::F_DYNAMIC);
     interval | memory
 }
@@ -258,6 +272,9 @@ fn new_element(list: &mut Writer, element: &WireElement) {
         item.nest(element::KEY, |key| {
             key.raw(expression::VALUE, &element.key);
         });
+        if let Some(last) = &element.last {
+            item.nest(element::KEY_END, |key| key.raw(expression::VALUE, last));
+        }
     });
 }
 

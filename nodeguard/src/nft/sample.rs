@@ -271,6 +271,7 @@ fn passing() -> Vec<Rule> {
 fn opened() -> Vec<Rule> {
     let tell = |name, fields: [Field; 2], set| Rule {
         remembers: Some(Remembrance {
+            renews: false,
             fields: [&fields[..], &[Field::Protocol, Field::DestinationPort]].concat(),
             set,
         }),

@@ -108,6 +108,15 @@ impl Display for RuleText<'_> {
                     let it = protocol(*it);
                     write!(f, "meta l4proto {it} ct original proto-dst @{set} ")?;
                 }
+                Match::Is(field, value) => {
+                    write!(f, "{} {} ", field_text(*field), datum_text(*value))?
+                }
+                Match::IsNot(field, value) => {
+                    write!(f, "{} != {} ", field_text(*field), datum_text(*value))?
+                }
+                Match::DeviceNamed(name) => write!(f, "iifname \"{name}\" ")?,
+                Match::DestinationIsForeign => f.write_str("fib daddr type unicast ")?,
+                Match::Related => f.write_str("ct state related ")?,
                 Match::Answer => f.write_str("ct direction reply ")?,
                 Match::Forwarded => f.write_str("oif != 0 ")?,
                 Match::DestinationChanged => f.write_str("ct status dnat ")?,
@@ -119,7 +128,8 @@ impl Display for RuleText<'_> {
         }
         if let Some(it) = &self.0.remembers {
             let fields = dotted(it.fields.iter().map(|it| field_text(*it)));
-            write!(f, "add @{} {{ {fields} }} ", it.set)?;
+            let operation = if it.renews { "update" } else { "add" };
+            write!(f, "{operation} @{} {{ {fields} }} ", it.set)?;
         }
         match self.0.verdict {
             Some(Verdict::Accept) => f.write_str("accept ")?,
@@ -145,6 +155,8 @@ pub(super) fn key_part(part: KeyPart) -> &'static str {
         KeyPart::Port => "inet_service",
         KeyPart::Device => "iface_index",
         KeyPart::Mac => "ether_addr",
+        KeyPart::DeviceName => "ifname",
+        KeyPart::IcmpV6Type => "icmpv6_type",
     }
 }
 
@@ -186,6 +198,8 @@ fn field_text(field: Field) -> &'static str {
         Field::DestinationPort => "th dport",
         Field::Device => "iif",
         Field::FrameDestination => "ether daddr",
+        Field::DeviceName => "iifname",
+        Field::IcmpV6Type => "icmpv6 type",
     }
 }
 
@@ -196,6 +210,8 @@ fn element(element: &Element) -> String {
             parts.join(" . ")
         }
         Element::Range(range) => range_text(range),
+        Element::RangeAndPorts(range, ports) => format!("{range} . {ports}"),
+        Element::Devices(pattern) => format!("\"{}\"", pattern.as_str()),
     }
 }
 
@@ -212,6 +228,7 @@ fn datum_text(datum: Datum) -> String {
         Datum::Port(port) => port.to_string(),
         Datum::Device(index) => index.to_string(),
         Datum::Mac(address) => mac(address),
+        Datum::OtherProtocol(number) | Datum::IcmpV6Type(number) => number.to_string(),
     }
 }
 

@@ -11,7 +11,11 @@ pub(super) fn read(
     ruleset: &Ruleset,
 ) -> Result<Vec<(&'static str, Vec<Datum>)>, NftError> {
     let mut told = Vec::new();
-    for set in ruleset.sets.iter().filter(|set| set.memory.is_some()) {
+    for set in ruleset
+        .sets
+        .iter()
+        .filter(|set| set.memory.is_some() && !set.counted)
+    {
         let mut seen = Vec::new();
         picture::elements_of(channel, set.name, &mut seen)?;
         let parsed = seen

@@ -20,6 +20,7 @@ pub(super) mod flag {
     /// The dump met a change half way and is not one picture.
     pub(crate) const DUMP_INTERRUPTED: u16 = 0x10;
     pub(crate) const DUMP: u16 = 0x300;
+    pub(crate) const EXCLUSIVE: u16 = 0x200;
     pub(crate) const CREATE: u16 = 0x400;
     pub(crate) const APPEND: u16 = 0x800;
     /// The quoted request in an error is its header alone.
@@ -133,6 +134,10 @@ pub(super) mod set {
     pub(crate) const HOST_ORDER: u32 = 1;
     /// `NFTA_SET_DESC_SIZE`.
     pub(crate) const DESCRIPTION_SIZE: u16 = 1;
+    /// `NFTA_SET_DESC_CONCAT`: a list with the `NFTA_SET_FIELD_LEN` of each part.
+    pub(crate) const DESCRIPTION_CONCAT: u16 = 2;
+    pub(crate) const FIELD_LEN: u16 = 1;
+    pub(crate) const F_CONCAT: u32 = 0x80;
 }
 
 /// Attributes of lists of elements and of elements (`NFTA_SET_ELEM_LIST_*`, `NFTA_SET_ELEM_*`).
@@ -186,6 +191,7 @@ pub(super) mod expression {
     pub(crate) const META_KEY: u16 = 2;
     pub(crate) const META_IIF: u32 = 4;
     pub(crate) const META_OIF: u32 = 5;
+    pub(crate) const META_IIFNAME: u32 = 6;
     pub(crate) const META_IIFTYPE: u32 = 8;
     /// `ARPHRD_ETHER` of `if_arp.h`.
     pub(crate) const ETHERNET: u16 = 1;
@@ -216,6 +222,9 @@ pub(super) mod expression {
     /// `IP_CT_DIR_REPLY` of `nf_conntrack_tuple_common.h`.
     pub(crate) const CT_REPLY: u8 = 1;
     pub(crate) const CT_STATUS: u32 = 2;
+    pub(crate) const CT_STATE: u32 = 0;
+    /// `NF_CT_STATE_BIT(IP_CT_RELATED)`.
+    pub(crate) const CT_RELATED: u32 = 4;
     pub(crate) const CT_PROTO_DST: u32 = 12;
     /// `IPS_DST_NAT` of `nf_conntrack_common.h`.
     pub(crate) const CT_DST_NAT: u32 = 1 << 5;
@@ -225,6 +234,7 @@ pub(super) mod expression {
     pub(crate) const DYNSET_OPERATION: u16 = 3;
     pub(crate) const DYNSET_SREG_KEY: u16 = 4;
     pub(crate) const DYNSET_ADD: u32 = 0;
+    pub(crate) const DYNSET_UPDATE: u32 = 1;
     pub(crate) const OBJREF_TYPE: u16 = 1;
     pub(crate) const OBJREF_NAME: u16 = 2;
     pub(crate) const FIB_DREG: u16 = 1;
@@ -240,4 +250,31 @@ pub(super) mod expression {
     /// `RTN_UNICAST` and `RTN_LOCAL` of `rtnetlink.h`.
     pub(crate) const FOREIGN_ADDRESS: u32 = 1;
     pub(crate) const LOCAL_ADDRESS: u32 = 2;
+}
+
+/// Connection tracking (`CTA_*` of `nfnetlink_conntrack.h`). Pairs are for the two ends.
+pub(super) mod conntrack {
+    /// `IPCTNL_MSG_CT_NEW` of `NFNL_SUBSYS_CTNETLINK`.
+    pub(crate) const NEW: u16 = 1 << 8;
+    pub(crate) const TUPLE_ORIG: u16 = 1;
+    pub(crate) const TUPLE_REPLY: u16 = 2;
+    pub(crate) const STATUS: u16 = 3;
+    pub(crate) const PROTOINFO: u16 = 4;
+    pub(crate) const TIMEOUT: u16 = 7;
+    pub(crate) const TUPLE_IP: u16 = 1;
+    pub(crate) const TUPLE_PROTO: u16 = 2;
+    pub(crate) const IP_V4: [u16; 2] = [1, 2];
+    pub(crate) const IP_V6: [u16; 2] = [3, 4];
+    pub(crate) const PROTO_NUM: u16 = 1;
+    pub(crate) const PROTO_PORT: [u16; 2] = [2, 3];
+    pub(crate) const PROTOINFO_TCP: u16 = 1;
+    pub(crate) const TCP_STATE: u16 = 1;
+    pub(crate) const TCP_FLAGS: [u16; 2] = [4, 5];
+    /// `IPS_*` of `nf_conntrack_common.h`.
+    pub(crate) const SEEN_REPLY: u32 = 2;
+    pub(crate) const ASSURED: u32 = 4;
+    pub(crate) const CONFIRMED: u32 = 8;
+    /// `TCP_CONNTRACK_ESTABLISHED` and `IP_CT_TCP_FLAG_BE_LIBERAL` of `nf_conntrack_tcp.h`.
+    pub(crate) const ESTABLISHED: u8 = 3;
+    pub(crate) const BE_LIBERAL: u8 = 8;
 }

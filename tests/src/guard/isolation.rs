@@ -17,4 +17,4 @@ pub mod results;
 pub mod senders;
 pub mod services;
 pub mod topology;
-mod wire;
+pub mod wire;

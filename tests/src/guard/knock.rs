@@ -4,7 +4,7 @@
 //! datagrams go through loopback from the same CPU, one after the other, and each arrives behind one more hop. After the last
 //! one, a response that has not arrived is not on its way, however long the machine has stalled.
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
@@ -50,6 +50,58 @@ pub fn is_shut(from: &Namespace, to: SocketAddr) -> bool {
     send(from, to, Type::STREAM) != Response::Accepted
 }
 
+/// The TCP ports, of all 65,535, that accept or refuse a connection.
+///
+/// # Errors
+/// If sockets cannot be made in the namespace.
+pub fn scan(from: &Namespace, to: IpAddr) -> Result<Vec<u16>> {
+    /// Below the usual limit of open files.
+    const BATCH: usize = 500;
+    // Resolves the neighbour, whose queue would not hold a batch.
+    let _ = send(from, SocketAddr::new(to, 1), Type::STREAM);
+    from.run(|| {
+        let _pin = Pin::here()?;
+        let mut responding = Vec::new();
+        for batch in Vec::from_iter(1..=u16::MAX).chunks(BATCH) {
+            let mut sockets = Vec::new();
+            for port in batch {
+                let to = SocketAddr::new(to, *port);
+                let socket =
+                    Socket::new(Domain::for_address(to), Type::STREAM.nonblocking(), None)?;
+                // A socket that failed at once is writable too.
+                let _ = socket.connect(&to.into());
+                sockets.push(socket);
+            }
+            wait_for_responses()?;
+            let mut polled = Vec::from_iter(
+                sockets
+                    .iter()
+                    .map(|it| PollFd::new(it.as_fd(), PollFlags::POLLOUT)),
+            );
+            poll(&mut polled, PollTimeout::ZERO)?;
+            responding.extend(
+                batch
+                    .iter()
+                    .zip(&polled)
+                    .filter(|(_, it)| it.any() != Some(false))
+                    .map(|(port, _)| port),
+            );
+        }
+        Ok(responding)
+    })
+}
+
+fn wait_for_responses() -> Result<()> {
+    let sentinel = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+    sentinel.connect(sentinel.local_addr()?)?;
+    sentinel.set_read_timeout(Some(PATIENCE))?;
+    for _ in 0..HOPS {
+        sentinel.send(&[0])?;
+        sentinel.recv(&mut [0])?;
+    }
+    Ok(())
+}
+
 fn response(to: SocketAddr, kind: Type, linger: Duration) -> Result<Response> {
     let _pin = Pin::here()?;
     let socket = Socket::new(Domain::for_address(to), kind, None)?;
@@ -64,13 +116,7 @@ fn response(to: SocketAddr, kind: Type, linger: Duration) -> Result<Response> {
     } else {
         PollFlags::POLLOUT
     };
-    let sentinel = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-    sentinel.connect(sentinel.local_addr()?)?;
-    sentinel.set_read_timeout(Some(PATIENCE))?;
-    for _ in 0..HOPS {
-        sentinel.send(&[0])?;
-        sentinel.recv(&mut [0])?;
-    }
+    wait_for_responses()?;
     let mut polled = [PollFd::new(socket.as_fd(), awaited)];
     if poll(&mut polled, PollTimeout::try_from(linger)?)? == 0 {
         return Ok(Response::Silence);

@@ -5,12 +5,18 @@
 mod bpf;
 mod bpf_frames;
 mod bpf_scene;
+#[path = "../../../nodeguard/tests/cases/mod.rs"]
+mod cases;
 mod files;
 #[path = "../../../nodeguard/tests/frames/mod.rs"]
 #[allow(dead_code, reason = "not every test needs all of it")]
 mod frames;
 mod friends;
+mod generated;
+mod inbound;
 mod isolation;
 mod mends;
 mod nft;
+mod rollback;
+mod tc;
 mod tells;

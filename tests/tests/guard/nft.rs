@@ -66,6 +66,18 @@ fn three_views_make_the_same_table() {
     }
 }
 
+#[test]
+fn three_views_make_the_same_table_of_generated_policies() {
+    for seed in 0..8 {
+        let policy = crate::cases::policy(&crate::cases::Random(seed).config());
+        let mut around = Surroundings::default();
+        for all in ["0.0.0.0/0", "::/0"] {
+            around.routes.add(all.parse().unwrap(), [1]);
+        }
+        are_the_same(&compile(&policy, &around));
+    }
+}
+
 /// Loads a ruleset in all three views and compares what the kernel then lists.
 fn are_the_same(ruleset: &Ruleset) {
     type Load<'a> = &'a dyn Fn(&Namespace);

@@ -115,6 +115,7 @@ fn policies() -> impl Strategy<Value = Tables> {
                 hosts,
                 ranges,
                 has_answers,
+                ..Tables::default()
             }
         })
 }

@@ -416,7 +416,8 @@ fn pseudo_checksum(request: &Request, bytes: &[u8]) -> [u8; 2] {
 }
 
 /// The checksum of the Internet protocols (RFC 1071).
-pub(crate) fn checksum(bytes: &[u8]) -> [u8; 2] {
+#[must_use]
+pub fn checksum(bytes: &[u8]) -> [u8; 2] {
     let mut sum: u32 = 0;
     for pair in bytes.chunks(2) {
         let low = pair.get(1).copied().unwrap_or(0);

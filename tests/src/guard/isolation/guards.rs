@@ -240,12 +240,7 @@ fn count_bpf(node: Place, bpf: &Bpf, counted: &mut Counted) -> Result<()> {
             table::Family::V4 => Family::V4,
             table::Family::V6 => Family::V6,
         };
-        let reason = match drops.reason {
-            table::Reason::Stranger => Reason::Stranger,
-            table::Reason::Pod => Reason::Pod,
-            table::Reason::Spoofed => Reason::Spoofed,
-            table::Reason::Loopback => Reason::Loopback,
-        };
+        let reason = drops.reason.into();
         let counter = Counter {
             node,
             plane: Plane::Bpf,

@@ -362,12 +362,16 @@ fn difference(
 }
 
 /// Keeps this thread on one CPU for as long as it lives.
-pub(crate) struct Pin {
+pub struct Pin {
     before: CpuSet,
 }
 
 impl Pin {
-    pub(crate) fn here() -> Result<Self> {
+    /// Pins the calling thread to its current CPU.
+    ///
+    /// # Errors
+    /// If the affinity cannot be set.
+    pub fn here() -> Result<Self> {
         let before = sched_getaffinity(Pid::from_raw(0))?;
         let mut one = CpuSet::new();
         let cpu = sched_getcpu()?;

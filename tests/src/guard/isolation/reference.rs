@@ -79,8 +79,9 @@ impl Reference {
         let question = Question {
             source,
             destination: case.to.0,
-            protocol: case.protocol,
+            protocol: case.protocol.into(),
             port: case.to.1,
+            context: Default::default(),
             by_another_device: device_of(node, source, own) != incoming(case, node),
         };
         let steps = explain(policy, own, question).steps;

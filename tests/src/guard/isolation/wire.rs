@@ -8,7 +8,7 @@ use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, bind, send, 
 
 /// A device that takes frames as they are.
 #[derive(Debug)]
-pub(super) struct Wire {
+pub struct Wire {
     socket: OwnedFd,
 }
 
@@ -17,7 +17,7 @@ impl Wire {
     ///
     /// # Errors
     /// If there is no such device, or without `CAP_NET_RAW`.
-    pub(super) fn open(device: &str) -> Result<Self> {
+    pub fn open(device: &str) -> Result<Self> {
         let address = getifaddrs()?
             .filter(|it| it.interface_name == device)
             .find_map(|it| it.address?.as_link_addr().copied())
@@ -37,7 +37,7 @@ impl Wire {
     ///
     /// # Errors
     /// If the device is down or its queue is full.
-    pub(super) fn send(&self, frame: &[u8]) -> Result<()> {
+    pub fn send(&self, frame: &[u8]) -> Result<()> {
         send(self.socket.as_raw_fd(), frame, MsgFlags::empty())?;
         Ok(())
     }

@@ -1,0 +1,106 @@
+//! Default deny as entries of the programs' longest-prefix map.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use config::guard::{PortRange, Protocol};
+use config::net::IpRange;
+use ebpf_common::inbound::{
+    AUDIT, ENFORCE, HEADER_BITS, Key, cluster_key, device_key, port_key, source_key,
+};
+use ebpf_common::table::Family;
+
+use super::tables::transport;
+use crate::devices::Devices;
+use crate::policy::Policy;
+use crate::policy::inbound::{Inbound, Link, segments, tcp};
+
+/// Values by prefix length and key.
+pub(super) type Entries = BTreeMap<(u32, Key), u16>;
+
+/// The content of the map. The default drops nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DefaultDeny {
+    /// The devices on which `rules` apply. They are removed while `rules` change.
+    pub(super) uplinks: Entries,
+    pub(super) rules: Entries,
+}
+
+impl DefaultDeny {
+    pub(super) fn of(policy: &Policy, inbound: &Inbound, devices: &Devices) -> Self {
+        let mode = if inbound.enforces() { ENFORCE } else { AUDIT };
+        // A device without an address may belong to another, such as a bond, whose name decides.
+        let uplinks = devices.links.iter().filter(|(index, it)| {
+            devices.addressed.contains(index) && inbound.link(&it.name) == Link::Uplink
+        });
+        let uplinks =
+            uplinks.map(|(index, _)| ((HEADER_BITS + u32::BITS, device_key(*index)), mode));
+        let cluster = policy.pods.iter().chain(&inbound.services);
+        let mut rules: Entries = cluster.map(|it| (prefix(it, cluster_key), 1)).collect();
+        let routers: Vec<IpRange> = policy.routers.values().flatten().copied().collect();
+        let mut open = inbound.openings();
+        open.push(tcp("routers", &inbound.router_ports, &routers));
+        let segments = [Protocol::Tcp, Protocol::Sctp]
+            .into_iter()
+            .flat_map(|protocol| {
+                segments(&open, protocol)
+                    .into_iter()
+                    .map(move |it| (transport(protocol), it))
+            });
+        for ((transport, (ports, sources)), group) in segments.zip(1..) {
+            for (port, bits) in blocks(ports) {
+                rules.insert((HEADER_BITS + bits, port_key(transport, port)), group);
+            }
+            for range in &sources {
+                rules.insert(
+                    prefix(range, |family, address| source_key(group, family, address)),
+                    1,
+                );
+            }
+        }
+        Self {
+            uplinks: uplinks.collect(),
+            rules,
+        }
+    }
+
+    /// A state that drops nothing that `self` or `next` accepts.
+    pub(super) fn loosened(&self, next: &Self) -> Self {
+        let mut between = self.clone();
+        let has_same_rules = self.rules == next.rules;
+        between
+            .uplinks
+            .retain(|key, mode| has_same_rules && next.uplinks.get(key) == Some(mode));
+        between
+    }
+
+    /// What the kernel's map returns for a key.
+    pub(super) fn look_up(&self, key: Key) -> u16 {
+        let bit = |key: &Key, index: u32| key[index as usize / 8] & (0x80 >> (index % 8));
+        let entries = self.uplinks.iter().chain(&self.rules);
+        let matching = entries
+            .filter(|((bits, prefix), _)| (0..*bits).all(|it| bit(prefix, it) == bit(&key, it)));
+        matching.max().map_or(0, |(_, value)| *value)
+    }
+}
+
+fn prefix(range: &IpRange, key: impl Fn(Family, &[u8; 16]) -> Key) -> (u32, Key) {
+    let key = match range.base() {
+        IpAddr::V4(it) => key(Family::V4, &(u128::from(it.to_bits()) << 96).to_be_bytes()),
+        IpAddr::V6(it) => key(Family::V6, &it.octets()),
+    };
+    (HEADER_BITS + u32::from(range.prefix()), key)
+}
+
+/// A port range as aligned blocks: the first port and the prefix length of each.
+fn blocks(ports: PortRange) -> impl Iterator<Item = (u16, u32)> {
+    let mut next = Some(ports.first);
+    std::iter::from_fn(move || {
+        let first = next.filter(|it| *it <= ports.last)?;
+        let size = first
+            .trailing_zeros()
+            .min((u32::from(ports.last - first) + 1).ilog2());
+        next = u16::try_from(u32::from(first) + (1 << size)).ok();
+        Some((first, u16::BITS - size))
+    })
+}

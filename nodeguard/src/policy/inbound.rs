@@ -1,0 +1,158 @@
+//! The default-deny part of a policy.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use config::guard::{DevicePattern, Expose, GuardConfig, InboundMode, PortRange, Protocol, Tunnel};
+use config::net::IpRange;
+use config::ports;
+use serde::{Deserialize, Serialize};
+
+use super::access::{Access, Trial};
+
+/// ICMPv6 types of MLD (RFC 2710, RFC 3810) and of neighbour discovery (RFC 4861), except redirects.
+pub const DISCOVERY_TYPES: [u8; 8] = [130, 131, 132, 133, 134, 135, 136, 143];
+/// The DHCP client's port.
+pub const DHCP_PORT: u16 = 68;
+/// The DHCPv6 client's port.
+pub const DHCPV6_PORT: u16 = 546;
+/// The port of `pods.name_servers`.
+pub const DNS_PORT: u16 = 53;
+
+/// What may arrive on an uplink, and where pods may not go.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inbound {
+    /// The mode and SSH settings in force.
+    pub access: Access,
+    /// Set unless `access` is both confirmed and what the files ask for.
+    pub trial: Option<Trial>,
+    /// The Service ranges.
+    pub services: Vec<IpRange>,
+    /// TCP ports that routers may reach.
+    pub router_ports: Vec<u16>,
+    /// Open ports other than SSH, including the metrics page.
+    pub expose: Vec<Expose>,
+    /// Devices that are not uplinks.
+    pub internal_devices: Vec<DevicePattern>,
+    /// The tunnel between nodes.
+    pub tunnel: Option<Tunnel>,
+    /// Destinations that are closed to pods, in addition to [`link_local`].
+    pub deny: Vec<IpRange>,
+    /// Exceptions to both.
+    pub allow: Vec<IpRange>,
+    /// Exceptions for DNS.
+    pub name_servers: Vec<IpRange>,
+}
+
+/// The kind of device that a packet arrives on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Link {
+    /// Any device that is not known to be another kind.
+    #[default]
+    Uplink,
+    /// A device of a pod or of the pod network.
+    Internal,
+    /// The tunnel between nodes.
+    Tunnel,
+}
+
+impl Inbound {
+    /// What the file asks for.
+    #[must_use]
+    pub fn of(config: &GuardConfig) -> Option<Self> {
+        let inbound = config.inbound.clone()?;
+        let metrics = config.metrics.filter(|_| !config.metrics_allow.is_empty());
+        let metrics = metrics.map(|it| tcp("metrics", &[it.port()], &config.metrics_allow));
+        let routed = ports::of(config.role)
+            .map(|it| it.port)
+            .filter(|it| ports::ROUTED.contains(it));
+        Some(Self {
+            access: Access {
+                mode: inbound.mode,
+                ssh: inbound.ssh,
+            },
+            trial: None,
+            services: inbound.services,
+            router_ports: inbound.router_ports.unwrap_or_else(|| routed.collect()),
+            expose: inbound.expose.into_iter().chain(metrics).collect(),
+            internal_devices: inbound.internal_devices,
+            tunnel: config.tunnel.clone(),
+            deny: config.pods.deny.clone(),
+            allow: config.pods.allow.clone(),
+            name_servers: config.pods.name_servers.clone(),
+        })
+    }
+
+    /// Whether unlisted traffic is dropped.
+    #[must_use]
+    pub fn enforces(&self) -> bool {
+        self.access.mode == InboundMode::Enforce
+    }
+
+    /// The tunnel, if nodes must use it.
+    #[must_use]
+    pub fn required_tunnel(&self) -> Option<&Tunnel> {
+        self.tunnel.as_ref().filter(|it| it.required)
+    }
+
+    /// Classifies a device by its name.
+    #[must_use]
+    pub fn link(&self, device: &str) -> Link {
+        if self.internal_devices.iter().any(|it| it.matches(device)) {
+            Link::Internal
+        } else if self.tunnel.iter().any(|it| it.device == device) {
+            Link::Tunnel
+        } else {
+            Link::Uplink
+        }
+    }
+
+    /// Every open port with its sources, SSH first.
+    #[must_use]
+    pub fn openings(&self) -> Vec<Expose> {
+        let ssh = &self.access.ssh;
+        [&[tcp("ssh", &ssh.ports, &ssh.from)], &self.expose[..]].concat()
+    }
+}
+
+/// An entry for single TCP ports.
+#[must_use]
+pub fn tcp(name: &str, ports: &[u16], from: &[IpRange]) -> Expose {
+    Expose {
+        name: Some(name.to_owned()),
+        ports: ports.iter().copied().map(PortRange::single).collect(),
+        protocol: Protocol::Tcp,
+        from: from.to_vec(),
+    }
+}
+
+/// Splits the entries of one protocol into disjoint port ranges, each with all its sources.
+#[must_use]
+pub fn segments(entries: &[Expose], protocol: Protocol) -> Vec<(PortRange, Vec<IpRange>)> {
+    let ranges = entries
+        .iter()
+        .filter(|it| it.protocol == protocol)
+        .flat_map(|it| &it.ports);
+    let starts = ranges.flat_map(|it| [Some(it.first), it.last.checked_add(1)]);
+    let starts: BTreeSet<u16> = starts.flatten().collect();
+    let lasts = starts.iter().skip(1).map(|next| next - 1).chain([u16::MAX]);
+    let segment = |(&first, last)| {
+        let covering = entries.iter().filter(|it| it.covers(protocol, first));
+        let from: Vec<IpRange> = covering.flat_map(|it| &it.from).copied().collect();
+        (!from.is_empty()).then_some((PortRange { first, last }, from))
+    };
+    starts.iter().zip(lasts).filter_map(segment).collect()
+}
+
+/// The link-local ranges of IPv4 and IPv6.
+#[must_use]
+pub fn link_local() -> [IpRange; 2] {
+    ["169.254.0.0/16", "fe80::/10"].map(|it| IpRange::parse(it).expect("a range"))
+}
+
+/// Whether any of the ranges contains the address.
+#[must_use]
+pub fn within(ranges: &[IpRange], address: IpAddr) -> bool {
+    ranges.iter().any(|range| range.contains(address))
+}

@@ -1,0 +1,190 @@
+//! Generated policies and packets on the real kernel: both planes against the reference verdict.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use config::guard::Protocol;
+use harness::guard::isolation::frames::{Request, Shape, checksum, frames};
+use harness::guard::isolation::matrix::Pin;
+use harness::guard::isolation::wire::Wire;
+use harness::guard::nftables::{nft, script};
+use harness::guard::{Guard, Peer};
+use harness::hosts::namespace::Namespace;
+use harness::{folder, wait};
+use nodeguard::policy::Policy;
+use nodeguard::policy::inbound::{link_local, within};
+use nodeguard::verdict::{Stage, Verdict, judge};
+
+use crate::cases::{self, ADDRESSES, Case, DEVICES, ROUTES, Random, bpf_must_drop};
+use crate::inbound::ip;
+
+/// Records what has passed the guard, by the case's number in its source MAC address. Nothing gets further.
+/// The `ct` rule makes every role reassemble fragments.
+const WITNESS: &str = "table inet witness {
+    set passed { type ether_addr; flags dynamic; }
+    chain behind { type filter hook prerouting priority -180; policy drop; ct state new; add @passed { ether saddr }; }
+}";
+
+/// The number of the frame that follows all others.
+const LAST: u16 = u16::MAX;
+
+#[test]
+fn both_planes_agree_with_the_reference_on_generated_packets() {
+    let (node, outside) = (Namespace::new().unwrap(), Namespace::new().unwrap());
+    for device in DEVICES {
+        let far = outside.path();
+        ip(
+            &node,
+            &format!(
+                "link add {device} address 02:00:00:00:00:01 up type veth peer {device} netns {far}"
+            ),
+        );
+        ip(&outside, &format!("link set {device} up"));
+    }
+    for (address, device) in ADDRESSES {
+        ip(&node, &format!("address add {address} dev {device} nodad"));
+    }
+    for (range, device, gateway) in ROUTES {
+        let via = gateway.map_or(String::new(), |it| format!("via {it} onlink"));
+        ip(&node, &format!("route add {range} dev {device} {via}"));
+    }
+    script(&node, WITNESS);
+    let this = Peer {
+        name: "this".to_owned(),
+        role: "worker",
+        addresses: Vec::new(),
+    };
+    let mut guard = Guard::inside(&node, this, "generated").unwrap();
+    guard.write().unwrap();
+    for seed in 0..16 {
+        let mut random = Random(seed);
+        let config = random.config();
+        let policy = cases::policy(&config);
+        let packets = packets(&mut random, &policy);
+        let configure = |guard: &Guard, bpf| {
+            let text = format!("{config}bpf: '{bpf}'\nstate: state\nruntime: run\n");
+            folder::write(&guard.configuration(), text).unwrap();
+        };
+        let check = |plane: &str, must_drop: &dyn Fn(&Case, Shape) -> bool| {
+            let passed = send(&node, &outside, &packets);
+            for ((case, shape), number) in packets.iter().zip(0..) {
+                let verdict = judge(&policy, &case.packet, Stage::Arrival);
+                let is_right = match verdict {
+                    Verdict::Pass(_) => passed.contains(&number),
+                    Verdict::Drop(_) => !passed.contains(&number) || !must_drop(case, *shape),
+                };
+                assert!(
+                    is_right,
+                    "seed {seed}, {plane}: expected {verdict:?}\n{shape:?} {case:?}\n{config}"
+                );
+            }
+        };
+        folder::write(&guard.peer_file(), cases::peers(policy.role.as_str())).unwrap();
+        configure(&guard, "off");
+        guard.start().unwrap();
+        check("nftables", &|_, _| true);
+
+        let mode = random.pick(&["tcx", "xdp"]);
+        configure(&guard, mode);
+        guard.reload(false).unwrap().unwrap();
+        let status = guard.status().unwrap();
+        assert_eq!(status.problems, Vec::<String>::new());
+        assert!(status.daemon.unwrap().repairs.is_empty(), "{}", guard.log());
+        guard.kill();
+        script(&node, "delete table inet nodeguard");
+        check(mode, &|case, shape| {
+            let is_parsed = !matches!(shape, Shape::Tags(4) | Shape::DestinationOptions(12));
+            is_parsed && bpf_must_drop(&policy, &case.packet)
+        });
+    }
+}
+
+/// First packets of connections, in every shape that Linux accepts.
+fn packets(random: &mut Random, policy: &Policy) -> Vec<(Case, Shape)> {
+    const EXTENSION_HEADERS: [u8; 6] = [0, 43, 44, 51, 59, 60];
+    let mut packets = Vec::new();
+    while packets.len() < 1000 {
+        let case = random.case(policy);
+        let (packet, way) = (case.packet, case.packet.way);
+        let shape = match packet.protocol.transport() {
+            None => Shape::Plain,
+            Some(_) if packet.source.is_ipv4() => random.pick(&Shape::V4),
+            Some(_) => random.pick(&Shape::V6),
+        };
+        // See the limitation in docs/nodeguard.md.
+        let is_anycast = matches!(packet.destination, IpAddr::V6(it) if it.to_bits() as u64 == 0);
+        // Link-local destinations of other hosts are tested on the ruleset only.
+        let is_skipped = way.by_loopback
+            || way.is_answer
+            || is_anycast
+            || way.is_related
+            || within(&link_local(), packet.destination) && !(way.is_here && case.device == "eth0")
+            || EXTENSION_HEADERS.contains(&packet.protocol.0)
+            || shape == Shape::PortlessFragment;
+        if !is_skipped {
+            packets.push((case, shape));
+        }
+    }
+    packets
+}
+
+/// The numbers of the packets that passed.
+fn send(node: &Namespace, outside: &Namespace, packets: &[(Case, Shape)]) -> BTreeSet<u16> {
+    script(node, "flush set inet witness passed");
+    let mut last = packets[0].0.clone();
+    (last.packet.source, last.packet.destination) =
+        ([10, 244, 1, 2].into(), [10, 244, 1, 3].into());
+    outside.run(|| {
+        // One CPU handles its frames in order.
+        let _pin = Pin::here().unwrap();
+        let wires = DEVICES.map(|it| (it, Wire::open(it).unwrap()));
+        let put = |device, frames: Vec<Vec<u8>>| {
+            let (_, wire) = wires.iter().find(|it| it.0 == device).unwrap();
+            frames.iter().for_each(|it| wire.send(it).unwrap());
+        };
+        for ((case, shape), number) in packets.iter().zip(0..) {
+            put(case.device, encode(case, *shape, number));
+        }
+        put("cni0", encode(&last, Shape::Plain, LAST));
+    });
+    wait::until("the last frame", wait::PATIENCE, || {
+        let listing = nft(node, &["list", "set", "inet", "witness", "passed"]).stdout;
+        let number = |it: &str| u16::from_str_radix(&it[..5].replace(':', ""), 16).unwrap();
+        let passed: BTreeSet<u16> = listing.split("02:ca:5e:00:").skip(1).map(number).collect();
+        passed.contains(&LAST).then_some(passed)
+    })
+    .unwrap()
+}
+
+fn encode(Case { packet, .. }: &Case, shape: Shape, number: u16) -> Vec<Vec<u8>> {
+    /// Keeps the fragments of different packets apart.
+    static SENT: AtomicU32 = AtomicU32::new(1);
+    let transport = packet.protocol.transport();
+    // An ICMP type is where the upper byte of the source port would be.
+    let source_port = transport.map_or(packet.port << 8, |_| 20_000);
+    let request = Request {
+        source: (packet.source, source_port).into(),
+        destination: (packet.destination, packet.port).into(),
+        protocol: transport.unwrap_or(Protocol::Udp),
+        marker: SENT.fetch_add(1, Ordering::Relaxed),
+    };
+    let [high, low] = number.to_be_bytes();
+    let mut frames = frames(
+        shape,
+        &request,
+        [2, 0xca, 0x5e, 0, high, low],
+        [2, 0, 0, 0, 0, 1],
+    );
+    let header = &mut frames[0][14..34];
+    match (transport, packet.source.is_ipv4()) {
+        (Some(_), _) => {}
+        (None, false) => header[6] = packet.protocol.0,
+        (None, true) => {
+            header[9..12].copy_from_slice(&[packet.protocol.0, 0, 0]);
+            let sum = checksum(header);
+            header[10..12].copy_from_slice(&sum);
+        }
+    }
+    frames
+}

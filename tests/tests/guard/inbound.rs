@@ -1,0 +1,519 @@
+//! Default deny with real connections: state, NAT, audit mode, the tunnel and the metrics page.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+
+use harness::clients::http1::Connection;
+use harness::guard::knock::{self, Response};
+use harness::guard::nftables::script;
+use harness::guard::{Guard, Peer};
+use harness::hosts::namespace::{Host, Namespace, Network};
+use harness::tool::Tool;
+use harness::{folder, wait};
+use socket2::Type;
+
+/// A guarded node (10.77.0.1), another node (.2), a router (.3), an operator (.4) and a neighbour (.5).
+pub(crate) struct Site {
+    pub(crate) guard: Guard,
+    pub(crate) node: Host,
+    pub(crate) peer: Host,
+    router: Host,
+    pub(crate) operator: Host,
+    pub(crate) neighbour: Host,
+}
+
+impl Site {
+    /// The guard runs without default deny.
+    pub(crate) fn new(role: &'static str) -> Self {
+        let mut network = Network::new().unwrap();
+        let [node, peer, router, operator, neighbour] =
+            ["node", "peer", "router", "operator", "neighbour"].map(|it| network.host(it).unwrap());
+        let mut guard = Guard::inside(&node.namespace, Peer::of(&node, role), "inbound").unwrap();
+        guard.files.peers.push(Peer::of(&peer, "single"));
+        guard.files.routers = vec![("edge", format!("{}, '{}'", router.v4, router.v6))];
+        guard.write().unwrap();
+        guard.start().unwrap();
+        Self {
+            guard,
+            node,
+            peer,
+            router,
+            operator,
+            neighbour,
+        }
+    }
+
+    /// Applies these fields of `inbound`, followed by top-level lines.
+    pub(crate) fn apply(&mut self, inbound: &str, more: &str) {
+        self.guard.files.more = format!("inbound: {{services: [10.96.0.0/16], {inbound}}}\n{more}");
+        self.guard.write().unwrap();
+        self.guard.reload(false).unwrap().unwrap();
+    }
+
+    fn edit(&self, old: &str, new: &str) {
+        let file = self.guard.configuration();
+        folder::write(&file, fs::read_to_string(&file).unwrap().replace(old, new)).unwrap();
+        self.guard.reload(false).unwrap().unwrap();
+    }
+
+    pub(crate) fn admits(&self, from: &Host, port: u16) -> bool {
+        reaches(&from.namespace, &format!("{}:{port}", self.node.v4))
+    }
+
+    fn dropped(&self, reason: &str) -> u64 {
+        let drops = self.guard.status().unwrap().drops;
+        drops
+            .iter()
+            .filter(|it| it.reason == reason)
+            .map(|it| it.packets)
+            .sum()
+    }
+}
+
+/// Runs `ip` commands that are separated by `;`.
+pub(crate) fn ip(namespace: &Namespace, commands: &str) {
+    let tool = Tool::new("ip")
+        .args(["-batch", "-"])
+        .input(commands.replace(';', "\n") + "\n");
+    tool.namespace(Some(namespace)).succeed().unwrap();
+}
+
+/// Whether a SYN gets any response.
+fn reaches(from: &Namespace, to: &str) -> bool {
+    knock::send(from, to.parse().unwrap(), Type::STREAM) != Response::Silence
+}
+
+/// A namespace at `NETWORK.2`, behind a new device of the host at `NETWORK.1`.
+fn behind(host: &Host, device: &str, network: &str) -> Namespace {
+    let inner = Namespace::new().unwrap();
+    let far = inner.path();
+    ip(
+        &host.namespace,
+        &format!(
+            "link add {device} up type veth peer eth0 netns {far}; address add {network}.1/24 dev {device}"
+        ),
+    );
+    ip(
+        &inner,
+        &format!(
+            "link set eth0 up; address add {network}.2/24 dev eth0; route add default via {network}.1"
+        ),
+    );
+    host.namespace
+        .run(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1"))
+        .unwrap();
+    inner
+}
+
+/// The client's end, the server's end and the listener.
+fn connect(client: &Host, server: &Host, to: (IpAddr, u16)) -> (TcpStream, TcpStream, TcpListener) {
+    let listener = server.namespace.run(|| TcpListener::bind(to)).unwrap();
+    let stream = client
+        .namespace
+        .run(|| TcpStream::connect_timeout(&to.into(), wait::PATIENCE));
+    (stream.unwrap(), listener.accept().unwrap().0, listener)
+}
+
+#[track_caller]
+fn assert_carries(mut from: &TcpStream, mut to: &TcpStream) {
+    from.write_all(b"x").unwrap();
+    to.set_read_timeout(Some(wait::PATIENCE)).unwrap();
+    to.read_exact(&mut [0]).unwrap();
+}
+
+#[test]
+fn only_listed_sources_reach_a_node() {
+    let mut site = Site::new("single");
+    site.apply(
+        "router_ports: [8443, 31390], ssh: {from: [10.77.0.4, 'fd77::4']}, \
+         expose: [{ports: [30000-30100], from: [10.77.0.5, 'fd77::5']}]",
+        "",
+    );
+    let ports = [22, 80, 8443, 10250, 30100, 30101, 31380, 31390];
+    std::thread::scope(|scope| {
+        for (host, open) in [
+            (&site.peer, &ports[..]),
+            (&site.router, &[8443, 31390]),
+            (&site.operator, &[22]),
+            (&site.neighbour, &[30100]),
+        ] {
+            for address in [site.node.v4, site.node.v6] {
+                for port in ports {
+                    let to = SocketAddr::new(address, port).to_string();
+                    scope.spawn(move || {
+                        assert_eq!(
+                            reaches(&host.namespace, &to),
+                            open.contains(&port),
+                            "{} to {to}",
+                            host.name
+                        )
+                    });
+                }
+            }
+        }
+    });
+    // A reset and an ICMP error come back from an untrusted host.
+    for address in [site.neighbour.v4, site.neighbour.v6] {
+        for kind in [Type::STREAM, Type::DGRAM] {
+            assert_eq!(
+                knock::send(&site.node.namespace, (address, 9).into(), kind),
+                Response::Refused
+            );
+        }
+    }
+    site.guard.wait_for_log(&["dropped", "unlisted"]).unwrap();
+    for (line, says) in [
+        ("10.77.0.4 10.77.0.1 22", "`ssh` opens"),
+        (
+            "10.77.0.5 10.96.0.10 53 --protocol udp",
+            "Service addresses are closed",
+        ),
+        (
+            "10.77.0.5 10.77.0.1 8 --protocol icmp",
+            "no rule in `inbound`",
+        ),
+        ("10.77.0.5 10.77.0.1 0 --protocol 47 --reply", "pass: reply"),
+        (
+            "fe80::5 ff02::1 134 --protocol icmpv6",
+            "pass: neighbour discovery",
+        ),
+        ("10.77.0.5 10.77.0.255 68 --protocol udp", "or DHCP"),
+        (
+            "10.244.1.2 169.254.7.7 80",
+            "drop: the destination is link-local",
+        ),
+        (
+            "10.244.1.2 10.77.0.1 80 --device eth0",
+            "no rule in `inbound`",
+        ),
+    ] {
+        let arguments: Vec<&str> = ["explain"].into_iter().chain(line.split(' ')).collect();
+        let text = site.guard.run(&arguments).unwrap().stdout;
+        assert!(text.contains(says), "{line}: {text}");
+    }
+}
+
+#[test]
+fn verify_finds_an_unlisted_port_that_is_open() {
+    let mut site = Site::new("single");
+    site.guard.files.peers.pop();
+    site.apply("", "");
+    let enforcing = site.guard.folder().join("copy.yaml");
+    fs::copy(site.guard.configuration(), &enforcing).unwrap();
+    for (mode, code) in [("enforce", 0), ("audit", 1)] {
+        site.apply(&format!("mode: {mode}"), "");
+        let tool = Tool::new(site.guard.program.to_str().unwrap())
+            .args(["verify", "--config"])
+            .args([&enforcing]);
+        let output = tool.namespace(Some(&site.router.namespace)).run().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{}", output.stdout);
+    }
+}
+
+/// The node has a pod at 10.244.1.2. The peer has one at 10.244.2.2, routed as by host-gw.
+fn with_pods(site: &Site) -> [Namespace; 2] {
+    let pods = [
+        behind(&site.node, "cni0", "10.244.1"),
+        behind(&site.peer, "cni0", "10.244.2"),
+    ];
+    ip(
+        &site.node.namespace,
+        "route add 10.244.2.0/24 via 10.77.0.2",
+    );
+    ip(
+        &site.peer.namespace,
+        "route add 10.244.1.0/24 via 10.77.0.1",
+    );
+    script(
+        &site.node.namespace,
+        "table ip services {
+            chain before { type nat hook prerouting priority -100;
+                ip daddr 10.96.0.1 dnat to 10.244.1.2
+                tcp dport { 30080, 30081, 31390 } dnat to 10.244.2.2:80
+                tcp dport 30099 dnat to 10.77.0.5:80
+            }
+            chain after { type nat hook postrouting priority 100;
+                ct status dnat masquerade
+                ip saddr 10.244.0.0/16 ip daddr != 10.244.0.0/16 masquerade
+            }
+        }",
+    );
+    pods
+}
+
+#[test]
+fn a_neighbour_s_route_reaches_no_pod_and_no_service() {
+    let mut site = Site::new("worker");
+    let [local, remote] = with_pods(&site);
+    let neighbour = site.neighbour.namespace.clone();
+    ip(&neighbour, "route add default via 10.77.0.1");
+    let targets = ["10.244.1.2:80", "10.244.1.1:22", "10.96.0.1:80"];
+    assert_eq!(targets.map(|it| reaches(&neighbour, it)), [true; 3]);
+    for (mode, bpf) in [("audit", "tcx"), ("enforce", "off")] {
+        let before = site.dropped("cluster-range");
+        site.guard.files.bpf = bpf;
+        site.apply(
+            &format!("mode: {mode}, expose: [{{ports: [30080], from: [10.77.0.5]}}]"),
+            "",
+        );
+        assert_eq!(
+            targets.map(|it| reaches(&neighbour, it)),
+            [false; 3],
+            "{mode}"
+        );
+        wait::until_true("host-gw", || reaches(&remote, "10.244.1.2:80")).unwrap();
+        assert!(reaches(&local, "10.244.2.2:80") && reaches(&local, "10.77.0.5:80"));
+        assert!(site.admits(&site.router, 31390) && site.admits(&site.neighbour, 30080));
+        assert_eq!(site.admits(&site.neighbour, 30081), mode == "audit");
+        assert!(site.dropped("cluster-range") >= before + 3);
+    }
+}
+
+#[test]
+fn pods_reach_no_closed_destination_directly_or_through_a_service() {
+    let mut site = Site::new("worker");
+    let [pod, _remote] = with_pods(&site);
+    site.apply("mode: audit", "");
+    let attempts = || {
+        [
+            reaches(&pod, "10.77.0.5:80"),
+            reaches(&pod, "10.77.0.1:30099"),
+            site.admits(&site.peer, 30099),
+        ]
+    };
+    assert_eq!(attempts(), [true; 3]);
+    site.edit(
+        "pods: {",
+        "pods: {deny: [10.0.0.0/8], allow: [10.77.0.4], name_servers: [10.77.0.5], ",
+    );
+    assert_eq!(attempts(), [false; 3]);
+    assert!(site.dropped("pod-egress") >= 3);
+    for open in [
+        "10.77.0.2:80",
+        "10.244.2.2:80",
+        "10.77.0.4:80",
+        "10.77.0.5:53",
+    ] {
+        assert!(reaches(&pod, open), "{open}");
+    }
+    assert!(
+        site.admits(&site.router, 31390),
+        "replies to a closed range"
+    );
+    assert!(reaches(&site.node.namespace, "10.77.0.5:80"));
+}
+
+#[test]
+fn devices_that_appear_after_boot_are_judged_without_a_daemon() {
+    let mut site = Site::new("worker");
+    site.apply("", "");
+    site.guard.teardown().unwrap();
+    assert!(site.guard.run(&["boot"]).unwrap().status.success());
+    for (device, number) in ["eth1", "cni0", "veth12ab", "flannel.1", "docker0"]
+        .into_iter()
+        .zip(0..)
+    {
+        let inner = behind(&site.node, device, &format!("172.20.{number}"));
+        assert!(reaches(&inner, "10.77.0.1:22"));
+        assert_eq!(
+            reaches(&inner, "10.77.0.1:80"),
+            device != "eth1",
+            "{device}"
+        );
+    }
+    assert!(site.admits(&site.peer, 10250) && site.admits(&site.router, 31390));
+}
+
+#[test]
+fn connections_survive_the_switch_and_a_removed_peer_is_cut_at_its_next_packet() {
+    let mut site = Site::new("master");
+    let (node, operator) = (&site.node, &site.operator);
+    let ssh = connect(operator, node, (node.v4, 22));
+    let outgoing = [operator.v4, operator.v6].map(|it| connect(node, operator, (it, 9443)));
+    let of_peer = [(2379, "stranger"), (80, "unlisted")]
+        .map(|(port, reason)| (connect(&site.peer, node, (node.v4, port)), reason));
+    site.apply("", "");
+    // The servers speak first, which would make connection tracking take them for the clients.
+    for (client, server, _) in [
+        &ssh,
+        &outgoing[0],
+        &outgoing[1],
+        &of_peer[0].0,
+        &of_peer[1].0,
+    ] {
+        assert_carries(server, client);
+        assert_carries(client, server);
+    }
+    site.guard.files.peers.pop();
+    site.apply("", "");
+    for ((mut client, server, _), reason) in of_peer {
+        let before = site.dropped(reason);
+        client.write_all(b"x").unwrap();
+        wait::until_true("a drop", || site.dropped(reason) > before).unwrap();
+        server.set_nonblocking(true).unwrap();
+        assert!(server.peek(&mut [0]).is_err(), "{reason}");
+    }
+}
+
+fn send_datagrams(from: &Host, to: &Host, ports: impl IntoIterator<Item = u16>) {
+    // Resolves the address first, so that no datagram waits in a short queue.
+    assert!(reaches(&from.namespace, &format!("{}:22", to.v4)));
+    let socket = from.namespace.run(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
+    for port in ports {
+        socket.send_to(b"x", (to.v4, port)).unwrap();
+    }
+}
+
+#[test]
+fn a_flood_adds_nothing_to_connection_tracking() {
+    let mut site = Site::new("master");
+    site.apply("", "");
+    send_datagrams(&site.neighbour, &site.node, 40_000..45_000);
+    wait::until_true("the drops", || site.dropped("unlisted") >= 5000).unwrap();
+    let count = site
+        .node
+        .namespace
+        .run(|| fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count"));
+    assert!(count.unwrap().trim().parse::<u32>().unwrap() < 10);
+}
+
+#[test]
+fn audit_mode_reports_by_source_and_port_and_keeps_isolated_ports_closed() {
+    let mut site = Site::new("worker");
+    site.apply("mode: audit", "");
+    assert!(!site.admits(&site.neighbour, 10250) && !site.admits(&site.router, 10250));
+    send_datagrams(&site.operator, &site.node, [161; 3]);
+    assert!(site.admits(&site.neighbour, 9100));
+    let status = site.guard.run(&["status", "--json"]).unwrap().stdout;
+    let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+    let expected = serde_json::json!({"mode": "audit", "confirmation": "confirmed", "audited_packets": 4, "audited": [
+        {"source": "10.77.0.4", "protocol": "udp", "port": 161, "packets": 3},
+        {"source": "10.77.0.5", "protocol": "tcp", "port": 9100, "packets": 1},
+    ]});
+    assert_eq!(status["inbound"], expected);
+    assert!(
+        site.guard
+            .page("/metrics")
+            .unwrap()
+            .contains("nodeguard_audited_packets_total 4\n")
+    );
+
+    site.apply(
+        "mode: audit, expose: [{ports: [161], protocol: udp, from: [10.77.0.4]}]",
+        "",
+    );
+    let audited = || site.guard.status().unwrap().inbound.unwrap().audited;
+    assert_eq!(audited().len(), 1);
+    send_datagrams(&site.neighbour, &site.node, 40_000..45_000);
+    assert!(
+        site.admits(&site.operator, 80),
+        "a full report drops nothing"
+    );
+    assert!((3..20).contains(&audited().len()));
+}
+
+/// VXLAN stands in for WireGuard: the guard sees only a device's name and a UDP port.
+#[test]
+fn a_required_tunnel_closes_the_uplink_to_nodes() {
+    let mut site = Site::new("master");
+    let (node, peer) = (site.node.clone(), site.peer.clone());
+    let create = |host: &Host, other: &Host| {
+        let (own, far) = (host.v4, other.v4);
+        ip(
+            &host.namespace,
+            &format!(
+                "link add gatehouse0 address 02:00:00:00:00:{} up type vxlan id 7 remote {far} dstport 51820; \
+             address add {own} dev gatehouse0; route add {far} dev gatehouse0 table 7",
+                &host.mac[15..]
+            ),
+        );
+    };
+    let route =
+        |host: &Host, verb| ip(&host.namespace, &format!("rule {verb} ipproto tcp table 7"));
+    let open = |site: &Site| [2379, 80, 22].map(|port| site.admits(&peer, port));
+    site.apply("", "tunnel: {device: gatehouse0}");
+    assert_eq!(open(&site), [true; 3], "before the device exists");
+    create(&node, &peer);
+    create(&peer, &node);
+    for (host, verb) in [(&peer, "add"), (&node, "add"), (&peer, "delete")] {
+        route(host, verb);
+        assert_eq!(open(&site), [true; 3], "{verb} on {}", host.name);
+    }
+    site.apply(
+        "mode: audit",
+        "tunnel: {device: gatehouse0, required: true}",
+    );
+    assert_eq!(open(&site), [false, false, true]);
+    assert!(!reaches(&node.namespace, "10.77.0.2:80"), "a plain reply");
+    assert!(site.dropped("plaintext") >= 3);
+    route(&peer, "add");
+    assert_eq!(open(&site), [true; 3]);
+    site.guard.kill();
+    ip(&node.namespace, "link delete gatehouse0");
+    create(&node, &peer);
+    assert_eq!(open(&site), [true; 3], "a new device, without the daemon");
+}
+
+#[test]
+fn metrics_are_served_to_listed_sources_only() {
+    let mut site = Site::new("worker");
+    for mode in ["enforce", "audit"] {
+        site.apply(&format!("mode: {mode}"), "");
+        site.edit(
+            "\"127.0.0.1:9901\"",
+            "10.77.0.1:9190\nmetrics_allow: [10.77.0.4]",
+        );
+        let scrapes = |host: &Host| {
+            let request = "GET /metrics HTTP/1.1\r\nHost: 10.77.0.1\r\n\r\n";
+            let page = (site.node.v4, 9190).into();
+            let response = host
+                .namespace
+                .run(|| Connection::plain(page)?.exchange(request));
+            response.is_ok_and(|it| it.status == 200)
+        };
+        wait::until_true("the page", || scrapes(&site.operator)).unwrap();
+        assert!(!scrapes(&site.peer));
+        assert_eq!(site.admits(&site.neighbour, 9190), mode == "audit");
+    }
+}
+
+#[test]
+fn contradictory_settings_are_rejected() {
+    let mut site = Site::new("worker");
+    let inbound = |fields: &str| format!("inbound: {{services: [], {fields}}}\n");
+    let expose = |fields: &str| inbound(&format!("expose: [{{from: [10.0.0.1], {fields}}}]"));
+    for (more, says) in [
+        (
+            expose("ports: [30000-32767]"),
+            "port 31380 (ingress-http) is isolated",
+        ),
+        (expose("ports: [8472], protocol: udp"), "port 8472"),
+        (expose("ports: [90-80]"), "not a port or port range"),
+        (inbound("expose: [{ports: [80]}]"), "missing field `from`"),
+        (inbound("ssh: {ports: [10250]}"), "port 10250"),
+        (inbound("internal_devices: ['*']"), "not a device name"),
+        (
+            inbound("") + "tunnel: {device: veth0}",
+            "matches `inbound.internal_devices`",
+        ),
+        (
+            inbound("") + "tunnel: {device: wg0, port: 8472}",
+            "port 8472",
+        ),
+        (
+            "inbound: {services: [10.0.0.0/8]}".into(),
+            "contains this node's address",
+        ),
+        ("tunnel: {device: wg0}".into(), "requires `inbound`"),
+        (
+            "metrics_allow: [10.0.0.9]".into(),
+            "cannot reach the metrics page",
+        ),
+    ] {
+        site.guard.files.more = more;
+        site.guard.write().unwrap();
+        let reasons = site.guard.reload(true).unwrap().unwrap_err().join("\n");
+        assert!(reasons.contains(says), "{says}: {reasons}");
+    }
+}
