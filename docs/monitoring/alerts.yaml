@@ -101,6 +101,11 @@ groups:
         expr: rate(router_registry_audit_failures_total[5m]) > 0
         labels: {severity: warning}
         annotations: {summary: "Changes are missing from the audit log. Check its disk."}
+      - alert: RegistrarDown
+        expr: up == 0 and on (job, instance) last_over_time(gatehouse_registrar_last_accepted_seconds[1d])
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "Registrar {{ $labels.instance }} cannot be scraped."}
       - alert: RegistrarRoutesRejected
         expr: gatehouse_registrar_routes_refused > 0
         for: 5m
@@ -118,6 +123,11 @@ groups:
 
   - name: gatehouse-nodeguard
     rules:
+      - alert: NodeGuardDown
+        expr: up == 0 and on (job, instance) last_over_time(nodeguard_build_info[1d])
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "The node guard of {{ $labels.instance }} cannot be scraped. A stopped guard applies no peer changes."}
       - alert: NodeGuardOpen
         expr: nodeguard_health{health="open"} == 1
         labels: {severity: critical}
@@ -127,6 +137,16 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations: {summary: "The node guard of {{ $labels.instance }} is degraded. Run `nodeguard status`."}
+      - alert: NodeGuardRolledBack
+        expr: nodeguard_inbound_confirmation{state="rolled-back"} == 1
+        labels: {severity: warning}
+        annotations: {summary: "A firewall change on {{ $labels.instance }} was rolled back. Check the SSH sources, and apply again."}
+      - alert: NodeGuardAuditing
+        # The range keeps a reboot or a failed scrape from restarting the day.
+        expr: last_over_time(nodeguard_inbound_mode{mode="audit"}[15m]) == 1
+        for: 1d
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} is still in audit mode, so unlisted ports are open. Run `provisioner status`."}
       - alert: NodeGuardConfigurationRejected
         expr: nodeguard_last_reload_refused == 1
         for: 5m

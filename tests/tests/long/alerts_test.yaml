@@ -43,3 +43,23 @@ tests:
           - {labels: '{alertname="BrokerDown"}', value: 1}
           - {labels: '{alertname="BrokerClusterUnhealthy", cluster="sick"}', value: 1}
           - {labels: '{alertname="BrokerBackupOverdue", cluster="overdue"}', value: 1}
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="j", instance="guard"}', values: "0x1500"}
+      - {series: 'nodeguard_build_info{job="j", instance="guard"}', values: "1x1400 stale"}
+      - {series: 'up{job="j", instance="registrar"}', values: "0x1500"}
+      - {series: 'gatehouse_registrar_last_accepted_seconds{job="j", instance="registrar"}', values: "0x1400 stale"}
+      - {series: 'nodeguard_inbound_mode{instance="rebooted", mode="audit"}', values: "1x700 stale _x5 1x800"}
+      - {series: 'nodeguard_inbound_mode{instance="recent", mode="audit"}', values: "0x700 1x800"}
+      - {series: 'nodeguard_inbound_mode{instance="enforcing", mode="audit"}', values: "1x1490 0x10"}
+      - {series: 'nodeguard_inbound_confirmation{instance="locked-out", state="rolled-back"}', values: "1x1500"}
+      - {series: 'nodeguard_health{instance="open", health="open"}', values: "1x1500"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25h
+        exp_samples:
+          - {labels: '{alertname="NodeGuardDown", instance="guard"}', value: 1}
+          - {labels: '{alertname="RegistrarDown", instance="registrar"}', value: 1}
+          - {labels: '{alertname="NodeGuardAuditing", instance="rebooted"}', value: 1}
+          - {labels: '{alertname="NodeGuardRolledBack", instance="locked-out"}', value: 1}
+          - {labels: '{alertname="NodeGuardOpen", instance="open"}', value: 1}
