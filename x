@@ -29,6 +29,7 @@ NEEDS_BENCHES='cmake:cmake make:make g++:c++'
 NEEDS_PACKAGES='debhelper:dh dpkg-dev:dpkg-buildpackage'
 NEEDS_PEERS="debian-archive-keyring:/usr/share/keyrings/debian-archive-keyring.gpg $NEEDS_BENCHES"
 NEEDS_FIREWALLS='iproute2:ip nftables:nft iptables:iptables-legacy ipset:ipset ethtool:ethtool util-linux:taskset'
+NEEDS_ENCRYPTION='wireguard-go:wireguard-go wireguard-tools:wg libnginx-mod-stream:/usr/lib/nginx/modules/ngx_stream_module.so'
 
 help() {
     cat <<'TEXT'
@@ -47,7 +48,7 @@ Demos and playground (these clean up on exit, also after Ctrl-C):
                   the first time on two cores (mostly compiling), then about 15 seconds.
 
   demo cluster    Provision a cluster on three bare Debian hosts, use it with kubectl and curl through the router,
-                  probe its isolated ports, then destroy it and check that the hosts are unchanged. Needs root.
+                  scan it from a neighbour's host, then destroy it and check that the hosts are unchanged. Needs root.
 
   demo broker     Two tenants order clusters from the broker with curl. One adds a worker, deletes its cluster and
                   restores it on reimaged hosts; the other reaches nothing of it. Needs root.
@@ -118,8 +119,12 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
                   and memory. Needs root; about 15 minutes. Writes docs/results/router.md.
 
   bench nodeguard Compare the node guard with iptables plus ipset and with an nftables firewall: CPU time per packet,
-                  time to change a policy, and the cost of the idle daemon. Needs root; about 15 minutes. Writes
+                  time to change a policy, and the cost of the idle daemon. Needs root; about 10 minutes. Writes
                   docs/results/nodeguard-cost.md.
+
+  bench encryption
+                  Measure the cost of mutual TLS from router to ingress and of WireGuard beneath VXLAN, each against
+                  plain text. Needs root; about 2 minutes. Writes docs/results/encryption.md.
 
   bench registry  Measure the route registry with 10 to 1,000,000 routes: propagation delay compared with a plain etcd
                   watch, bulk changes, memory per route, lookups and requests. About 10 minutes. Writes
@@ -443,11 +448,12 @@ tool() {
 bench() {
     case ${1-} in
         router) shift; bench_beside router "$NEEDS_PEERS" "$@" ;;
-        nodeguard) shift; bench_nodeguard "$@" ;;
+        nodeguard) shift; bench_in_namespaces nodeguard nodeguard "$NEEDS_FIREWALLS" "$@" ;;
+        encryption) shift; bench_in_namespaces encryption router "$NEEDS_EDGE $NEEDS_ENCRYPTION" "$@" ;;
         registry) shift; bench_beside registry "$NEEDS_ETCD" "$@" ;;
         broker) shift; demo_cluster broker-timing "$@" ;;
         fleet) bench_fleet ;;
-        *) wrong "bench: choose router, nodeguard, registry, broker or fleet" ;;
+        *) wrong "bench: choose router, nodeguard, encryption, registry, broker or fleet" ;;
     esac
 }
 
@@ -471,15 +477,19 @@ bench_beside() {
     GATEHOUSE_PEERS=$target/peers GATEHOUSE_ROUTER=$target/release/router exec "$target/release/gatehouse-benches" "$what" "$@"
 }
 
-bench_nodeguard() {
-    [ "$(id -u)" = 0 ] || die "this command needs root for network namespaces and BPF: run sudo ./x bench nodeguard"
+# bench_in_namespaces NAME BINARY NEEDS ARGUMENT...
+bench_in_namespaces() {
+    what=$1 binary=$2 needs=$3
+    shift 3
+    [ "$(id -u)" = 0 ] || die "this command needs root for network namespaces: run sudo ./x bench $what"
     # shellcheck disable=SC2086
-    set_up cargo-web:rust $NEEDS_BUILD $NEEDS_FIREWALLS
-    # Two builds here as well: what is measured is what ships.
-    stage 'build nodeguard' cargo build --locked --release --package nodeguard
-    stage 'build bench' cargo build --locked --release --package gatehouse-bench-nodeguard
+    set_up cargo-web:rust $NEEDS_BUILD $needs
+    # What is measured is built as it ships. The driver is not measured, and shares its dependencies with the tests.
+    stage "build $binary" quick_cargo build --locked --release --bin "$binary"
+    # With a test among the targets, crates get the features that `./x test` builds them with.
+    stage 'build bench' quick_cargo build --locked --workspace --exclude gatehouse-benches --bin "gatehouse-bench-$what" --test bpf_object
     hand_over
-    GATEHOUSE_NODEGUARD=$target/release/nodeguard exec "$target/release/gatehouse-bench-nodeguard" "$@"
+    GATEHOUSE_NODEGUARD=$target/release/nodeguard GATEHOUSE_ROUTER=$target/release/router exec "$target/debug/gatehouse-bench-$what" "$@"
 }
 
 fuzz() {

@@ -138,6 +138,7 @@ mod tests {
                 "parameters.maintenance_window",
             ),
             (json!({"worker": 3}), "unknown parameter `worker`"),
+            (json!({"name": "acme"}), "unknown parameter `name`"),
         ] {
             let error = Parameters::parse(given.as_object().unwrap()).unwrap_err();
             assert!(error.to_string().starts_with(named), "{error}");

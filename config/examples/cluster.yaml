@@ -37,6 +37,7 @@ networks:
   services: 10.96.0.0/16
   backend: vxlan          # or host-gw
   vxlan_port: 8472        # UDP, between all hosts
+  # wireguard: true       # default: on for a new cluster whose hosts support it
   proxy: iptables         # or nftables, from Kubernetes 1.31 on
 
 dns:
@@ -51,6 +52,19 @@ routers:
     addresses: [10.0.0.12]
   - name: edge-3
     addresses: [10.0.0.13]
+
+# What may enter besides the cluster's nodes and the routers.
+firewall:
+  mode: enforce           # or audit; default: the cluster's current mode, enforce for a new one
+  ssh_from: [10.0.0.0/28] # default: any source
+  expose:                 # default: nothing
+    - {name: node-exporter, ports: [9100], from: [10.0.0.9]}
+  pods:
+    deny: [10.0.0.0/24]   # in addition to link-local addresses
+
+# Who may read the metrics of node guards and registrars. Default: nobody.
+monitoring:
+  from: [10.0.0.9]
 
 components:
   ingress: true           # or f5, ingress-nginx; f5-first and ingress-nginx-first run both

@@ -2,6 +2,7 @@
 
 mod edge;
 mod fields;
+mod firewall;
 mod image_pulls;
 mod ingress_config;
 mod ssh;
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use edge::{Edge, EdgeRoute};
+pub use firewall::{Firewall, Monitoring, PodEgress};
 pub use image_pulls::ImagePulls;
 pub use ingress_config::IngressConfig;
 pub use ssh::Ssh;
@@ -47,6 +49,10 @@ pub struct ClusterSpec {
     pub routers: Vec<Router>,
     /// How routers serve the cluster's public names.
     pub edge: Edge,
+    /// What else the node guards admit.
+    pub firewall: Firewall,
+    /// Who may scrape the node guards and registrars. They serve no metrics when absent.
+    pub monitoring: Option<Monitoring>,
     /// What is installed besides Kubernetes itself.
     pub components: Components,
     /// The operator's keys for the ingress controllers' ConfigMaps.
@@ -168,6 +174,8 @@ pub struct Networks {
     pub backend: NetworkBackend,
     /// The UDP port of VXLAN. 8472.
     pub vxlan_port: u16,
+    /// Whether WireGuard encrypts the traffic between nodes. The cluster keeps its setting when absent.
+    pub wireguard: Option<bool>,
     /// What kube-proxy makes Services and NodePorts of. iptables.
     pub proxy: ProxyMode,
 }

@@ -9,13 +9,14 @@ mod files;
 pub(crate) mod get;
 mod line;
 mod lock;
+mod neighbour;
 mod owner;
 mod ping;
 mod receipt;
 mod reset;
 mod routes;
 mod rules;
-mod run;
+pub(crate) mod run;
 mod store;
 mod traces;
 pub(crate) mod tree;
@@ -214,6 +215,10 @@ impl Agent {
                 return Ok(Answer::Text(get::status(&url, &host, ASK_PATIENCE)?));
             }
             Request::Ping(addresses) => return Ok(Answer::Reached(ping::ping(&addresses)?)),
+            Request::Knock(targets) => {
+                self.may_change()?;
+                return Ok(Answer::Responded(neighbour::knock(&targets)?));
+            }
             Request::Read(path) => return Ok(Answer::Text(files::read(&self.tree, &path)?)),
             Request::Piece { path, offset } => {
                 return Ok(Answer::Text(files::piece(&self.tree, &path, offset)?));

@@ -154,6 +154,9 @@ enum Command {
     /// Run the load balancer through which a worker reaches the masters
     #[command(hide = true)]
     Balance(BalanceArgs),
+    /// Maintain the WireGuard tunnels between this host and the other nodes
+    #[command(hide = true)]
+    Wireguard,
 }
 
 /// Arguments of a command that asks the cluster's API.
@@ -241,6 +244,7 @@ pub fn main() -> ExitCode {
         Command::Restore(args) => restore::run(&args),
         Command::Etcd(args) => etcd::run(&args),
         Command::Balance(args) => return crate::balance::main(&args),
+        Command::Wireguard => crate::wireguard::run().map(|()| OK),
         Command::Agent => return crate::agent::main(),
     };
     match end {

@@ -15,7 +15,7 @@ use crate::environment::Event;
 use crate::error::Error;
 use crate::layout;
 use crate::layout::unfinished;
-use crate::phases::{addons, etcd, ingress, nodes, registry, sizes};
+use crate::phases::{addons, etcd, guard, ingress, nodes, registry, sizes, wireguard};
 use crate::plan::{Action, Change, Plan, Step, names};
 use crate::protocol::{NewFile, Request, Source, UnitAction};
 use crate::site::{KeyStore, Site};
@@ -78,6 +78,9 @@ impl Round<'_> {
                 match setbacks.failed(plan, step, &message) {
                     _ if is_cancelled() => fatal.push(Error::Cancelled(message)),
                     Consequence::Stop => fatal.push(error.with_message(message)),
+                    Consequence::SkipHost if step.despite_skip => {
+                        site.give_up(&step.host, &error.to_string())
+                    }
                     Consequence::SkipHost => site.skip(&step.host, &error.to_string()),
                     Consequence::Continue => {}
                 }
@@ -109,11 +112,11 @@ impl Round<'_> {
     }
 
     fn run_step(&self, step: &Step) -> Result<(), Error> {
-        let (site, Step { host, what, .. }) = (self.site, step);
+        let (site, Step { what, .. }) = (self.site, step);
         if site.environment.cancel.is_cancelled() {
             return Err(Error::Cancelled(format!("interrupted before: {what}")));
         }
-        if site.is_skipped(host) {
+        if !site.takes(step) {
             return Ok(());
         }
         self.report(&Event::StepStarted {
@@ -171,6 +174,8 @@ fn act(site: &Site<'_>, keys: &KeyStore, step: &Step) -> Result<()> {
             let (name, action) = ((*unit).to_owned(), UnitAction::Restart);
             site.call(host, Request::Unit { name, action }).map(drop)
         }
+        Action::ConfirmGuard => guard::confirm(site, host),
+        Action::WireGuard(change) => wireguard::run(site, host, change),
         Action::Etcd(change) => etcd::run(site, keys, host, change),
         Action::Manifest(manifest) => addons::run(site, manifest),
         Action::Ingress(change) => ingress::run(site, host, change),

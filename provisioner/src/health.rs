@@ -4,6 +4,7 @@ pub(crate) mod addons;
 pub(crate) mod backups;
 pub(crate) mod etcd;
 pub(crate) mod ingresses;
+pub(crate) mod isolation;
 pub(crate) mod mutual_tls;
 pub(crate) mod network;
 pub(crate) mod routes;

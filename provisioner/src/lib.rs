@@ -10,6 +10,7 @@
 
 pub mod component;
 mod input;
+pub mod isolation;
 mod problem;
 mod sha256;
 pub mod stack;
@@ -36,6 +37,7 @@ pub mod remote;
 mod balance;
 mod environment;
 mod inventory;
+mod wireguard;
 
 mod site;
 

@@ -16,6 +16,7 @@ pub(crate) mod record;
 pub(crate) mod registry;
 pub(crate) mod rollout;
 pub(crate) mod sizes;
+pub(crate) mod wireguard;
 pub(crate) mod workers;
 
 use crate::plan::Phase;

@@ -4,6 +4,7 @@ pub(crate) mod action;
 mod approval;
 pub(crate) mod capacity;
 pub(crate) mod difference;
+pub(crate) mod isolation;
 pub(crate) mod names;
 mod phase;
 pub(crate) mod reserved;
@@ -64,6 +65,9 @@ pub struct Step {
     /// Of the steps of one phase, those with the same number are taken together.
     #[serde(skip)]
     pub turn: usize,
+    /// Whether it runs although its host is skipped, because it only changes whom that host admits.
+    #[serde(skip)]
+    pub(crate) despite_skip: bool,
     /// What is done.
     #[serde(skip)]
     pub(crate) action: Action,
@@ -86,6 +90,7 @@ impl Step {
             interrupts: None,
             alone: false,
             turn: 0,
+            despite_skip: false,
             action,
         }
     }
@@ -169,6 +174,7 @@ impl Plan {
             interrupts: interrupts.map(str::to_owned),
             alone: false,
             turn: 0,
+            despite_skip: false,
             action: Action::Component(Box::new(component), change),
         });
     }
@@ -199,6 +205,15 @@ impl Plan {
             }
         }
         facts
+    }
+
+    /// Adds steps that run [although their host is skipped](Step::despite_skip).
+    pub(crate) fn despite_skip(&mut self, add: impl FnOnce(&mut Self)) {
+        let first = self.steps.len();
+        add(self);
+        for step in &mut self.steps[first..] {
+            step.despite_skip = true;
+        }
     }
 
     /// Adds steps as [deferred](Plan::deferred). Their reasons come from the hosts only if they change a component; any other

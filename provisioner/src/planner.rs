@@ -7,10 +7,10 @@ use crate::facts::Query;
 use crate::layout;
 use crate::phases::{
     CLOSING, addons, authorities, bundle, control_plane, etcd, guard, network, nodes, record,
-    registry, sizes, workers,
+    registry, sizes, wireguard, workers,
 };
 use crate::plan::view::wanted_items;
-use crate::plan::{Phase, Plan, View};
+use crate::plan::{Phase, Plan, View, isolation};
 use crate::preflight;
 use crate::render::{self, Context, backup, nodeguard, registrar};
 use crate::state;
@@ -24,6 +24,7 @@ const BEFORE_ADD_ONS: &[Phase] = &[
     Phase { name: "record", about: "record the cluster's identity on each host, and the host list on the masters", parts: &[], plan: record::plan_arrivals },
     Phase { name: "bundle", about: "upload binaries and images to the hosts", parts: &[], plan: bundle::plan },
     Phase { name: "guard", about: "allow new hosts in the existing node guards, then install theirs", parts: &["nodeguard"], plan: guard::plan_arrivals },
+    Phase { name: "wireguard", about: "encrypt the traffic between the hosts", parts: &[], plan: wireguard::plan },
     Phase { name: "authorities", about: "distribute the CAs and keys to the masters", parts: &[], plan: authorities::plan },
     Phase { name: "etcd", about: "add and update members, one at a time", parts: &["etcd"], plan: etcd::plan },
     Phase { name: "network", about: "set up the pod network with flannel", parts: &["masters-etcd", "flannel"], plan: network::plan },
@@ -62,7 +63,17 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
         is_partial: is_api_unknown || etcd::is_asleep(view),
         ..Plan::default()
     };
+    let mut awaits_wireguard = false;
     for phase in phases() {
+        if awaits_wireguard {
+            plan.defer("WireGuard is switched", |plan| {
+                (phase.plan)(phase, view, plan)
+            });
+            continue;
+        }
+        // Its stages come first: they may be what makes the hosts reach each other again.
+        awaits_wireguard = phase.name == "wireguard" && isolation::is_between_stages(view);
+        plan.is_partial |= awaits_wireguard;
         if is_api_unknown && needs_the_api(phase) {
             plan.defer("an API server responds", |plan| {
                 (phase.plan)(phase, view, plan)
@@ -123,6 +134,7 @@ pub(crate) fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> 
     );
     files.extend(registry::PATHS.map(str::to_owned));
     files.insert(sizes::path());
+    query.commands.extend(state::isolation::queries());
     query.commands.extend(network::questions());
     if context.role.is_worker() {
         query.commands.extend(workers::questions(context.stack));

@@ -2,6 +2,7 @@
 
 mod etcd;
 mod host;
+mod isolation;
 pub(crate) mod members;
 mod versions;
 mod workloads;
@@ -68,6 +69,7 @@ pub(crate) fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
             fatal: true,
         });
     }
+    problems.extend(isolation::problems(view));
     problems.extend(versions::problems(view));
     problems.extend(addons::enabled(view.spec).flat_map(|it| (it.preflight)(view)));
     problems

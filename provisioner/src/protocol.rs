@@ -7,7 +7,7 @@ mod heartbeat;
 pub(crate) mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,9 @@ pub(crate) use heartbeat::{Hearing, Peer};
 
 /// Part of the error with which an agent rejects [`Request::Lock`] while the lock has another holder.
 pub const LOCK_IS_HELD: &str = "holds the lock for";
+
+/// The address of the simulated neighbour, from the range for network tests (RFC 2544).
+pub const NEIGHBOUR: Ipv4Addr = Ipv4Addr::new(198, 19, 255, 254);
 
 /// What the agent is to do. Everything may be asked again: what is done already is left alone.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -93,6 +96,8 @@ pub enum Request {
     },
     /// Ping these pods.
     Ping(Vec<Ipv4Addr>),
+    /// Connect to these TCP ports as a neighbour at [`NEIGHBOUR`] whose gateway is this host.
+    Knock(Vec<SocketAddr>),
     /// What a file holds: key material that another master needs.
     Read(String),
     /// A piece of a file from there on, in base64; empty at its end.
@@ -203,6 +208,8 @@ pub enum Answer {
     Text(String),
     /// Of [`Request::Ping`].
     Reached(BTreeMap<Ipv4Addr, Reach>),
+    /// Of [`Request::Knock`]: the targets that accepted or refused the connection.
+    Responded(Vec<SocketAddr>),
     /// Of [`Request::Reset`]: what was removed.
     Removed(Vec<String>),
 }

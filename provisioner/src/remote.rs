@@ -84,13 +84,23 @@ impl Remote {
     /// # Errors
     /// What is in the way, with what to do about it.
     pub fn connect(host: &Host, client: &Client) -> Result<Self, Trouble> {
-        let route = ssh::Route::new(host, client.ssh_config.as_deref());
+        Self::connect_by(&ssh::Route::new(host, client.ssh_config.as_deref()), client)
+    }
+
+    /// Checks that a host accepts a new connection, and not only a session on a shared one.
+    pub(crate) fn probe(host: &Host, client: &Client) -> Result<(), Trouble> {
+        let mut route = ssh::Route::new(host, client.ssh_config.as_deref());
+        route.may_share = false;
+        Self::connect_by(&route, client).map(drop)
+    }
+
+    fn connect_by(route: &ssh::Route, client: &Client) -> Result<Self, Trouble> {
         let start = ssh::start_script(&client.executable);
         let command = match client.is_here {
             true => ssh::here(&start),
             false => route.command(&start),
         };
-        Self::start(&route, command, &client.executable)
+        Self::start(route, command, &client.executable)
     }
 
     fn start(

@@ -24,6 +24,7 @@ pub mod reserved;
 mod scheduler;
 mod unit;
 pub mod volumes;
+pub(crate) mod wireguard;
 pub(crate) mod yaml;
 
 #[cfg(test)]
@@ -43,6 +44,7 @@ pub use manifests::volumes::NODE as VOLUMES_NODE;
 pub use manifests::{Manifest, manifests};
 
 use crate::component::{Authority, Certificate, Component, Content, File, Probe, Shared};
+use crate::isolation::{Isolation, Stage};
 use crate::layout;
 use crate::stack::{Part, Stack, addons};
 
@@ -78,6 +80,12 @@ pub struct Context<'a> {
     pub peers: &'a [Peer],
     /// The VXLAN port that hosts use now, while it differs from the one in `spec`.
     pub old_vxlan_port: Option<u16>,
+    /// Default deny and WireGuard. `None` if the bundle's binaries have neither.
+    pub isolation: Option<Isolation>,
+    /// The ports of the host's SSH server.
+    pub ssh_ports: &'a [u16],
+    /// The host's upstream name servers.
+    pub name_servers: &'a [IpAddr],
     /// What the host is for.
     pub role: Role,
     /// The host.
@@ -86,6 +94,12 @@ pub struct Context<'a> {
     pub cgroup_driver: CgroupDriver,
     /// The size whose [reservations](reserved) its kubelet has, if any.
     pub reserved: Option<Size>,
+}
+
+impl Context<'_> {
+    fn stage(&self) -> Stage {
+        self.isolation.map_or(Stage::Off, |it| it.stage)
+    }
 }
 
 /// A node that belongs to the cluster, or still does.
@@ -111,13 +125,14 @@ pub fn peers(spec: &ClusterSpec) -> Vec<Peer> {
         .collect()
 }
 
-/// Everything that one host needs, in the order in which it is started.
+/// Everything that one host needs.
 #[must_use]
 pub fn components(context: &Context<'_>) -> Vec<Component> {
     context
         .stack
         .parts(context.spec, context.role)
         .map(|part| component(part, context))
+        .chain(wireguard::component(context))
         .collect()
 }
 

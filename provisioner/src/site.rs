@@ -23,6 +23,7 @@ use crate::environment::{Environment, Event};
 use crate::error::Error;
 use crate::facts::{CommandFact, Facts, Query};
 use crate::identity::Identity;
+use crate::plan::Step;
 use crate::protocol::{Answer, Command, NewFile, Request, Told, UnitAction};
 use crate::remote::{Failure, Remote};
 use crate::untrusted;
@@ -47,6 +48,8 @@ pub(crate) struct Site<'a> {
     /// How locks are taken, once one was.
     lock: Option<Request>,
     skipped: Mutex<BTreeMap<String, String>>,
+    /// The skipped hosts that are not contacted at all.
+    given_up: Mutex<BTreeSet<String>>,
 }
 
 struct Connected {
@@ -100,6 +103,7 @@ impl<'a> Site<'a> {
             locked: BTreeSet::new(),
             lock: None,
             skipped: Mutex::default(),
+            given_up: Mutex::default(),
         })
     }
 
@@ -179,9 +183,32 @@ impl<'a> Site<'a> {
         held(&self.skipped).insert(host.to_owned(), reason.to_owned());
     }
 
+    /// Skips a host, and stops updating its node guard too.
+    pub(crate) fn give_up(&self, host: &str, reason: &str) {
+        held(&self.skipped)
+            .entry(host.to_owned())
+            .and_modify(|it| *it = format!("{it}\n  {reason}"))
+            .or_insert_with(|| reason.to_owned());
+        held(&self.given_up).insert(host.to_owned());
+    }
+
+    /// Whether a host is still inspected and learns whom to admit. A skipped one does if it is locked and responds.
+    pub(crate) fn is_usable(&self, host: &str) -> bool {
+        !self.is_skipped(host)
+            || self.locked.contains(host)
+                && !held(&self.given_up).contains(host)
+                && self.remote(host).is_ok_and(|it| !it.is_lost())
+    }
+
+    /// Whether a step's host takes it.
+    pub(crate) fn takes(&self, step: &Step) -> bool {
+        !self.is_skipped(&step.host) || step.despite_skip && self.is_usable(&step.host)
+    }
+
     /// Starts the next stage of an operation: only these hosts are skipped.
     pub(crate) fn start_stage(&self, skipped: BTreeMap<String, String>) {
         *held(&self.skipped) = skipped;
+        held(&self.given_up).clear();
     }
 
     /// Whether a host is left as it is.

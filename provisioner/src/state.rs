@@ -4,6 +4,7 @@
 
 pub(crate) mod addons;
 pub(crate) mod etcd;
+pub(crate) mod isolation;
 pub(crate) mod mutual_tls;
 pub(crate) mod nodes;
 pub(crate) mod records;

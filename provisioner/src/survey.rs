@@ -9,6 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail};
 use config::cluster::{ClusterSpec, IngressController};
+use config::guard::InboundMode;
 
 use crate::bundle::{Bundle, Checked};
 use crate::error::Error;
@@ -16,6 +17,7 @@ use crate::facts::{Facts, Query};
 use crate::identity::Identity;
 use crate::input::read_as;
 use crate::inventory;
+use crate::isolation::Isolation;
 use crate::phases::{addons, ingress};
 use crate::pki;
 use crate::plan::{Action, Plan, Step, View, view};
@@ -177,6 +179,13 @@ impl Wanted {
             images: &self.images,
             peers: &self.peers,
             old_vxlan_port: None,
+            // Whether the cluster has WireGuard is yet to be seen, so hosts are asked as if it had.
+            isolation: Some(Isolation::settled(
+                InboundMode::Enforce,
+                !self.spec.workers.is_empty(),
+            )),
+            ssh_ports: &[],
+            name_servers: &[],
             role,
             host,
             // The host is yet to be asked, and neither items nor questions depend on it.
@@ -207,7 +216,7 @@ impl Wanted {
         let queries = self
             .spec
             .hosts()
-            .filter(|(_, host)| site.host(&host.name).is_ok() && !site.is_skipped(&host.name))
+            .filter(|(_, host)| site.host(&host.name).is_ok() && site.is_usable(&host.name))
             .map(|(role, host)| {
                 let mut query = planner::query(&self.context(&any, role, host), &self.items);
                 query.ports = preflight::ports(role);
@@ -353,7 +362,7 @@ fn ask(site: &Site<'_>, queries: &BTreeMap<String, Query>) -> Result<BTreeMap<St
     for (host, answer) in hosts.into_iter().zip(answers) {
         match answer {
             Ok(facts) => drop(all.insert(host, facts)),
-            Err(error) if site.is_worker(&host) => site.skip(&host, &format!("{error:#}")),
+            Err(error) if site.is_worker(&host) => site.give_up(&host, &format!("{error:#}")),
             Err(error) => return Err(error.context(host)),
         }
     }

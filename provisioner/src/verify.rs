@@ -4,6 +4,7 @@ mod fixture;
 mod guard;
 mod image;
 mod inside;
+mod neighbour;
 mod objects;
 mod outside;
 mod router;
@@ -103,7 +104,11 @@ fn of_application(fixture: &Fixture<'_>, router: &Router) -> Vec<Check> {
         .then_some("`components.linkerd` is off")
         .or(denied_apps);
     let no_guard = (!components.nodeguard).then_some("`components.nodeguard` is off");
-    let entries: [Entry<'_>; 12] = [
+    let no_default_deny = no_guard.or(fixture
+        .stack
+        .has_old_binaries
+        .then_some("the bundle's node guard is too old for default deny"));
+    let entries: [Entry<'_>; 13] = [
         ("pod-network", None, &inside::pod_network),
         ("api-to-pod", None, &inside::api_to_pod),
         ("dns", None, &inside::dns),
@@ -120,6 +125,11 @@ fn of_application(fixture: &Fixture<'_>, router: &Router) -> Vec<Check> {
         ("volume", None, &inside::volume),
         ("mesh", no_mesh, &|it| outside::mesh(it, router)),
         ("guard", no_guard, &guard::closed_ports),
+        (
+            "neighbour",
+            no_default_deny,
+            &neighbour::reaches_only_what_is_listed,
+        ),
     ];
     site::all(&entries, |&(name, skipped, check)| match skipped {
         Some(reason) => Check {

@@ -4,6 +4,8 @@ set -eu
 
 # The commit whose clusters, backups and commands have to keep working.
 FIRST_RELEASE=370a32f
+# The last release without default deny, mutual TLS and WireGuard.
+UNISOLATED_RELEASE=43e6068
 
 # prepare NEEDS CARGO_ARGUMENT...: installs packages, then builds with these arguments while the rest is downloaded.
 prepare() {
@@ -20,6 +22,7 @@ prepare() {
     stage downloads download $needs
     case " $needs " in *' second-guard '*) stage 'second node guard' build_other_nodeguard ;; esac
     case " $needs " in *' first-release '*) stage 'first release' build_first_release ;; esac
+    case " $needs " in *' unisolated-release '*) stage 'release without isolation' build_release "$UNISOLATED_RELEASE" ;; esac
     case " $needs " in *' debs '*) stage 'two versions of each package' build_packages_to_upgrade ;; esac
 }
 
@@ -42,7 +45,7 @@ packages_for() {
             qemu) echo "$NEEDS_QEMU" ;;
             bpf | second-guard) echo "$NEEDS_BPF" ;;
             benches) echo "$NEEDS_BENCHES" ;;
-            first-release) echo git:git ;;
+            *-release) echo git:git ;;
             debs) echo "$NEEDS_PACKAGES" ;;
             schemathesis | checkov) echo 'python3-venv:/usr/lib/python3*/ensurepip/__main__.py' ;;
             *:*) echo "$need" ;;
@@ -86,19 +89,24 @@ build_other_nodeguard() {
 # The directory with the first release's programs. GATEHOUSE_FIRST_RELEASE names one that is built already.
 first_release() { echo "${GATEHOUSE_FIRST_RELEASE:-$cache/release-$FIRST_RELEASE}"; }
 
-# Builds them from the history, once. As above, this checkout's compiled libraries serve where they still fit.
-build_first_release() (
-    release=$(first_release) work=$target/first-release
+build_first_release() {
+    [ ! -x "$(first_release)/provisioner" ] || return 0
+    [ -z "${GATEHOUSE_FIRST_RELEASE-}" ] || { echo "x: GATEHOUSE_FIRST_RELEASE: $(first_release) has no provisioner binary"; return 1; }
+    build_release "$FIRST_RELEASE"
+}
+
+# build_release COMMIT: builds it from the history, once. As above, this checkout's compiled libraries serve where they still fit.
+build_release() (
+    release=$cache/release-$1 work=$target/release-$1
     [ ! -x "$release/provisioner" ] || return 0
-    [ -z "${GATEHOUSE_FIRST_RELEASE-}" ] || { echo "x: GATEHOUSE_FIRST_RELEASE: $release has no provisioner binary"; return 1; }
-    git cat-file -e "$FIRST_RELEASE^{commit}" || { echo "x: commit $FIRST_RELEASE is missing: run git fetch --unshallow"; return 1; }
+    git cat-file -e "$1^{commit}" || { echo "x: commit $1 is missing: run git fetch --unshallow"; return 1; }
     mkdir -p "$cache" && exec 5>"$release.lock" && flock 5 || return
     [ ! -d "$release" ] || return 0
     rm -rf "$work" "$release.partial"
     mkdir -p "$work/source" "$work/debug/deps" "$release.partial" || return
     cp -a "$target/debug/.fingerprint" "$target/debug/build" "$work/debug" && cp -a "$target"/debug/deps/lib* "$work/debug/deps" || return
     # With today's date, or cargo would take this checkout's own crates for builds of these sources.
-    git archive "$FIRST_RELEASE" | tar --extract --touch --directory "$work/source" && cd "$work/source" || return
+    git archive "$1" | tar --extract --touch --directory "$work/source" && cd "$work/source" || return
     quick_cargo build --locked --bin provisioner --bin router --bin nodeguard --test planes_agree --target-dir "$work" || return
     for program in provisioner router nodeguard; do
         strip -o "$release.partial/$program" "$work/debug/$program" || return

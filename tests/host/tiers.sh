@@ -6,6 +6,7 @@ set -eu
 SUBJECTS='router registry guard provisioner broker clusters harness docs'
 SCENARIOS=tests/tests/long/scenarios.txt
 CLUSTER='edge hosts parts kubernetes'
+WIREGUARD=wireguard-go:wireguard-go
 
 tier() {
     [ "${1-}" != fresh ] || { shift; fresh "$@"; return; }
@@ -111,6 +112,8 @@ long_tier() {
         case $name in
             changes) all="$all $CLUSTER kubernetes-previous" ;;
             takeover) all="$all $CLUSTER first-release" ;;
+            isolation) all="$all $CLUSTER $WIREGUARD" ;;
+            migrations) all="$all $CLUSTER $WIREGUARD unisolated-release" ;;
             docker) all="$all edge hosts parts kubernetes-docker" ;;
             private_site) all="$all $CLUSTER docker-registry:docker-registry dnsmasq-base:dnsmasq" ;;
             tutorial) all="$all $CLUSTER dnsmasq-base:dnsmasq" ;;
@@ -170,7 +173,7 @@ drills_tier() {
     all=$CLUSTER
     for name in $names; do
         case $name in
-            debian_kernel) all="$all qemu" ;;
+            debian_kernel) all="$all qemu $WIREGUARD" ;;
             kubeadm) all="$all kubernetes-docker" ;;
             upgrade | mishaps) all="$all kubernetes-previous" ;;
         esac
@@ -215,7 +218,7 @@ nextest() {
         GATEHOUSE_ROUTER="$programs/router" GATEHOUSE_NODEGUARD="$programs/nodeguard" \
         GATEHOUSE_PROVISIONER="$programs/provisioner" GATEHOUSE_NODEGUARD_NEXT="$target/other/debug/nodeguard" \
         GATEHOUSE_SCHEMATHESIS="$target/tools/schemathesis/bin/schemathesis" \
-        GATEHOUSE_FIRST_RELEASE="$(first_release)" \
+        GATEHOUSE_FIRST_RELEASE="$(first_release)" GATEHOUSE_UNISOLATED_RELEASE="$cache/release-$UNISOLATED_RELEASE" \
         GATEHOUSE_CHECKOV="$target/tools/checkov/bin/checkov" GATEHOUSE_PROMTOOL="$target/promtool" \
         "$target/tools/bin/cargo-nextest" nextest run --locked ${repeat:+"$repeat"} \
         --config "target.'cfg(all())'.runner = ['$root/tests/host/isolated.sh']" --filterset "$@" || status=$?

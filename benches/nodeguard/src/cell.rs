@@ -14,7 +14,7 @@ pub(crate) enum Group {
     /// A worker with 10,000 peers and connection tracking.
     #[value(name = "worker-10000")]
     Worker10000,
-    /// A master with 8 peers and no connection tracking.
+    /// A master with 8 peers and no NAT rules.
     #[value(name = "master-8")]
     Master8,
 }
@@ -25,10 +25,14 @@ pub(crate) enum Group {
 pub(crate) enum Scenario {
     /// A stranger's to an isolated port.
     Drop,
+    /// From an untrusted source to a port that the policy does not list.
+    DropUnlisted,
     /// A peer's to an isolated port.
     PassPeer,
-    /// A stranger's to another port: what everybody pays.
-    PassOther,
+    /// From a listed source to an exposed port.
+    PassExposed,
+    /// A reply to the node's own request.
+    PassReply,
 }
 
 /// A family of addresses.
@@ -65,7 +69,7 @@ impl Group {
             }
             Self::Worker10000 => "a worker with 10,000 peers; connection tracking is on",
             Self::Master8 => {
-                "a master with 8 peers; connection tracking is on only if the firewall uses it"
+                "a master with 8 peers; it has no NAT rules, so only the firewall needs connection tracking"
             }
         }
     }
@@ -94,25 +98,42 @@ impl Group {
     }
 }
 
-/// A port that nobody isolates.
-pub(crate) const OTHER_PORT: u16 = 4_000;
+/// The port that the policy exposes.
+pub(crate) const EXPOSED_PORT: u16 = 4_000;
+const UNLISTED_PORT: u16 = 5_000;
+/// The source port of the node's own requests.
+const CLIENT_PORT: u16 = 50_000;
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 3] = [Self::Drop, Self::PassPeer, Self::PassOther];
+    pub(crate) const ALL: [Self; 5] = [
+        Self::Drop,
+        Self::DropUnlisted,
+        Self::PassPeer,
+        Self::PassExposed,
+        Self::PassReply,
+    ];
+
+    pub(crate) fn is_allowed(self) -> bool {
+        !matches!(self, Self::Drop | Self::DropUnlisted)
+    }
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Drop => "drop",
+            Self::DropUnlisted => "drop-unlisted",
             Self::PassPeer => "pass-peer",
-            Self::PassOther => "pass-other",
+            Self::PassExposed => "pass-exposed",
+            Self::PassReply => "pass-reply",
         }
     }
 
     pub(crate) fn title(self) -> &'static str {
         match self {
             Self::Drop => "Packet from an untrusted source to an isolated port (dropped)",
+            Self::DropUnlisted => "Packet from an untrusted source to an unlisted port (dropped)",
             Self::PassPeer => "Packet from a peer to an isolated port",
-            Self::PassOther => "Packet to a port that is not isolated",
+            Self::PassExposed => "Packet from a listed source to an exposed port",
+            Self::PassReply => "Reply to a request of the node",
         }
     }
 }
@@ -150,7 +171,9 @@ impl Cell {
     pub(crate) fn port(&self) -> u16 {
         match self.scenario {
             Scenario::Drop | Scenario::PassPeer => self.group.isolated_port(),
-            Scenario::PassOther => OTHER_PORT,
+            Scenario::DropUnlisted => UNLISTED_PORT,
+            Scenario::PassExposed => EXPOSED_PORT,
+            Scenario::PassReply => CLIENT_PORT,
         }
     }
 }

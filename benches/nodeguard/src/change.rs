@@ -1,33 +1,22 @@
 //! How long a change of the policy takes until the kernel enforces it.
 
-use std::net::IpAddr;
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::ValueEnum;
-use config::net::IpRange;
-use config::roles::Role;
 use harness::folder::Folder;
 use harness::guard::Guard;
 use harness::hosts::namespace::Namespace;
 use harness::interrupt;
-use nix::net::if_::if_nametoindex;
-use nodeguard::bpf::{self, Device, Mode, Plane, Tables};
-use nodeguard::compile::compile;
-use nodeguard::devices::Devices;
-use nodeguard::nft::{Done, Nft};
-use nodeguard::policy::{Node, Policy};
-use nodeguard::ruleset::Ruleset;
-use nodeguard::surroundings::Surroundings;
 use serde::{Deserialize, Serialize};
 
 use crate::cell::{Family, Group};
-use crate::contender::{self, feed, firewall, ipset, ipset_lines, ipset_sets, list, peers};
+use crate::contender::{self, feed, peers};
 use crate::frames::{NODE4, NODE6};
 use crate::measure::cpu;
+use crate::policy::{firewall, ipset, ipset_lines, ipset_sets, list};
 use crate::window::claim;
 
 /// Other nodes before the change.
@@ -41,10 +30,6 @@ const GROUP: Group = Group::Worker8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Method {
-    /// nodeguard's own code, from a policy to nftables.
-    Nftables,
-    /// The same, to nftables and the maps of BPF.
-    BothPlanes,
     /// The daemon, from the peer file: reading, safeguards, both planes, the copy for the next boot.
     Daemon,
     /// `nft -f`.
@@ -72,18 +57,10 @@ pub(crate) struct Change {
 }
 
 impl Method {
-    pub(crate) const ALL: [Self; 5] = [
-        Self::Nftables,
-        Self::BothPlanes,
-        Self::Daemon,
-        Self::NftFile,
-        Self::IpsetRestore,
-    ];
+    pub(crate) const ALL: [Self; 3] = [Self::Daemon, Self::NftFile, Self::IpsetRestore];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Nftables => "nodeguard library, nftables only",
-            Self::BothPlanes => "nodeguard library, nftables + BPF",
             Self::Daemon => "nodeguard daemon",
             Self::NftFile => "nft -f",
             Self::IpsetRestore => "ipset restore",
@@ -153,19 +130,8 @@ struct Subject {
 }
 
 enum Way {
-    Code(Box<Code>),
     Daemon(Box<Guard>),
     Program(Files),
-}
-
-struct Code {
-    nft: Nft,
-    plane: Option<(Plane, PathBuf)>,
-    own: Devices,
-    around: Surroundings,
-    policy: Policy,
-    ruleset: Ruleset,
-    _folder: Folder,
 }
 
 /// Files for a program that takes them, and the folder they are in.
@@ -195,8 +161,6 @@ impl Subject {
         device(&["link", "set", "eth0", "up"])?;
         device(&["link", "set", "far", "up"])?;
         let way = match method {
-            Method::Nftables => Way::Code(Box::new(Code::new(&namespace, size, false)?)),
-            Method::BothPlanes => Way::Code(Box::new(Code::new(&namespace, size, true)?)),
             Method::Daemon => {
                 let mut guard = contender::guard(GROUP, &namespace, "tcx", core)?;
                 guard.files.peers.truncate(1);
@@ -227,12 +191,6 @@ impl Subject {
         let (size, namespace) = (self.size, &self.namespace);
         let (first, count) = operation.after(size);
         match &mut self.way {
-            Way::Code(code) => namespace.run(|| {
-                claim(core)?;
-                let took = code.follow(policy(first, count))?;
-                code.follow(policy(1, size))?;
-                Ok(took)
-            }),
             Way::Daemon(guard) => {
                 let took = reload(guard, first, count)?;
                 reload(guard, 1, size)?;
@@ -253,75 +211,9 @@ impl Subject {
 
     fn end(self) -> Result<()> {
         match self.way {
-            Way::Code(mut code) => match code.plane.take() {
-                Some((plane, pins)) => {
-                    drop(plane);
-                    Ok(self.namespace.run(|| bpf::teardown(&pins))?)
-                }
-                None => Ok(()),
-            },
             Way::Daemon(mut guard) => guard.teardown(),
             Way::Program(_) => Ok(()),
         }
-    }
-}
-
-impl Code {
-    fn new(namespace: &Namespace, size: u16, with_bpf: bool) -> Result<Self> {
-        let folder = Folder::new("change")?;
-        let policy = policy(1, size);
-        let pins = folder.path().join("bpf");
-        namespace.run(|| {
-            let own = Devices::list()?;
-            let around = Surroundings::look(&own);
-            let ruleset = compile(&policy, &around);
-            let mut nft = Nft::open()?;
-            nft.replace(&ruleset)?;
-            let mut plane = None;
-            if with_bpf {
-                let mut loaded = Plane::load(&pins)?;
-                loaded.tighten(&Tables::of(&policy, &own.addresses))?;
-                loaded.attach(&[Device {
-                    index: if_nametoindex("eth0")?,
-                    name: "eth0".to_owned(),
-                    mode: Mode::Tcx,
-                }])?;
-                plane = Some((loaded, pins));
-            }
-            Ok(Self {
-                nft,
-                plane,
-                own,
-                around,
-                policy,
-                ruleset,
-                _folder: folder,
-            })
-        })
-    }
-
-    /// As the daemon does it.
-    fn follow(&mut self, policy: Policy) -> Result<Duration> {
-        let began = Instant::now();
-        let ruleset = compile(&policy, &self.around);
-        let done = match &mut self.plane {
-            None => self.nft.update(&self.ruleset, &ruleset)?,
-            Some((plane, _)) => {
-                let tables = Tables::of(&policy, &self.own.addresses);
-                plane.loosen(&tables)?;
-                let done = self.nft.update(&self.ruleset, &ruleset)?;
-                plane.tighten(&tables)?;
-                done
-            }
-        };
-        let took = began.elapsed();
-        // Many elements at once become a new table; none at all would be no change.
-        if done == Done::Nothing {
-            bail!("the change had no effect");
-        }
-        self.policy = policy;
-        self.ruleset = ruleset;
-        Ok(took)
     }
 }
 
@@ -435,27 +327,4 @@ fn settle(pid: u32) -> Result<()> {
         last = now;
     }
     Ok(())
-}
-
-fn policy(first: u16, count: u16) -> Policy {
-    let mut policy = Policy::shut("acme", "node", Some(Role::Worker));
-    policy.pods = vec![IpRange::parse("10.244.0.0/16").expect("a range")];
-    let own: Vec<IpAddr> = vec![NODE4.into(), NODE6.into()];
-    policy.nodes.insert(
-        "node".to_owned(),
-        Node {
-            role: Role::Worker,
-            addresses: own,
-        },
-    );
-    for peer in peers(first, count) {
-        let role = if peer.role == "master" {
-            Role::Master
-        } else {
-            Role::Worker
-        };
-        let addresses = peer.addresses;
-        policy.nodes.insert(peer.name, Node { role, addresses });
-    }
-    policy
 }

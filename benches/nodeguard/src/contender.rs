@@ -1,6 +1,4 @@
-//! Who is compared, and by which rules each of them enforces the same policy.
-
-use std::fmt::Write;
+//! Who is compared, and how each is installed.
 
 use anyhow::{Result, bail};
 use clap::ValueEnum;
@@ -12,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::cell::{Family, Group, Scenario};
 use crate::frames::{NODE4, NODE6, address};
 use crate::kernel::{Kind, Link, Program};
+use crate::policy::{self, V4, V6, firewall, ipset};
 use crate::program;
 
 /// A contender.
@@ -28,13 +27,15 @@ pub(crate) enum Contender {
     NodeguardTcx,
     /// nodeguard with `bpf: xdp`.
     NodeguardXdp,
-    /// iptables-legacy and ipset in `raw`.
+    /// iptables-legacy and ipset in `mangle`.
     IptablesLegacy,
-    /// iptables-nft and ipset in `raw`.
+    /// The same, with an early drop in `raw` for the isolated ports.
+    IptablesRaw,
+    /// iptables-nft and ipset in `mangle`.
     IptablesNft,
-    /// A conventional nftables firewall: `input` chain and connection tracking.
+    /// An nftables firewall in one `prerouting` chain.
     NftConntrack,
-    /// The lower bound for BPF plus nftables: an empty BPF program and one port lookup in `prerouting`.
+    /// The lower bound for BPF plus nftables: an empty BPF program and one rule in `prerouting`.
     Floor,
 }
 
@@ -46,25 +47,26 @@ pub(crate) enum Hold {
     Guard(Box<Guard>),
 }
 
-/// The ports of a node that packets go to, as a worker and a master isolate them.
-const WORKER_PORTS: &str = "10250,10256,31380,31390";
-const MASTER_PORTS: &str = "2379,2380,8443,10251,10252,10257,10259";
-
 impl Contender {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Bare,
         Self::Nobody,
         Self::Nodeguard,
         Self::NodeguardTcx,
         Self::NodeguardXdp,
         Self::IptablesLegacy,
+        Self::IptablesRaw,
         Self::IptablesNft,
         Self::NftConntrack,
         Self::Floor,
     ];
 
-    pub(crate) const PEERS: [Self; 3] =
-        [Self::IptablesLegacy, Self::IptablesNft, Self::NftConntrack];
+    pub(crate) const PEERS: [Self; 4] = [
+        Self::IptablesLegacy,
+        Self::IptablesRaw,
+        Self::IptablesNft,
+        Self::NftConntrack,
+    ];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -73,19 +75,20 @@ impl Contender {
             Self::Nodeguard => "nodeguard, nftables only",
             Self::NodeguardTcx => "nodeguard, tcx + nftables (default)",
             Self::NodeguardXdp => "nodeguard, XDP + nftables",
-            Self::IptablesLegacy => "iptables-legacy raw + ipset",
-            Self::IptablesNft => "iptables-nft raw + ipset",
-            Self::NftConntrack => "nftables input + conntrack",
+            Self::IptablesLegacy => "iptables-legacy + ipset",
+            Self::IptablesRaw => "iptables-legacy + ipset, early drop",
+            Self::IptablesNft => "iptables-nft + ipset",
+            Self::NftConntrack => "nftables",
             Self::Floor => "lower bound",
         }
     }
 
     /// Whether a packet of this kind is to come through.
     pub(crate) fn lets_pass(self, scenario: Scenario) -> bool {
-        match (self, scenario) {
-            (Self::Bare, _) => false,
-            (Self::Nobody | Self::Floor, _) | (_, Scenario::PassPeer | Scenario::PassOther) => true,
-            (_, Scenario::Drop) => false,
+        match self {
+            Self::Bare => false,
+            Self::Nobody | Self::Floor => true,
+            _ => scenario.is_allowed(),
         }
     }
 
@@ -106,7 +109,7 @@ impl Contender {
                 return Ok(Hold::Link { _link: link });
             }
             Self::Floor => {
-                feed(namespace, "nft", &["-f", "-"], &look_up(group))?;
+                feed(namespace, "nft", &["-f", "-"], policy::FLOOR)?;
                 let program = Program::load(Kind::Tcx, &program::passer())?;
                 let link = namespace.run(|| program.attach(device))?;
                 return Ok(Hold::Link { _link: link });
@@ -114,7 +117,7 @@ impl Contender {
             Self::Nodeguard | Self::NodeguardTcx | Self::NodeguardXdp => {
                 return self.start(group, namespace, core);
             }
-            Self::IptablesLegacy | Self::IptablesNft => {
+            Self::IptablesLegacy | Self::IptablesRaw | Self::IptablesNft => {
                 feed(namespace, "ipset", &["restore"], &ipset(group.peers()))?;
                 for family in Family::ALL {
                     let (program, rules) = self.iptables(group, family);
@@ -139,11 +142,12 @@ impl Contender {
             Self::Bare => "an XDP program that only runs `return XDP_DROP`".to_owned(),
             Self::Nobody => "nothing".to_owned(),
             Self::Nodeguard | Self::NodeguardTcx | Self::NodeguardXdp => format!(
-                "role: {}\nbpf: {}\npods: {{ranges: [10.244.0.0/16]}}\nand the peers, each with an IPv4 and an IPv6 address",
+                "role: {}\nbpf: {}\npods: {{ranges: [10.244.0.0/16]}}\n{}and the peers, each with an IPv4 and an IPv6 address",
                 group.role(),
-                self.mode()
+                self.mode(),
+                policy::inbound(group)
             ),
-            Self::IptablesLegacy | Self::IptablesNft => {
+            Self::IptablesLegacy | Self::IptablesRaw | Self::IptablesNft => {
                 let (program, rules) = self.iptables(group, Family::V4);
                 format!(
                     "# ipset restore\n{}\n# {program}\n{rules}",
@@ -153,7 +157,7 @@ impl Contender {
             Self::NftConntrack => firewall(group, group.peers()),
             Self::Floor => format!(
                 "a tcx program that only runs `return TCX_NEXT`\n{}",
-                look_up(group)
+                policy::FLOOR
             ),
         };
         shortened(&text)
@@ -180,7 +184,8 @@ impl Contender {
                 status.text()
             );
         }
-        let wanted = 2 * (usize::from(group.peers()) + 1);
+        // The peers, the node itself and the router.
+        let wanted = 2 * (usize::from(group.peers()) + 2);
         if status.policy.as_ref().is_none_or(|it| it.peers != wanted) {
             bail!("the policy is not active:\n{}", status.text());
         }
@@ -188,28 +193,16 @@ impl Contender {
     }
 
     fn iptables(self, group: Group, family: Family) -> (String, String) {
-        let (prefix, set) = match family {
-            Family::V4 => ("", "peers4"),
-            Family::V6 => ("6", "peers6"),
-        };
+        let prefix = if family == Family::V6 { "6" } else { "" };
         let variant = if self == Self::IptablesNft {
             "nft"
         } else {
             "legacy"
         };
-        let ports = ports(group);
-        let mut rules =
-            "*raw\n:PREROUTING ACCEPT\n:guard -\n-A PREROUTING -i lo -j ACCEPT\n".to_owned();
-        for protocol in ["tcp", "udp", "sctp"] {
-            let _ = writeln!(
-                rules,
-                "-A PREROUTING -p {protocol} -m multiport --dports {ports} -j guard"
-            );
+        let mut rules = policy::iptables(group, family);
+        if self == Self::IptablesRaw {
+            rules += &policy::early_drop(group, family);
         }
-        let _ = writeln!(
-            rules,
-            "-A guard -m set --match-set {set} src -j RETURN\n-A guard -j DROP\nCOMMIT"
-        );
         (format!("ip{prefix}tables-{variant}-restore"), rules)
     }
 }
@@ -229,6 +222,8 @@ pub(crate) fn guard(
     let mut guard = Guard::inside(namespace, node, "bench")?;
     guard.wrapper = vec!["taskset", "--cpu-list", core];
     guard.files.bpf = mode;
+    guard.files.more = policy::inbound(group);
+    guard.files.routers = vec![("edge", format!("{:?}, {:?}", V4.router, V6.router))];
     guard.files.peers.extend(peers(1, group.peers()));
     Ok(guard)
 }
@@ -242,90 +237,6 @@ pub(crate) fn peers(first: u16, count: u16) -> impl Iterator<Item = Peer> {
             .map(|family| address(Scenario::PassPeer, family, number))
             .to_vec(),
     })
-}
-
-/// Addresses of one family, comma separated.
-pub(crate) fn list(family: Family, first: u16, count: u16) -> String {
-    let all: Vec<String> = (first..first + count)
-        .map(|number| address(Scenario::PassPeer, family, number).to_string())
-        .collect();
-    all.join(", ")
-}
-
-fn ports(group: Group) -> &'static str {
-    match group {
-        Group::Worker8 | Group::Worker10000 => WORKER_PORTS,
-        Group::Master8 => MASTER_PORTS,
-    }
-}
-
-/// Both sets with all peers, for `ipset restore`.
-pub(crate) fn ipset(peers: u16) -> String {
-    ipset_sets("") + &ipset_lines("", 1, peers)
-}
-
-/// Lines that make both sets.
-pub(crate) fn ipset_sets(suffix: &str) -> String {
-    let mut text = String::new();
-    for (number, family) in [("4", "inet"), ("6", "inet6")] {
-        let _ = writeln!(
-            text,
-            "create peers{number}{suffix} hash:ip family {family} maxelem 65536"
-        );
-    }
-    text
-}
-
-/// Lines that add peers to both sets.
-pub(crate) fn ipset_lines(suffix: &str, first: u16, count: u16) -> String {
-    let mut text = String::new();
-    for (number, family) in [("4", Family::V4), ("6", Family::V6)] {
-        for peer in first..first + count {
-            let peer = address(Scenario::PassPeer, family, peer);
-            let _ = writeln!(text, "add peers{number}{suffix} {peer}");
-        }
-    }
-    text
-}
-
-/// The table of [`Contender::NftConntrack`], for `nft -f`.
-pub(crate) fn firewall(group: Group, peers: u16) -> String {
-    let ports = ports(group);
-    let (v4, v6) = (list(Family::V4, 1, peers), list(Family::V6, 1, peers));
-    format!(
-        "table inet firewall {{
-  set peers4 {{ type ipv4_addr; elements = {{ {v4} }}; }}
-  set peers6 {{ type ipv6_addr; elements = {{ {v6} }}; }}
-  chain input {{
-    type filter hook input priority filter; policy accept;
-    ct state established,related accept
-    ct state invalid drop
-    iif lo accept
-    meta l4proto {{ tcp, udp, sctp }} th dport {{ {ports} }} jump guard
-  }}
-  chain guard {{
-    ip saddr @peers4 accept
-    ip6 saddr @peers6 accept
-    drop
-  }}
-}}
-"
-    )
-}
-
-/// The table of [`Contender::Floor`], for `nft -f`.
-fn look_up(group: Group) -> String {
-    let ports = ports(group);
-    format!(
-        "table inet floor {{
-  set ports {{ type inet_service; elements = {{ {ports} }}; }}
-  chain prerouting {{
-    type filter hook prerouting priority -190; policy accept;
-    th dport @ports accept
-  }}
-}}
-"
-    )
 }
 
 /// The rules of kube-proxy's kind that make a worker track connections, for `nft -f`.

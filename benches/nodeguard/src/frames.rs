@@ -19,7 +19,7 @@ pub(crate) const SENDER_PORT: u16 = 40_000;
 
 /// Strangers that packets to an isolated port come from.
 const STRANGERS: u16 = 8_192;
-/// Strangers that talk to another port.
+/// Sources of allowed packets that are not peers.
 const EVERYBODY: u16 = 1_024;
 
 /// A frame and where in it the source stands.
@@ -45,9 +45,9 @@ impl Template {
 /// How many sources the frames of a cell have.
 pub(crate) fn sources(cell: &Cell) -> u16 {
     match cell.scenario {
-        Scenario::Drop => STRANGERS,
+        Scenario::Drop | Scenario::DropUnlisted => STRANGERS,
         Scenario::PassPeer => cell.group.peers(),
-        Scenario::PassOther => EVERYBODY,
+        Scenario::PassExposed | Scenario::PassReply => EVERYBODY,
     }
 }
 
@@ -55,7 +55,8 @@ pub(crate) fn sources(cell: &Cell) -> u16 {
 pub(crate) fn address(scenario: Scenario, family: Family, number: u16) -> IpAddr {
     let network = match scenario {
         Scenario::PassPeer => 66,
-        Scenario::Drop | Scenario::PassOther => 67,
+        Scenario::Drop | Scenario::DropUnlisted | Scenario::PassReply => 67,
+        Scenario::PassExposed => 68,
     };
     let [high, low] = number.to_be_bytes();
     match family {

@@ -9,6 +9,7 @@ mod contender;
 mod frames;
 mod idle;
 mod kernel;
+mod policy;
 mod program;
 mod record;
 mod report;
@@ -42,7 +43,7 @@ pub(crate) struct Bench {
     /// Number of rounds; each measures every contender.
     #[arg(long, default_value_t = 11, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Undisturbed bursts per measurement window, of 16,384 packets each.
+    /// Undisturbed bursts per measurement window, of 4,096 packets each.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     bursts: u32,
     /// Node types to measure, comma-separated.

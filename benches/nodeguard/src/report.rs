@@ -35,6 +35,9 @@ struct Comparison {
     rounds: usize,
 }
 
+/// The most that an allowed packet should cost, as a multiple of the fastest alternative.
+const GOAL: f64 = 1.2;
+
 const WON: &str = "won";
 const LOST: &str = "**lost**";
 
@@ -108,7 +111,13 @@ better. Each row covers several cases and shows the range of their medians. A ca
         let cases: Vec<_> = SIZES.into_iter().filter_map(of).collect();
         write_summary_row(text, operation.name(), &cases)?;
     }
-    writeln!(text)
+    let allowed = summaries.iter().filter(|it| it.cell.scenario.is_allowed());
+    let cases: Vec<_> = allowed.filter_map(Comparison::of_packets).collect();
+    let met = cases.iter().filter(|it| it.ratio.median <= GOAL).count();
+    writeln!(text, "
+The goal for an allowed packet is at most {GOAL}×. The median meets it in {met} of {} cases; see the [profile](nodeguard-profile.md).
+Policy changes have no goal: they are measured with up to 10,000 peers, and a provisioned cluster has at most eight nodes.
+", cases.len())
 }
 
 fn write_summary_row(text: &mut String, title: &str, cases: &[Comparison]) -> fmt::Result {
@@ -154,25 +163,26 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
   Each of the {rounds} rounds measures all of them, in rotating order.
 - Ratios are computed within a round, so they can differ from the ratio of the medians. A round has no ratio if the alternative's
   cost, less the benchmark's overhead, is zero or negative.
-- Packets are UDP, 60 bytes over IPv4 and 66 over IPv6. `drop` sends from 8,192 untrusted sources to an isolated port, `pass-peer`
-  from all peers to an isolated port, and `pass-other` from 1,024 untrusted sources to another port, in random order.
+- Every firewall enforces the same default-deny policy before DNAT. It admits peers, a router to its port, SSH and one exposed port
+  from listed sources, replies, DHCP and neighbour discovery.
+- Packets are UDP, 60 bytes over IPv4 and 66 over IPv6, from sources in random order: 8,192 untrusted ones for `drop` (to an isolated
+  port) and `drop-unlisted`, all peers for `pass-peer`, and 1,024 for `pass-exposed` and `pass-reply`.
 - {sending}
 - The sending thread on core {core} also runs the node's softirq, so its CPU time is the packets' whole cost, without sampling.
   The CPU time of the core's ksoftirqd is added. Deferred work that is charged to the idle core is not included: this affects IPv6
   reverse-path lookups, each of which leaves a route to free.
 - The benchmark's overhead is measured with {overhead}, and subtracted within the round.
-- An accepted packet reaches a UDP socket whose filter discards it. Connection tracking sees an established flow.
+- An accepted packet reaches a UDP socket whose filter discards it. Connection tracking sees an established flow, which
+  the source opened (for `pass-reply`, the node).
 - A measurement window is the median of {bursts} bursts of {frames} frames, after one warm-up burst, at real-time priority. A burst is
   repeated if the thread was preempted or the hypervisor stole time; a window is attempted up to three times. This run counted
   {counted} bursts, skipped {disturbed} and discarded {discarded} windows.
 - The run fails unless the node's counters show that all frames arrived and were accepted or dropped as the policy requires.
-- The alternatives use the shortest rules that enforce the policy for these packets. Unlike nodeguard, they do not filter forwarded
-  packets, kube-proxy's redirects, pods, 127.0.0.0/8 or spoofed peers (nodeguard checks the reverse path of every peer's packet).
-  The `raw` + ipset rules are the core of Calico's untracked and pre-DNAT host policies and of kube-router's host rules; the conntrack
-  rules represent firewalld. OpenShift's ingress-node-firewall is not measured.
-- The lower bound is an empty BPF program plus one nftables port lookup. It drops nothing.
+- The alternatives accept established flows in their first rule. Unlike with nodeguard, a removed peer therefore keeps its
+  connections. They also check no reverse path and do not filter pods. Calico, Cilium and Talos themselves are not measured.
+- The lower bound is an empty BPF program plus one nftables rule on the connection's state. It drops nothing.
 - Policy changes are timed by wall clock on one core, over {change_rounds} rounds: `nft` and `ipset` from start to exit, with their input
-  files already written; the nodeguard library from a policy in memory; the daemon from the peer file's arrival to its response,
+  files already written; the daemon from the peer file's arrival to its response,
   which includes reading the file, the safeguards and saving the policy. Every peer has an IPv4 and an IPv6 address.
 
 Node types:
@@ -220,9 +230,7 @@ affected by other load on the machine.
         };
         let fastest = summary.least_ratio(Contender::NodeguardTcx);
         // It lets everything pass.
-        let floor = best
-            .floor
-            .filter(|_| summary.cell.scenario != Scenario::Drop);
+        let floor = best.floor.filter(|_| summary.cell.scenario.is_allowed());
         writeln!(
             text,
             "| {} | {} | {} | {} | {} | {} |",
@@ -324,9 +332,9 @@ fn write_idle(text: &mut String, record: &Record) -> fmt::Result {
 fn write_rules(text: &mut String, record: &Record) -> fmt::Result {
     write!(text, "## Rules of the alternatives
 
-These are the rules for `worker-8`; iptables-nft uses the same rules as iptables-legacy. The raw data has the rules of every node.
+These are the rules for `worker-8`; the other iptables variants omit the `raw` table. The raw data has the rules of every node.
 ")?;
-    let contenders = [Contender::IptablesLegacy, Contender::NftConntrack];
+    let contenders = [Contender::IptablesRaw, Contender::NftConntrack];
     for rules in &record.rules {
         if rules.group == Group::Worker8 && contenders.contains(&rules.contender) {
             let (name, rules) = (rules.contender.name(), rules.text.trim_end());

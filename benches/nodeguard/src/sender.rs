@@ -2,6 +2,7 @@
 
 use std::io::IoSlice;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrStorage, sendmmsg};
@@ -14,6 +15,9 @@ use crate::program;
 
 /// An EtherType for local experiments (IEEE 802): nobody takes such frames.
 const NOBODYS: [u8; 2] = [0x88, 0xb5];
+
+/// The generator's state between bursts: one burst is too short to use every source.
+static RANDOM: AtomicU32 = AtomicU32::new(1);
 
 /// Sends the frames of one cell into one wire.
 #[derive(Debug)]
@@ -61,7 +65,7 @@ impl Sender {
         let mut headers = MultiHeaders::preallocate(batch, None);
         let nowhere = vec![None::<SockaddrStorage>; batch];
         // Marsaglia's xorshift.
-        let mut next = 1_u32;
+        let mut next = RANDOM.load(Ordering::Relaxed);
         for _ in 0..count as usize / batch {
             for frame in &mut frames {
                 next ^= next << 13;
@@ -75,6 +79,7 @@ impl Sender {
             let sent = sendmmsg(to, &mut headers, &slices, &nowhere, [], none)?.count();
             ensure!(sent == batch, "only {sent} of {batch} frames were sent");
         }
+        RANDOM.store(next, Ordering::Relaxed);
         Ok(())
     }
 }

@@ -9,13 +9,14 @@ use harness::tool::Tool;
 use nix::net::if_::if_nametoindex;
 use socket2::{Domain, SockFilter, Socket, Type};
 
-use crate::cell::{Cell, Family, Group, OTHER_PORT, Scenario};
+use crate::cell::{Cell, Family, Group, Scenario};
 use crate::contender::{Contender, Hold, KUBE_PROXY, feed};
 use crate::frames::{
     GATEWAY4, GATEWAY6, NODE_MAC, NODE4, NODE6, SENDER_MAC, SENDER_PORT, address, sources,
 };
 use crate::kernel;
 use crate::sender::Sender;
+use crate::window::{BATCH, BURST};
 
 /// All of it.
 #[derive(Debug)]
@@ -107,7 +108,15 @@ impl Site {
             }
             anyhow::Ok(())
         })?;
-        let sinks = namespace.run(|| sinks(group))?;
+        let mut sinks = Vec::new();
+        // `drop` shares its port with `pass-peer`.
+        for (cell, sender) in senders.iter().filter(|it| it.0.scenario != Scenario::Drop) {
+            let socket = namespace.run(|| sink(cell))?;
+            if cell.scenario.is_allowed() {
+                self.establish(cell, sender, &socket)?;
+            }
+            sinks.push(socket);
+        }
         Ok(Node {
             group,
             contender,
@@ -116,6 +125,23 @@ impl Site {
             hold,
             _sinks: sinks,
         })
+    }
+
+    /// Makes the cell's flows established for connection tracking. The sources must send first, or
+    /// every firewall would admit their packets as replies.
+    fn establish(&self, cell: &Cell, sender: &Sender, socket: &Socket) -> Result<()> {
+        if cell.scenario != Scenario::PassReply {
+            // Sources are drawn at random: this many draws miss one in nine million.
+            let count = (16 * u32::from(sources(cell))).next_multiple_of(BURST);
+            self.sender.run(|| sender.send(count, BATCH))?;
+        }
+        for number in 1..=sources(cell) {
+            let to = SocketAddr::new(address(cell.scenario, cell.family, number), SENDER_PORT);
+            socket
+                .send_to(b"hello", &to.into())
+                .with_context(|| format!("send to {to}"))?;
+        }
+        Ok(())
     }
 
     fn connect(&self, node: &Namespace, wire: &str) -> Result<()> {
@@ -176,41 +202,17 @@ impl Node {
     }
 }
 
-/// Sockets that take every packet and throw it away: the end of the way of those that pass.
-///
-/// Each has sent something to everybody who will talk to it, so that to whoever tracks connections
-/// they are established.
-fn sinks(group: Group) -> Result<Vec<Socket>> {
+/// A socket that discards the cell's packets, which the kernel counts.
+fn sink(cell: &Cell) -> Result<Socket> {
+    let (domain, own): (_, IpAddr) = match cell.family {
+        Family::V4 => (Domain::IPV4, NODE4.into()),
+        Family::V6 => (Domain::IPV6, NODE6.into()),
+    };
+    let socket = Socket::new(domain, Type::DGRAM, None)?;
+    socket.bind(&SocketAddr::new(own, cell.port()).into())?;
     // BPF_RET | BPF_K, 0: of no packet are any bytes kept.
-    let nothing = [SockFilter::new(6, 0, 0, 0)];
-    let mut sinks = Vec::new();
-    for family in Family::ALL {
-        let (domain, own): (_, IpAddr) = match family {
-            Family::V4 => (Domain::IPV4, NODE4.into()),
-            Family::V6 => (Domain::IPV6, NODE6.into()),
-        };
-        for (port, scenario) in [
-            (group.isolated_port(), Scenario::PassPeer),
-            (OTHER_PORT, Scenario::PassOther),
-        ] {
-            let socket = Socket::new(domain, Type::DGRAM, None)?;
-            socket.bind(&SocketAddr::new(own, port).into())?;
-            socket.attach_filter(&nothing)?;
-            let cell = Cell {
-                group,
-                scenario,
-                family,
-            };
-            for number in 1..=sources(&cell) {
-                let to = SocketAddr::new(address(scenario, family, number), SENDER_PORT);
-                socket
-                    .send_to(b"hello", &to.into())
-                    .with_context(|| format!("send to {to}"))?;
-            }
-            sinks.push(socket);
-        }
-    }
-    Ok(sinks)
+    socket.attach_filter(&[SockFilter::new(6, 0, 0, 0)])?;
+    Ok(socket)
 }
 
 /// Frames received by `eth0`, from `/proc/net/dev`.

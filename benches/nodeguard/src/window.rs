@@ -15,8 +15,8 @@ use crate::kernel;
 use crate::measure::cpu;
 use crate::site::{Node, Site};
 
-/// Frames of a burst: what the kernel needs to begin and to end one is well below one per cent.
-pub(crate) const BURST: u32 = 16_384;
+/// Frames of a burst: milliseconds of work, which are seldom disturbed.
+pub(crate) const BURST: u32 = 4_096;
 /// Frames that are sent before the node's core takes them: what a driver gets from its card at
 /// once, and fewer than a veth holds (256).
 pub(crate) const BATCH: u32 = 64;

@@ -95,6 +95,22 @@ fn settings(shared: &Template, initial: &Template, of_plan: &Template) -> Templa
             _ => keep(&mut settings, field, initial.get(field)),
         };
     }
+    // The one network setting that a running cluster can change.
+    let wireguard = shared.get("networks").and_then(|it| it.get("wireguard"));
+    if wireguard.is_some() && !settings.get("networks").is_some_and(Value::is_object) {
+        settings.insert("networks".to_owned(), json!({}));
+    }
+    if let Some(Value::Object(networks)) = settings.get_mut("networks") {
+        keep(networks, "wireguard", wireguard);
+    }
+    // A plan that exposes a port must not lift the shared restrictions.
+    if let (Some(Value::Object(shared)), Some(Value::Object(own))) =
+        (shared.get("firewall"), settings.get_mut("firewall"))
+    {
+        for (name, value) in shared {
+            own.entry(name).or_insert_with(|| value.clone());
+        }
+    }
     settings
 }
 
@@ -142,6 +158,18 @@ mod tests {
         assert_eq!(spec.networks.pods.to_string(), "10.244.0.0/16");
         assert_eq!(spec.dns.zone.to_string(), "k8s.example.org");
         assert!(spec.volumes.is_some());
+    }
+
+    #[test]
+    fn shared_isolation_settings_reach_old_clusters_and_plans_with_their_own() {
+        let (mut shared, mut cluster) = (fixtures::plans().cluster, fixtures::running());
+        shared.insert("networks".into(), json!({"wireguard": true}));
+        shared.insert("firewall".into(), json!({"ssh_from": ["10.0.0.9"]}));
+        let own = json!({"expose": [{"ports": [9100], "from": ["10.0.0.8"]}]});
+        cluster.shape.settings.insert("firewall".into(), own);
+        let (spec, ..) = parsed(&cluster, &shared);
+        assert_eq!(spec.networks.wireguard, Some(true));
+        assert!(spec.firewall.ssh_from.is_some() && spec.firewall.expose.len() == 1);
     }
 
     #[test]

@@ -7,12 +7,12 @@ use serde_json::json;
 
 use super::ssh::SshDefaults;
 use super::{
-    Backup, Blocked, ClusterSpec, Components, Dns, Edge, Eviction, Host, ImagePulls, Ingress,
-    IngressConfig, IngressController, NetworkBackend, Networks, ProxyMode, Registry, Resize,
-    Runtime, Ssh, Version, Volumes,
+    Backup, Blocked, ClusterSpec, Components, Dns, Edge, Eviction, Firewall, Host, ImagePulls,
+    Ingress, IngressConfig, IngressController, Monitoring, NetworkBackend, Networks, ProxyMode,
+    Registry, Resize, Runtime, Ssh, Version, Volumes,
 };
 use crate::error::{InvalidValue, quoted};
-use crate::guard::{ReadRouter, Router};
+use crate::guard::{Protocol, ReadRouter, Router};
 use crate::net::kinds::{duration, host_name, ip_address, ip_range, label, size};
 use crate::net::url::https_url;
 use crate::net::{HostName, IpRange};
@@ -73,8 +73,7 @@ impl Mapping for ClusterSpec {
         let dns = f.required("dns", "Public DNS zone and cluster DNS.", mapping::<Dns>());
         let routers = f.required(
             "routers",
-            "The edge routers, at least one. Like the cluster's nodes, they may reach isolated \
-             ports.",
+            "The edge routers, at least one. They may reach the API servers and the ingress.",
             list(mapping::<ReadRouter>()).of_length(1..=64),
         );
         let edge = f.defaulted(
@@ -82,6 +81,17 @@ impl Mapping for ClusterSpec {
             "TLS passthrough and IP allow lists for the cluster's routes.",
             mapping::<Edge>(),
             json!({}),
+        );
+        let firewall = f.defaulted(
+            "firewall",
+            "What the node guards admit besides the cluster's nodes and the routers.",
+            mapping::<Firewall>(),
+            json!({}),
+        );
+        let monitoring = f.optional(
+            "monitoring",
+            "Serve the metrics of each host's node guard on port 9190, and of its registrar on 9181. Default: none.",
+            mapping::<Monitoring>(),
         );
         let components = f.defaulted(
             "components",
@@ -201,6 +211,31 @@ impl Mapping for ClusterSpec {
                 reason.help("set `allow` in the routers' route file instead"),
             );
         }
+        if components.is_some_and(|it| !it.nodeguard)
+            && firewall
+                .as_ref()
+                .is_some_and(|it| *it != Firewall::default())
+        {
+            let reason = InvalidValue::new("it has no effect without `components.nodeguard`");
+            f.refuse(
+                "firewall",
+                reason.help("enable the node guard, or remove this section"),
+            );
+        }
+        if let (Some(firewall), Some(networks)) = (&firewall, &networks) {
+            let mut vxlan = [networks.vxlan_port, ports::FLANNEL_VXLAN].into_iter();
+            if let Some(port) = vxlan.find(|port| {
+                firewall
+                    .expose
+                    .iter()
+                    .any(|it| it.covers(Protocol::Udp, *port))
+            }) {
+                let reason = InvalidValue::new(format!(
+                    "`expose` includes UDP {port}, which would open the pod network"
+                ));
+                f.refuse("firewall", reason.help("leave that port out"));
+            }
+        }
         let ssh = ssh?;
         let host = |read: ReadHost| read.with(&ssh);
         Some(Self {
@@ -213,6 +248,8 @@ impl Mapping for ClusterSpec {
             dns: dns?,
             routers: routers?.into_iter().map(Router::from).collect(),
             edge: edge?,
+            firewall: firewall?,
+            monitoring: monitoring?,
             components: components?,
             ingress_config: ingress_config?,
             image_pulls: image_pulls?,
@@ -323,6 +360,7 @@ struct ReadNetworks {
     services: Placed<IpRange>,
     backend: NetworkBackend,
     vxlan_port: u16,
+    wireguard: Option<bool>,
     proxy: ProxyMode,
 }
 
@@ -364,6 +402,12 @@ impl Mapping for ReadNetworks {
             let reason = InvalidValue::new(message).help("use a free port, such as 8473");
             f.refuse_item(port, reason);
         }
+        let wireguard = f.optional(
+            "wireguard",
+            "Encrypt all traffic between the nodes with WireGuard, on UDP 51872. Default: the cluster's current setting. It is \
+             on for a new cluster whose hosts support it.",
+            Boolean,
+        );
         let proxy = f.defaulted(
             "proxy",
             "The kube-proxy mode for Services and NodePorts. `nftables` requires Kubernetes 1.31 \
@@ -402,6 +446,7 @@ impl Mapping for ReadNetworks {
             services: services?,
             backend: backend?,
             vxlan_port: u16::try_from(vxlan_port?.value).ok()?,
+            wireguard: wireguard?,
             proxy: proxy?,
         })
     }
@@ -414,6 +459,7 @@ impl From<ReadNetworks> for Networks {
             services: read.services.value,
             backend: read.backend,
             vxlan_port: read.vxlan_port,
+            wireguard: read.wireguard,
             proxy: read.proxy,
         }
     }

@@ -5,6 +5,7 @@ mod kernel;
 mod machine;
 mod ports;
 mod setup;
+mod ssh;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

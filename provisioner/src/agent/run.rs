@@ -94,6 +94,12 @@ pub(crate) fn system(line: &[&str], seconds: u64) -> Result<String, String> {
     }
 }
 
+/// Runs `ip` with arguments that are separated by spaces.
+pub(crate) fn ip(arguments: &str) -> anyhow::Result<String> {
+    let line = Vec::from_iter(["ip"].into_iter().chain(arguments.split(' ')));
+    system(&line, 30).map_err(anyhow::Error::msg)
+}
+
 /// Why a command failed, in a line.
 pub(crate) fn complaint(fact: &CommandFact) -> String {
     let said = [&fact.stderr, &fact.stdout];

@@ -58,6 +58,12 @@ fn for_people(status: &Status) -> String {
     if let Some(backups) = &status.backups {
         section(&mut text, "backups", &backups.summary(), &backups.problems);
     }
+    section(
+        &mut text,
+        "isolation",
+        &status.isolation.summary(),
+        &status.isolation.audited,
+    );
     let checks = [
         (
             "pod network",

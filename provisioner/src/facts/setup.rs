@@ -34,6 +34,14 @@ pub struct Setup {
     pub routes: Option<Vec<Route>>,
     /// The host's name server, if it is on the loopback and no upstream server is known.
     pub loopback_resolver: Option<IpAddr>,
+    /// The upstream name servers that pods get.
+    pub name_servers: Vec<IpAddr>,
+    /// The ports of its SSH server, sorted.
+    pub ssh_ports: Vec<u16>,
+    /// The address that this SSH connection comes from, if it is known.
+    pub ssh_client: Option<IpAddr>,
+    /// Whether it has WireGuard in the kernel, or wireguard-go.
+    pub has_wireguard: bool,
     /// The proxy that systemd gives to every unit.
     pub proxy: Option<Proxy>,
     /// The kernel's `MemAvailable`.

@@ -10,7 +10,7 @@ use config::net::IpRange;
 
 use crate::phases::poll;
 use crate::protocol::{Answer, Reach, Request};
-use crate::render::ingress;
+use crate::render::{ingress, wireguard};
 use crate::site::Site;
 use crate::untrusted;
 
@@ -124,8 +124,9 @@ pub(crate) fn explain(spec: &ClusterSpec, broken: &[Broken]) -> Vec<String> {
     let lost = between(Reach::None).map(|pairs| match spec.networks.backend {
         NetworkBackend::Vxlan => format!(
             "UDP {} is probably blocked between {pairs}: allow it in every firewall, or set `networks.vxlan_port`. If it is \
-             open, check flanneld's log",
-            spec.networks.vxlan_port
+             open, check flanneld's log. With WireGuard, the port is {}",
+            spec.networks.vxlan_port,
+            wireguard::PORT
         ),
         NetworkBackend::HostGw => format!(
             "packets from {} are dropped between {pairs}: allow them in every firewall, or use `networks.backend: vxlan`",

@@ -13,13 +13,13 @@ use crate::health;
 use crate::inventory;
 use crate::phases::etcd;
 use crate::pki::rotation::{self, Step};
-use crate::plan::View;
+use crate::plan::{View, isolation};
 use crate::site::{KeyStore, Site};
 use crate::survey::{Assessment, Wanted};
 
 /// How often hosts are looked at anew after everything was done. Only what was hidden by a part that did not run, such as
-/// etcd's members while none of them answered, is found later than at first.
-const MOST_ROUNDS: usize = 6;
+/// etcd's members while none of them answered, is found later than at first. Migrations take a round for each stage.
+const MOST_ROUNDS: usize = 10;
 
 /// Options of [`apply`].
 #[derive(Clone, Debug, Default)]
@@ -151,13 +151,15 @@ impl<'a> Reconciler<'a> {
         let mut journal = None;
         let mut anew = requested;
         let mut renew_before = None;
+        let mut reported = Vec::new();
         for round in 0..MOST_ROUNDS {
             let found = wanted.look(site)?;
             let mut view = options.departures.view(wanted, &found);
             view.accepts_answers = options.accept_response_changes;
+            view.skip(|host| site.is_skipped(host));
             let keys = KeyStore::of(&view);
-            // What is asleep is woken first.
-            if !etcd::is_asleep(&view) {
+            // What is asleep is woken first, and WireGuard's rounds do not distribute keys.
+            if !etcd::is_asleep(&view) && !isolation::is_between_stages(&view) {
                 if matches!(anew, Anew::Certificates) {
                     renew_before = Some(view.known.now);
                 }
@@ -175,8 +177,12 @@ impl<'a> Reconciler<'a> {
                     .problems
                     .retain(|it| !known_before.contains_key(&it.host));
             }
+            assessment
+                .problems
+                .retain(|it| it.fatal || !reported.contains(it));
             if !assessment.problems.is_empty() {
                 environment.emit(&Event::Problems(&assessment.problems));
+                reported.extend_from_slice(&assessment.problems);
             }
             if assessment.is_blocked() {
                 environment.notice(match journal {
@@ -200,7 +206,11 @@ impl<'a> Reconciler<'a> {
                 setbacks.skipped(step);
             }
             plan.steps
-                .retain(|it| !site.is_skipped(&it.host) && setbacks.allows(it));
+                .retain(|it| site.takes(it) && setbacks.allows(it));
+            // A worker that was skipped just now has put off WireGuard's next stage, which `anew` was waiting for.
+            if plan.is_empty() && !matches!(anew, Anew::Nothing) {
+                continue;
+            }
             if plan.is_empty() {
                 if let Some(journal) = &journal {
                     Journal::finish(journal)?;

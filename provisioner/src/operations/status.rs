@@ -40,6 +40,7 @@ pub struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) backups: Option<health::backups::Report>,
     pub(crate) hosts: Vec<HostStatus>,
+    pub(crate) isolation: health::isolation::Report,
     pub(crate) network: Checked,
     pub(crate) addons: Checked,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -208,6 +209,7 @@ pub fn status(
         etcd,
         backups,
         hosts,
+        isolation: health::isolation::Report::of(&view),
         network,
         addons,
         routes,
@@ -215,6 +217,7 @@ pub fn status(
         installed,
     };
     status.notices.extend(health::mutual_tls::notices(&view));
+    status.notices.extend(status.isolation.notices(&view));
     status.healthy = status.problems().is_empty();
     Ok(status)
 }
@@ -231,6 +234,7 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>) -> HostStatus {
         }
         components.insert(component.name, state.to_owned());
     }
+    problems.extend(health::isolation::problems(view, seen));
     if seen.role.is_worker() {
         match view.cluster.node(&seen.host.name) {
             Some(node) if node.vacated => {
@@ -290,6 +294,7 @@ mod tests {
             },
             backups: None,
             hosts: Vec::new(),
+            isolation: health::isolation::Report::default(),
             network: Checked {
                 problems: Vec::new(),
             },

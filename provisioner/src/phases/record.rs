@@ -159,7 +159,11 @@ pub(crate) fn list(view: &View<'_>, besides: &[Record]) -> String {
     hosts.sort();
     let mut kept = kept(view);
     kept.insert(VERSION.to_owned(), release(view));
-    let records = Records { hosts, kept };
+    let records = Records {
+        hosts,
+        kept,
+        isolation: view.isolation,
+    };
     serde_json::to_string_pretty(&records).expect("records are plain values")
 }
 

@@ -7,6 +7,7 @@ use config::cluster::IngressController;
 use super::Change;
 use crate::component::Component;
 use crate::render::Manifest;
+use crate::render::wireguard::Keys;
 use crate::stack::mutual_tls::{MutualTls, Stage};
 
 /// What is done in a step. Each phase executes its own.
@@ -20,6 +21,10 @@ pub(crate) enum Action {
     Stop(&'static str),
     /// A unit is restarted.
     Restart(&'static str),
+    /// The node guard keeps its new rules, if a new SSH connection gets through them.
+    ConfirmGuard,
+    /// The host's tunnel changes.
+    WireGuard(WireGuardChange),
     /// The membership of etcd changes.
     Etcd(EtcdChange),
     /// Objects are applied to the cluster.
@@ -36,6 +41,22 @@ pub(crate) enum Action {
     Registry(RegistryChange),
     /// The host is made what it was before.
     Reset,
+}
+
+/// What happens to a host's tunnel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum WireGuardChange {
+    /// It gets the nodes' public keys.
+    Keys {
+        /// Those that the plan knows.
+        known: Keys,
+        /// The hosts that are asked for theirs.
+        new: Vec<String>,
+    },
+    /// Its handshakes with these nodes are awaited.
+    Connect(Vec<String>),
+    /// It is removed, with its private key.
+    Remove,
 }
 
 /// What happens to etcd's membership.

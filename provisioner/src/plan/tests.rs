@@ -2,6 +2,7 @@
 
 mod etcd;
 mod hostile;
+mod isolation;
 mod mutual_tls;
 mod pinned;
 mod renewal;
@@ -19,7 +20,7 @@ use crate::planner;
 use crate::stack::TABLE;
 
 /// As often as `apply` looks at hosts.
-const MOST_ROUNDS: usize = 6;
+const MOST_ROUNDS: usize = 10;
 
 /// What may have happened to a host.
 #[derive(Clone, Copy, Debug)]
@@ -78,6 +79,7 @@ proptest! {
         cut in 0..400_usize,
         damages in prop::collection::vec((0..8_usize, damage()), 0..3),
         upgrades in prop::bool::ANY,
+        has_wireguard in prop::bool::ANY,
     ) {
         // Some master is in both.
         let files: [(&[u8], &[u8]); 5] = [
@@ -88,6 +90,7 @@ proptest! {
             (&[3, 1], &[11, 13, 14]),
         ];
         let mut world = World::default();
+        world.has_wireguard = has_wireguard;
         // Cut off somewhere, or whole if there were fewer steps.
         let old = spec(files[before].0, files[before].1);
         let mut left = cut;

@@ -6,10 +6,11 @@ use config::cluster::{ClusterSpec, Host};
 use serde_json::Value;
 
 use super::difference::Known;
-use super::reserved;
+use super::{isolation, reserved};
 use crate::component::{Component, Content, Shared};
 use crate::facts::{Facts, FileFact};
 use crate::identity::Identity;
+use crate::isolation::Isolation;
 use crate::layout;
 use crate::pki;
 use crate::render::{self, CgroupDriver, Context, Peer, Texts};
@@ -31,6 +32,10 @@ pub(crate) struct View<'a> {
     pub texts: Texts,
     /// The hosts of the file, masters first.
     pub hosts: Vec<Seen<'a>>,
+    /// Workers that respond but are skipped, and so are not among `hosts`. They still learn whom to admit.
+    pub sick: Vec<Seen<'a>>,
+    /// The default deny and WireGuard settings of this round. `None` if the bundle's binaries have neither.
+    pub isolation: Option<Isolation>,
     /// What the masters report about the cluster.
     pub cluster: ClusterState,
     /// Hosts that belonged to the cluster and are in its file no more.
@@ -96,12 +101,14 @@ impl<'a> View<'a> {
                     .is_some_and(|(found, wanted)| *found != wanted)
             })
         });
-        Self {
+        let mut view = Self {
             spec,
             stack,
             images,
             texts: Texts::default(),
             hosts,
+            sick: Vec::new(),
+            isolation: None,
             cluster,
             leaving,
             moving,
@@ -121,7 +128,21 @@ impl<'a> View<'a> {
                 // Not those of the last day: an upgrade that is resumed has just issued them.
                 renew_before: is_upgrade.then_some(now - pki::DAY),
             },
-        }
+        };
+        view.isolation = isolation::decide(&view);
+        view
+    }
+
+    /// Moves these hosts to [`View::sick`].
+    pub(crate) fn skip(&mut self, is_skipped: impl Fn(&str) -> bool) {
+        self.sick
+            .extend(self.hosts.extract_if(.., |it| is_skipped(&it.host.name)));
+        self.isolation = isolation::decide(self);
+    }
+
+    /// All hosts that have reported, sick ones last.
+    pub(crate) fn inspected(&self) -> impl Iterator<Item = &Seen<'a>> {
+        self.hosts.iter().chain(&self.sick)
     }
 
     /// Masters.
@@ -209,6 +230,9 @@ impl<'a> View<'a> {
             texts: &self.texts,
             peers: &self.peers,
             old_vxlan_port: old_vxlan_port(self),
+            isolation: self.isolation,
+            ssh_ports: &seen.facts.setup.ssh_ports,
+            name_servers: &seen.facts.setup.name_servers,
             role: seen.role,
             host: seen.host,
             cgroup_driver: CgroupDriver::of(self.spec.version, &seen.facts.receipt),

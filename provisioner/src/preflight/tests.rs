@@ -24,7 +24,10 @@ routers: [{name: edge, addresses: [192.0.2.1]}]
 ";
 
 pub(super) fn spec(text: &str) -> ClusterSpec {
-    ClusterSpec::parse(text, Path::new("cluster.yaml")).unwrap()
+    let mut spec = ClusterSpec::parse(text, Path::new("cluster.yaml")).unwrap();
+    // Otherwise each result would have the notice that these hosts lack it.
+    spec.networks.wireguard = Some(false);
+    spec
 }
 
 /// Hosts on which nothing is wrong.

@@ -27,6 +27,8 @@ pub(super) struct Route {
     pub(super) user: String,
     /// False if the SSH configuration could not be read. ssh then reports that.
     is_user_known: bool,
+    /// Whether ssh may use the operator's existing connection (`ControlPath`).
+    pub(super) may_share: bool,
     port: Option<u16>,
     key: Option<String>,
     bastion: Option<String>,
@@ -65,6 +67,7 @@ impl Route {
             address,
             is_user_known: user.is_some(),
             user: user.unwrap_or_else(|| "root".to_owned()),
+            may_share: true,
             port: host.ssh.port,
             key: host.ssh.key.as_deref().map(text),
             bastion: host.ssh.bastion.clone(),
@@ -96,6 +99,9 @@ impl Route {
             ]
             .map(str::to_owned),
         );
+        if !self.may_share {
+            arguments.push("-oControlPath=none".to_owned());
+        }
         if let Some(config) = &self.config {
             arguments.extend(["-F".to_owned(), config.clone()]);
         }
@@ -328,6 +334,14 @@ mod tests {
         let arguments = route.arguments("true");
         assert_eq!(arguments.last().unwrap(), "env LC_ALL=C sudo -n sh -c true");
         assert!(arguments.windows(2).any(|it| it == ["-p", "2222"]));
+    }
+
+    #[test]
+    fn nothing_is_forwarded_to_a_host() {
+        let arguments = Route::new(&host("root", 22, None), None).arguments("true");
+        for option in ["-a", "-x", "-oClearAllForwardings=yes"] {
+            assert!(arguments.iter().any(|it| it == option), "{option}");
+        }
     }
 
     #[test]

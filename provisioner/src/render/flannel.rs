@@ -6,8 +6,11 @@ use config::cluster::{ClusterSpec, NetworkBackend};
 use serde_json::json;
 
 use super::unit::{self, CommandLine};
-use super::{Context, authority, client, empty, etcd_endpoint, item, shared, text, unit_file};
+use super::{
+    Context, authority, client, empty, etcd_endpoint, item, shared, text, unit_file, wireguard,
+};
 use crate::component::{Authority, Component, File, Probe, Shared, Trace};
+use crate::isolation::Stage;
 use crate::layout;
 
 /// Its unit.
@@ -103,6 +106,12 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         &format!("ExecStartPre=/bin/sh -c '[ ! -e {SUBNET} ] || cp {SUBNET} {OWN_SUBNET}'"),
         &format!("ExecStartPost=+{SCRIPT}"),
     ];
+    let is_encrypted = context.stage() >= Stage::Send;
+    let mut after = "etcd.service gatehouse-masters-etcd.service".to_owned();
+    if is_encrypted {
+        // No pod's packet leaves unencrypted after a boot.
+        after = format!("{after} {}", wireguard::UNIT);
+    }
     let mut component = Component {
         files: vec![
             item("flanneld"),
@@ -111,7 +120,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             text(TEMPLATE, template()),
             File {
                 mode: 0o755,
-                ..text(SCRIPT, script())
+                ..text(SCRIPT, script(is_encrypted))
             },
             File {
                 mode: 0o755,
@@ -121,7 +130,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                 UNIT,
                 unit::service(
                     "flannel, the network of pods",
-                    "etcd.service gatehouse-masters-etcd.service",
+                    &after,
                     &command,
                     &[unit::CONFINED, &own, device],
                 ),
@@ -225,14 +234,22 @@ fn template() -> String {
 ///
 /// A host may get another subnet: after a restore, with another address, or after a day without flannel. The bridge keeps
 /// the old one, and CNI's plugin then refuses every new pod.
-fn script() -> String {
+fn script(is_encrypted: bool) -> String {
+    // flannel derives its MTU from the uplink, and does not know of the tunnel.
+    let lower_mtu = match is_encrypted {
+        true => format!(
+            " | awk -F = -v OFS== '$1 == \"FLANNEL_MTU\" {{ $2 -= {} }} 1'",
+            wireguard::OVERHEAD_BYTES
+        ),
+        false => String::new(),
+    };
     format!(
         "#!/bin/sh\n\
          # Tells CNI's plugins which subnet flannel has leased for this host. Run by flanneld.service.\n\
          set -eu\n\
          # Only plain assignments are taken from the file that flanneld wrote.\n\
          mkdir -p /run/flannel\n\
-         grep -Ex 'FLANNEL_[A-Z0-9_]+=[0-9a-z./]+' {OWN_SUBNET} >{SUBNET}.new\n\
+         grep -Ex 'FLANNEL_[A-Z0-9_]+=[0-9a-z./]+' {OWN_SUBNET}{lower_mtu} >{SUBNET}.new\n\
          mv {SUBNET}.new {SUBNET}\n\
          . {SUBNET}\n\
          network=${{FLANNEL_SUBNET%.*}}.0/24\n\

@@ -1,6 +1,6 @@
 //! The registrar, which tells the edge what is healthy here.
 
-use config::cluster::{ClusterSpec, EdgeRoute, Ingress};
+use config::cluster::{ClusterSpec, EdgeRoute, Ingress, Monitoring};
 use config::ports::{API_SERVER, INGRESS_HTTP, INGRESS_HTTPS};
 use serde_json::{Value, json};
 
@@ -8,6 +8,7 @@ use super::ingress_certificate::SERVER_NAME;
 use super::{Context, at, authority, empty, item, live, text, unit, unit_file, yaml};
 use crate::component::{Authority, Component};
 use crate::layout;
+use crate::stack::mutual_tls::Stage;
 
 /// The host's token for the registry. Whoever makes it writes it there, with mode 0600.
 pub const TOKEN: &str = "/etc/gatehouse/registrar.token";
@@ -40,8 +41,11 @@ pub fn apps_pattern(spec: &ClusterSpec) -> String {
 
 /// The ports of a worker that routers connect to.
 #[must_use]
-pub fn ingress_ports(_context: &Context<'_>) -> Vec<u16> {
-    vec![INGRESS_HTTP, INGRESS_HTTPS]
+pub fn ingress_ports(context: &Context<'_>) -> Vec<u16> {
+    match context.stack.mutual_tls.stage {
+        Stage::Enforced => vec![INGRESS_HTTPS],
+        _ => vec![INGRESS_HTTP, INGRESS_HTTPS],
+    }
 }
 
 pub(super) fn component(context: &Context<'_>) -> Component {
@@ -127,6 +131,10 @@ fn config(context: &Context<'_>) -> String {
     });
     if spec.registry.iter().any(|registry| registry.ca.is_some()) {
         config["ca"] = REGISTRY_CA.into();
+    }
+    if let Some(monitoring) = &spec.monitoring {
+        config["admin"] = at(host.address, Monitoring::REGISTRAR_PORT).into();
+        config["admin_allow"] = json!(monitoring.from);
     }
     yaml::document(&config)
 }

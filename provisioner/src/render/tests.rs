@@ -92,6 +92,12 @@ impl Cluster {
                     images: &self.images,
                     peers: &self.peers,
                     old_vxlan_port: None,
+                    isolation: Some(Isolation::settled(
+                        config::guard::InboundMode::Enforce,
+                        false,
+                    )),
+                    ssh_ports: &[22, 2222],
+                    name_servers: &[],
                     role,
                     host,
                     cgroup_driver: CgroupDriver::of(self.spec.version, &[]),
@@ -143,7 +149,7 @@ fn each_role_has_its_parts() {
             &work[..3],
             &["volumes"],
             &work[3..],
-            &["registrar"]
+            &["ingress-certificate", "registrar"]
         ]
         .concat()
     );

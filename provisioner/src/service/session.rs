@@ -127,6 +127,7 @@ fn activity(phase: &str) -> &str {
         "inventory" => "recording the hosts",
         "bundle" => "uploading software",
         "node guard" => "isolating the hosts",
+        "wireguard" => "encrypting the network",
         "pki" => "distributing certificates",
         "etcd" => "setting up etcd",
         "network" => "setting up the pod network",

@@ -9,6 +9,7 @@ use config::plans::Size;
 use config::roles::Role;
 use serde::{Deserialize, Serialize};
 
+use crate::isolation::Isolation;
 use crate::layout;
 use crate::render::Peer;
 
@@ -44,6 +45,9 @@ pub(crate) struct Records {
     /// Fields of `cluster.yaml` that a running cluster keeps, as they were. Older lists lack them.
     #[serde(default)]
     pub kept: BTreeMap<String, String>,
+    /// What the hosts have, or are getting. Older lists lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub isolation: Option<Isolation>,
 }
 
 impl Record {

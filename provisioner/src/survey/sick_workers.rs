@@ -10,7 +10,7 @@ use crate::state::records;
 /// A plan, and what is wrong.
 #[derive(Debug)]
 pub(crate) struct Assessment {
-    /// It has no step for a worker with a fatal problem.
+    /// A worker with a fatal problem gets only the steps that change whom it admits.
     pub plan: Plan,
     /// All problems, those of such workers too.
     pub problems: Vec<Problem>,
@@ -33,15 +33,21 @@ pub(crate) fn assess(
     plan: impl Fn(&View<'_>) -> (Plan, Vec<Problem>),
 ) -> Assessment {
     let expendable = expendable(view);
+    view.skip(|host| skipped.contains_key(host));
     let (mut steps, mut problems) = plan(view);
     let of_workers = |it: &&Problem| it.fatal && expendable.contains(&it.host);
     let sick: Vec<Problem> = problems.iter().filter(of_workers).cloned().collect();
     if !sick.is_empty() {
-        view.hosts
-            .retain(|seen| sick.iter().all(|it| it.host != seen.host.name));
+        view.skip(|host| sick.iter().any(|it| it.host == host));
         let mut own = steps.with_deferred().steps;
         own.retain(|step| sick.iter().any(|it| it.host == step.host));
         (steps, problems) = plan(view);
+        own.retain(|step| {
+            !steps
+                .steps
+                .iter()
+                .any(|it| (&it.host, &it.what) == (&step.host, &step.what))
+        });
         steps.defer("the worker's problems are fixed", |plan| {
             plan.steps.extend(own)
         });

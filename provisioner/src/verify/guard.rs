@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use config::cluster::ClusterSpec;
 use config::net::IpRange;
-use config::ports::{self, API_SERVER};
+use config::ports;
 
 use super::fixture::Fixture;
 use super::{inside, none};
@@ -46,10 +46,9 @@ pub(super) fn closed_ports(fixture: &Fixture<'_>) -> Result<String> {
     let open = targets.iter().zip(is_open).filter(|(_, is_open)| *is_open);
     report("this machine", open.map(|(target, _)| target).collect());
 
-    // Pods may use the API.
     let for_pods: Vec<_> = targets
         .iter()
-        .filter(|it| it.1.port() != API_SERVER)
+        .filter(|it| !nodeguard::POD_PORTS.contains(&it.1.port()))
         .collect();
     let addresses: Vec<String> = for_pods.iter().map(|it| it.1.to_string()).collect();
     let mut arguments = vec!["open"];

@@ -53,7 +53,10 @@ impl Objects<'_> {
     pub(super) fn probes(&self, workers: &[&str]) -> Vec<Value> {
         let pods = workers.iter().enumerate();
         let pods = pods.map(|(index, worker)| self.pod(&probe_name(index), PROBE, worker));
-        pods.chain([self.service(PROBE)]).collect()
+        let mut service = self.service(PROBE);
+        // For the firewall check.
+        service["spec"]["type"] = "NodePort".into();
+        pods.chain([service]).collect()
     }
 
     /// A local volume of its own, its claim, and a pod that mounts it. A tenant's volume would stay `Released` afterwards.

@@ -2,10 +2,12 @@
 //! machine with `cluster.yaml`, SSH keys and the bundle. All of it on one segment, with a stranger.
 
 mod backups;
+mod isolation;
 mod kills;
 pub mod objects;
 pub mod on_demand;
 mod people;
+mod releases;
 mod resizes;
 mod shop;
 mod traces;

@@ -58,7 +58,7 @@ fn a_tenant_reaches_nothing_of_another_one() {
     let space = |host: &str| site.host(host).host().namespace.clone();
     let router = &site.fleet.routers[0].host.namespace;
     for (host, other) in [("m1", "m2"), ("m2", "m1")] {
-        assert_eq!(verified(&site, host, router), (Some(0), 11), "the router");
+        assert_eq!(verified(&site, host, router), (Some(0), 2), "the router");
         assert_eq!(
             verified(&site, host, &space(host)),
             (Some(0), 11),

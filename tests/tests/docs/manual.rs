@@ -141,3 +141,31 @@ fn every_command_is_known() {
     }
     assert!(count > 30, "{count}");
 }
+
+#[test]
+fn every_security_guarantee_names_a_test_that_exists() {
+    let page = read("docs/security.md");
+    let claims = Vec::from_iter(page.split("\n\n").filter(|it| it.contains("cannot")));
+    assert!(
+        claims.len() == 1 && claims[0].starts_with("| party | cannot | test |"),
+        "{claims:#?}"
+    );
+    for row in claims[0].lines().skip(2) {
+        for test in row.split('|').nth(3).unwrap().split(',') {
+            let definition = format!("fn {}(", test.trim_matches([' ', '`']));
+            let search = [
+                "-rqF",
+                "--include=*.rs",
+                "--exclude-dir=target",
+                &definition,
+                ".",
+            ];
+            let found = Tool::new("grep")
+                .args(search)
+                .folder(&root())
+                .run()
+                .unwrap();
+            assert!(found.status.success(), "{row}");
+        }
+    }
+}

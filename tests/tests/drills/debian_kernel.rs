@@ -1,5 +1,5 @@
-//! A worker as people have it: Debian 12 with its own kernel, which has modules to load, AppArmor, and control groups of version 2.
-//! Needs root; a part of `./x test drills`.
+//! A worker as people have it: Debian 12 with its own kernel, which has modules to load, WireGuard, AppArmor, no tcx, and control
+//! groups of version 2. Needs root; a part of `./x test drills`.
 
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -45,12 +45,27 @@ fn serves(site: &Site, person: &Person) {
     for port in [10250, 10256, 31380, 31390] {
         let place = SocketAddr::new(worker.host().v4, port);
         let knock = || TcpStream::connect_timeout(&place, Duration::from_secs(2)).is_ok();
-        assert!(
+        assert_eq!(
             site.fleet.routers[0].host.namespace.run(knock),
+            port == 31390,
             "the router at {port}"
         );
         assert!(!site.stranger.namespace.run(knock), "a stranger at {port}");
     }
+    // `exec` has gone through this device.
+    let tunnels = worker
+        .succeed(&["ip", "-o", "link", "show", "type", "wireguard"])
+        .unwrap();
+    assert!(tunnels.contains("gatehouse0"), "{tunnels}");
+    let route = worker
+        .succeed(&["ip", "route", "get", &site.host("m1").host().v4.to_string()])
+        .unwrap();
+    assert!(route.contains("gatehouse0"), "{route}");
+    let guard = worker
+        .run(&["/opt/gatehouse/bin/nodeguard", "status", "--json"])
+        .unwrap()
+        .stdout;
+    assert!(guard.contains("\"tc\""), "{guard}");
 }
 
 #[test]
@@ -58,6 +73,7 @@ fn a_worker_with_debians_kernel_serves_reboots_and_becomes_what_it_was() {
     let bundle = Bundle::current().unwrap();
     let mut site = Site::start("debian-kernel", &["m1"], bundle.folder()).unwrap();
     site.add_virtual_machine("w1").unwrap();
+    site.install_wireguard_go("m1").unwrap();
     site.write_cluster(&ClusterPlan::new(1, 1)).unwrap();
     let before = site.traces("w1").unwrap();
     eprintln!("{}", site.apply().unwrap());

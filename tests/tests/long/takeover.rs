@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::ensure;
-use harness::cluster::bundle::{self, Bundle};
+use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::Release;
 use harness::cluster::provisioned::{ClusterPlan, Person, Site};
 use harness::cluster::wait;
@@ -23,29 +23,6 @@ fn words(line: &str) -> Vec<&str> {
 /// Runs the site's provisioner, and insists on the exit code.
 fn run(site: &Site, line: &str, status: i32) -> Output {
     site.provision(&words(line), status).unwrap()
-}
-
-/// Packs the site's bundle again with the release's own programs in it, by the release's provisioner.
-fn old_bundle(site: &Site, programs: &Path) -> PathBuf {
-    let manifest = bundle::open_item(&site.bundle, "bundle.json").unwrap();
-    let manifest: Value = serde_json::from_reader(manifest).unwrap();
-    let releases = site.home.join("releases");
-    for item in manifest["items"].as_array().unwrap() {
-        let field = |name: &str| item[name].as_str().unwrap();
-        let release = releases.join(field("component")).join(field("version"));
-        let target = release.join(field("name"));
-        fs::create_dir_all(target.parent().unwrap()).unwrap();
-        if field("component") == "gatehouse" {
-            fs::copy(programs.join(field("name")), target).unwrap();
-        } else {
-            let mut source = bundle::open_item(&site.bundle, field("name")).unwrap();
-            std::io::copy(&mut source, &mut fs::File::create(target).unwrap()).unwrap();
-        }
-        fs::write(release.join("LICENSE"), field("licence")).unwrap();
-    }
-    run(site, "bundle create releases --output old-bundle", 0);
-    fs::remove_dir_all(releases).unwrap();
-    site.home.join("old-bundle")
 }
 
 /// Every key of a JSON text, with the type of its value. Problems come and go with the machine, and are left out.
@@ -113,8 +90,7 @@ fn a_cluster_of_the_first_release_is_taken_over_restored_and_destroyed() {
         ..ClusterPlan::new(1, 1)
     };
 
-    site.program = Some(programs.join("provisioner"));
-    site.bundle = old_bundle(&site, &programs);
+    site.use_release(&programs).unwrap();
     site.make_backup_key().unwrap();
     site.write_cluster(&plan).unwrap();
     let old_plan = keys(&run(&site, "plan --json", 2).stdout);

@@ -86,11 +86,13 @@ fn faults_of_hosts_are_named(site: &Site) {
         "w1",
         "mount -t tmpfs -o size=4k tmpfs /var/lib/gatehouse-volumes; head -c 4k /dev/zero >/var/lib/gatehouse-volumes/full",
     );
-    shell(
-        site,
-        "m1",
-        "systemctl stop nodeguard; /opt/gatehouse/bin/nodeguard teardown",
-    );
+    for host in ["m1", "w1"] {
+        shell(
+            site,
+            host,
+            "systemctl stop nodeguard; /opt/gatehouse/bin/nodeguard teardown",
+        );
+    }
     site.kubectl(
         "m1",
         &["scale", "-n=kube-system", "deploy/coredns", "--replicas=0"],
@@ -105,6 +107,11 @@ fn faults_of_hosts_are_named(site: &Site) {
             ),
             ("volume", "not full"),
             ("guard", "this machine reaches m1:2379"),
+            ("neighbour", "port 2379"),
+            ("neighbour", "port 9,"),
+            ("neighbour", "NodePort"),
+            ("neighbour", "a ClusterIP"),
+            ("neighbour", "a pod on w1"),
             ("dns", "CoreDNS"),
         ],
     );

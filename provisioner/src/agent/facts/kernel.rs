@@ -42,6 +42,23 @@ const NEEDED: [Part; 5] = [
     },
 ];
 
+/// The module has a version, so it is in /sys/module even if it is built in.
+pub(super) fn has_wireguard(tree: &Tree) -> bool {
+    let text = |path: &str| {
+        tree.at(path)
+            .ok()
+            .and_then(|it| fs::read_to_string(it).ok())
+            .unwrap_or_default()
+    };
+    let release = text("/proc/sys/kernel/osrelease");
+    is_loaded(tree, "wireguard")
+        || text("/proc/sys/kernel/modules_disabled").trim() != "1"
+            && names(
+                &text(&format!("/lib/modules/{}/modules.dep", release.trim())),
+                "wireguard",
+            )
+}
+
 pub(super) fn lacks(tree: &Tree) -> Vec<String> {
     let mut missing: Vec<&Part> = NEEDED
         .iter()

@@ -79,6 +79,8 @@ fn addresses() -> Vec<IpAddr> {
         return Vec::new();
     };
     let mut addresses: Vec<IpAddr> = found
+        // It only mirrors the host's own.
+        .filter(|it| it.interface_name != crate::render::wireguard::DEVICE)
         .filter_map(|it| {
             let address = it.address?;
             let v4 = address.as_sockaddr_in().map(|it| it.ip().into());

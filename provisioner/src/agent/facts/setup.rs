@@ -13,7 +13,7 @@ use super::super::tree::Tree;
 use super::super::{routes, run, traces};
 use crate::component::Trace;
 use crate::facts::{Place, Proxy, Setup, SetupQuery};
-use crate::render::name_servers;
+use crate::render::{name_servers, wireguard};
 
 /// Where systemd looks for drop-ins. Of two files with one name, the one in the later directory counts.
 const UNIT_DIRECTORIES: [&str; 5] = [
@@ -58,6 +58,8 @@ pub(super) fn look(
     };
     let is_foreign = |it: &String| receipt.trace(&Trace::Device(it.clone())).is_none();
     let environment = run::system(&["systemctl", "show-environment"], 10);
+    let (ssh_ports, ssh_client) = super::ssh::look();
+    let has_tun = tree.at("/dev/net/tun").is_ok_and(|it| it.exists());
     Ok(Setup {
         places: places.collect::<Result<_>>()?,
         missing_programs: missing.cloned().collect(),
@@ -67,6 +69,11 @@ pub(super) fn look(
         devices: devices(tree).into_iter().filter(is_foreign).collect(),
         routes: routes::list().ok(),
         loopback_resolver: loopback_resolver(tree),
+        name_servers: upstream_name_servers(tree),
+        ssh_ports,
+        ssh_client,
+        has_wireguard: super::kernel::has_wireguard(tree)
+            || has_tun && is_installed(wireguard::USERSPACE),
         proxy: proxy(&environment.unwrap_or_default()),
         available_memory_bytes: super::machine::memory(
             &text(tree, "/proc/meminfo"),
@@ -120,18 +127,28 @@ fn devices(tree: &Tree) -> BTreeSet<String> {
     names.map(|it| it.trim().to_owned()).collect()
 }
 
+fn name_servers_in(tree: &Tree, path: &str) -> Vec<IpAddr> {
+    let text = text(tree, path);
+    let values = text.lines().filter_map(|it| it.strip_prefix("nameserver"));
+    let addresses = values.filter_map(|it| it.split_whitespace().next()?.parse().ok());
+    addresses.collect()
+}
+
 /// Follows the script that chooses the pods' name servers.
+fn upstream_name_servers(tree: &Tree) -> Vec<IpAddr> {
+    let mut lists = name_servers::SOURCES.into_iter().map(|path| {
+        let mut servers = name_servers_in(tree, path);
+        servers.retain(|it| !it.is_loopback() && !it.is_unspecified());
+        servers
+    });
+    lists.find(|it| !it.is_empty()).unwrap_or_default()
+}
+
 fn loopback_resolver(tree: &Tree) -> Option<IpAddr> {
-    let servers = |path: &str| -> Vec<IpAddr> {
-        let text = text(tree, path);
-        let values = text.lines().filter_map(|it| it.strip_prefix("nameserver"));
-        let addresses = values.filter_map(|it| it.split_whitespace().next()?.parse().ok());
-        addresses.collect()
-    };
-    let mut all = name_servers::SOURCES.into_iter().flat_map(servers);
-    let has_upstream = all.any(|it| !it.is_loopback() && !it.is_unspecified());
-    let own = servers(name_servers::SOURCES[0]);
-    own.first().copied().filter(|_| !has_upstream)
+    let own = name_servers_in(tree, name_servers::SOURCES[0]);
+    own.first()
+        .copied()
+        .filter(|_| upstream_name_servers(tree).is_empty())
 }
 
 /// Reads `systemctl show-environment` as Go's `httpproxy` reads its environment: upper case first.

@@ -1,5 +1,7 @@
 //! Hosts that do at once what a step does to real ones, and object to what real ones would refuse.
 
+mod tunnels;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -58,6 +60,10 @@ pub(super) struct World {
     pub(super) inventory: Vec<Record>,
     /// The release of the oldest API server, and of the newest, when the kept snapshot was taken.
     pub(super) kept: Option<(u16, u16)>,
+    /// Whether the hosts support WireGuard.
+    pub(super) has_wireguard: bool,
+    /// Whether the bundle is from a release without default deny.
+    pub(super) has_old_binaries: bool,
     /// Changes what hosts report.
     pub(super) tamper: Box<Tamper>,
 }
@@ -81,6 +87,8 @@ impl Default for World {
             now: 1_000_000,
             inventory: Vec::new(),
             kept: None,
+            has_wireguard: false,
+            has_old_binaries: false,
             tamper: Box::new(|_, _| {}),
         }
     }
@@ -139,7 +147,8 @@ impl World {
         let mut spec = spec.clone();
         spec.version.minor = self.release;
         let spec = &spec;
-        let stack = Stack::choose(spec, &BTreeMap::new()).unwrap();
+        let mut stack = Stack::choose(spec, &BTreeMap::new()).unwrap();
+        stack.has_old_binaries = self.has_old_binaries;
         let items = stack.items(spec);
         let item = |it: &&str| {
             let release = if *it == "flanneld" { 0 } else { self.release };
@@ -155,6 +164,7 @@ impl World {
             self.hosts.entry(host.name.clone()).or_default();
             let mut own = self.hosts[&host.name].clone();
             own.commands = self.answers(&host.name);
+            self.report_isolation(&host.name, &mut own);
             (self.tamper)(&host.name, &mut own);
             facts.insert(host.name.clone(), own);
         }
@@ -310,8 +320,7 @@ impl World {
     /// Does to the hosts what a step does.
     pub(super) fn simulate(&mut self, step: &Step) -> Result<(), String> {
         let host = step.host.as_str();
-        let is_guard = matches!(&step.action, Action::Component(it, _) if it.name == "nodeguard");
-        let prepares = matches!(step.phase, "record" | "bundle" | "closing") || is_guard;
+        let prepares = matches!(step.phase, "record" | "bundle" | "guard" | "closing");
         if !prepares {
             for guard in self
                 .hosts
@@ -369,6 +378,8 @@ impl World {
                     _ => {}
                 }
             }
+            Action::ConfirmGuard => ensure(self.runs(host, "nodeguard.service"), "no guard")?,
+            Action::WireGuard(change) => self.change_tunnel(host, change)?,
             Action::Etcd(change) => self.change_etcd(host, change)?,
             Action::Manifest(manifest) => {
                 ensure(self.answers_etcd(), "no API server")?;

@@ -62,7 +62,9 @@ fn no_certificate_of_a_worker_can_pass_for_an_api_server() {
         let certificates = components.iter().flat_map(|it| &it.certificates);
         for name in certificates.flat_map(|it| &it.names) {
             assert!(
-                *name == host.name || *name == host.address.to_string(),
+                *name == host.name
+                    || *name == host.address.to_string()
+                    || name == crate::render::ingress_certificate::SERVER_NAME,
                 "{name}"
             );
         }

@@ -4,20 +4,20 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use config::ports;
-use config::roles::Role;
+use config::ports::{API_SERVER, INGRESS_HTTPS};
 use harness::cluster::bundle::Bundle;
 use harness::cluster::images::Image;
 use harness::cluster::parts::{Parts, Release};
 use harness::cluster::provisioned::{ClusterPlan, Person, Site, ZONE};
+use harness::guard::knock::scan;
 use harness::tool::Tool;
 use harness::wait;
 
-use crate::isolation::knock;
 use crate::report::Report;
 
 const NAME: &str = "acme";
 const RUNTIME: &str = "containerd";
+const SSH: u16 = 22;
 const MASTER: &str = "m1";
 const WORKERS: [&str; 2] = ["w1", "w2"];
 
@@ -66,8 +66,8 @@ fn acts(site: &Site, report: &mut Report) -> Result<()> {
     let person = site.person(NAME, Release::Newer)?;
     nodes(&person, report)?;
     shop(site, &person, report)?;
-    stranger(site, report)?;
     verify(site, report)?;
+    neighbour(site, report)?;
     destroy(site, &before, report)?;
     report.moments();
     Ok(())
@@ -156,40 +156,45 @@ fn shop(site: &Site, person: &Person, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Knocks at every isolated port, and has the router do so as well: what it reaches shows that somebody is at home.
-fn stranger(site: &Site, report: &mut Report) -> Result<()> {
-    report.heading("Probe the isolated ports from an untrusted host on the same network");
+/// The router's scan shows that the hosts respond to those whom they admit.
+fn neighbour(site: &Site, report: &mut Report) -> Result<()> {
+    report.heading("A neighbour on the same network tries to get in");
     let began = Instant::now();
-    let (mut doors, mut strangers, mut routers) = (0, 0, 0);
-    let router = &site.fleet.routers[0].host;
-    for real in &site.hosts {
-        let host = real.host();
-        let role = if host.name == MASTER {
-            Role::Master
-        } else {
-            Role::Worker
-        };
-        let ports: Vec<u16> = ports::of(role).map(|it| it.port).collect();
-        let list: Vec<String> = ports.iter().map(u16::to_string).collect();
-        report.line(&format!("{} {}: {}", host.name, host.v4, list.join(" ")));
-        // IPv4 and IPv6.
-        doors += 2 * ports.len();
-        strangers += knock(&site.stranger, host, &ports).len();
-        routers += knock(router, host, &ports).len();
+    site.add_node_port()?;
+    for worker in WORKERS {
+        let reached = site.neighbour_reaches(worker)?;
+        ensure!(
+            reached.is_empty(),
+            "through {worker}, the neighbour reaches {reached:?}"
+        );
+        report.holds(&format!(
+            "with routes through {worker}, it reaches no pod, ClusterIP or NodePort"
+        ));
     }
-    ensure!(
-        strangers == 0,
-        "the untrusted host reached {strangers} isolated ports"
-    );
-    ensure!(
-        routers > 0,
-        "the router reached no isolated port either, so the probe proves nothing"
-    );
-    report.holds(&format!(
-        "the untrusted host reaches 0 of {doors} isolated ports (IPv4 and IPv6); the router reaches {routers}"
-    ));
-    let seen = format!("0 of {doors} ports reachable");
-    report.moment("probe from an untrusted host", began, &seen);
+    for host in site.hosts.iter().map(|it| it.host()) {
+        let name = &host.name;
+        for address in [host.v4, host.v6] {
+            let open = scan(&site.stranger.namespace, address)?;
+            ensure!(
+                open == [SSH],
+                "the neighbour reaches {} ports of {address}, not only SSH",
+                open.len()
+            );
+        }
+        let routed = if name == MASTER {
+            API_SERVER
+        } else {
+            INGRESS_HTTPS
+        };
+        let open = scan(&site.fleet.routers[0].host.namespace, host.v4)?;
+        ensure!(
+            open == [SSH, routed],
+            "the router reaches the ports {open:?} of {name}"
+        );
+        report.holds(&format!("of {name}'s 65,535 TCP ports it reaches only SSH, over IPv4 and IPv6; the router also reaches {routed}"));
+    }
+    report.line("`firewall.ssh_from` in cluster.yaml closes SSH too");
+    report.moment("scan from a neighbour", began, "only SSH is reachable");
     Ok(())
 }
 

@@ -104,8 +104,17 @@ impl Door {
     /// # Errors
     /// If it does not.
     pub fn start(&mut self) -> Result<()> {
+        self.start_binary(&crate::program::binary("router")?)
+    }
+
+    /// The same with another binary, such as an earlier release's.
+    ///
+    /// # Errors
+    /// As [`Door::start`].
+    pub fn start_binary(&mut self, binary: &Path) -> Result<()> {
         let namespace = Some(&self.host.namespace);
-        let command = Router::command(&self.configuration())?;
+        let mut command = std::process::Command::new(binary);
+        command.args(Router::command(&self.configuration())?.get_args());
         let process = match &self.clock {
             Some(clock) => clock.start("router", command, namespace, &self.folder)?,
             None => Process::start("router", command, namespace, &self.folder)?,

@@ -17,8 +17,9 @@ use crate::hosts::real_host::mount;
 
 /// Character devices, all with mode 666. kubelet does not start without `kmsg`; the machine's messages are not the
 /// host's to read or to write, so this one is as empty as `null`.
-const DEVICES: [(&str, u64, u64); 7] = [
+const DEVICES: [(&str, u64, u64); 8] = [
     ("kmsg", 1, 3),
+    ("net/tun", 10, 200),
     ("null", 1, 3),
     ("zero", 1, 5),
     ("full", 1, 7),
@@ -74,6 +75,7 @@ pub(crate) fn mount_all(merged: &Path, name: &str, cgroups: &Cgroups) -> Result<
 
 fn make_devices(dev: &Path) -> Result<()> {
     mount::fresh("tmpfs", dev, MsFlags::MS_NOSUID, "mode=755")?;
+    fs::create_dir(dev.join("net"))?;
     for (name, major, minor) in DEVICES {
         let path = dev.join(name);
         mknod(&path, SFlag::S_IFCHR, Mode::empty(), makedev(major, minor))

@@ -1,0 +1,117 @@
+//! The `firewall` and `monitoring` sections of `cluster.yaml`: what may enter a cluster, and where its pods may not go.
+
+use serde_json::json;
+
+use crate::guard::{Expose, InboundMode};
+use crate::net::IpRange;
+use crate::net::kinds::ip_range;
+use crate::reader::kinds::{list, mapping};
+use crate::reader::{Fields, Mapping};
+
+/// The longest list of addresses. The node guard's own limit leaves room for the name servers.
+const MAX_RANGES: usize = 200;
+
+/// What the node guards admit besides the cluster's nodes and the routers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Firewall {
+    /// Whether unlisted traffic is dropped or only reported. The cluster keeps its mode when absent.
+    pub mode: Option<InboundMode>,
+    /// Who may use SSH; anybody when absent.
+    pub ssh_from: Option<Vec<IpRange>>,
+    /// Other ports that are open on every host.
+    pub expose: Vec<Expose>,
+    /// Where pods may not connect to.
+    pub pods: PodEgress,
+}
+
+/// Where pods may not connect to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PodEgress {
+    /// Closed destinations, besides link-local addresses.
+    pub deny: Vec<IpRange>,
+    /// Exceptions to both.
+    pub allow: Vec<IpRange>,
+}
+
+/// Who may scrape the node guards and registrars.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Monitoring {
+    /// The scrapers' addresses.
+    pub from: Vec<IpRange>,
+}
+
+impl Monitoring {
+    /// The port of a node guard's metrics.
+    pub const GUARD_PORT: u16 = 9190;
+    /// The port of a registrar's metrics.
+    pub const REGISTRAR_PORT: u16 = 9181;
+}
+
+impl Mapping for Firewall {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let mode = f.optional(
+            "mode",
+            "`enforce` drops unlisted traffic. `audit` only reports it, but still closes the isolated ports and the pod and \
+             Service networks. Default: the cluster's current mode. A new cluster enforces, and one that was created without \
+             default deny audits.",
+            InboundMode::kind(),
+        );
+        let ssh_from = f.optional(
+            "ssh_from",
+            "Addresses or CIDR ranges that may use SSH, as the hosts see them: operators, brokers and bastions. Default: any.",
+            list(ip_range()).of_length(1..=MAX_RANGES),
+        );
+        let expose = f.defaulted(
+            "expose",
+            "Ports to open on every host, such as NodePorts, hostPorts and exporters.",
+            // The node guard takes 64, and the registrar's metrics need one.
+            list(mapping()).of_length(0..=63),
+            json!([]),
+        );
+        let pods = f.defaulted(
+            "pods",
+            "Destinations that pods may not reach.",
+            mapping(),
+            json!({}),
+        );
+        Some(Self {
+            mode: mode?,
+            ssh_from: ssh_from?,
+            expose: expose?,
+            pods: pods?,
+        })
+    }
+}
+
+impl Mapping for PodEgress {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let deny = f.defaulted(
+            "deny",
+            "Addresses or CIDR ranges to close, in addition to link-local addresses. The cluster's own nodes, pods, Services \
+             and name servers stay reachable.",
+            list(ip_range()).of_length(0..=MAX_RANGES),
+            json!([]),
+        );
+        let allow = f.defaulted(
+            "allow",
+            "Exceptions to `deny` and to the link-local rule.",
+            list(ip_range()).of_length(0..=MAX_RANGES),
+            json!([]),
+        );
+        Some(Self {
+            deny: deny?,
+            allow: allow?,
+        })
+    }
+}
+
+impl Mapping for Monitoring {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let from = f.required(
+            "from",
+            "Addresses or CIDR ranges that may read the metrics.",
+            list(ip_range()).of_length(1..=MAX_RANGES),
+        );
+        Some(Self { from: from? })
+    }
+}

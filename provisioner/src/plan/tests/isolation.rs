@@ -1,0 +1,218 @@
+//! Default deny, WireGuard and peer lists, on new and existing clusters.
+
+use config::cluster::ClusterSpec;
+use config::guard::InboundMode;
+use proptest::prelude::*;
+use proptest::test_runner::Config;
+
+use super::world::{World, spec};
+use super::{MOST_ROUNDS, settle, told};
+use crate::survey::sick_workers::assess;
+use crate::{health, planner, preflight};
+
+const HOSTS: [&str; 4] = ["h1", "h2", "h11", "h12"];
+
+fn file() -> ClusterSpec {
+    spec(&[1, 2], &[11, 12])
+}
+
+fn cluster(is_old: bool) -> World {
+    let mut world = World::default();
+    (world.has_wireguard, world.has_old_binaries) = (true, is_old);
+    settle(&mut world, &[1, 2], &[11, 12]).unwrap();
+    world.has_old_binaries = false;
+    world
+}
+
+/// How packets travel between all pairs of hosts.
+fn paths(world: &World) -> Vec<Option<bool>> {
+    let pairs = HOSTS
+        .into_iter()
+        .flat_map(|from| HOSTS.map(|to| (from, to)));
+    pairs
+        .filter(|(from, to)| from != to)
+        .map(|(from, to)| world.is_encrypted(from, to))
+        .collect()
+}
+
+/// What is wrong with h12.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Worker {
+    Healthy,
+    Sick,
+    Unreachable,
+}
+
+/// Applies until `after_step` returns false.
+fn apply_while(
+    world: &mut World,
+    spec: &ClusterSpec,
+    h12: Worker,
+    mut after_step: impl FnMut(&World) -> bool,
+) {
+    let skipped = (h12 != Worker::Healthy).then(|| ("h12".to_owned(), String::new()));
+    for _ in 0..MOST_ROUNDS {
+        let mut plan = world.look(spec, |view| {
+            assess(view, &skipped.clone().into_iter().collect(), |it| {
+                (planner::plan(it), Vec::new())
+            })
+            .plan
+        });
+        plan.steps.retain(|it| {
+            it.host != "h12" || h12 == Worker::Healthy || h12 == Worker::Sick && it.despite_skip
+        });
+        if plan.is_empty() {
+            return;
+        }
+        for step in &plan.steps {
+            assert_eq!(
+                world.simulate(step),
+                Ok(()),
+                "{}\n{}",
+                step.what,
+                told(&plan)
+            );
+            if !after_step(world) {
+                return;
+            }
+        }
+    }
+    panic!("does not end:\n{}", told(&world.plan(spec)));
+}
+
+fn apply(world: &mut World, spec: &ClusterSpec, h12: Worker) {
+    apply_while(world, spec, h12, |_| true);
+}
+
+fn problems_of_h12(world: &mut World, spec: &ClusterSpec) -> Vec<String> {
+    world.look(spec, |view| {
+        health::isolation::problems(
+            view,
+            view.hosts.iter().find(|it| it.host.name == "h12").unwrap(),
+        )
+    })
+}
+
+fn is_refused(world: &mut World, spec: &ClusterSpec, text: &str) -> bool {
+    world
+        .look(spec, |view| preflight::problems(view, 0))
+        .iter()
+        .any(|it| it.fatal && it.what.contains(text))
+}
+
+proptest! {
+    #![proptest_config(Config { cases: 12, failure_persistence: None, ..Config::default() })]
+
+    #[test]
+    fn hosts_reach_each_other_wherever_a_switch_is_interrupted_or_reversed(
+        is_old: bool,
+        runs in prop::collection::vec((any::<Option<bool>>(), 0..60_usize, 0..4_usize), 1..5),
+        last: bool,
+    ) {
+        let (mut world, mut spec) = (cluster(is_old), file());
+        for (wireguard, steps, h12) in runs.into_iter().chain([(Some(last), usize::MAX, 0)]) {
+            spec.networks.wireguard = wireguard;
+            let h12 = [Worker::Healthy, Worker::Healthy, Worker::Sick, Worker::Unreachable][h12];
+            let mut steps = 0..steps;
+            apply_while(&mut world, &spec, h12, |it| {
+                assert!(!paths(it).contains(&None), "{:?}", paths(it));
+                steps.next().is_some()
+            });
+        }
+        prop_assert_eq!(paths(&world), [Some(last); 12]);
+        prop_assert_eq!(world.guard("h12").tunnel.map(|it| it.required), last.then_some(true));
+    }
+}
+
+#[test]
+fn a_new_cluster_is_isolated_and_an_old_one_audits_until_it_is_asked() {
+    let state = |world: &World| (world.guard("h11").inbound.unwrap().mode, paths(world)[0]);
+    assert_eq!(state(&cluster(false)), (InboundMode::Enforce, Some(true)));
+    let (mut world, mut spec) = (cluster(true), file());
+    assert_eq!(world.guard("h11").inbound, None);
+    apply(&mut world, &spec, Worker::Healthy);
+    assert_eq!(state(&world), (InboundMode::Audit, Some(false)));
+    (spec.firewall.mode, spec.networks.wireguard) = (Some(InboundMode::Enforce), Some(true));
+    apply(&mut world, &spec, Worker::Healthy);
+    assert_eq!(state(&world), (InboundMode::Enforce, Some(true)));
+    assert!(
+        world.plan(&file()).is_empty(),
+        "unset fields keep their values"
+    );
+}
+
+#[test]
+fn a_sick_worker_learns_of_other_hosts_and_one_that_missed_a_change_is_named() {
+    let (mut world, spec) = (cluster(false), spec(&[1, 2], &[12, 13]));
+    apply(&mut world, &spec, Worker::Sick);
+    assert_eq!(problems_of_h12(&mut world, &spec), [""; 0]);
+    assert_eq!(world.is_encrypted("h13", "h12"), Some(true));
+
+    let spec = super::spec(&[1, 2], &[12]);
+    apply(&mut world, &spec, Worker::Unreachable);
+    let problems = problems_of_h12(&mut world, &spec);
+    assert!(
+        problems.len() == 2 && problems.iter().all(|it| it.contains("stale")),
+        "{problems:?}"
+    );
+}
+
+#[test]
+fn a_guard_that_runs_but_does_not_follow_its_files_is_reported_and_reloaded() {
+    for (old, new) in [
+        ("\"ok\"", "\"open\""),
+        ("[]", "[\"shrinks\"]"),
+        ("confirmed", "pending"),
+        ("confirmed", "rolled-back"),
+    ] {
+        let mut world = cluster(false);
+        world.tamper = Box::new(move |host, facts| {
+            let status = &mut facts.commands.get_mut("guard").unwrap().stdout;
+            if host == "h12" {
+                *status = status.replace(old, new);
+            }
+        });
+        assert_eq!(problems_of_h12(&mut world, &file()).len(), 1, "{new}");
+        let steps = world.plan(&file()).steps;
+        assert!(
+            steps
+                .iter()
+                .map(|it| &it.what)
+                .eq(["reload nodeguard", "confirm SSH access"]),
+            "{new}"
+        );
+    }
+}
+
+#[test]
+fn protection_is_never_lost_silently_and_the_operator_is_not_locked_out() {
+    let (mut world, mut spec) = (cluster(false), file());
+    world.tamper = Box::new(|_, facts| facts.setup.ssh_client = "10.0.0.9".parse().ok());
+    for (listed, is_blocked) in [("10.0.0.8/31", false), ("10.0.0.8", true)] {
+        spec.firewall.ssh_from = Some(vec![listed.parse().unwrap()]);
+        assert_eq!(
+            is_refused(&mut world, &spec, "comes from 10.0.0.9"),
+            is_blocked
+        );
+    }
+    world.has_wireguard = false;
+    assert!(is_refused(&mut world, &file(), "wireguard-go"));
+    for is_old in [false, true] {
+        let mut world = cluster(is_old);
+        world.has_old_binaries = true;
+        assert_eq!(is_refused(&mut world, &file(), "too old"), !is_old);
+    }
+}
+
+#[test]
+fn cluster_dns_may_use_a_name_server_that_is_closed_to_pods() {
+    let (mut world, mut spec) = (cluster(false), file());
+    let servers = ["169.254.0.53", "10.0.0.53", "192.0.2.53"];
+    world.tamper = Box::new(move |_, facts| {
+        facts.setup.name_servers = servers.map(|it| it.parse().unwrap()).into()
+    });
+    spec.firewall.pods.deny = vec!["10.0.0.0/24".parse().unwrap()];
+    apply(&mut world, &spec, Worker::Healthy);
+    let pods = world.guard("h11").pods;
+    assert_eq!((pods.name_servers.len(), pods.allow.len()), (2, 0));
+}

@@ -1,0 +1,57 @@
+//! What stands in the way of the firewall and WireGuard settings.
+
+use config::cluster::Firewall;
+use config::guard::InboundMode;
+
+use super::Problem;
+use crate::isolation::Isolation;
+use crate::plan::{View, isolation};
+
+pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let mut report = |host: &str, fatal, what| {
+        problems.push(Problem {
+            host: host.to_owned(),
+            what,
+            fatal,
+        })
+    };
+    let spec = view.spec;
+    let Some(wanted) = view.isolation else {
+        let is_needed = spec.firewall != Firewall::default()
+            || spec.monitoring.is_some()
+            || spec.networks.wireguard == Some(true)
+            || isolation::current(view)
+                .is_some_and(|it| it != Isolation::settled(InboundMode::Audit, false));
+        report("the bundle", is_needed, isolation::OLD_BINARIES.to_owned());
+        return problems;
+    };
+    let is_planned = |place| view.sick.iter().all(|it| it.host.name != place);
+    for (place, fix) in isolation::obstacles(view) {
+        if wanted.wireguard && is_planned(place) {
+            report(
+                place,
+                true,
+                format!("for WireGuard it {fix}; otherwise set `networks.wireguard: false`"),
+            );
+        }
+    }
+    if let Some(notice) = isolation::wireguard_notice(view)
+        && (spec.networks.wireguard != Some(false) || wanted.is_switching())
+    {
+        report("the cluster", false, notice);
+    }
+    for seen in &view.hosts {
+        if let Some(client) = isolation::unlisted_ssh_client(view, seen) {
+            let what = format!(
+                "this SSH connection comes from {client}, which the firewall would block: add it to `firewall.ssh_from`"
+            );
+            report(
+                &seen.host.name,
+                wanted.firewall == InboundMode::Enforce,
+                what,
+            );
+        }
+    }
+    problems
+}

@@ -1,0 +1,313 @@
+//! A new cluster admits only what its file lists, encrypts its traffic, and keeps its peer lists current. Needs root.
+
+use std::io::Read as _;
+use std::net::{IpAddr, SocketAddr, TcpListener};
+
+use harness::cluster::bundle::Bundle;
+use harness::cluster::provisioned::{ClusterPlan, Person, Site, shop};
+use harness::cluster::wait;
+use harness::guard::knock;
+use harness::tool::Tool;
+
+const HOSTS: [&str; 3] = ["m1", "w1", "w2"];
+const SECRET: &str = "a-secret-in-a-request";
+
+/// Runs the provisioner, insists on the exit code, and returns all its output.
+pub(crate) fn run(site: &Site, line: &str, status: i32) -> String {
+    let output = site
+        .provision(&Vec::from_iter(line.split(' ')), status)
+        .unwrap();
+    output.stdout + &output.stderr
+}
+
+fn shell(site: &Site, host: &str, script: &str) -> String {
+    site.host(host).succeed(&["sh", "-ec", script]).unwrap()
+}
+
+/// Waits until the cluster is healthy and the shop responds.
+pub(crate) fn serves(site: &Site, person: &Person) {
+    wait::until_ok("a healthy cluster", || site.provision(&["status"], 0)).unwrap();
+    wait::until_true("the shop", || {
+        (0..6).all(|_| {
+            person
+                .get(&shop("acme-7"))
+                .is_ok_and(|it| it.ends_with(" 200"))
+        })
+    })
+    .unwrap();
+}
+
+/// Whether requests from the router, or between the workers, can be read on w1's network card.
+pub(crate) fn are_requests_readable(site: &Site, person: &Person) -> bool {
+    let requests = || {
+        for _ in 0..20 {
+            let response = person.get(&format!("{}?{SECRET}", shop("acme-7"))).unwrap();
+            assert!(response.ends_with(" 200"), "{response}");
+        }
+    };
+    site.is_readable("w1", SECRET, requests).unwrap()
+}
+
+fn pod_reaches(site: &Site, address: IpAddr, port: u16) -> bool {
+    let script = format!("echo | timeout 8 nc -w 3 {address} {port} >/dev/null && echo open || :");
+    site.kubectl("m1", &["exec", "deploy/shop", "--", "sh", "-c", &script])
+        .unwrap()
+        .contains("open")
+}
+
+fn each_party_reaches_only_its_ports(site: &Site) {
+    assert_eq!(site.neighbour_reaches("w1").unwrap(), [""; 0]);
+    let (router, operator) = (
+        &site.fleet.routers[0].host.namespace,
+        &site.fleet.client.namespace,
+    );
+    for (host, routed) in [("m1", 8443), ("w1", 31390)] {
+        let host = site.host(host).host();
+        for address in [host.v4, host.v6] {
+            assert_eq!(
+                knock::scan(&site.stranger.namespace, address).unwrap(),
+                [0; 0]
+            );
+        }
+        assert_eq!(knock::scan(router, host.v4).unwrap(), [routed]);
+        for (port, metric) in [(9190, "nodeguard_"), (9181, "registrar_")] {
+            let curl = Tool::new("curl").args([
+                "-fsS",
+                "--noproxy",
+                "*",
+                &format!("http://{}:{port}/metrics", host.v4),
+            ]);
+            assert!(
+                curl.namespace(Some(operator))
+                    .run()
+                    .unwrap()
+                    .stdout
+                    .contains(metric),
+                "{port}"
+            );
+        }
+    }
+    let exposed = SocketAddr::new(site.host("w1").host().v4, Site::NODE_PORT);
+    wait::until_true("the exposed NodePort", || {
+        (0..8).all(|_| !knock::is_shut(operator, exposed))
+    })
+    .unwrap();
+}
+
+fn pods_reach_kubelets_but_neither_etcd_nor_closed_ranges(site: &Site) {
+    let at = |host| site.host(host).host().v4;
+    assert!(pod_reaches(site, at("w1"), 10250) && pod_reaches(site, at("w2"), 10250));
+    let anonymous = format!("curl -sk https://{}:10250/pods", at("w1"));
+    assert!(shell(site, "w2", &anonymous).contains("Unauthorized"));
+    assert!(!pod_reaches(site, at("m1"), 2379));
+    let router = site.fleet.routers[0].host.v4;
+    assert!(!knock::is_shut(
+        &site.host("w1").host().namespace,
+        SocketAddr::new(router, 443)
+    ));
+    assert!(!pod_reaches(site, router, 443));
+}
+
+fn a_tenant_gets_nothing_of_the_masters(site: &Site) {
+    assert_eq!(
+        site.kubectl("m1", &["get", "nodes", "-o=name"]).unwrap(),
+        "node/w1\nnode/w2\n"
+    );
+    shell(site, "m1", "test ! -e /opt/gatehouse/bin/kubelet");
+    // Every host's flanneld has the same permissions.
+    let read = "! /opt/gatehouse/bin/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/pki/ca.crt \
+        --cert=/etc/flannel/etcd.crt --key=/etc/flannel/etcd.key get --prefix /registry/ 2>&1";
+    assert!(shell(site, "m1", read).contains("permission denied"));
+}
+
+fn masters_get_no_credential_of_the_operator(site: &Site) {
+    for (file, is_there) in [
+        ("operator.key", false),
+        ("backup.key", false),
+        ("backup.pub", true),
+    ] {
+        let key = std::fs::read_to_string(site.home.join(file)).unwrap();
+        let line = key.lines().find(|it| !it.starts_with(['#', '-'])).unwrap();
+        let search = [
+            "grep",
+            "-rqF",
+            "-e",
+            line,
+            "/etc",
+            "/root",
+            "/var/lib/gatehouse",
+        ];
+        assert_eq!(
+            site.host("m1").run(&search).unwrap().status.success(),
+            is_there,
+            "{file}"
+        );
+    }
+}
+
+fn a_lockout_is_refused_or_rolled_back(site: &Site) {
+    let [listed, wrong] = [site.fleet.client.v4, site.stranger.v4];
+    let [listed_line, wrong_line] = [listed, wrong].map(|it| format!("ssh_from: [{it}]"));
+    site.edit_cluster(&listed_line, &wrong_line).unwrap();
+    assert!(run(site, "apply --yes", 1).contains(&format!("comes from {listed}")));
+    site.edit_cluster(&wrong_line, &listed_line).unwrap();
+
+    let edit = format!(
+        "sed -i 's/{listed}/{wrong}/; s/60s/10s/' /etc/nodeguard/nodeguard.yaml; /opt/gatehouse/bin/nodeguard reload"
+    );
+    shell(site, "w2", &edit);
+    let is_locked_out = || {
+        knock::is_shut(
+            &site.fleet.client.namespace,
+            SocketAddr::new(site.host("w2").host().v4, 22),
+        )
+    };
+    assert!(is_locked_out());
+    wait::until_true("the rollback", || !is_locked_out()).unwrap();
+    assert!(run(site, "status", 1).contains("rolled back"));
+    site.apply().unwrap();
+}
+
+fn tunnels_are_repaired(site: &Site, person: &Person) {
+    shell(
+        site,
+        "w1",
+        "ip rule delete table 7180; ip route flush table 7180; sysctl -w net.ipv4.conf.eth0.rp_filter=1",
+    );
+    shell(site, "w2", "ip link delete gatehouse0");
+    serves(site, person);
+    shell(
+        site,
+        "w2",
+        "rm /var/lib/gatehouse-wireguard/private.key; systemctl restart gatehouse-wireguard",
+    );
+    assert!(run(site, "status", 1).contains("peers and keys is stale"));
+    site.apply().unwrap();
+    serves(site, person);
+}
+
+fn a_sick_worker_gets_a_new_router(site: &Site) {
+    let router = format!("\"{}\"", site.fleet.routers[0].host.v4);
+    let both = format!("{router}, \"{}\"", site.stranger.v4);
+    let is_admitted = || {
+        !knock::is_shut(
+            &site.stranger.namespace,
+            SocketAddr::new(site.host("w2").host().v4, 31390),
+        )
+    };
+    // Without it, the worker fails a preflight check.
+    shell(site, "w2", "mv /usr/bin/wireguard-go /root");
+    site.edit_cluster(&router, &both).unwrap();
+    assert!(run(site, "apply --yes", 1).contains("w2 is skipped"));
+    assert!(is_admitted());
+    shell(
+        site,
+        "w2",
+        "mv /root/wireguard-go /usr/bin; systemctl stop ssh",
+    );
+    site.edit_cluster(&both, &router).unwrap();
+    run(site, "apply --yes", 1);
+    shell(site, "w2", "systemctl start ssh");
+    assert_eq!(
+        run(site, "status", 1)
+            .matches("list of nodes and routers is stale")
+            .count(),
+        1
+    );
+    site.apply().unwrap();
+    assert!(!is_admitted());
+}
+
+fn the_next_holder_of_an_address_gets_nothing(site: &mut Site, person: &Person) {
+    site.hosts[2].kill().unwrap();
+    let (dead, heir) = (site.host("w2").host(), &site.stranger.namespace);
+    site.fleet.network.unplug(dead).unwrap();
+    let readdress = format!(
+        "ip -4 address flush dev eth0; ip address add {}/24 dev eth0",
+        dead.v4
+    );
+    assert!(
+        Tool::new("sh")
+            .args(["-ec", &readdress])
+            .namespace(Some(heir))
+            .run()
+            .unwrap()
+            .status
+            .success()
+    );
+    let listener = heir.run(|| TcpListener::bind((dead.v4, 31390))).unwrap();
+    listener.set_nonblocking(true).unwrap();
+    // This also updates the router's ARP table.
+    assert!(!knock::is_shut(heir, site.fleet.routers[0].https()));
+    let mut first = [0; 1];
+    wait::until_true("the router to connect to the new holder", || {
+        person.get(&shop("acme-7")).unwrap();
+        listener
+            .accept()
+            .is_ok_and(|(mut it, _)| it.read_exact(&mut first).is_ok())
+    })
+    .unwrap();
+    assert_eq!(first, [0x16], "not a TLS handshake");
+    for (host, port) in [("m1", 2379), ("m1", 8443), ("w1", 10250)] {
+        assert!(
+            knock::is_shut(heir, SocketAddr::new(site.host(host).host().v4, port)),
+            "{port}"
+        );
+    }
+}
+
+#[test]
+fn a_new_cluster_admits_only_what_is_listed() {
+    let bundle = Bundle::current().unwrap();
+    let mut site = Site::start("isolation", &HOSTS, bundle.folder()).unwrap();
+    for host in HOSTS {
+        site.install_wireguard_go(host).unwrap();
+    }
+    // As hardening guides set it.
+    shell(&site, "w1", "sysctl -w net.ipv4.conf.all.rp_filter=1");
+    site.make_backup_key().unwrap();
+    let before = site.traces("w1").unwrap();
+    let (operator, router, port) = (
+        site.fleet.client.v4,
+        site.fleet.routers[0].host.v4,
+        Site::NODE_PORT,
+    );
+    let more = format!(
+        "networks: {{}}\nbackup: {{recipients: backup.pub}}\nmonitoring: {{from: [{operator}]}}\n\
+         firewall: {{ssh_from: [{operator}], expose: [{{ports: [{port}], from: [{operator}]}}], pods: {{deny: [{router}]}}}}\n"
+    );
+    site.write_cluster(&ClusterPlan {
+        more,
+        ..ClusterPlan::new(1, 2)
+    })
+    .unwrap();
+    eprintln!("{}", site.apply().unwrap());
+    site.settled().unwrap();
+    let person = site.open_shop("acme-7", &["w1", "w2"]).unwrap();
+    site.add_node_port().unwrap();
+
+    each_party_reaches_only_its_ports(&site);
+    pods_reach_kubelets_but_neither_etcd_nor_closed_ranges(&site);
+    assert!(!are_requests_readable(&site, &person));
+    assert_eq!(site.failed_checks().unwrap(), [].into());
+    a_tenant_gets_nothing_of_the_masters(&site);
+    masters_get_no_credential_of_the_operator(&site);
+    a_lockout_is_refused_or_rolled_back(&site);
+    a_sick_worker_gets_a_new_router(&site);
+
+    site.edit_cluster("networks: {}", "networks: {wireguard: false}")
+        .unwrap();
+    let noticed = person.meanwhile("switch-wireguard-off", &shop("acme-7"), || {
+        drop(site.apply().unwrap())
+    });
+    assert_eq!(noticed.unwrap().unanswered, [""; 0]);
+    assert!(are_requests_readable(&site, &person));
+    site.edit_cluster("wireguard: false", "wireguard: true")
+        .unwrap();
+    site.apply().unwrap();
+
+    tunnels_are_repaired(&site, &person);
+    the_next_holder_of_an_address_gets_nothing(&mut site, &person);
+    run(&site, "reset w1 --yes", 0);
+    site.is_as_before("w1", &before).unwrap();
+}
