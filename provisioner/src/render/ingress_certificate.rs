@@ -41,7 +41,12 @@ pub(super) fn component() -> Component {
             owner: None,
         }],
         commands: vec![vec!["sh".to_owned(), SCRIPT.to_owned()]],
-        leaves: vec![Trace::Folder(PRIVATE.to_owned())],
+        // Not a `Trace::Folder`, which must not exist yet: on a worker that was skipped, kubelet has created it for the pod.
+        leaves: vec![Trace::Undo(
+            ["rm", "-rf", "--one-file-system", PRIVATE]
+                .map(str::to_owned)
+                .into(),
+        )],
         ..empty("ingress-certificate")
     }
 }
