@@ -181,7 +181,7 @@ fn inbound(page: &mut Page, status: Option<&InboundStatus>) {
     page.family(
         "nodeguard_inbound_mode",
         Kind::Gauge,
-        "1 for the mode of default deny that is in force: enforce, audit or off.",
+        "1 for the active mode of default deny: enforce, audit or off.",
     );
     for mode in [Some(InboundMode::Enforce), Some(InboundMode::Audit), None] {
         let name = mode.map_or("off", InboundMode::as_str);

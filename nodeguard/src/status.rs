@@ -49,7 +49,7 @@ pub struct Status {
 /// The state of default deny.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InboundStatus {
-    /// The mode in force.
+    /// The active mode.
     pub mode: InboundMode,
     /// The state of the last change that can cut SSH access.
     pub confirmation: Confirmation,

@@ -9,7 +9,7 @@ impl Guard {
     /// Loads the files and makes a pending change final.
     ///
     /// # Errors
-    /// If the files are rejected, or the change was rolled back, was not yet in force, or cannot be saved.
+    /// If the files are rejected, or the change was rolled back, was not yet active, or cannot be saved.
     pub fn confirm(&mut self) -> Result<(), Refused> {
         let refuse = |reason: &str| Err(Refused(vec![reason.to_owned()]));
         let tried = self.policy.pending().cloned();

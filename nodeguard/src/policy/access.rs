@@ -19,7 +19,7 @@ pub struct Access {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Trial {
-    /// It is in force until the timeout.
+    /// It is active until the timeout.
     Pending {
         /// What a rollback restores.
         confirmed: Access,

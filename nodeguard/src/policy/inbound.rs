@@ -22,7 +22,7 @@ pub const DNS_PORT: u16 = 53;
 /// What may arrive on an uplink, and where pods may not go.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inbound {
-    /// The mode and SSH settings in force.
+    /// The active mode and SSH settings.
     pub access: Access,
     /// Set unless `access` is both confirmed and what the files ask for.
     pub trial: Option<Trial>,
