@@ -44,11 +44,13 @@ fn maintain() -> Result<()> {
     routing::block_plain_traffic(&files.settings)?;
     let device = open()?;
     let (mut is_new, mut reported) = (true, None);
+    let mut is_bypassed = false;
     loop {
         let handshakes = device.handshakes().context("read the WireGuard device")?;
         // First, so that the device is up when it gets its peers and greets them at once.
         if monitor.has_changes() || is_new {
             routing::apply(&files.settings)?;
+            is_bypassed = routing::is_bypassed(&files.settings);
         }
         let configuration =
             Configuration::new(&private_key, &files.settings, &files.keys, &handshakes);
@@ -70,11 +72,12 @@ fn maintain() -> Result<()> {
             settings: files.sha256.clone(),
             stage: files.settings.stage,
             public_key,
+            is_bypassed,
             connected: connected.map(|(name, _)| name.clone()).collect(),
         };
         if reported.as_ref() != Some(&report) {
             replace(Path::new(REPORT), 0o644, &serde_json::to_vec(&report)?)?;
-            tracing::info!(stage = ?report.stage, connected = ?report.connected, "tunnels changed");
+            tracing::info!(stage = ?report.stage, connected = ?report.connected, is_bypassed, "tunnels changed");
             notify(READY);
             reported = Some(report);
         }

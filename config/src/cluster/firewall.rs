@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use crate::error::InvalidValue;
 use crate::guard::{Expose, InboundMode};
 use crate::net::IpRange;
 use crate::net::kinds::ip_range;
@@ -98,10 +99,24 @@ impl Mapping for PodEgress {
             list(ip_range()).of_length(0..=MAX_RANGES),
             json!([]),
         );
-        Some(Self {
-            deny: deny?,
-            allow: allow?,
-        })
+        let (deny, allow) = (deny?, allow?);
+        let link_local = IpRange::parse("169.254.0.0/16").expect("a range");
+        for open in &allow {
+            let covers =
+                |closed: &&IpRange| open.prefix() <= closed.prefix() && open.overlaps(closed);
+            if let Some(closed) = deny
+                .iter()
+                .chain((*open != link_local).then_some(&link_local))
+                .find(covers)
+            {
+                let reason = InvalidValue::new(format!("{open} would open all of {closed}"));
+                f.refuse(
+                    "allow",
+                    reason.help("list only exceptions: what is not closed is open already"),
+                );
+            }
+        }
+        Some(Self { deny, allow })
     }
 }
 
@@ -110,8 +125,44 @@ impl Mapping for Monitoring {
         let from = f.required(
             "from",
             "Addresses or CIDR ranges that may read the metrics.",
-            list(ip_range()).of_length(1..=MAX_RANGES),
+            // They become the sources of an `expose` entry.
+            list(ip_range()).of_length(1..=64),
         );
         Some(Self { from: from? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::cluster::ClusterSpec;
+
+    #[test]
+    fn settings_that_would_undo_the_firewall_are_refused() {
+        let parse = |more: &str| {
+            let text = format!(
+                "{}\nfirewall: {more}\n",
+                include_str!("../../examples/cluster-single.yaml")
+            );
+            ClusterSpec::parse(&text, "/cluster.yaml".as_ref())
+        };
+        parse("{pods: {deny: [10.0.0.0/16], allow: [10.0.0.40, 169.254.0.0/16]}}").unwrap();
+        for (more, error) in [
+            (
+                "{pods: {deny: [10.0.0.0/16], allow: [10.0.0.0/8]}}",
+                "open all of 10.0.0.0/16",
+            ),
+            ("{pods: {allow: [0.0.0.0/0]}}", "open all of 169.254.0.0/16"),
+            (
+                "{expose: [{ports: [8472], protocol: udp, from: [10.0.0.9]}]}",
+                "8472",
+            ),
+            (
+                "{mode: enforce}\ncomponents: {nodeguard: false}",
+                "no effect",
+            ),
+        ] {
+            let found = parse(more).unwrap_err().to_string();
+            assert!(found.contains(error), "{found}");
+        }
     }
 }

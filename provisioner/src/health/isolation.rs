@@ -140,6 +140,18 @@ fn tunnel_problem(view: &View<'_>, seen: &Seen<'_>) -> Option<String> {
             wireguard::UNIT
         ));
     };
+    if !phases::wireguard::known_keys(view).contains_key(&seen.host.name) {
+        let (state, unit) = (wireguard::STATE, wireguard::UNIT);
+        return Some(format!(
+            "it has another host's WireGuard key: delete {state}/private.key, restart {unit}, and apply"
+        ));
+    }
+    if report.is_bypassed {
+        let table = wireguard::TABLE;
+        return Some(format!(
+            "a routing rule sends traffic for other nodes past WireGuard: in `ip rule`, move it after that of table {table}"
+        ));
+    }
     if view.isolation == Some(current) && phases::wireguard::is_stale(view, seen) {
         return Some(
             "WireGuard's list of peers and keys is stale: run `provisioner apply`".to_owned(),

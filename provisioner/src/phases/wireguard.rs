@@ -114,24 +114,27 @@ fn running_sick<'a, 'b>(view: &'a View<'b>) -> impl Iterator<Item = &'a Seen<'b>
     view.sick.iter().filter(|it| it.facts.is_active(UNIT))
 }
 
-/// Each node's own word, or else what a master has for it.
-fn known_keys(view: &View<'_>) -> Keys {
-    let stored = Vec::from_iter(view.masters().filter_map(|it| keys(it.facts)));
-    let mut known = Keys::new();
-    for name in view.peers.iter().map(|it| &it.name) {
-        let own = view
-            .inspected()
-            .find(|it| it.host.name == *name)
-            .and_then(|it| tunnel(it.facts));
-        let key = own
+/// The key that each node reports, or else the one that a master has for it.
+pub(crate) fn known_keys(view: &View<'_>) -> Keys {
+    let lists = Vec::from_iter(view.masters().filter_map(|it| keys(it.facts)));
+    let mut claims = Vec::from_iter(view.peers.iter().map(|peer| {
+        let stored = lists.iter().find_map(|it| it.get(&peer.name).copied());
+        let seen = view.inspected().find(|it| it.host.name == peer.name);
+        let key = seen
+            .and_then(|it| tunnel(it.facts))
             .map(|it| it.public_key)
-            .or_else(|| stored.iter().find_map(|it| it.get(name).copied()));
+            .or(stored);
+        (key != stored, &peer.name, key)
+    }));
+    claims.sort_by_key(|(is_new, ..)| *is_new);
+    let mut known = Keys::new();
+    for (_, name, key) in claims {
         insert(&mut known, name, key);
     }
     known
 }
 
-/// Masters come first, so a worker cannot take a master's tunnel by reporting its key.
+/// A key stays with its first owner, so a cloned or hostile host cannot take another's tunnel.
 fn insert(keys: &mut Keys, name: &str, key: Option<wireguard::PublicKey>) {
     if let Some(key) = key.filter(|key| !keys.values().any(|it| it == key)) {
         keys.insert(name.to_owned(), key);

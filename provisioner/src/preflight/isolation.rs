@@ -1,7 +1,7 @@
 //! What stands in the way of the firewall and WireGuard settings.
 
 use config::cluster::Firewall;
-use config::guard::InboundMode;
+use config::guard::{InboundMode, Protocol};
 
 use super::Problem;
 use crate::isolation::Isolation;
@@ -42,6 +42,20 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
         report("the cluster", false, notice);
     }
     for seen in &view.hosts {
+        let is_exposed = |port: &&u16| {
+            spec.firewall
+                .expose
+                .iter()
+                .any(|it| it.covers(Protocol::Tcp, **port))
+        };
+        if spec.firewall.ssh_from.is_some()
+            && let Some(port) = seen.facts.setup.ssh_ports.iter().find(is_exposed)
+        {
+            let what = format!(
+                "`firewall.expose` includes its SSH port {port}, which bypasses `firewall.ssh_from`: leave that port out"
+            );
+            report(&seen.host.name, false, what);
+        }
         if let Some(client) = isolation::unlisted_ssh_client(view, seen) {
             let what = format!(
                 "this SSH connection comes from {client}, which the firewall would block: add it to `firewall.ssh_from`"

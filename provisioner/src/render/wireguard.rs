@@ -56,6 +56,8 @@ pub(crate) struct Report {
     pub public_key: PublicKey,
     /// The peers with a recent handshake.
     pub connected: BTreeSet<String>,
+    /// Whether another routing rule takes precedence over the tunnel's.
+    pub is_bypassed: bool,
 }
 
 /// A Curve25519 public key, written as `wg` shows it.

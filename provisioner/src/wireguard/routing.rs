@@ -78,6 +78,15 @@ pub(super) fn apply(settings: &Settings) -> Result<()> {
     add_rule()
 }
 
+/// `ip rule add` puts a rule without a priority before all others. Moving ahead of it could break its owner.
+pub(super) fn is_bypassed(settings: &Settings) -> bool {
+    let mut pairs =
+        routed(settings).flat_map(|to| settings.addresses.iter().map(move |from| (to, from)));
+    pairs.any(|(to, from)| {
+        ip(&format!("route get {to} from {from}")).is_ok_and(|it| !it.contains(DEVICE))
+    })
+}
+
 /// The device mirrors the host's address. Masquerading would otherwise pick any uplink's, which peers do not accept.
 fn device_changes(settings: &Settings, device: &Link, uplinks: &[&Link]) -> Vec<String> {
     let mut changes = Vec::new();

@@ -169,6 +169,13 @@ fn a_lockout_is_refused_or_rolled_back(site: &Site) {
 }
 
 fn tunnels_are_repaired(site: &Site, person: &Person) {
+    shell(site, "w1", "ip rule add priority 89 table main");
+    wait::until_true("the rule to be reported", || {
+        site.provision(&["status"], 1)
+            .is_ok_and(|it| it.stdout.contains("past WireGuard"))
+    })
+    .unwrap();
+    shell(site, "w1", "ip rule delete priority 89");
     shell(
         site,
         "w1",

@@ -56,7 +56,7 @@ fn each_side_verifies_the_other(site: &Site) {
         (CLUSTER, &*ca, true, true),
         (CLUSTER, &*ca, false, false),
         ("other", &*ca, true, false),
-        (CLUSTER, &*site.fleet.ca.pem(), true, false),
+        (CLUSTER, site.fleet.ca.pem(), true, false),
     ] {
         let tls = json!({"server_name": "ingress.gatehouse.internal", "trust": {"ca-pem": ca}, "client_certificate": client_certificate});
         let probe = json!({"tenant": tenant, "endpoint": format!("{worker}:31390"), "tls": tls});

@@ -7,6 +7,7 @@ use proptest::test_runner::Config;
 
 use super::world::{World, spec};
 use super::{MOST_ROUNDS, settle, told};
+use crate::render::wireguard::PublicKey;
 use crate::survey::sick_workers::assess;
 use crate::{health, planner, preflight};
 
@@ -215,4 +216,23 @@ fn cluster_dns_may_use_a_name_server_that_is_closed_to_pods() {
     apply(&mut world, &spec, Worker::Healthy);
     let pods = world.guard("h11").pods;
     assert_eq!((pods.name_servers.len(), pods.allow.len()), (2, 0));
+}
+
+#[test]
+fn a_cloned_host_does_not_take_the_tunnel_of_its_original() {
+    let mut world = cluster(false);
+    let [clone, original] = [11, 12].map(|it| String::from(PublicKey([it; 32])));
+    world.tamper = Box::new(move |_, facts| {
+        let report = &mut facts.commands.get_mut("wireguard").unwrap().stdout;
+        *report = report.replace(&clone, &original);
+    });
+    apply(&mut world, &file(), Worker::Healthy);
+    assert_eq!(world.is_encrypted("h1", "h12"), Some(true));
+    let problems = world.look(&file(), |view| {
+        health::isolation::problems(view, &view.hosts[2])
+    });
+    assert!(
+        problems[0].contains("another host's WireGuard key"),
+        "{problems:?}"
+    );
 }

@@ -90,6 +90,7 @@ impl World {
                 stage,
                 public_key: key(host),
                 connected,
+                is_bypassed: false,
             };
             answer(queries::TUNNEL, json!(report).to_string());
         }
