@@ -26,7 +26,7 @@ fn tenant(site: &Site, name: &'static str, host: &str) -> Person {
     site.open_shop(name, &[host]).unwrap()
 }
 
-/// What `nodeguard verify` says from there with the files of a tenant's node, and how many ports let it in.
+/// What `nodeguard verify` says from there with the files of a tenant's node, and how many ports besides SSH let it in.
 fn verified(site: &Site, host: &str, from: &Namespace) -> (Option<i32>, usize) {
     let copy = site.home.join(host);
     fs::create_dir_all(copy.join("peers.d")).unwrap();
@@ -43,9 +43,10 @@ fn verified(site: &Site, host: &str, from: &Namespace) -> (Option<i32>, usize) {
         .unwrap();
     let found: Value = serde_json::from_str(&output.stdout).unwrap();
     let trials = found["trials"].as_array().unwrap();
-    assert_eq!(trials.len(), 11, "{found:#}");
-    let open = trials.iter().filter(|it| it["found"] != "silence").count();
-    (output.status.code(), open)
+    // The isolated ports, four unlisted ones, and SSH.
+    assert_eq!(trials.len(), 16, "{found:#}");
+    let is_open = |it: &&Value| it["found"] != "silence" && it["name"] != "ssh";
+    (output.status.code(), trials.iter().filter(is_open).count())
 }
 
 #[test]
@@ -61,7 +62,7 @@ fn a_tenant_reaches_nothing_of_another_one() {
         assert_eq!(verified(&site, host, router), (Some(0), 2), "the router");
         assert_eq!(
             verified(&site, host, &space(host)),
-            (Some(0), 11),
+            (Some(0), 15),
             "{host} itself"
         );
         assert_eq!(
