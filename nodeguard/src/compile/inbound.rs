@@ -5,7 +5,7 @@
 
 mod sets;
 
-use config::guard::{Protocol, Tunnel};
+use config::guard::{Expose, Protocol, Tunnel};
 
 pub(super) use sets::sets;
 
@@ -77,9 +77,13 @@ pub(super) fn counters() -> impl Iterator<Item = &'static str> {
         .chain([AUDIT_COUNTER])
 }
 
-/// The base chain of `prerouting`. Nodes and routers are accepted by its first rules.
+/// The base chain of `prerouting`. The `way` rules are fast paths: later rules would admit the same packets.
 pub(super) fn prerouting(inbound: &Inbound) -> Vec<Rule> {
     let mut rules = Vec::from(by_ways(rules!("node-way")));
+    // Only a required tunnel makes the source of a reply matter.
+    if inbound.required_tunnel().is_none() {
+        rules.push(rule("any-reply", [Match::Answer], ADMIT));
+    }
     let by_port = both(rules!("port-way"), Verdict::Accept, |it| {
         let key = [
             SOURCE[it],
@@ -91,10 +95,11 @@ pub(super) fn prerouting(inbound: &Inbound) -> Vec<Rule> {
         vec![in_set(key, pair!("ways_ports")[it])]
     });
     rules.extend(by_port);
-    // Only a required tunnel makes the source of a reply matter.
-    if inbound.required_tunnel().is_none() {
-        rules.push(rule("any-reply", [Match::Answer], ADMIT));
-    }
+    let names = [rules!("tcp-way"), rules!("udp-way"), rules!("sctp-way")];
+    // SSH alone is not worth a lookup for every packet of a pod.
+    rules.extend(open(names, &inbound.expose, |it, listed| {
+        [in_set([DESTINATION[it]], pair!("exposed_at")[it]), listed]
+    }));
     rules.extend([
         rule("from-loopback", [Match::LoopbackDevice], Verdict::Accept),
         rule("from-internal", [is_internal()], ADMIT),
@@ -225,18 +230,9 @@ fn public(policy: &Policy, inbound: &Inbound) -> Vec<Rule> {
         deny(Reason::ClusterRange),
     ));
     let names = [rules!("open-tcp"), rules!("open-udp"), rules!("open-sctp")];
-    for (names, (protocol, sets)) in names.into_iter().zip(sets::OPEN) {
-        if !inbound.openings().iter().any(|it| it.protocol == protocol) {
-            continue;
-        }
-        rules.extend(both(names, ADMIT, |it| {
-            vec![
-                is(protocol),
-                in_set([SOURCE[it], Field::DestinationPort], sets[it]),
-                Local,
-            ]
-        }));
-    }
+    rules.extend(open(names, &inbound.openings(), |_, listed| {
+        [listed, Local]
+    }));
     let [_, link_local6] = link_local().map(Match::DestinationIn);
     rules.extend([
         rule("discovery", [is_discovery(), OnLink], ADMIT),
@@ -290,6 +286,24 @@ fn public(policy: &Policy, inbound: &Inbound) -> Vec<Rule> {
         ),
         rule("unlisted", [], unless_auditing(inbound, Reason::Unlisted)),
     ]);
+    rules
+}
+
+/// Admits listed sources to open ports, for the protocols of `entries`. `matches` adds a check of the destination.
+fn open(
+    names: [Pair; 3],
+    entries: &[Expose],
+    matches: impl Fn(usize, Match) -> [Match; 2],
+) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    for (names, (protocol, sets)) in names.into_iter().zip(sets::OPEN) {
+        if entries.iter().any(|it| it.protocol == protocol) {
+            rules.extend(both(names, ADMIT, |it| {
+                let listed = in_set([SOURCE[it], Field::DestinationPort], sets[it]);
+                [&[is(protocol)][..], &matches(it, listed)].concat()
+            }));
+        }
+    }
     rules
 }
 

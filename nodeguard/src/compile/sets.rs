@@ -145,7 +145,7 @@ pub(super) fn datum(address: IpAddr) -> Datum {
     }
 }
 
-fn address_sets(names: [&'static str; 2], hosts: Vec<IpRange>) -> [Set; 2] {
+pub(super) fn address_sets(names: [&'static str; 2], hosts: Vec<IpRange>) -> [Set; 2] {
     let of = |name, key, is_v4: bool| {
         let mine = hosts
             .iter()

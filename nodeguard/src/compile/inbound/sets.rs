@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use config::guard::{DevicePattern, Protocol};
 use config::net::IpRange;
 
-use super::super::sets::{MOST_WAYS, TOLD, datum, outermost, port_set, range_sets};
+use super::super::sets::{MOST_WAYS, TOLD, address_sets, datum, outermost, port_set, range_sets};
 use super::{DENIALS, Pair, pair};
 use crate::policy::Policy;
-use crate::policy::inbound::{DISCOVERY_TYPES, DNS_PORT, Inbound, segments};
+use crate::policy::inbound::{DISCOVERY_TYPES, DNS_PORT, Inbound, segments, within};
 use crate::protocol::IpProtocol;
 use crate::ruleset::{Datum, Element, KeyPart, Memory, Set};
 use crate::surroundings::Surroundings;
@@ -67,6 +67,14 @@ pub(in super::super) fn sets(
         OPEN.into_iter()
             .flat_map(|(protocol, names)| open(inbound, protocol, names)),
     );
+    // Without virtual addresses, which another node may hold.
+    let own = (policy.nodes.get(&policy.node).into_iter())
+        .flat_map(|it| it.addresses.iter().copied())
+        .filter(|it| !it.is_loopback() && !within(&cluster, *it));
+    sets.extend(address_sets(
+        pair!("exposed_at"),
+        own.map(IpRange::single).collect(),
+    ));
     sets.extend(port_ways(policy, inbound, around));
     for (it, address) in ADDRESS.into_iter().enumerate() {
         let key = [address, address, KeyPart::Protocol, KeyPart::Port];
