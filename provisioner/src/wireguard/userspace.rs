@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use registry_client::hex::{from_hex, to_hex};
 
 use super::device::{Configuration, Device, FWMARK, Handshakes, KEEPALIVE_SECONDS};
 use crate::agent::run::ip;
@@ -55,7 +56,7 @@ impl Device for Userspace {
         for line in call("get=1\n")? {
             match line.split_once('=') {
                 Some(("public_key", key)) => {
-                    peer = Some(PublicKey(blake3::Hash::from_hex(key)?.into()))
+                    peer = Some(PublicKey(from_hex(key).context("a public key is invalid")?))
                 }
                 Some(("last_handshake_time_sec", seconds)) => {
                     handshakes.extend(
@@ -69,17 +70,15 @@ impl Device for Userspace {
     }
 
     fn configure(&self, configuration: &Configuration<'_>) -> Result<()> {
-        // The type is used for its hexadecimal form of 32 bytes.
-        let hex = blake3::Hash::from_bytes;
-        let mut request = format!("set=1\nprivate_key={}\n", hex(*configuration.private_key));
+        let mut request = format!("set=1\nprivate_key={}\n", to_hex(configuration.private_key));
         for key in &configuration.removed {
-            writeln!(request, "public_key={}\nremove=true", hex(key.0))?;
+            writeln!(request, "public_key={}\nremove=true", to_hex(&key.0))?;
         }
         for peer in &configuration.peers {
             writeln!(
                 request,
                 "public_key={}\nendpoint={}",
-                hex(peer.key.0),
+                to_hex(&peer.key.0),
                 peer.endpoint
             )?;
             writeln!(
