@@ -10,16 +10,16 @@ use config::ports::{INGRESS_HTTP, INGRESS_HTTPS};
 use registry_client::mutual_tls::{EndpointRoute, ProbeSpec};
 use registry_client::types::{Tls, Trust};
 use registry_client::{Client, ClientError};
+use serde_json::json;
 
-use super::{Phase, poll};
-use crate::component::{Authority, Component, Content, File, Shared};
+use super::{Phase, poll, record};
+use crate::component::{Authority, Shared};
 use crate::edge::throttled;
 use crate::layout;
 use crate::plan::action::IngressChange;
 use crate::plan::{Action, Plan, Step, View};
-use crate::protocol::{NewFile, Source};
 use crate::render::ingress_certificate::SERVER_NAME;
-use crate::render::{self, registrar};
+use crate::render::registrar;
 use crate::site::Site;
 use crate::stack::mutual_tls::{MutualTls, Stage, announces_ingress};
 use crate::state::mutual_tls::{RECORD, Router, Routers};
@@ -67,27 +67,17 @@ fn workers(spec: &ClusterSpec) -> impl Iterator<Item = &Host> {
         .map(|(_, host)| host)
 }
 
-fn text(record: &MutualTls) -> String {
-    format!("{}\n", serde_json::json!(record))
-}
-
 /// Records the current stage on every master, before any registrar announces it.
 pub(super) fn plan_record(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let decision = &view.mutual_tls;
     if decision.recorded.is_none() && decision.now.stage == Stage::Off {
         return;
     }
-    let file = File {
-        path: RECORD.to_owned(),
-        mode: 0o644,
-        owner: None,
-        content: Content::Text(text(&decision.now)),
-        live: true,
-    };
-    let component = Component {
-        files: vec![file],
-        ..render::empty("mutual-tls-record")
-    };
+    let component = record::component(
+        "mutual-tls-record",
+        RECORD.to_owned(),
+        &json!(decision.now).to_string(),
+    );
     for seen in view.masters() {
         plan.component(phase, view, seen, component.clone());
     }
@@ -165,15 +155,8 @@ pub(super) fn advance(site: &Site<'_>, master: &str, from: Stage, to: &MutualTls
             },
         )?;
     }
-    site.masters().try_for_each(|master| {
-        let file = NewFile {
-            path: RECORD.to_owned(),
-            mode: 0o644,
-            owner: None,
-            source: Source::Text(text(to)),
-        };
-        site.write(master, vec![file])
-    })
+    site.masters()
+        .try_for_each(|it| record::write(site, it, RECORD.to_owned(), &json!(to).to_string()))
 }
 
 /// One message for each worker that a router does not use as this stage has it.

@@ -93,21 +93,36 @@ fn release(view: &View<'_>) -> String {
 /// If a master's note cannot be replaced.
 pub(crate) fn go_back(site: &Site<'_>, version: &str) -> Result<()> {
     for master in site.masters() {
-        let Ok(text) = site.run(master, &["cat", &path()], "") else {
+        let Some(mut records) = read(site, master).transpose()? else {
             continue;
         };
-        let mut records: Records = serde_json::from_str(&text).with_context(path)?;
         let release = version.rsplit_once('.').map_or(version, |(it, _)| it);
         records.kept.insert(VERSION.to_owned(), release.to_owned());
-        let file = NewFile {
-            path: path(),
-            mode: 0o644,
-            owner: None,
-            source: Source::Text(serde_json::to_string_pretty(&records)? + "\n"),
-        };
-        site.write(master, vec![file])?;
+        write(
+            site,
+            master,
+            path(),
+            &serde_json::to_string_pretty(&records)?,
+        )?;
     }
     Ok(())
+}
+
+/// A master's list of hosts; `None` if the file cannot be read, and an error if it is damaged.
+pub(crate) fn read(site: &Site<'_>, master: &str) -> Option<Result<Records>> {
+    let text = site.run(master, &["cat", &path()], "").ok()?;
+    Some(serde_json::from_str(&text).with_context(path))
+}
+
+/// Writes the file of a [`component`] at once.
+pub(super) fn write(site: &Site<'_>, master: &str, path: String, text: &str) -> Result<()> {
+    let file = NewFile {
+        path,
+        mode: 0o644,
+        owner: None,
+        source: Source::Text(format!("{text}\n")),
+    };
+    site.write(master, vec![file])
 }
 
 /// Fields that the file has changed although a running cluster keeps them.
@@ -167,7 +182,7 @@ pub(crate) fn list(view: &View<'_>, besides: &[Record]) -> String {
     serde_json::to_string_pretty(&records).expect("records are plain values")
 }
 
-fn component(name: &'static str, path: String, text: &str) -> Component {
+pub(super) fn component(name: &'static str, path: String, text: &str) -> Component {
     Component {
         files: vec![File {
             path,

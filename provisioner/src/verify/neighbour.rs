@@ -14,9 +14,9 @@ use super::fixture::Fixture;
 use super::none;
 use super::objects::{PORT, PROBE};
 use crate::facts::{Query, SetupQuery};
+use crate::phases::record;
 use crate::protocol::{Answer, NEIGHBOUR, Request};
 use crate::site::{self, Site};
-use crate::state::records::{self, Records};
 
 /// Nothing listens here, so a reset shows that unlisted ports are open.
 const UNUSED_PORT: u16 = 9;
@@ -94,10 +94,7 @@ pub(super) fn reaches_only_what_is_listed(fixture: &Fixture<'_>) -> Result<Strin
 
 /// Whether the guards are meant to enforce, whatever they say themselves.
 fn enforces(site: &Site<'_>) -> bool {
-    let read = |master| {
-        serde_json::from_str::<Records>(&site.run(master, &["cat", &records::path()], "").ok()?)
-            .ok()
-    };
+    let read = |master| record::read(site, master)?.ok();
     let recorded = || Some(site.masters().find_map(read)?.isolation?.firewall);
     site.spec.firewall.mode.or_else(recorded) != Some(InboundMode::Audit)
 }

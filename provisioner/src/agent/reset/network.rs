@@ -1,26 +1,27 @@
 //! Network devices and routes, by `ip`, which every Debian has.
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use config::net::IpRange;
 
-use super::super::{routes, run};
+use super::super::routes;
+use super::super::run::ip;
 use crate::facts::Route;
 use crate::render::flannel;
 
 /// Removes a device, if it is there, and before it what is plugged into it.
 pub(super) fn remove_device(name: &str) -> Result<Vec<String>> {
     let mut removed = Vec::new();
-    if run::system(&["ip", "link", "show", "dev", name], 10).is_err() {
+    if ip(&format!("link show dev {name}")).is_err() {
         return Ok(removed);
     }
-    let plugged = ip(&["-o", "link", "show", "master", name]).unwrap_or_default();
+    let plugged = ip(&format!("-o link show master {name}")).unwrap_or_default();
     for port in plugged.lines().filter_map(device) {
         // The other end may be gone already, and this one with it.
-        if ip(&["link", "delete", "dev", port]).is_ok() {
+        if ip(&format!("link delete dev {port}")).is_ok() {
             removed.push(format!("device {port}"));
         }
     }
-    ip(&["link", "delete", "dev", name])?;
+    ip(&format!("link delete dev {name}"))?;
     removed.push(format!("device {name}"));
     Ok(removed)
 }
@@ -30,9 +31,9 @@ pub(super) fn remove_routes(into: &str, before: &[Route]) -> Result<Vec<String>>
     let (pods, all) = (IpRange::parse(into)?, routes::list()?);
     let mut removed = Vec::new();
     for route in flannels(&all, &pods, before) {
-        let to = route.to.to_string();
+        let to = route.to;
         let via = route.via.map(|it| it.to_string()).unwrap_or_default();
-        ip(&["-4", "route", "delete", &to, "via", &via, "proto", "boot"])?;
+        ip(&format!("-4 route delete {to} via {via} proto boot"))?;
         removed.push(format!("route to {to}"));
     }
     Ok(removed)
@@ -45,10 +46,6 @@ fn flannels<'a>(all: &'a [Route], pods: &IpRange, before: &[Route]) -> Vec<&'a R
         .any(|it| it.device.as_deref() == Some(flannel::DEVICE));
     let is_own = |it: &&Route| !is_vxlan && it.looks_like_host_gw(pods) && !before.contains(it);
     all.iter().filter(is_own).collect()
-}
-
-fn ip(arguments: &[&str]) -> Result<String> {
-    run::system(&[&["ip"], arguments].concat(), 10).map_err(|it| anyhow!(it))
 }
 
 /// `7: vethab12@if2: <BROADCAST,...` is `vethab12`.
