@@ -9,17 +9,21 @@ use crate::frames::address;
 
 /// The listed sources of one address family.
 pub(crate) struct Sources {
+    /// The name of the set of peers.
+    set: &'static str,
     pub(crate) router: &'static str,
     ssh: &'static str,
     exposed: &'static str,
 }
 
 pub(crate) const V4: Sources = Sources {
+    set: "peers4",
     router: "10.69.0.1",
     ssh: "10.70.0.0/24",
     exposed: "10.68.0.0/16",
 };
 pub(crate) const V6: Sources = Sources {
+    set: "peers6",
     router: "fd69::1",
     ssh: "fd70::/64",
     exposed: "fd68::/64",
@@ -50,14 +54,12 @@ pub(crate) fn inbound(group: Group) -> String {
 
 /// For `iptables-restore`. `mangle` runs after connection tracking and before DNAT.
 pub(crate) fn iptables(group: Group, family: Family) -> String {
-    let (
+    let Sources {
         set,
-        Sources {
-            router,
-            ssh,
-            exposed,
-        },
-    ) = of_family(family);
+        router,
+        ssh,
+        exposed,
+    } = of_family(family);
     let routed = router_port(group);
     let network = match family {
         Family::V4 => "-A PREROUTING -p udp --sport 67 --dport 68 -j ACCEPT",
@@ -86,7 +88,7 @@ COMMIT
 
 /// For `iptables-restore`: drops packets to isolated ports before connection tracking.
 pub(crate) fn early_drop(group: Group, family: Family) -> String {
-    let (set, Sources { router, .. }) = of_family(family);
+    let Sources { set, router, .. } = of_family(family);
     let ports = match group.role().is_worker() {
         true => "10250,10256,31380,31390",
         false => "2379,2380,8443,10251,10252,10257,10259",
@@ -105,14 +107,12 @@ pub(crate) fn firewall(group: Group, peers: u16) -> String {
     let routed = router_port(group);
     let [peers4, peers6] = Family::ALL.map(|family| list(family, 1, peers));
     let [rules4, rules6] = [("ip", Family::V4), ("ip6", Family::V6)].map(|(ip, family)| {
-        let (
+        let Sources {
             set,
-            Sources {
-                router,
-                ssh,
-                exposed,
-            },
-        ) = of_family(family);
+            router,
+            ssh,
+            exposed,
+        } = of_family(family);
         format!(
             "{ip} saddr @{set} accept
     {ip} saddr {router} tcp dport {routed} fib daddr type local accept
@@ -175,11 +175,10 @@ pub(crate) fn ipset_lines(suffix: &str, first: u16, count: u16) -> String {
     text
 }
 
-/// The name of the peer set, and the other sources.
-fn of_family(family: Family) -> (&'static str, Sources) {
+fn of_family(family: Family) -> Sources {
     match family {
-        Family::V4 => ("peers4", V4),
-        Family::V6 => ("peers6", V6),
+        Family::V4 => V4,
+        Family::V6 => V6,
     }
 }
 
