@@ -112,7 +112,7 @@ long_tier() {
         case $name in
             changes) all="$all $CLUSTER kubernetes-previous" ;;
             takeover) all="$all $CLUSTER first-release" ;;
-            isolation) all="$all $CLUSTER $WIREGUARD" ;;
+            grows | isolation) all="$all $CLUSTER $WIREGUARD" ;;
             migrations) all="$all $CLUSTER $WIREGUARD unisolated-release" ;;
             docker) all="$all edge hosts parts kubernetes-docker" ;;
             private_site) all="$all $CLUSTER docker-registry:docker-registry dnsmasq-base:dnsmasq" ;;

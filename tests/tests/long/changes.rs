@@ -39,6 +39,33 @@ fn is_kept(person: &Person) {
     .unwrap();
 }
 
+/// Moves hosts to new addresses, and returns those. `first_apply` runs while they have both.
+pub(crate) fn change_addresses(
+    site: &Site,
+    hosts: [&str; 2],
+    first_apply: impl FnOnce(),
+) -> [IpAddr; 2] {
+    let moves = hosts.map(|name| {
+        let IpAddr::V4(old) = site.host(name).host().v4 else {
+            panic!("{name}")
+        };
+        let new = IpAddr::V4((u32::from(old) + 100).into());
+        site.add_address(name, new).unwrap();
+        site.edit_cluster(&format!("address: {old}}}"), &format!("address: {new}}}"))
+            .unwrap();
+        (name, old, new)
+    });
+    first_apply();
+    for (name, old, new) in moves {
+        // With the first address of a network the kernel removes the others.
+        let script =
+            format!("ip address delete {old}/24 dev eth0; ip address replace {new}/24 dev eth0");
+        site.host(name).succeed(&["sh", "-c", &script]).unwrap();
+    }
+    apply(site);
+    moves.map(|(_, _, new)| new)
+}
+
 #[test]
 fn versions_sizes_and_addresses_change_while_people_use_it() {
     let (old, new) = (
@@ -125,34 +152,19 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
     fs::write(&file, before).unwrap();
 
     // Other addresses for a master and a worker.
-    let mut moved = Vec::new();
-    for name in ["m1", "w1"] {
-        let old = site.host(name).host().v4;
-        let IpAddr::V4(v4) = old else { panic!("{old}") };
-        let new = IpAddr::V4((u32::from(v4) + 100).into());
-        site.add_address(name, new).unwrap();
-        site.edit_cluster(&format!("address: {old}}}"), &format!("address: {new}}}"))
+    let [_, worker] = change_addresses(&site, ["m1", "w1"], || {
+        person
+            .meanwhile("change-host-addresses", &shop, || apply(&site))
             .unwrap();
-        moved.push((name, old, new));
-    }
-    person
-        .meanwhile("change-host-addresses", &shop, || apply(&site))
-        .unwrap();
-    let planned = site.provision(&["plan"], 0).unwrap().stderr;
-    assert!(planned.contains("remove that address"), "{planned}");
-    for (name, old, new) in &moved {
-        // With the first address of a network the kernel removes the others.
-        let script = "ip address delete $0/24 dev eth0; ip address replace $1/24 dev eth0";
-        let line = ["sh", "-c", script, &old.to_string(), &new.to_string()];
-        site.host(name).succeed(&line).unwrap();
-    }
-    apply(&site);
+        let planned = site.provision(&["plan"], 0).unwrap().stderr;
+        assert!(planned.contains("remove that address"), "{planned}");
+    });
     wait::until_true("the shop at its new addresses", || {
         person.get(&shop).is_ok_and(|it| it.ends_with(" 200"))
     })
     .unwrap();
     site.settled().unwrap();
     let nodes = site.kubectl("m1", &["get", "nodes", "-o", "wide"]).unwrap();
-    assert!(nodes.contains(&moved[1].2.to_string()), "{nodes}");
+    assert!(nodes.contains(&worker.to_string()), "{nodes}");
     site.provision(&["destroy", "--yes"], 0).unwrap();
 }

@@ -1,5 +1,5 @@
 //! A cluster of one master and one worker grows to three and two while people use it, loses a master, and shrinks again.
-//! Needs root.
+//! Its hosts use WireGuard. Needs root.
 
 use std::net::{SocketAddr, TcpStream};
 use std::thread;
@@ -42,6 +42,9 @@ fn a_cluster_grows_loses_a_master_and_shrinks_while_people_use_it() {
     let bundle = Bundle::current().unwrap();
     let names = ["m1", "w1", "m2", "m3", "w2"];
     let mut site = Site::start("grows", &names, bundle.folder()).unwrap();
+    for name in names {
+        site.install_wireguard_go(name).unwrap();
+    }
     site.write_with_medium_masters(&plan(1, 1)).unwrap();
     println!("{}", site.provision(&["apply", "--yes"], 0).unwrap().stderr);
     a_busy_master_changes_no_plan(&site);
@@ -187,7 +190,8 @@ fn a_cluster_grows_loses_a_master_and_shrinks_while_people_use_it() {
     site.remove_hosts(&["m1", "m3"]).unwrap();
     println!("{}", site.provision(&["apply", "--yes"], 0).unwrap().stderr);
     site.provision(&["plan"], 0).unwrap();
-    site.provision(&["status"], 0).unwrap();
+    let status = site.provision(&["status"], 0).unwrap().stdout;
+    assert!(status.contains("WireGuard is on"), "{status}");
     for gone in ["m1", "m3"] {
         assert!(site.units(gone).unwrap().trim().is_empty());
     }

@@ -9,6 +9,8 @@ use harness::cluster::wait;
 use harness::guard::knock;
 use harness::tool::Tool;
 
+use crate::shell;
+
 const HOSTS: [&str; 3] = ["m1", "w1", "w2"];
 const SECRET: &str = "a-secret-in-a-request";
 
@@ -18,10 +20,6 @@ pub(crate) fn run(site: &Site, line: &str, status: i32) -> String {
         .provision(&Vec::from_iter(line.split(' ')), status)
         .unwrap();
     output.stdout + &output.stderr
-}
-
-fn shell(site: &Site, host: &str, script: &str) -> String {
-    site.host(host).succeed(&["sh", "-ec", script]).unwrap()
 }
 
 /// Waits until the cluster is healthy and the shop responds.

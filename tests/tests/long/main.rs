@@ -36,3 +36,8 @@ mod tutorial;
 mod verify;
 #[path = "../clusters/walkthrough.rs"]
 mod walkthrough;
+
+/// Runs a script on a host, and returns its output. It must succeed.
+fn shell(site: &harness::cluster::provisioned::Site, host: &str, script: &str) -> String {
+    site.host(host).succeed(&["sh", "-ec", script]).unwrap()
+}

@@ -2,13 +2,14 @@
 //! root.
 
 use std::fs;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::{ClusterPlan, Person, Site, shop};
 use harness::guard::knock;
 
+use crate::changes::change_addresses;
 use crate::isolation::{are_requests_readable, run, serves};
 
 const HOSTS: [&str; 4] = ["m1", "w1", "w2", "w3"];
@@ -76,27 +77,6 @@ fn migrate(site: &mut Site, person: &Person) {
     assert!(!status.contains("notice"), "{status}");
 }
 
-fn change_addresses(site: &Site, hosts: [&str; 2]) {
-    let moves = hosts.map(|name| {
-        let IpAddr::V4(old) = site.host(name).host().v4 else {
-            panic!("{name}")
-        };
-        let new = IpAddr::V4((u32::from(old) + 100).into());
-        site.add_address(name, new).unwrap();
-        site.edit_cluster(&format!("address: {old}}}"), &format!("address: {new}}}"))
-            .unwrap();
-        (
-            name,
-            format!("ip address delete {old}/24 dev eth0; ip address replace {new}/24 dev eth0"),
-        )
-    });
-    site.apply().unwrap();
-    for (name, script) in moves {
-        site.host(name).succeed(&["sh", "-c", &script]).unwrap();
-    }
-    site.apply().unwrap();
-}
-
 #[test]
 fn an_old_cluster_is_isolated_without_losing_a_request() {
     let release = PathBuf::from(std::env::var_os(VARIABLE).expect(VARIABLE));
@@ -143,7 +123,7 @@ fn an_old_cluster_is_isolated_without_losing_a_request() {
     serves(&site, &person);
 
     eprintln!("new addresses");
-    change_addresses(&site, ["m1", "w3"]);
+    change_addresses(&site, ["m1", "w3"], || drop(site.apply().unwrap()));
     serves(&site, &person);
 
     eprintln!("CA rotation");

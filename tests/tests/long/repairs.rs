@@ -8,16 +8,14 @@ use harness::cluster::provisioned::{ClusterPlan, Person, Site, shop};
 use harness::cluster::wait;
 use serde_json::{Value, json};
 
+use crate::shell;
+
 const CLUSTER: &str = "acme-7";
 const CTR: &str = "/opt/gatehouse/bin/ctr --namespace=k8s.io images";
 
 fn kubectl(site: &Site, line: &str) -> String {
     let arguments: Vec<&str> = line.split(' ').collect();
     site.kubectl("m1", &arguments).unwrap()
-}
-
-fn sh(site: &Site, host: &str, script: &str) -> String {
-    site.host(host).succeed(&["sh", "-ec", script]).unwrap()
 }
 
 /// Runs the provisioner, and insists on its exit code and on parts of its output.
@@ -75,7 +73,7 @@ fn tokens_are_replaced_without_losing_a_request(site: &Site, person: &Person) {
     let audit = || site.fleet.routers[0].audit().unwrap();
     let earlier = audit().len();
     for host in ["m1", "w1", "w2"] {
-        sh(site, host, "rm /etc/gatehouse/registrar.token");
+        shell(site, host, "rm /etc/gatehouse/registrar.token");
     }
     let renew = || drop(site.apply().unwrap());
     person
@@ -85,11 +83,11 @@ fn tokens_are_replaced_without_losing_a_request(site: &Site, person: &Person) {
     assert!(new.iter().all(|it| !old.contains(it)), "{new:?}");
     assert_eq!(registered(site, "instances", "credential"), new);
     // As an earlier release left a registrar: with a token that is no longer the one on disk.
-    sh(site, "w1", "echo >>/etc/gatehouse/registrar.token");
+    shell(site, "w1", "echo >>/etc/gatehouse/registrar.token");
     says(site, "plan", 2, &["its registrar runs with another token"]);
     // An update restarts every registrar, and none of them may withdraw its routes.
     for host in ["m1", "w1", "w2"] {
-        sh(
+        shell(
             site,
             host,
             "echo >>/etc/systemd/system/gatehouse-registrar.service.d/provisioner.conf",
@@ -112,19 +110,19 @@ fn readiness_needs_no_role_binding(site: &Site) {
 }
 
 fn what_was_deleted_comes_back(site: &Site, person: &Person) {
-    let pinned = sh(
+    let pinned = shell(
         site,
         "w1",
         &format!("{CTR} ls -q 'labels.\"io.cri-containerd.pinned\"==pinned' | grep /dns:"),
     );
-    sh(site, "w1", &format!("{CTR} rm {pinned}"));
+    shell(site, "w1", &format!("{CTR} rm {pinned}"));
     kubectl(site, "delete node w2");
     kubectl(site, "delete -n kube-system deployment coredns");
     kubectl(
         site,
         r#"patch -n kube-system configmap coredns -p {"data":{"Corefile":"edited"}}"#,
     );
-    sh(site, "w2", "systemctl stop gatehouse-registrar");
+    shell(site, "w2", "systemctl stop gatehouse-registrar");
     says(
         site,
         "status",
@@ -188,7 +186,7 @@ fn a_drain_names_its_losses_and_keeps_a_cordon(site: &Site, person: &Person) {
         &format!("run notebook --image=gatehouse.test/web:1 --overrides={spec}"),
     );
     kubectl(site, &format!("cordon {node}"));
-    sh(
+    shell(
         site,
         &node,
         "ln -sf /usr/share/zoneinfo/Australia/Sydney /etc/localtime; echo medium >/var/lib/gatehouse/size",
@@ -215,9 +213,9 @@ fn a_drain_names_its_losses_and_keeps_a_cordon(site: &Site, person: &Person) {
 }
 
 fn a_sick_worker_does_not_block_renewal(site: &Site) {
-    let certificates = || ["m1", "w1", "w2"].map(|it| sh(site, it, "cat /etc/flannel/etcd.crt"));
+    let certificates = || ["m1", "w1", "w2"].map(|it| shell(site, it, "cat /etc/flannel/etcd.crt"));
     let before = certificates();
-    sh(
+    shell(
         site,
         "w1",
         "cd /var/lib/gatehouse; mv receipt.json kept; echo damaged >receipt.json",
@@ -233,7 +231,7 @@ fn a_sick_worker_does_not_block_renewal(site: &Site) {
         [0, 1, 2].map(|it| after[it] != before[it]),
         [true, false, true]
     );
-    sh(site, "w1", "cd /var/lib/gatehouse; mv kept receipt.json");
+    shell(site, "w1", "cd /var/lib/gatehouse; mv kept receipt.json");
 }
 
 fn only_the_operator_says_which_host_is_reset(site: &Site) {
@@ -251,7 +249,7 @@ fn only_the_operator_says_which_host_is_reset(site: &Site) {
         1,
         &["--previous FILE", "Nothing was changed"],
     );
-    sh(site, "w2", "systemctl stop kubelet");
+    shell(site, "w2", "systemctl stop kubelet");
     kubectl(site, "delete node w2");
     says(
         site,
@@ -259,7 +257,7 @@ fn only_the_operator_says_which_host_is_reset(site: &Site) {
         0,
         &["reset the host"],
     );
-    sh(site, "w2", "test ! -e /var/lib/gatehouse");
+    shell(site, "w2", "test ! -e /var/lib/gatehouse");
 }
 
 #[test]

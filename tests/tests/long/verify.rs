@@ -4,9 +4,7 @@
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::{ClusterPlan, Site};
 
-fn shell(site: &Site, host: &str, script: &str) -> String {
-    site.host(host).succeed(&["sh", "-ec", script]).unwrap()
-}
+use crate::shell;
 
 /// Insists that these checks fail, each with a cause that contains the text.
 fn fails(site: &Site, expected: &[(&str, &str)]) {
