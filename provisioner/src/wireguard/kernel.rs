@@ -26,8 +26,6 @@ use crate::render::wireguard::{DEVICE, PORT, PublicKey};
 /// The device carries the host's address too, and flannel takes the first device with that address for the uplink. This index
 /// comes last, also in kernels that list devices by its lowest byte.
 const INDEX: u32 = 0xf_ffff;
-/// A netlink attribute holds less than 64 KiB, and a peer with two addresses takes 136 bytes.
-const PEERS_PER_MESSAGE: usize = 256;
 
 pub(super) struct Kernel {
     family: u16,
@@ -121,19 +119,14 @@ impl Device for Kernel {
                 Field::AllowedIps(allowed.collect()),
             ]
         });
-        let mut changes = removed.chain(peers).map(WireguardPeer).peekable();
-        loop {
-            let attributes = vec![
-                Attribute::PrivateKey(*configuration.private_key),
-                Attribute::ListenPort(PORT),
-                Attribute::Fwmark(FWMARK),
-                Attribute::Peers(changes.by_ref().take(PEERS_PER_MESSAGE).collect()),
-            ];
-            self.call(WireguardCmd::SetDevice, NLM_F_ACK, attributes)?;
-            if changes.peek().is_none() {
-                return Ok(());
-            }
-        }
+        let attributes = vec![
+            Attribute::PrivateKey(*configuration.private_key),
+            Attribute::ListenPort(PORT),
+            Attribute::Fwmark(FWMARK),
+            Attribute::Peers(removed.chain(peers).map(WireguardPeer).collect()),
+        ];
+        self.call(WireguardCmd::SetDevice, NLM_F_ACK, attributes)
+            .map(drop)
     }
 }
 

@@ -80,24 +80,11 @@ pub(super) fn apply(settings: &Settings) -> Result<()> {
 
 /// `ip rule add` puts a rule without a priority before all others. Moving ahead of it could break its owner.
 pub(super) fn is_bypassed(settings: &Settings) -> bool {
-    // This runs whenever a pod starts, so the usual case must not cost a process for each peer.
-    if ip("rule show").is_ok_and(|it| is_first_rule(&it)) {
-        return false;
-    }
     let mut pairs =
         routed(settings).flat_map(|to| settings.addresses.iter().map(move |from| (to, from)));
     pairs.any(|(to, from)| {
         ip(&format!("route get {to} from {from}")).is_ok_and(|it| !it.contains(DEVICE))
     })
-}
-
-/// Whether only the kernel's rule for local addresses precedes the tunnel's.
-fn is_first_rule(shown: &str) -> bool {
-    let first = shown
-        .lines()
-        .map(str::trim)
-        .find(|it| !it.ends_with(" lookup local"));
-    first.is_some_and(|it| it.ends_with(&format!("not from all fwmark {FWMARK:#x} lookup {TABLE}")))
 }
 
 /// The device mirrors the host's address. Masquerading would otherwise pick any uplink's, which peers do not accept.
@@ -215,19 +202,6 @@ impl Monitor {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_rule_before_the_tunnel_s_can_bypass_it() {
-        let local = "0:\tfrom all lookup local\n";
-        let own = "90:\tnot from all fwmark 0x20 lookup 7180\n";
-        assert!(is_first_rule(
-            &[local, own, "32766:\tfrom all lookup main\n"].concat()
-        ));
-        assert!(!is_first_rule(
-            &[local, "89:\tfrom all lookup main\n", own].concat()
-        ));
-        assert!(!is_first_rule(local));
-    }
 
     #[test]
     fn routes_follow_the_stage_and_never_leave_only_the_fallback() {
