@@ -6,10 +6,7 @@
 mod activity;
 mod body;
 mod connection;
-mod connection_limits;
-mod handshakes;
 mod revocation;
-mod stream;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -25,6 +22,7 @@ use config::ConfigErrors;
 use config::router::RegistryApi;
 use daemon::drain::{Drain, Order};
 use daemon::watch::{WatchOptions, Watcher};
+use listener::{ConnectionLimits, Handshakes};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
@@ -32,18 +30,13 @@ use tokio::sync::watch;
 
 use super::auth::audit::AuditLog;
 use super::auth::guard::{Guard, guard};
-use super::auth::limits::{Limits, Source};
+use super::auth::limits::Limits;
 use super::auth::operators::OperatorsFile;
 use super::auth::refusals::Refusals;
 use super::auth::tokens::{TokenSource, Tokens};
 use crate::metrics::RegistryMetrics;
-use connection_limits::ConnectionLimits;
-use handshakes::Handshakes;
 use tls::ApiTls;
 pub use tls::ApiTlsError;
-
-/// How long accepting pauses when the process is out of descriptors.
-const PAUSE: Duration = Duration::from_millis(50);
 
 /// Limits and deadlines of the API's listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -265,42 +258,19 @@ fn reload(shared: &Shared) -> Vec<std::path::PathBuf> {
     sources
 }
 
-async fn accept(listener: TcpListener, shared: Arc<Shared>) {
-    loop {
-        let (tcp, peer) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "registry: cannot accept a connection");
-                tokio::time::sleep(PAUSE).await;
-                continue;
-            }
-        };
-        // Closed at once: whoever waits in line would wait for others to leave.
-        let Some((place, of_another)) = shared.connection_limits.take(Source::of(peer)) else {
-            shared.metrics.api.connection_over_limit();
-            tracing::debug!(%peer, "registry: too many connections");
-            continue;
-        };
-        if of_another {
-            shared.metrics.api.connection_over_limit();
-            tracing::debug!("registry: too many connections: closing an unauthenticated one");
-        }
-        if tcp.set_nodelay(true).is_err() {
-            continue;
-        }
+async fn accept(socket: TcpListener, shared: Arc<Shared>) {
+    let over_limit = || shared.metrics.api.connection_over_limit();
+    let serve = |tcp, peer, place| {
         shared.metrics.api.connection();
+        // Counted down whatever happens to the connection.
+        let open = Open(Arc::clone(&shared.metrics));
         let shared = Arc::clone(&shared);
-        tokio::spawn(async move {
-            // Counted down whatever happens to the connection.
-            let open = Open(Arc::clone(&shared.metrics));
-            let place = Arc::new(place);
-            tokio::select! {
-                () = connection::serve(tcp, peer, shared, Arc::clone(&place)) => {}
-                () = place.lost() => {}
-            }
-            drop((open, place));
-        });
-    }
+        async move {
+            connection::serve(tcp, peer, shared, place).await;
+            drop(open);
+        }
+    };
+    match listener::accept(socket, &shared.connection_limits, over_limit, serve).await {}
 }
 
 /// Counts an open connection.

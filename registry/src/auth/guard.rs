@@ -18,12 +18,13 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
 use http::header::{AUTHORIZATION, CACHE_CONTROL};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use listener::Source;
 use registry_client::token::BearerToken;
 
 use super::audit::{AuditEvent, AuditLog, Change, Consequences, Unchanged, shortened};
 use super::caller::Caller;
 use super::certificate::{CertificateIdentity, NoIdentity};
-use super::limits::{Demand, Exceeded, Limits, Permit, Source};
+use super::limits::{Demand, Exceeded, Limits, Permit};
 use super::refusals::{Recorded, Refusals};
 use super::standing::Standing;
 use super::tokens::{TokenRefused, Tokens};

@@ -5,12 +5,12 @@
 //! are quiet. All of it lies on the API's own thread, off the data plane.
 
 use std::hash::Hash;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use dashmap::DashMap;
+use listener::Source;
 use pingora_limits::rate::Rate;
 
 use super::caller::Caller;
@@ -33,25 +33,6 @@ pub const FAILURES_INTERVAL: Duration = Duration::from_secs(10);
 const ENTRIES: usize = 16_384;
 /// How often quiet entries are looked for at most: a look takes as long as there are entries.
 const SWEEP: Duration = Duration::from_secs(1);
-
-/// Where a connection comes from, as far as limits care: an IPv4 address, or the 64 bits of an IPv6
-/// address that its owner does not choose.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Source(IpAddr);
-
-impl Source {
-    /// The source of a peer.
-    #[must_use]
-    pub fn of(peer: SocketAddr) -> Self {
-        Self(match peer.ip().to_canonical() {
-            IpAddr::V6(address) => {
-                let network = address.to_bits() >> 64 << 64;
-                Ipv6Addr::from_bits(network).into()
-            }
-            address @ IpAddr::V4(_) => address,
-        })
-    }
-}
 
 /// What a request is, as far as limits care.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,6 +14,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use listener::{Patient, Place};
 use rustls::Error::InvalidCertificate;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
@@ -23,8 +24,6 @@ use tower::ServiceExt as _;
 
 use super::activity::{Activity, OpenRequest, Verdict};
 use super::body::AnswerBody;
-use super::connection_limits::Place;
-use super::stream::Patient;
 use super::{ApiOptions, Shared};
 use crate::auth::certificate::identify;
 use crate::auth::guard::{Held, OnKnown, Peer};

@@ -12,11 +12,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::auth::limits::Source;
+use crate::Source;
 
 /// Counts connections.
 #[derive(Debug)]
-pub(super) struct ConnectionLimits {
+pub struct ConnectionLimits {
     most: usize,
     most_per_source: usize,
     most_strangers: usize,
@@ -49,7 +49,7 @@ struct Fate {
 
 /// A place that a connection holds as long as it is open.
 #[derive(Debug)]
-pub(super) struct Place {
+pub struct Place {
     places: Arc<ConnectionLimits>,
     source: Source,
     number: u64,
@@ -57,7 +57,8 @@ pub(super) struct Place {
 }
 
 impl ConnectionLimits {
-    pub(super) fn new(most: usize, most_per_source: usize) -> Self {
+    /// Allows `most` connections, of which a quarter may be unauthenticated.
+    pub fn new(most: usize, most_per_source: usize) -> Self {
         Self {
             most,
             most_per_source,
@@ -68,7 +69,7 @@ impl ConnectionLimits {
 
     /// A place for a stranger, if there is one left or another stranger is sent away for it; and
     /// whether one was.
-    pub(super) fn take(self: &Arc<Self>, source: Source) -> Option<(Place, bool)> {
+    pub(crate) fn take(self: &Arc<Self>, source: Source) -> Option<(Place, bool)> {
         let mut taken = self.lock();
         let from_here = taken.by_source.get(&source).copied().unwrap_or_default();
         let victim = if from_here >= self.most_per_source {
@@ -104,7 +105,7 @@ impl ConnectionLimits {
     }
 
     /// How many are taken.
-    pub(super) fn taken(&self) -> usize {
+    pub fn taken(&self) -> usize {
         self.lock().all
     }
 
@@ -140,17 +141,17 @@ impl Taken {
 
 impl Place {
     /// Somebody has shown a good credential: it is a stranger's no more.
-    pub(super) fn is_known(&self) {
+    pub fn is_known(&self) {
         self.places.lock().strangers.remove(&self.number);
     }
 
     /// Whether nobody has.
-    pub(super) fn is_strangers(&self) -> bool {
+    pub fn is_strangers(&self) -> bool {
         self.places.lock().strangers.contains_key(&self.number)
     }
 
     /// Waits until the place is another's.
-    pub(super) async fn lost(&self) {
+    pub(crate) async fn lost(&self) {
         self.fate.told.notified().await;
     }
 }

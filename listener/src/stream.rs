@@ -15,8 +15,8 @@ const LINGER: Duration = Duration::from_secs(1);
 /// Bytes read meanwhile, at most.
 const LINGER_BYTES: usize = 1 << 20;
 
-/// See above.
-pub(super) struct Patient<IO> {
+/// A stream with a write timeout and a lingering close.
+pub struct Patient<IO> {
     io: IO,
     /// How long the client may not read.
     patience: Duration,
@@ -31,7 +31,8 @@ struct Lingering {
 }
 
 impl<IO> Patient<IO> {
-    pub(super) fn new(io: IO, patience: Duration) -> Self {
+    /// A write fails once it has been blocked for `patience`.
+    pub fn new(io: IO, patience: Duration) -> Self {
         Self {
             io,
             patience,

@@ -20,7 +20,7 @@ use tokio_rustls::server::TlsStream;
 
 /// Gives turns, one at a time.
 #[derive(Debug, Default)]
-pub(super) struct Handshakes {
+pub struct Handshakes {
     line: Mutex<Line>,
 }
 
@@ -39,7 +39,7 @@ impl Handshakes {
     ///
     /// # Errors
     /// The client has gone, or speaks no TLS that `config` takes.
-    pub(super) async fn shake(
+    pub async fn shake(
         self: &Arc<Self>,
         tcp: TcpStream,
         config: Arc<ServerConfig>,
