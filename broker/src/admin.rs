@@ -1,6 +1,7 @@
 //! The operator's endpoints: a Unix socket for `provisioner fleet`, and a read-only page with metrics on loopback.
 
 pub mod client;
+mod credentials;
 pub mod metrics;
 mod page;
 mod protocol;
@@ -13,8 +14,8 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use config::broker::BrokerConfig;
 
-use crate::clock;
 use crate::fleet::Reporter;
+use crate::record::Subject;
 use crate::shared::Broker;
 
 /// The endpoints, bound but not yet served.
@@ -53,10 +54,11 @@ impl Admin {
 
 fn reporter(broker: &Broker) -> Reporter<'_> {
     Reporter {
-        config: &broker.config,
+        at: broker.view.situation(),
         plans: &broker.plans,
-        rollout: broker.view.rollout(),
+        upgrade: broker.view.rollout(Subject::Release),
+        reconfiguration: broker.view.rollout(Subject::Settings),
         store_connected: broker.view.is_connected(),
-        now: clock::now(),
+        problems: broker.view.problems(),
     }
 }

@@ -1,5 +1,6 @@
 //! The Open Service Broker API, version 2.17.
 
+mod audited;
 mod bindings;
 mod instances;
 pub(crate) mod listener;
@@ -9,6 +10,7 @@ mod response;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::listener::Place;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONNECTION, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
@@ -21,6 +23,7 @@ use self::response::error;
 use crate::accounts::Accounts;
 use crate::catalog;
 use crate::shared::Broker;
+use crate::state::auditor::Auditor;
 
 const MAX_BODY_BYTES: usize = 64 * 1024;
 /// Platforms give up after 60 s.
@@ -28,12 +31,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const VERSION: &str = "x-broker-api-version";
 const REQUEST_IDENTITY: &str = "x-broker-api-request-identity";
 
-pub(crate) fn routes(broker: &Arc<Broker>, accounts: Accounts) -> Router {
+pub(crate) fn routes(broker: &Arc<Broker>, auditor: &Arc<Auditor>, accounts: Accounts) -> Router {
     let instance = "/v2/service_instances/{instance}";
     let binding = format!("{instance}/service_bindings/{{binding}}");
     let catalog = async |State(broker): State<Arc<Broker>>| Json(catalog::catalog(&broker.plans));
     Router::new()
-        .route("/v2/catalog", get(catalog))
         .route(
             instance,
             put(instances::provision)
@@ -55,6 +57,11 @@ pub(crate) fn routes(broker: &Arc<Broker>, accounts: Accounts) -> Router {
             &format!("{binding}/last_operation"),
             get(bindings::last_operation),
         )
+        .route_layer(from_fn_with_state(
+            (Arc::clone(broker), Arc::clone(auditor)),
+            audited::audited,
+        ))
+        .route("/v2/catalog", get(catalog))
         .fallback(async || error(StatusCode::NOT_FOUND, "unknown path: the API is under /v2/"))
         .method_not_allowed_fallback(async || {
             error(
@@ -104,6 +111,9 @@ async fn admit(accounts: &Accounts, mut request: Request, next: Next) -> Respons
         )
             .into_response();
     };
+    if let Some(place) = request.extensions().get::<Arc<Place>>() {
+        place.is_known();
+    }
     // Minor versions only add to the API.
     match header(VERSION).map(|it| it.strip_prefix("2.").map(str::parse::<u16>)) {
         Some(Some(Ok(_))) => {}

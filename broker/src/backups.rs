@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 
 use config::broker::Backups;
 
+/// Holds a cluster's backup until it is verified.
+const PARTIAL: &str = "new.partial";
+
 /// The path of one of a cluster's backups.
 #[must_use]
 pub fn path(config: &Backups, cluster: &str, file: &str) -> PathBuf {
@@ -21,20 +24,41 @@ pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
         .create(directory)
 }
 
-/// Deletes all of a cluster's files but `kept`. That includes backups whose verification was interrupted.
-pub(crate) fn retain(config: &Backups, cluster: &str, kept: &[&str]) -> io::Result<()> {
-    for entry in fs::read_dir(config.directory.join(cluster))? {
-        let entry = entry?;
-        if !kept.iter().any(|it| entry.file_name() == **it) {
-            fs::remove_file(entry.path())?;
+/// Adds the file that `write` makes, once that has succeeded, and returns its size. An interrupted attempt leaves only
+/// the directory [`PARTIAL`], which the next one deletes.
+pub(crate) fn add<E>(
+    directory: &Path,
+    file: &str,
+    write: impl FnOnce(&Path) -> Result<(), E>,
+) -> io::Result<Result<u64, E>> {
+    let partial = directory.join(PARTIAL);
+    remove_directory(&partial)?;
+    create_directory(&partial)?;
+    let (from, to) = (partial.join(file), directory.join(file));
+    let result = match write(&from) {
+        Ok(()) => {
+            fs::rename(&from, &to)?;
+            fs::File::open(directory)?.sync_all()?;
+            Ok(fs::metadata(&to)?.len())
         }
-    }
-    Ok(())
+        Err(error) => Err(error),
+    };
+    remove_directory(&partial)?;
+    Ok(result)
+}
+
+/// Deletes a file, if it exists.
+pub(crate) fn remove_file(file: &Path) -> io::Result<()> {
+    unless_missing(fs::remove_file(file))
 }
 
 /// Deletes a directory, if it exists.
 pub(crate) fn remove_directory(directory: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(directory) {
+    unless_missing(fs::remove_dir_all(directory))
+}
+
+fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+    match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         result => result,
     }

@@ -1,5 +1,9 @@
 //! Bind and unbind, each as one transaction.
 
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
 use crate::clock;
 use crate::database::{Transaction, keys};
 use crate::parameters::Access;
@@ -10,6 +14,9 @@ use crate::shared::Broker;
 
 /// Bindings of one cluster. They are deleted with it, in one transaction.
 const MAX_BINDINGS: usize = 100;
+/// Further ones that have expired, and are being revoked to make room.
+const MAX_EVICTED: usize = 10;
+const POLL: Duration = Duration::from_millis(50);
 
 pub(crate) const UNKNOWN: &str = "there is no service binding with this ID";
 
@@ -83,14 +90,20 @@ pub(crate) async fn bind(
         if cluster.phase != Phase::Running || cluster.operation.is_doing(OperationKind::Delete) {
             return Err(Rejection::Busy);
         }
+        let mut kept = all
+            .iter()
+            .filter(|it| !it.operation.is_doing(OperationKind::Unbind));
         if all.len() >= MAX_BINDINGS {
-            let expired = all.iter().find(|it| it.expires.is_some_and(|at| at < now));
+            let expired = kept.find(|it| it.expires.is_some_and(|at| at < now));
+            let expired = expired.filter(|_| all.len() < MAX_BINDINGS + MAX_EVICTED);
             let full = || {
                 Rejection::Unprocessable(format!(
                     "the instance has {MAX_BINDINGS} bindings, which is the limit: delete one"
                 ))
             };
-            transaction.delete(keys::binding(&cluster.name, &expired.ok_or_else(full)?.id));
+            let mut evicted = expired.ok_or_else(full)?.clone();
+            evicted.operation = Operation::new(OperationKind::Unbind, now);
+            transaction.put(keys::binding(&cluster.name, &evicted.id), &evicted, None);
         }
         let binding = Binding {
             cluster: cluster.name,
@@ -122,5 +135,26 @@ pub(crate) async fn unbind(broker: &Broker, address: &Address<'_>) -> Result<Bin
         if transaction.commit().await?.is_some() {
             return Ok(binding);
         }
+    }
+}
+
+/// Waits until the binding's operation is over, an attempt at it has failed, or the timeout. `None`: the binding is deleted.
+pub(crate) async fn wait(
+    broker: &Broker,
+    binding: &Binding,
+    timeout: Duration,
+) -> Result<Option<Binding>, Rejection> {
+    let (key, deadline) = (
+        keys::binding(&binding.cluster, &binding.id),
+        Instant::now() + timeout,
+    );
+    let is_pending =
+        |it: &Binding| it.operation == binding.operation && it.operation.is_in_progress();
+    loop {
+        let current = broker.transaction().get(&key).await?;
+        if !current.as_ref().is_some_and(is_pending) || Instant::now() >= deadline {
+            return Ok(current);
+        }
+        sleep(POLL).await;
     }
 }

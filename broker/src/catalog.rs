@@ -4,10 +4,11 @@ use config::broker::{PlansFile, Release, ServicePlan};
 use config::plans::Plan;
 use serde_json::{Value, json};
 
-use crate::parameters::{DEFAULT_LIFETIME_DAYS, ROLES};
+use crate::parameters::Parameters;
+use crate::parameters::access::{ROLES, expires};
 
 pub(crate) fn catalog(plans: &PlansFile) -> Value {
-    let listed = plans.plans.iter().map(|it| plan(it, plans.latest()));
+    let listed = plans.plans.iter().map(|it| plan(it, plans));
     json!({"services": [{
         "id": plans.service.id,
         "name": plans.service.name,
@@ -29,7 +30,7 @@ pub(crate) fn maintenance_info(release: &Release) -> Value {
     })
 }
 
-fn plan(plan: &ServicePlan, release: &Release) -> Value {
+fn plan(plan: &ServicePlan, plans: &PlansFile) -> Value {
     let mut update = json!({
         "size": {
             "description": "Size of the hosts that run pods",
@@ -56,20 +57,28 @@ fn plan(plan: &ServicePlan, release: &Release) -> Value {
         "description": "Instance ID or name of a deleted cluster of yours to restore",
         "type": "string",
     });
+    let extra = Parameters::extra_schemas();
+    for (properties, extra) in [(&mut create, extra.0), (&mut update, extra.1)] {
+        for (name, schema) in extra.as_object().into_iter().flatten() {
+            properties[name] = schema.clone();
+        }
+    }
     let bind = json!({
         "role": {"description": "RBAC role", "type": "string", "enum": ROLES, "default": ROLES[0]},
         "namespace": {"description": "Limits the role to this namespace", "type": "string"},
         "expires": {
             "description": "Lifetime of the kubeconfig: 10m to 365d",
             "type": "string",
-            "default": format!("{DEFAULT_LIFETIME_DAYS}d"),
+            "default": expires(plans.service.binding_lifetime.as_secs()),
         },
     });
     json!({
         "id": plan.id,
         "name": plan.name,
         "description": plan.description,
-        "maintenance_info": maintenance_info(release),
+        "free": plan.is_free,
+        "binding_rotatable": true,
+        "maintenance_info": maintenance_info(plans.latest()),
         "schemas": {
             "service_instance": {"create": schema(&create), "update": schema(&update)},
             "service_binding": {"create": schema(&bind)},

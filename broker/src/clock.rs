@@ -27,3 +27,17 @@ pub fn after(moment: Millis, delay: Duration) -> Millis {
 pub fn rfc3339(moment: Millis) -> String {
     daemon::timestamp::rfc3339(UNIX_EPOCH + Duration::from_millis(moment))
 }
+
+/// A day.
+pub(crate) const DAY: Millis = 24 * 60 * 60 * 1000;
+
+/// A due time that was set at most `interval` ahead. One that is further ahead is from a wrong clock, and is due now.
+pub(crate) fn plausible(due: Millis, interval: Duration, now: Millis) -> Millis {
+    // Several brokers' clocks differ a little.
+    const TOLERANCE: Duration = Duration::from_secs(5);
+    if due > after(now, interval + TOLERANCE) {
+        0
+    } else {
+        due
+    }
+}

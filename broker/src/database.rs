@@ -9,15 +9,26 @@ use crate::record::Cluster;
 use crate::rejection::Rejection;
 
 /// The format of every record. A broker neither reads nor overwrites a record of a newer one.
-const FORMAT: u32 = 1;
+///
+/// Format 2 adds fields with defaults to format 1.
+const FORMAT: u32 = 2;
 
 /// The keys. Account and cluster names hold no slash, so the text after them needs no escaping.
 pub(crate) mod keys {
+    use crate::record::Subject;
+
     pub(crate) const CLUSTERS: &str = "cluster/";
     pub(crate) const BINDINGS: &str = "binding/";
     /// Followed by a record's key. Its lease is that of the broker which works on the record.
     pub(crate) const CLAIMS: &str = "claim/";
-    pub(crate) const ROLLOUT: &str = "rollout";
+    pub(crate) const CONTROLS: &str = "controls";
+
+    pub(crate) fn rollout(subject: Subject) -> &'static str {
+        match subject {
+            Subject::Release => "rollout",
+            Subject::Settings => "reconfiguration",
+        }
+    }
 
     pub(crate) fn cluster(name: &str) -> String {
         format!("{CLUSTERS}{name}")
@@ -47,7 +58,7 @@ pub(crate) enum DatabaseError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(
-        "the record {key:?} has format {format}, and this broker supports only format {FORMAT}: upgrade it"
+        "the record {key:?} has format {format}, and this broker supports formats up to {FORMAT}: upgrade it"
     )]
     Format { key: String, format: u32 },
     #[error("the record {key:?} is corrupt: {cause}")]
@@ -75,7 +86,7 @@ pub(crate) fn decode<T: DeserializeOwned>(entry: &KeyValue) -> Result<T, Databas
     let corrupt = |cause| DatabaseError::Corrupt { key: key(), cause };
     let Envelope::<&RawValue> { format, record } =
         serde_json::from_slice(&entry.value).map_err(corrupt)?;
-    if format != FORMAT {
+    if !(1..=FORMAT).contains(&format) {
         return Err(DatabaseError::Format { key: key(), format });
     }
     serde_json::from_str(record.get()).map_err(corrupt)
@@ -207,10 +218,10 @@ mod tests {
             decode::<usize>(&entry(r#"{"format":1,"record":3}"#)).unwrap(),
             3
         );
-        let newer = decode::<usize>(&entry(r#"{"format":2,"record":3}"#));
+        let newer = decode::<usize>(&entry(r#"{"format":3,"record":3}"#));
         assert!(matches!(
             newer,
-            Err(DatabaseError::Format { format: 2, .. })
+            Err(DatabaseError::Format { format: 3, .. })
         ));
     }
 }

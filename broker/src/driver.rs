@@ -15,7 +15,7 @@ use crate::parameters::Access;
 use crate::provider::Host;
 use crate::record::Drift;
 
-pub(crate) use cluster_file::target;
+pub(crate) use cluster_file::{in_file, target};
 
 /// Works on the hosts of clusters.
 pub trait Driver: Send + Sync {
@@ -25,7 +25,15 @@ pub trait Driver: Send + Sync {
     /// The reason why they do not.
     fn validate(&self, target: &Target) -> Result<(), Failure>;
 
-    /// Makes the hosts match the cluster file, and renews certificates that are due.
+    /// Identifies the code that renders the hosts' files. A new one may change every cluster, so it is rolled out.
+    fn build(&self) -> String {
+        String::new()
+    }
+
+    /// Makes the hosts match the cluster file, renews certificates that are due, and frees the space of a full etcd.
+    ///
+    /// If a destructive plan is not approved, it runs the harmless steps that can run alone, and fails with
+    /// [`Declined`](crate::failure::FailureKind::Declined).
     ///
     /// # Errors
     /// Why they do not match.
@@ -82,6 +90,13 @@ pub trait Context: Sync {
     /// Whether a plan may run. Must be called before any host is changed.
     fn approve(&self, is_destructive: bool) -> bool;
 
+    /// Must be called immediately before a Node or an etcd member is deleted (after its drain), and before a removed host is
+    /// reset, with facts that were read just then.
+    ///
+    /// # Errors
+    /// The host must stay. The driver fails with this failure.
+    fn confirm_removal(&self, node: &str, facts: &NodeFacts) -> Result<(), Failure>;
+
     /// Gives a node the size that the cluster file names.
     ///
     /// # Errors
@@ -109,17 +124,54 @@ pub struct Target {
     pub hosts: BTreeMap<String, Host>,
 }
 
-/// The result of [`Driver::check`].
+/// What a cluster reports of one of its nodes. `None` is unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeFacts {
+    /// Whether a worker's Node exists and is Ready, or a master's etcd member exists and is healthy.
+    pub is_up: Option<bool>,
+    /// The bound claims whose volumes are on it, as `NAMESPACE/NAME`.
+    pub claims: Option<Vec<String>>,
+}
+
+/// The result of [`Driver::check`]. It covers the nodes of both files, and those in [`Target::abandon`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Report {
-    /// Empty if the cluster is healthy.
+    /// Empty if the cluster is healthy, and every router serves its API and its ingress.
     pub problems: Vec<String>,
+    /// Mistakes in the tenant's own objects, such as a rejected Ingress.
+    pub tenant_problems: Vec<String>,
     /// Days until the first certificate expires.
     pub certificate_days: Option<i64>,
-    /// Dedicated workers whose node is not ready. `None` if no API server responds.
+    /// Dedicated workers whose Node is missing or not Ready. `None` if no API server responds.
     pub workers_down: Option<Vec<String>>,
+    /// Dedicated masters whose etcd member is missing or unhealthy, as the other masters see it.
+    pub masters_down: Vec<String>,
+    /// Hosts of [`Target::file`] that SSH cannot reach.
+    pub unreachable: Vec<String>,
+    /// [`NodeFacts::claims`] of the nodes that have any. `None` if they cannot be listed.
+    pub claims: Option<BTreeMap<String, Vec<String>>>,
+    /// Whether [`Driver::apply`] would refuse to start, for another reason than a host that is down or unreachable.
+    pub is_blocked: bool,
     /// What [`Driver::apply`] would do.
     pub drift: Drift,
+}
+
+impl Report {
+    pub(crate) fn is_up(&self, node: &str) -> Option<bool> {
+        let mut down = self.workers_down.as_ref()?.iter().chain(&self.masters_down);
+        Some(down.all(|it| it != node))
+    }
+
+    pub(crate) fn facts(&self, node: &str) -> NodeFacts {
+        NodeFacts {
+            is_up: self.is_up(node),
+            claims: self
+                .claims
+                .as_ref()
+                .map(|it| it.get(node).cloned().unwrap_or_default()),
+        }
+    }
 }
 
 /// `credentials` of a binding. It has no `Debug`, so that it cannot reach a log.

@@ -13,6 +13,9 @@ pub struct Failure {
     pub kind: FailureKind,
     /// The details.
     pub message: String,
+    /// The nodes at fault: those that are unreachable, were skipped, or fail a preflight check that another host could pass.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<String>,
 }
 
 /// The kinds of [`Failure`].
@@ -31,6 +34,12 @@ pub enum FailureKind {
     Unreachable,
     /// The tenant's own objects block a drain.
     Blocked,
+    /// Removing a host would delete volumes. The message is for the tenant too.
+    DataLoss,
+    /// A replacement waits, because hosts of many clusters have failed together.
+    Outage,
+    /// Everything is done, removals included, except on the workers in [`Failure::nodes`].
+    Incomplete,
     /// A step failed.
     Step,
     /// The attempt ran for longer than `operations.timeout`.
@@ -54,14 +63,32 @@ impl Failure {
         Self {
             kind,
             message: daemon::output::printable(&message),
+            nodes: Vec::new(),
         }
+    }
+
+    /// The same failure, with the nodes at fault.
+    #[must_use]
+    pub fn on(mut self, nodes: impl IntoIterator<Item = String>) -> Self {
+        self.nodes.extend(nodes);
+        self
+    }
+
+    /// Whether the tenant's own objects are the cause.
+    #[must_use]
+    pub fn is_tenants(&self) -> bool {
+        matches!(self.kind, FailureKind::Blocked | FailureKind::DataLoss)
+    }
+
+    /// Whether the work was not tried in full, so that the failure says nothing about the cluster.
+    pub(crate) fn is_interruption(&self) -> bool {
+        matches!(self.kind, FailureKind::Cancelled | FailureKind::Locked)
     }
 
     /// Whether another attempt may succeed without a change by the operator or the tenant.
     #[must_use]
     pub fn is_transient(&self) -> bool {
-        use FailureKind::{Blocked, Invalid, NoCapacity};
-        !matches!(self.kind, Invalid | NoCapacity | Blocked)
+        !self.is_tenants() && !matches!(self.kind, FailureKind::Invalid | FailureKind::NoCapacity)
     }
 
     /// The cause, without the platform's addresses, paths and commands.
@@ -69,10 +96,12 @@ impl Failure {
     pub fn for_tenant(&self) -> String {
         match self.kind {
             FailureKind::Blocked => return format!("a worker cannot be drained: {}", self.message),
+            FailureKind::DataLoss => &self.message,
+            FailureKind::Incomplete => "a worker is down or has failed",
             FailureKind::NoCapacity => "no suitable host is available",
             FailureKind::Provider => "the host provider failed",
             FailureKind::Locked => "an operator is working on the cluster",
-            FailureKind::Unreachable => "a host is unreachable",
+            FailureKind::Unreachable | FailureKind::Outage => "a host is unreachable",
             FailureKind::Timeout => "the operation timed out",
             FailureKind::Invalid => "a host or the service's configuration failed a check",
             FailureKind::Step | FailureKind::Declined | FailureKind::Cancelled => "a step failed",

@@ -1,6 +1,7 @@
 //! Records for unit tests, made from the example configuration.
 
 use std::path::Path;
+use std::sync::LazyLock;
 
 use config::broker::{BrokerConfig, PlansFile, Release};
 use config::cluster::Version;
@@ -9,7 +10,9 @@ use crate::clock::Millis;
 use crate::orders::{self, Order};
 use crate::parameters::Parameters;
 use crate::provider::Host;
-use crate::record::{Cluster, Health, Phase};
+use crate::record::{Cluster, Controls, Health, Phase, Rollout, Settings, Stage, Subject};
+use crate::rollout;
+use crate::situation::{Policy, Situation};
 use crate::slots;
 
 pub(crate) const MINUTE: Millis = 60_000;
@@ -42,11 +45,37 @@ pub(crate) fn release(version: &str) -> Release {
     }
 }
 
+/// A moment at which the clock has always been steady.
+pub(crate) fn at(now: Millis) -> Situation<'static> {
+    static POLICY: LazyLock<Policy> = LazyLock::new(|| Policy {
+        config: config().into(),
+        releases: vec![release("1.35.0")],
+        settings: Settings {
+            build: String::new(),
+            shared: plans().cluster,
+        },
+        keys: vec!["key".to_owned()],
+    });
+    POLICY.at(
+        Controls {
+            heartbeat: now,
+            ..Controls::default()
+        },
+        now,
+    )
+}
+
+/// A fleet upgrade to 1.35.0.
+pub(crate) fn rollout() -> Rollout {
+    rollout::new(Subject::Release, "r".to_owned(), None, &at(MONDAY))
+}
+
 pub(crate) fn order() -> Order {
     Order {
         account: "cloud-foundry".to_owned(),
         instance_id: "1".to_owned(),
         tenant: "acme".to_owned(),
+        space: "shop".to_owned(),
         plan_id: "clustered".to_owned(),
         parameters: Parameters::default(),
     }
@@ -59,13 +88,15 @@ pub(crate) fn running() -> Cluster {
     slots::grow(&mut cluster, &shape, None);
     acquire_all(&mut cluster);
     down(&mut cluster, &[], 0);
+    cluster.settings = Some(at(MONDAY).policy.settings.clone());
     cluster.operation.succeed();
     (cluster.phase, cluster.is_installed, cluster.is_settled) = (Phase::Running, true, true);
     cluster
 }
 
-pub(crate) fn acquire_all(cluster: &mut Cluster) {
+fn acquire_all(cluster: &mut Cluster) {
     for (slot, number) in cluster.slots.iter_mut().zip(1..) {
+        slot.stage = Stage::Joined;
         slot.host = Some(Host::at([10, 0, 7, number].into()));
     }
 }
@@ -80,5 +111,6 @@ pub(crate) fn down(cluster: &mut Cluster, workers: &[&str], duration: Millis) {
             .iter()
             .map(|it| ((*it).to_owned(), MONDAY - duration))
             .collect(),
+        ..Health::default()
     });
 }

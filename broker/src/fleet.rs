@@ -1,46 +1,58 @@
 //! The operator's reports on the clusters. Pure.
 
+pub(crate) mod notices;
+mod problems;
+mod progress;
 mod report;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use config::broker::{BrokerConfig, PlansFile};
+use config::broker::PlansFile;
 
 pub use self::report::*;
 use crate::backups;
-use crate::clock::Millis;
-use crate::record::{
-    Chore, Cluster, Operation, OperationKind, OperationState, Phase, Rollout, RolloutState,
-    UpgradeState,
-};
+use crate::clock::{DAY, Millis};
+use crate::failure::FailureKind;
+use crate::health;
+use crate::record::{Chore, Cluster, Operation, OperationKind, Phase, Rollout, RolloutState};
 use crate::rollout;
-use crate::schedule::{self, Task};
+use crate::schedule;
+use crate::situation::Situation;
 use crate::view::Snapshot;
-
-/// A failed update is rolled back, so it needs attention only for this long.
-const FAILED_UPDATE_MILLIS: Millis = 24 * 60 * 60 * 1000;
 
 /// What reports depend on, besides the clusters.
 pub(crate) struct Reporter<'a> {
-    pub(crate) config: &'a BrokerConfig,
+    pub(crate) at: Situation<'a>,
     pub(crate) plans: &'a PlansFile,
-    pub(crate) rollout: Option<Rollout>,
+    pub(crate) upgrade: Option<Rollout>,
+    pub(crate) reconfiguration: Option<Rollout>,
     pub(crate) store_connected: bool,
-    pub(crate) now: Millis,
+    /// The broker's own, by their source.
+    pub(crate) problems: BTreeMap<&'static str, String>,
 }
 
 impl Reporter<'_> {
     pub(crate) fn fleet(&self, snapshot: &Snapshot) -> Fleet {
         let clusters = snapshot.clusters.iter();
         let clusters: Vec<Summary> = clusters.map(|it| self.summary(&it.0, it.1)).collect();
+        let controls = self.at.controls;
+        let has_gap = controls.before_gap > 0 && self.at.now < controls.steady_since + DAY;
         Fleet {
-            now: seconds(self.now),
+            now: seconds(self.at.now),
             store_connected: self.store_connected,
             latest_release: self.plans.latest().version,
+            paused: controls.is_paused,
+            outage: snapshot.clusters.iter().any(|it| is_in_outage(&it.0)),
+            clock_gap: has_gap.then(|| [controls.before_gap, controls.steady_since].map(seconds)),
+            problems: self.own_problems(),
             totals: self.totals(&clusters),
-            upgrade: self.rollout.as_ref().map(|it| self.upgrade(it, snapshot)),
+            upgrade: self.upgrade.as_ref().map(|it| self.progress(it, snapshot)),
+            reconfiguration: self
+                .reconfiguration
+                .as_ref()
+                .map(|it| self.progress(it, snapshot)),
             clusters,
         }
     }
@@ -54,11 +66,13 @@ impl Reporter<'_> {
             id: slot.host.as_ref().map(|it| it.id.clone()),
             address: slot.host.as_ref().map(|it| it.address),
             down_since: health.and_then(|it| it.down.get(&slot.name).copied().map(seconds)),
+            claims: cluster.claims_on(&slot.name).to_vec(),
+            replace_requested: slot.request.is_some(),
         });
         let backups = cluster.backups.iter().map(|it| BackupFile {
             taken: seconds(it.taken),
             kubernetes: it.release.kubernetes,
-            path: backups::path(&self.config.backups, &cluster.name, &it.file)
+            path: backups::path(&self.at.config.backups, &cluster.name, &it.file)
                 .display()
                 .to_string(),
         });
@@ -66,17 +80,21 @@ impl Reporter<'_> {
         let window = cluster.shape.parameters.maintenance_window;
         Details {
             summary: self.summary(cluster, is_claimed),
-            now: seconds(self.now),
+            now: seconds(self.at.now),
             store_connected: self.store_connected,
             checked: health.map(|it| seconds(it.checked)),
-            maintenance_window: window.or(self.config.maintenance.window),
+            maintenance_window: window.or(self.at.config.maintenance.window),
             nodes: nodes.collect(),
             operations: operations.map(operation).collect(),
             backups: backups.collect(),
+            restoring: cluster
+                .restore_from
+                .clone()
+                .filter(|_| cluster.phase == Phase::Creating),
         }
     }
 
-    fn summary(&self, cluster: &Cluster, is_claimed: bool) -> Summary {
+    pub(crate) fn summary(&self, cluster: &Cluster, is_claimed: bool) -> Summary {
         let plan = self.plans.plan(&cluster.shape.plan_id);
         let health = cluster.health.as_ref();
         Summary {
@@ -89,74 +107,37 @@ impl Reporter<'_> {
             kubernetes: cluster.release.kubernetes,
             phase: cluster.phase,
             health: (cluster.phase == Phase::Running).then(|| match health {
-                None => Condition::Unchecked,
-                Some(_) if cluster.is_healthy() => Condition::Healthy,
-                Some(_) => Condition::Unhealthy,
+                Some(_) if !cluster.is_healthy() => Condition::Unhealthy,
+                Some(_) if !health::is_overdue(cluster, &self.at) => Condition::Healthy,
+                _ => Condition::Unchecked,
             }),
             hosts: cluster.slots.iter().filter(|it| it.host.is_some()).count(),
             activity: activity(cluster, is_claimed),
-            problems: self.problems(cluster),
+            problems: self.problems(cluster, is_claimed),
+            notices: notices::all(cluster, self.at.now),
+            paused: self.at.is_paused(cluster),
+            last_loss: cluster.losses.first().map(|it| seconds(it.at)),
             due: self.due(cluster),
             last_backup: cluster.backups.first().map(|it| seconds(it.taken)),
             certificate_days: health.and_then(|it| it.certificate_days),
         }
     }
 
-    fn problems(&self, cluster: &Cluster) -> Vec<Problem> {
-        let mut problems = Vec::new();
-        let mut add = |source: &str, failures, message: &String| {
-            problems.push(Problem {
-                source: source.to_owned(),
-                failures,
-                message: message.clone(),
-            });
-        };
-        let operation = &cluster.operation;
-        let is_past = operation.kind == OperationKind::Update
-            && operation.state == OperationState::Failed
-            && self.now.saturating_sub(operation.started) > FAILED_UPDATE_MILLIS;
-        if let Some(failure) = operation.failure.as_ref().filter(|_| !is_past) {
-            add(verb(operation.kind), operation.failures, &failure.message);
-        }
-        if cluster.phase == Phase::Running {
-            if let Some(UpgradeState::Failed(error)) = cluster.upgrade.as_ref().map(|it| &it.state)
-            {
-                add(Task::Chore(Chore::Upgrade).name(), 1, error);
-            }
-            for problem in cluster.health.iter().flat_map(|it| &it.problems) {
-                add("health", 0, problem);
-            }
-        }
-        // A failure of a chore that is no longer needed is history.
-        for (_, chore) in schedule::chores(cluster, self.config, self.now) {
-            if let Some(attempt) = cluster.attempts.get(&chore)
-                && let Some(failure) = &attempt.failure
-            {
-                add(
-                    Task::Chore(chore).name(),
-                    attempt.failures,
-                    &failure.message,
-                );
-            }
-        }
-        problems
-    }
-
     fn due(&self, cluster: &Cluster) -> Vec<Due> {
-        let mut chores = schedule::chores(cluster, self.config, self.now);
-        let awaits_upgrade = self.rollout.as_ref().is_some_and(|it| {
+        let mut chores = schedule::chores(cluster, &self.at);
+        let awaits_upgrade = self.upgrade.as_ref().is_some_and(|it| {
             it.state == RolloutState::Running
                 && rollout::is_behind(it, cluster)
                 && !it.skip.contains(&cluster.name)
         });
         if awaits_upgrade && chores.iter().all(|it| it.1 != Chore::Upgrade) {
-            let opens = cluster.window_opens(&self.config.maintenance, self.now);
+            let opens = cluster.window_opens(&self.at.config.maintenance, self.at.now);
             chores.push((opens, Chore::Upgrade));
         }
-        chores.sort_by_key(|(at, chore)| (self.now.max(*at), *chore));
+        chores.sort_by_key(|(at, chore)| (self.at.now.max(*at), *chore));
         let due = |(at, task): (Millis, Chore)| Due {
             task,
-            at: seconds(self.now.max(at)),
+            at: seconds(self.at.now.max(at)),
         };
         chores.into_iter().map(due).collect()
     }
@@ -179,61 +160,16 @@ impl Reporter<'_> {
         totals.tenants = tenants.len();
         totals
     }
+}
 
-    fn upgrade(&self, rollout: &Rollout, snapshot: &Snapshot) -> FleetUpgrade {
-        let (state, failure) = match &rollout.state {
-            RolloutState::Running => (FleetUpgradeState::Running, None),
-            RolloutState::Stopped { cluster, error } => {
-                let (cluster, error) = (cluster.clone(), error.clone());
-                let failure = UpgradeFailure { cluster, error };
-                (FleetUpgradeState::Stopped, Some(failure))
-            }
-            RolloutState::Cancelled => (FleetUpgradeState::Cancelled, None),
-            RolloutState::Done => (FleetUpgradeState::Done, None),
-        };
-        let mut report = FleetUpgrade {
-            id: rollout.id.clone(),
-            release: rollout.release.version,
-            parallel: rollout.parallel,
-            started: seconds(rollout.started),
-            state,
-            failure,
-            upgraded: 0,
-            upgrading: Vec::new(),
-            waiting: Vec::new(),
-            skipped: Vec::new(),
-        };
-        for (cluster, _) in &snapshot.clusters {
-            let (name, upgrade) = (cluster.name.clone(), cluster.upgrade.as_ref());
-            let own = upgrade.filter(|it| it.rollout == rollout.id);
-            match own.map(|it| &it.state) {
-                Some(UpgradeState::Done) => report.upgraded += 1,
-                Some(UpgradeState::Failed(_)) => report.waiting.push(Waiting {
-                    cluster: name,
-                    reason: "its upgrade failed".to_owned(),
-                    until: None,
-                }),
-                _ if cluster.phase == Phase::Running
-                    && upgrade.is_some_and(|it| it.is_active()) =>
-                {
-                    report.upgrading.push(name);
-                }
-                _ if !rollout::is_behind(rollout, cluster) => {}
-                _ if rollout.skip.contains(&name) => report.skipped.push(name),
-                _ => {
-                    let config = &self.config.maintenance;
-                    let obstacle = rollout::obstacle(rollout, cluster, config, self.now);
-                    let opens = cluster.window_opens(config, self.now);
-                    report.waiting.push(Waiting {
-                        cluster: name,
-                        reason: obstacle.unwrap_or("ready").to_owned(),
-                        until: (opens > self.now).then(|| seconds(opens)),
-                    });
-                }
-            }
-        }
-        report
-    }
+/// Whether the circuit breaker holds back a replacement.
+fn is_in_outage(cluster: &Cluster) -> bool {
+    let failure = cluster
+        .attempts
+        .get(&Chore::Replace)
+        .and_then(|it| it.failure.as_ref());
+    failure.is_some_and(|it| it.kind == FailureKind::Outage)
+        && cluster.health.iter().any(|it| it.needs_replacement)
 }
 
 fn activity(cluster: &Cluster, is_claimed: bool) -> Option<String> {

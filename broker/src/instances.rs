@@ -25,17 +25,26 @@ pub(crate) async fn provision(broker: &Broker, order: &Order) -> Result<Cluster,
                 return orders::check_repeat(&cluster, order).map(|()| cluster);
             }
         }
-        let (before, cluster) = match source {
+        let (before, mut cluster) = match source {
             Some(source) => {
                 let deleted = match transaction.instance(&order.account, source).await? {
                     Some(cluster) => Some(cluster),
-                    None => transaction.get(&keys::cluster(source)).await?,
+                    None => {
+                        transaction
+                            .get(&keys::cluster(&name_of(broker, order, source)))
+                            .await?
+                    }
                 };
-                let cluster =
-                    orders::restore(deleted.as_ref(), order, &broker.plans, clock::now())?;
+                let cluster = orders::restore(
+                    deleted.as_ref(),
+                    order,
+                    &broker.plans,
+                    &broker.view.situation(),
+                )?;
                 (deleted, cluster)
             }
             None => {
+                check_backup_quota(broker, &order.tenant)?;
                 let name = random::name("k", 9);
                 if transaction.entry(&keys::cluster(&name)).await?.is_some() {
                     continue;
@@ -46,9 +55,36 @@ pub(crate) async fn provision(broker: &Broker, order: &Order) -> Result<Cluster,
                 )
             }
         };
+        cluster.settings = Some(broker.settings_for_new());
         if commit(broker, transaction, before.as_ref(), &cluster).await? {
             return Ok(cluster);
         }
+    }
+}
+
+/// The name of the cluster that had the instance ID `source` before a failed restore, or else `source` itself.
+fn name_of(broker: &Broker, order: &Order, source: &str) -> String {
+    let mut clusters = broker.view.snapshot().clusters.into_iter().map(|it| it.0);
+    let found = clusters.find(|it| {
+        it.account == order.account
+            && it.tenant == order.tenant
+            && it.former_instance_id.as_deref() == Some(source)
+    });
+    found.map_or_else(|| source.to_owned(), |it| it.name.clone())
+}
+
+fn check_backup_quota(broker: &Broker, tenant: &str) -> Result<(), Rejection> {
+    let (clusters, quota) = (
+        broker.view.snapshot().clusters,
+        broker.config.backups.quota_bytes,
+    );
+    match orders::backup_bytes(tenant, clusters.iter().map(|it| &*it.0)) {
+        used if used > quota => Err(Rejection::Unprocessable(format!(
+            "your clusters' backups take {} MiB, and your quota is {} MiB: wait until those of a deleted cluster expire, or ask the operator",
+            used.div_ceil(1 << 20),
+            quota >> 20
+        ))),
+        _ => Ok(()),
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use age::{Decryptor, Encryptor, IdentityFile, NoCallbacks};
 use anyhow::{Context as _, Result, ensure};
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
@@ -48,6 +49,13 @@ impl Key {
         keys.map(|it| it.to_public().to_string())
             .collect::<Vec<_>>()
             .join("\n")
+    }
+
+    /// A short name for each public key.
+    pub(crate) fn fingerprints(&self) -> Vec<String> {
+        let fingerprint =
+            |key: &str| STANDARD.encode(&digest(&SHA256, key.as_bytes()).as_ref()[..12]);
+        self.recipients().lines().map(fingerprint).collect()
     }
 
     pub(crate) fn encrypt(&self, plaintext: &[u8]) -> Result<String> {

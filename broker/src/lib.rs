@@ -10,6 +10,9 @@
 //! The API only records what is wanted. Tasks do the work, record each point of no return first, and can be repeated from the
 //! start, so any broker can resume what another began. The provisioner supplies the [`driver::Driver`].
 //!
+//! The decisions are pure: `gate` permits destruction, `limits` bounds replacements, `slots` chooses hosts, `rollout` paces
+//! changes to many clusters, and `schedule` says what is due. `simulation` runs them and the tasks through random faults.
+//!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
 #![forbid(unsafe_code)]
@@ -31,17 +34,26 @@ pub mod record;
 
 mod catalog;
 mod database;
-mod schedule;
-mod slots;
-
 pub mod driver;
+mod situation;
+
+mod gate;
+mod limits;
 mod orders;
 mod rollout;
+
+pub mod commands;
+mod slots;
+
+mod health;
+mod schedule;
+
 mod view;
 
 pub mod fleet;
-mod health;
 mod shared;
+
+pub mod state;
 
 mod bindings;
 mod instances;

@@ -1,5 +1,6 @@
 //! What a provision, update or deprovision request does to a cluster's record. Pure.
 
+mod restore;
 #[cfg(test)]
 mod tests;
 
@@ -9,9 +10,12 @@ use config::broker::{PlansFile, Quota, ServicePlan};
 use config::error::quoted;
 use config::plans::Plan;
 
+pub(crate) use self::restore::{restore, undelete};
 use crate::clock::Millis;
 use crate::parameters::{Parameters, invalid};
-use crate::record::{Cluster, Drift, Operation, OperationKind, Phase, Shape, SlotState};
+use crate::record::{
+    Cluster, Consent, Drift, Operation, OperationKind, Phase, ReplaceRequest, Shape, SlotState,
+};
 use crate::rejection::Rejection;
 
 /// Restorable clusters for each cluster of a quota. Their backups share one disk with all tenants'.
@@ -23,6 +27,7 @@ pub(crate) struct Order {
     pub(crate) account: String,
     pub(crate) instance_id: String,
     pub(crate) tenant: String,
+    pub(crate) space: String,
     pub(crate) plan_id: String,
     pub(crate) parameters: Parameters,
 }
@@ -50,14 +55,24 @@ pub(crate) fn create(
         instance_id: order.instance_id.clone(),
         tenant: order.tenant.clone(),
         order: (order.plan_id.clone(), order.parameters.clone()),
+        space: Some(order.space.clone()),
+        former_instance_id: None,
+        restore_from: None,
         phase: Phase::Creating,
         shape: shape(plan(plans, &order.plan_id)?, parameters)?,
         previous_shape: None,
         initial_settings: plans.cluster.clone(),
+        settings: None,
         release: plans.latest().clone(),
         target_release: None,
         is_installed: false,
         is_settled: false,
+        has_skipped: false,
+        is_rolling_back: false,
+        is_paused: false,
+        substitutions: Vec::new(),
+        awaits_substitute: false,
+        losses: Vec::new(),
         slots: Vec::new(),
         slots_created: 0,
         operation: Operation::new(OperationKind::Create, now),
@@ -69,6 +84,7 @@ pub(crate) fn create(
         backups: Vec::new(),
         attempts: BTreeMap::new(),
         upgrade: None,
+        reconfiguration: None,
         sweep_at: None,
         purge_at: None,
     })
@@ -78,76 +94,19 @@ pub(crate) fn create(
 pub(crate) fn check_repeat(cluster: &Cluster, order: &Order) -> Result<(), Rejection> {
     let is_same = cluster.order.0 == order.plan_id
         && cluster.order.1 == order.parameters
-        && cluster.tenant == order.tenant;
+        && cluster.tenant == order.tenant
+        && cluster.space.iter().all(|it| *it == order.space);
     match cluster.phase {
         // A delayed repeat must not create a cluster that the platform has forgotten.
         Phase::Deleted => Err(Rejection::Conflict(
             "the instance with this ID was deleted: use a new ID, and the parameter `restore` to get its objects back".to_owned(),
         )),
         _ if !is_same => Err(Rejection::Conflict(
-            "an instance with this ID exists with another plan, organization or parameters".to_owned(),
+            "an instance with this ID exists with another plan, organization, space or parameters".to_owned(),
         )),
         _ if cluster.operation.is_doing(OperationKind::Delete) => Err(Rejection::Busy),
         _ => Ok(()),
     }
-}
-
-/// A deleted cluster, ordered again under the order's instance ID.
-pub(crate) fn restore(
-    deleted: Option<&Cluster>,
-    order: &Order,
-    plans: &PlansFile,
-    now: Millis,
-) -> Result<Cluster, Rejection> {
-    let own = deleted.filter(|it| it.account == order.account && it.tenant == order.tenant);
-    let mut cluster = own.cloned().ok_or_else(|| {
-        invalid(
-            "restore",
-            "you have no deleted cluster with this instance ID or name",
-        )
-    })?;
-    undelete(&mut cluster, now)?;
-    cluster.shape = reshape(
-        &cluster.shape,
-        plan(plans, &order.plan_id)?,
-        &order.parameters,
-    )?;
-    cluster.instance_id.clone_from(&order.instance_id);
-    cluster.order = (order.plan_id.clone(), order.parameters.clone());
-    Ok(cluster)
-}
-
-/// Starts to create a deleted cluster from its newest backup.
-pub(crate) fn undelete(cluster: &mut Cluster, now: Millis) -> Result<(), Rejection> {
-    let refuse = |why| {
-        Rejection::Unprocessable(format!(
-            "the cluster {} cannot be restored: {why}",
-            cluster.name
-        ))
-    };
-    if !matches!(cluster.phase, Phase::Deleted | Phase::Failed)
-        || cluster.operation.is_in_progress()
-    {
-        return Err(refuse("it is not deleted"));
-    }
-    if !cluster.slots.is_empty() {
-        return Err(refuse("its hosts are still being released"));
-    }
-    if cluster.purge_at.is_some_and(|it| it <= now) {
-        return Err(refuse("its backups have expired"));
-    }
-    cluster.release = cluster
-        .backups
-        .first()
-        .ok_or_else(|| refuse("it has no backup"))?
-        .release
-        .clone();
-    cluster.phase = Phase::Creating;
-    cluster.is_settled = false;
-    cluster.purge_at = None;
-    cluster.attempts.clear();
-    cluster.begin(OperationKind::Create, now);
-    Ok(())
 }
 
 /// Applies a change. An operation is in progress afterwards unless no host has to change.
@@ -161,19 +120,25 @@ pub(crate) fn update(
         return Err(invalid("restore", "applies only to a new instance"));
     }
     let plan_id = change.plan_id.as_ref().unwrap_or(&cluster.shape.plan_id);
-    let shape =
-        match *plan_id == cluster.shape.plan_id && change.parameters == Parameters::default() {
-            // This works for a plan that is no longer offered.
-            true => cluster.shape.clone(),
-            false => reshape(&cluster.shape, plan(plans, plan_id)?, &change.parameters)?,
-        };
-    let latest = plans.latest();
+    let shape = match *plan_id == cluster.shape.plan_id
+        && change.parameters.or(&Parameters::default()) == Parameters::default()
+    {
+        // This works for a plan that is no longer offered.
+        true => cluster.shape.clone(),
+        false => reshape(&cluster.shape, plan(plans, plan_id)?, &change.parameters)?,
+    };
+    let (latest, claims) = (plans.latest(), &change.parameters.accept_data_loss);
     let is_behind = cluster.release.version < latest.version
         || (cluster.release.version == latest.version && !cluster.is_settled);
     let target = (change.upgrades && is_behind).then(|| latest.clone());
     if cluster.operation.is_in_progress() {
         let is_repeat = cluster.operation.kind == OperationKind::Update
             && shape == cluster.shape
+            && (claims.is_empty()
+                || cluster
+                    .slots
+                    .iter()
+                    .any(|it| it.consent == Some(Consent::Tenant(claims.clone()))))
             && (cluster.target_release.is_some()
                 || !change.upgrades
                 || cluster.release.version >= latest.version);
@@ -189,6 +154,7 @@ pub(crate) fn update(
         ));
     }
     check_sizes(cluster, &shape)?;
+    accept_loss(cluster, &shape, claims)?;
     let previous = std::mem::replace(&mut cluster.shape, shape);
     if target.is_some() || !previous.has_same_hosts(&cluster.shape) {
         cluster.previous_shape = Some(previous);
@@ -196,6 +162,29 @@ pub(crate) fn update(
         cluster.begin(OperationKind::Update, now);
     }
     Ok(())
+}
+
+/// Records which volumes an update may delete. A held host whose claims are all named is replaced.
+fn accept_loss(cluster: &mut Cluster, shape: &Shape, claims: &[String]) -> Result<(), Rejection> {
+    let mut is_used = claims.is_empty() || shape.workers < cluster.shape.workers;
+    for index in 0..cluster.slots.len() {
+        let name = &cluster.slots[index].name;
+        let held = cluster
+            .down_since(name)
+            .map_or(&[][..], |_| cluster.claims_on(name));
+        let is_given_up = !held.is_empty() && held.iter().all(|it| claims.contains(it));
+        let slot = &mut cluster.slots[index];
+        if slot.request.is_none() || is_given_up {
+            slot.consent = (!claims.is_empty()).then(|| Consent::Tenant(claims.to_vec()));
+        }
+        if is_given_up {
+            slot.request.get_or_insert(ReplaceRequest::WhileDown);
+            (cluster.check_at, is_used) = (0, true);
+        }
+    }
+    is_used.then_some(()).ok_or_else(|| {
+        invalid("accept_data_loss", "has no effect: reduce workers in the same update, or name all claims of a worker that is down")
+    })
 }
 
 /// Starts to delete a cluster, whatever else it is doing.
@@ -238,6 +227,12 @@ pub(crate) fn check_quota(
         return exceeded("hosts", hosts, quota.hosts);
     }
     Ok(())
+}
+
+/// The size of a tenant's backups.
+pub(crate) fn backup_bytes<'a>(tenant: &str, clusters: impl Iterator<Item = &'a Cluster>) -> u64 {
+    let own = clusters.filter(|it| it.tenant == tenant);
+    own.flat_map(|it| &it.backups).map(|it| it.bytes).sum()
 }
 
 fn plan<'a>(plans: &'a PlansFile, id: &str) -> Result<&'a ServicePlan, Rejection> {

@@ -1,24 +1,21 @@
 //! The `parameters` of orders and bindings.
 
-use std::ops::RangeInclusive;
-use std::time::Duration;
+pub(crate) mod access;
 
 use config::broker::Window;
 use config::error::quoted;
-use config::net::{kinds::check_label, parse_duration};
 use config::plans::Size;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
+pub use self::access::Access;
 use crate::rejection::Rejection;
 
-const DAY_SECONDS: u64 = 24 * 60 * 60;
-/// Kubernetes issues no token for less than ten minutes.
-const LIFETIME_SECONDS: RangeInclusive<u64> = 10 * 60..=365 * DAY_SECONDS;
-pub(crate) const DEFAULT_LIFETIME_DAYS: u64 = 30;
-/// ClusterRoles that every cluster has. The first is the default.
-pub(crate) const ROLES: [&str; 3] = ["cluster-admin", "edit", "view"];
+const MAX_CLAIMS: usize = 100;
+/// A namespace, a slash and a name.
+const MAX_CLAIM_BYTES: usize = 63 + 1 + 253;
+const CLAIMS: &str = r#"must be a list of up to 100 claims, such as ["default/data-db-0"]"#;
 
 /// What a tenant has chosen for a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,28 +32,63 @@ pub struct Parameters {
     /// The instance ID or name of a deleted cluster to restore.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<String>,
-}
-
-/// What a binding may do, and for how long.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Access {
-    /// `cluster-admin`, `edit` or `view`.
-    pub role: String,
-    /// The only namespace; `None`: all.
-    pub namespace: Option<String>,
-    /// The token's lifetime.
-    pub lifetime_seconds: u64,
+    /// With `restore`: the time of the backup, or the start of it. `None`: the newest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
+    /// The claims whose volumes this one update may delete.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accept_data_loss: Vec<String>,
 }
 
 impl Parameters {
     pub(crate) fn parse(given: &Map<String, Value>) -> Result<Self, Rejection> {
-        only(given, &["workers", "size", "maintenance_window", "restore"])?;
+        only(
+            given,
+            &[
+                "workers",
+                "size",
+                "maintenance_window",
+                "restore",
+                "backup",
+                "accept_data_loss",
+            ],
+        )?;
+        let claims: Vec<String> = field(given, "accept_data_loss")
+            .map_err(|_| invalid("accept_data_loss", CLAIMS))?
+            .unwrap_or_default();
+        if claims.len() > MAX_CLAIMS
+            || claims
+                .iter()
+                .any(|it| !it.contains('/') || it.len() > MAX_CLAIM_BYTES)
+        {
+            return Err(invalid("accept_data_loss", CLAIMS));
+        }
+        if given.contains_key("backup") && !given.contains_key("restore") {
+            return Err(invalid("backup", "applies only together with restore"));
+        }
         Ok(Self {
             workers: field(given, "workers")?,
             size: field(given, "size")?,
             maintenance_window: field(given, "maintenance_window")?,
             restore: field(given, "restore")?,
+            backup: field(given, "backup")?,
+            accept_data_loss: claims,
         })
+    }
+
+    /// The catalog's schemas of the parameters that only a create takes, and of those that only an update takes.
+    pub(crate) fn extra_schemas() -> (Value, Value) {
+        let backup = json!({"description": "With restore: the backup's date or time in UTC, such as 2026-12-24. Default: the newest", "type": "string"});
+        let claims = json!({
+            "description": "Claims, as NAMESPACE/NAME, whose volumes this update may delete with their worker",
+            "type": "array",
+            "items": {"type": "string"},
+            "maxItems": MAX_CLAIMS,
+        });
+        (
+            json!({"backup": backup}),
+            json!({"accept_data_loss": claims}),
+        )
     }
 
     /// These parameters, with the earlier choices for those that are absent.
@@ -65,36 +97,8 @@ impl Parameters {
             workers: self.workers.or(earlier.workers),
             size: self.size.or(earlier.size),
             maintenance_window: self.maintenance_window.or(earlier.maintenance_window),
-            restore: None,
+            ..Self::default()
         }
-    }
-}
-
-impl Access {
-    pub(crate) fn parse(given: &Map<String, Value>) -> Result<Self, Rejection> {
-        only(given, &["role", "namespace", "expires"])?;
-        let role = field(given, "role")?.unwrap_or_else(|| ROLES[0].to_owned());
-        if !ROLES.contains(&role.as_str()) {
-            return Err(invalid(
-                "role",
-                format!("must be one of {}", ROLES.join(", ")),
-            ));
-        }
-        let namespace: Option<String> = field(given, "namespace")?;
-        let checked = namespace.as_deref().map_or(Ok(()), check_label);
-        checked.map_err(|reason| invalid("namespace", reason))?;
-        let lifetime = match field::<String>(given, "expires")? {
-            Some(text) => parse_duration(&text).map_err(|reason| invalid("expires", reason))?,
-            None => Duration::from_secs(DEFAULT_LIFETIME_DAYS * DAY_SECONDS),
-        };
-        if !LIFETIME_SECONDS.contains(&lifetime.as_secs()) {
-            return Err(invalid("expires", "must be between 10m and 365d"));
-        }
-        Ok(Self {
-            role,
-            namespace,
-            lifetime_seconds: lifetime.as_secs(),
-        })
     }
 }
 
@@ -137,22 +141,19 @@ mod tests {
                 json!({"maintenance_window": "soon"}),
                 "parameters.maintenance_window",
             ),
+            (
+                json!({"accept_data_loss": true}),
+                "parameters.accept_data_loss",
+            ),
+            (
+                json!({"accept_data_loss": ["data"]}),
+                "parameters.accept_data_loss",
+            ),
+            (json!({"backup": "2026"}), "parameters.backup"),
             (json!({"worker": 3}), "unknown parameter `worker`"),
             (json!({"name": "acme"}), "unknown parameter `name`"),
         ] {
             let error = Parameters::parse(given.as_object().unwrap()).unwrap_err();
-            assert!(error.to_string().starts_with(named), "{error}");
-        }
-        for (given, named) in [
-            (json!({"role": "system:masters"}), "parameters.role"),
-            (
-                json!({"namespace": "--all-namespaces"}),
-                "parameters.namespace",
-            ),
-            (json!({"expires": "9m"}), "parameters.expires"),
-            (json!({"expires": "366d"}), "parameters.expires"),
-        ] {
-            let error = Access::parse(given.as_object().unwrap()).unwrap_err();
             assert!(error.to_string().starts_with(named), "{error}");
         }
     }

@@ -106,17 +106,20 @@ impl Pool {
         job.map_or(Ok(()), |it| self.run_resize(&it, request.size))
     }
 
-    /// Ends a lease and reimages the host. A host that cannot be reimaged is quarantined, which is not an error.
+    /// Ends a lease and reimages the host if it was used. One that is unfit or cannot be reimaged is quarantined, which is not an error.
     ///
     /// # Errors
     /// If the leases cannot be read or written.
     pub fn release(&self, request: &Release) -> Result<(), PoolError> {
         let hook = self.0.reimage.as_ref();
         let job = self.update(|leases, directory| {
+            let latest = leases.0.iter().map(|it| it.released).max().unwrap_or(0);
             let Some(record) = leases.held(&request.cluster, &request.key, &request.id) else {
                 return Ok(None);
             };
             let lock = directory.lock_host(&record.name)?;
+            record.released = latest.saturating_add(1);
+            record.release_if_unused(request, lock.is_none());
             let is_due = record.release(hook.is_some(), lock.is_none());
             let (host, due) = (record.clone(), hook.zip(lock).filter(|_| is_due));
             Ok(due.map(|(hook, lock)| Job { hook, host, lock }))

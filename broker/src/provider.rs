@@ -108,6 +108,25 @@ pub struct Release {
     pub key: String,
     /// The provider's name for it.
     pub id: String,
+    /// What became of the host. A provider that ignores it must treat every host as used.
+    #[serde(default)]
+    pub condition: Condition,
+    /// Why it is unfit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+/// `condition` of a [`Release`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Condition {
+    /// The tenant may have had access to it. It must be reinstalled.
+    #[default]
+    Used,
+    /// Nothing was installed on it.
+    Unused,
+    /// It is unused, and has failed a preflight check.
+    Unfit,
 }
 
 /// Calls a provider. A call is never cancelled, since an interrupted `acquire` may leave a host behind.

@@ -2,10 +2,15 @@
 
 mod binding;
 mod cluster;
+mod controls;
 mod operation;
 mod rollout;
+mod slot;
 
 pub use binding::Binding;
-pub use cluster::{Attempt, Backup, Chore, Cluster, Drift, Health, Phase, Shape, Slot, SlotState};
+pub use cluster::{Attempt, Backup, Chore, Cluster, Drift, Health, Loss, Phase, Shape};
+pub use controls::Controls;
+pub(crate) use controls::LONGEST_GAP;
 pub use operation::{Operation, OperationKind, OperationState};
-pub use rollout::{Rollout, RolloutState, Upgrade, UpgradeState};
+pub use rollout::{Rollout, RolloutState, Settings, Subject, Upgrade, UpgradeState};
+pub use slot::{Consent, ReplaceRequest, Slot, SlotState, Stage};

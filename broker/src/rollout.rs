@@ -1,81 +1,157 @@
-//! The next step of a fleet upgrade, and the releases on a cluster's way. Pure.
+//! The next step of a rollout, its verdict on a cluster, and the releases on a cluster's way. Pure.
 
-use config::broker::{Maintenance, Release};
+use config::broker::Release;
 
-use crate::clock::Millis;
-use crate::record::{Cluster, Phase, Rollout, RolloutState, UpgradeState};
+use crate::clock::{Millis, after, plausible};
+use crate::failure::{Failure, FailureKind};
+use crate::record::{
+    Cluster, Phase, Rollout, RolloutState, Settings, Subject, Upgrade, UpgradeState,
+};
+use crate::situation::Situation;
+
+/// Settings are tried again on a blocked cluster after this many check intervals.
+const RETRY_CHECKS: u32 = 12;
 
 /// What a running rollout does next.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Wait,
-    /// Queue the upgrade of the cluster with this name.
-    Admit(String),
+    /// Queue the cluster with this name. The flag is [`Upgrade::is_proven`].
+    Admit(String, bool),
     Finish(RolloutState),
 }
 
-/// Why a cluster that is behind is not upgraded now.
+/// A rollout of what the broker's files say, in place of `last`.
+pub(crate) fn new(
+    subject: Subject,
+    id: String,
+    last: Option<&Rollout>,
+    at: &Situation<'_>,
+) -> Rollout {
+    Rollout {
+        id,
+        release: at
+            .policy
+            .releases
+            .last()
+            .expect("a plans file has a release")
+            .clone(),
+        settings: (subject == Subject::Settings).then(|| at.policy.settings.clone()),
+        fallback: last.and_then(|it| match it.state {
+            RolloutState::Done => it.settings.clone(),
+            _ => it.fallback.clone(),
+        }),
+        parallel: 1,
+        skip: Vec::new(),
+        started: at.now,
+        state: RolloutState::Running,
+    }
+}
+
+/// The settings of a new cluster: the plans file's, unless their rollout has failed.
+pub(crate) fn settings_for_new(last: Option<&Rollout>, current: &Settings) -> Settings {
+    let failed = last.filter(|it| {
+        matches!(it.state, RolloutState::Stopped { .. }) && it.settings.as_ref() == Some(current)
+    });
+    Settings {
+        build: current.build.clone(),
+        shared: failed
+            .and_then(|it| it.fallback.as_ref())
+            .unwrap_or(current)
+            .shared
+            .clone(),
+    }
+}
+
+/// The cluster's state in this very rollout.
+pub(crate) fn state_in<'a>(rollout: &Rollout, cluster: &'a Cluster) -> Option<&'a UpgradeState> {
+    let part = cluster.part(rollout.subject());
+    part.filter(|it| it.rollout == rollout.id)
+        .map(|it| &it.state)
+}
+
+/// Whether the cluster is being changed, by this rollout or by one that it has replaced.
+pub(crate) fn is_active(subject: Subject, cluster: &Cluster) -> bool {
+    cluster.phase == Phase::Running && cluster.part(subject).is_some_and(Upgrade::is_active)
+}
+
+/// Whether the change waits for the cluster's maintenance window. Settings do only if they have proved disruptive.
+pub(crate) fn needs_window(rollout: &Rollout, cluster: &Cluster) -> bool {
+    rollout.subject() == Subject::Release
+        || state_in(rollout, cluster) == Some(&UpgradeState::Deferred)
+}
+
+/// Why a cluster that is behind is not changed now.
 pub(crate) fn obstacle(
     rollout: &Rollout,
     cluster: &Cluster,
-    config: &Maintenance,
-    now: Millis,
+    at: &Situation<'_>,
 ) -> Option<&'static str> {
+    let is_upgrade = rollout.subject() == Subject::Release;
+    let rest = RETRY_CHECKS * at.config.maintenance.check_every;
     if rollout.skip.contains(&cluster.name) {
         Some("skipped")
-    } else if cluster.operation.is_in_progress() || cluster.upgrade.iter().any(|it| it.is_active())
+    } else if at.is_paused(cluster) {
+        Some("paused")
+    } else if cluster.operation.is_in_progress()
+        || Subject::ALL.iter().any(|it| is_active(*it, cluster))
     {
         Some("an operation is in progress")
-    } else if !cluster.is_healthy() && !has_failed(cluster) {
-        // Its upgrade would fail, and stop the rollout for everybody.
+    } else if let Some(UpgradeState::Blocked { at: tried, .. }) = state_in(rollout, cluster)
+        && plausible(after(*tried, rest), rest, at.now) > at.now
+    {
+        Some("blocked")
+    } else if is_upgrade && !cluster.is_healthy() && !has_failed(rollout, cluster) {
+        // Its upgrade would fail, and stop the rollout for everybody. New settings may be the cure.
         Some("unhealthy")
-    } else if cluster.window_opens(config, now) > now {
+    } else if needs_window(rollout, cluster) && !at.is_window_open(cluster) {
         Some("outside its maintenance window")
     } else {
         None
     }
 }
 
-/// Whether the cluster still needs the rollout's release.
+/// Whether the cluster still needs the rollout's change.
 pub(crate) fn is_behind(rollout: &Rollout, cluster: &Cluster) -> bool {
     let (has, wanted) = (cluster.release.version, rollout.release.version);
+    let is_unfinished = |it: &Upgrade| {
+        matches!(
+            it.state,
+            UpgradeState::Failed(_) | UpgradeState::Blocked { .. }
+        )
+    };
     matches!(cluster.phase, Phase::Creating | Phase::Running)
-        && (has < wanted || (has == wanted && has_failed(cluster)))
+        && match rollout.subject() {
+            Subject::Release => {
+                has < wanted || (has == wanted && cluster.upgrade.iter().any(is_unfinished))
+            }
+            Subject::Settings => cluster.settings != rollout.settings,
+        }
 }
 
-fn has_failed(cluster: &Cluster) -> bool {
+fn has_failed(rollout: &Rollout, cluster: &Cluster) -> bool {
     cluster
-        .upgrade
-        .iter()
-        .any(|it| matches!(it.state, UpgradeState::Failed(_)))
+        .part(rollout.subject())
+        .is_some_and(|it| matches!(it.state, UpgradeState::Failed(_)))
 }
 
 pub(crate) fn next<'a>(
     rollout: &Rollout,
     clusters: impl Iterator<Item = &'a Cluster>,
-    config: &Maintenance,
-    now: Millis,
+    at: &Situation<'_>,
 ) -> Step {
-    let (mut active, mut done, mut behind) = (0, 0, Vec::new());
+    let (mut active, mut is_proven, mut behind) = (0, false, Vec::new());
     for cluster in clusters {
-        let own = cluster
-            .upgrade
-            .as_ref()
-            .filter(|it| it.rollout == rollout.id);
-        match own.map(|it| &it.state) {
+        match state_in(rollout, cluster) {
             Some(UpgradeState::Failed(error)) => {
                 return Step::Finish(RolloutState::Stopped {
                     cluster: cluster.name.clone(),
                     error: error.clone(),
                 });
             }
-            Some(UpgradeState::Done) => done += 1,
-            // An upgrade that an earlier rollout started counts too.
-            _ if cluster.phase == Phase::Running
-                && cluster.upgrade.iter().any(|it| it.is_active()) =>
-            {
-                active += 1;
-            }
+            Some(UpgradeState::Done) => is_proven = true,
+            Some(UpgradeState::Blocked { .. }) if rollout.subject() == Subject::Release => {}
+            _ if is_active(rollout.subject(), cluster) => active += 1,
             _ if is_behind(rollout, cluster) && !rollout.skip.contains(&cluster.name) => {
                 behind.push(cluster)
             }
@@ -85,15 +161,63 @@ pub(crate) fn next<'a>(
     if active == 0 && behind.is_empty() {
         return Step::Finish(RolloutState::Done);
     }
-    if active >= if done == 0 { 1 } else { rollout.parallel } {
+    if active >= if is_proven { rollout.parallel } else { 1 } {
         return Step::Wait;
     }
-    behind.retain(|it| obstacle(rollout, it, config, now).is_none());
-    // A cluster that failed before goes first, then the smallest.
-    let first = behind
-        .into_iter()
-        .min_by_key(|it| (!has_failed(it), it.usage()));
-    first.map_or(Step::Wait, |it| Step::Admit(it.name.clone()))
+    behind.retain(|it| obstacle(rollout, it, at).is_none());
+    // A cluster that failed before goes first, then one whose check can prove something, then one that expects maintenance.
+    let first = behind.into_iter().min_by_key(|it| {
+        (
+            !has_failed(rollout, it),
+            !it.is_healthy(),
+            !at.is_window_open(it),
+            it.usage(),
+        )
+    });
+    first.map_or(Step::Wait, |it| Step::Admit(it.name.clone(), is_proven))
+}
+
+pub(crate) fn admit(rollout: &Rollout, cluster: &mut Cluster, is_proven: bool) {
+    let known_problems = cluster
+        .health
+        .iter()
+        .flat_map(|it| it.problems.clone())
+        .collect();
+    *cluster.part_mut(rollout.subject()) = Some(Upgrade {
+        rollout: rollout.id.clone(),
+        release: rollout.release.clone(),
+        settings: rollout.settings.clone(),
+        known_problems,
+        is_proven,
+        state: UpgradeState::Queued,
+    });
+}
+
+/// The result of a cluster's part, from the change's own `failure` and the `problems` that checks found afterwards.
+///
+/// Only a failure of the platform stops the rollout: not the tenant's objects, and not a fault that the cluster had before.
+pub(crate) fn verdict(
+    part: &Upgrade,
+    failure: Option<&Failure>,
+    problems: &[String],
+    now: Millis,
+) -> UpgradeState {
+    let was_unhealthy = part.settings.is_some() && !part.known_problems.is_empty();
+    let is_worse = problems
+        .iter()
+        .any(|it| !was_unhealthy || !part.known_problems.contains(it));
+    let unhealthy = || format!("unhealthy afterwards: {}", problems.join("; "));
+    let blocked = |reason| UpgradeState::Blocked { reason, at: now };
+    match failure {
+        Some(it) if !was_unhealthy && !it.is_tenants() && it.kind != FailureKind::Declined => {
+            UpgradeState::Failed(it.message.clone())
+        }
+        _ if is_worse && !(was_unhealthy && part.is_proven) => UpgradeState::Failed(unhealthy()),
+        Some(it) if it.kind == FailureKind::Declined => UpgradeState::Deferred,
+        Some(it) => blocked(it.message.clone()),
+        None if problems.is_empty() || (part.is_proven && !is_worse) => UpgradeState::Done,
+        None => blocked(unhealthy()),
+    }
 }
 
 /// The releases to apply in turn: the newest of each later minor version, ending with `to`.
@@ -108,38 +232,27 @@ pub(crate) fn path(from: &Release, to: &Release, offered: &[Release]) -> Vec<Rel
 mod tests {
     use super::*;
     use crate::fixtures::{self, HOUR, MONDAY, release};
-    use crate::record::Upgrade;
 
     /// Inside the example's window.
     const SATURDAY: Millis = MONDAY + 123 * HOUR;
 
     fn step(states: &[Option<UpgradeState>], change: fn(&mut Cluster), now: Millis) -> Step {
         let rollout = Rollout {
-            id: "r".to_owned(),
-            release: release("1.35.0"),
             parallel: 2,
-            skip: Vec::new(),
-            started: MONDAY,
-            state: RolloutState::Running,
+            ..fixtures::rollout()
         };
         let cluster = |(index, state): (usize, &Option<UpgradeState>)| {
             let mut cluster = fixtures::running();
             cluster.name = format!("k{index}");
-            cluster.upgrade = state.clone().map(|state| Upgrade {
-                rollout: rollout.id.clone(),
-                release: rollout.release.clone(),
-                state,
-            });
+            if let Some(state) = state {
+                admit(&rollout, &mut cluster, false);
+                cluster.upgrade.as_mut().unwrap().state = state.clone();
+            }
             change(&mut cluster);
             cluster
         };
         let clusters: Vec<Cluster> = states.iter().enumerate().map(cluster).collect();
-        next(
-            &rollout,
-            clusters.iter(),
-            &fixtures::config().maintenance,
-            now,
-        )
+        next(&rollout, clusters.iter(), &fixtures::at(now))
     }
 
     #[test]
@@ -153,11 +266,11 @@ mod tests {
                 SATURDAY,
             )
         };
-        assert_eq!(step(&[&None, &None]), Step::Admit("k0".to_owned()));
+        assert_eq!(step(&[&None, &None]), Step::Admit("k0".to_owned(), false));
         assert_eq!(step(&[&started, &None]), Step::Wait);
         assert_eq!(
             step(&[&done, &started, &None]),
-            Step::Admit("k2".to_owned())
+            Step::Admit("k2".to_owned(), true)
         );
         assert_eq!(step(&[&done, &started, &started, &None]), Step::Wait);
         assert!(matches!(

@@ -4,10 +4,15 @@ use std::time::Duration;
 
 use config::broker::{BrokerConfig, Operations};
 
-use crate::clock::{Millis, after};
-use crate::failure::Failure;
-use crate::record::{Chore, Cluster, Drift, Operation, Phase, SlotState, Upgrade};
+use crate::clock::{Millis, after, plausible};
+use crate::failure::{Failure, FailureKind};
+use crate::gate;
+use crate::record::{Chore, Cluster, Drift, Operation, Phase, Shape, SlotState, Subject, Upgrade};
+use crate::situation::Situation;
+use crate::slots;
 
+/// Certificates that expire this soon are renewed even if a rollout has yet to reach the cluster.
+const URGENT_CERTIFICATE_DAYS: i64 = 21;
 const LONGEST_BACKOFF: Duration = Duration::from_secs(60 * 60);
 /// A platform notices a new cluster within one `Retry-After`, and then binds.
 const TIME_TO_BIND: Duration = Duration::from_secs(10);
@@ -49,6 +54,7 @@ impl Task {
             Self::Chore(Chore::Release) => "release",
             Self::Chore(Chore::Replace) => "replace",
             Self::Chore(Chore::Upgrade) => "upgrade",
+            Self::Chore(Chore::Reconfigure) => "reconfigure",
             Self::Chore(Chore::Repair) => "repair",
             Self::Chore(Chore::Check) => "check",
             Self::Chore(Chore::Backup) => "backup",
@@ -75,26 +81,28 @@ impl Lane {
 }
 
 /// The cluster's next task: the most urgent of those that are due, or else the earliest.
-pub(crate) fn next(
-    cluster: &Cluster,
-    config: &BrokerConfig,
-    now: Millis,
-) -> Option<(Millis, Task)> {
+pub(crate) fn next(cluster: &Cluster, at: &Situation<'_>) -> Option<(Millis, Task)> {
     if cluster.operation.is_in_progress() {
-        return Some((cluster.operation.not_before, Task::Order));
+        return Some((next_attempt(&cluster.operation, at), Task::Order));
     }
-    let chores = chores(cluster, config, now).into_iter();
-    let (at, chore) = chores.min_by_key(|(at, chore)| (now.max(*at), *chore))?;
-    Some((at, Task::Chore(chore)))
+    let chores = chores(cluster, at).into_iter();
+    let allowed = chores.filter(|it| !(it.1.is_change() && at.is_paused(cluster)));
+    let (due, chore) = allowed.min_by_key(|(due, chore)| (at.now.max(*due), *chore))?;
+    Some((due, Task::Chore(chore)))
+}
+
+/// The earliest start of an operation's next attempt.
+pub(crate) fn next_attempt(operation: &Operation, at: &Situation<'_>) -> Millis {
+    plausible(
+        operation.not_before,
+        backoff(operation.failures, &at.config.operations),
+        at.now,
+    )
 }
 
 /// Every chore that the cluster needs, with its earliest start.
-pub(crate) fn chores(
-    cluster: &Cluster,
-    config: &BrokerConfig,
-    now: Millis,
-) -> Vec<(Millis, Chore)> {
-    let is_running = cluster.phase == Phase::Running;
+pub(crate) fn chores(cluster: &Cluster, at: &Situation<'_>) -> Vec<(Millis, Chore)> {
+    let (config, now) = (at.config, at.now);
     let has_surplus = match cluster.phase {
         Phase::Failed => !cluster.slots.is_empty(),
         _ => cluster
@@ -102,55 +110,80 @@ pub(crate) fn chores(
             .iter()
             .any(|it| it.state == SlotState::Releasing),
     };
+    let sweep_at = cluster
+        .sweep_at
+        .map(|it| plausible(it, config.provider.timeout, now));
     let mut wanted = vec![
-        (
-            Chore::Release,
-            has_surplus.then_some(0).or(cluster.sweep_at),
-        ),
+        (Chore::Release, has_surplus.then_some(0).or(sweep_at)),
         (
             Chore::Purge,
-            cluster.purge_at.filter(|_| cluster.sweep_at.is_none()),
+            gate::purge_at(cluster, at).filter(|_| sweep_at.is_none()),
         ),
     ];
-    if is_running {
+    if cluster.phase == Phase::Running {
         let every = config.backups.every;
+        let check = plausible(cluster.check_at, config.maintenance.check_every, now);
         let backup = match (cluster.backups.first(), &cluster.health) {
-            (Some(last), _) => after(last.taken, every),
-            (None, Some(_)) => 0,
-            (None, None) => cluster.check_at,
+            (Some(last), _) if !at.policy.lacks_key(last) => {
+                plausible(after(last.taken, every), every, now)
+            }
+            (_, Some(_)) => 0,
+            (_, None) => check,
         };
-        let needs_repair = !cluster.is_settled || cluster.drift != Drift::None;
+        let rollout = |subject| {
+            cluster
+                .part(subject)
+                .is_some_and(Upgrade::is_active)
+                .then_some(0)
+        };
         wanted.extend([
-            (Chore::Replace, dead_worker(cluster, config).map(|_| 0)),
             (
-                Chore::Upgrade,
+                Chore::Replace,
                 cluster
-                    .upgrade
-                    .as_ref()
-                    .is_some_and(Upgrade::is_active)
+                    .health
+                    .iter()
+                    .any(|it| it.needs_replacement)
                     .then_some(0),
             ),
-            (Chore::Repair, needs_repair.then_some(0)),
-            (Chore::Check, Some(cluster.check_at)),
+            (Chore::Upgrade, rollout(Subject::Release)),
+            (Chore::Reconfigure, rollout(Subject::Settings)),
+            (Chore::Repair, needs_repair(cluster, at).then_some(0)),
+            (Chore::Check, Some(check)),
             (Chore::Backup, (!every.is_zero()).then_some(backup)),
         ]);
     }
-    // A replacement or a rollback that has begun is finished at any time.
-    let mut states = cluster.slots.iter().map(|it| it.state);
-    let has_departures = states.any(|it| matches!(it, SlotState::Leaving | SlotState::Dead));
-    let timed = wanted.into_iter().filter_map(|(chore, at)| {
-        let at = at?.max(rested(cluster, chore, config));
-        let waits =
-            chore == Chore::Repair && cluster.drift == Drift::Destructive && !has_departures;
+    let timed = wanted.into_iter().filter_map(|(chore, due)| {
+        let due = due?.max(rested(cluster, chore, at));
+        let waits = chore == Chore::Repair
+            && cluster.drift == Drift::Destructive
+            && !is_urgent(cluster, &cluster.shape);
         Some(match waits {
             true => (
-                cluster.window_opens(&config.maintenance, at.max(now)),
+                cluster.window_opens(&config.maintenance, due.max(now)),
                 chore,
             ),
-            false => (at, chore),
+            false => (due, chore),
         })
     });
     timed.collect()
+}
+
+/// Whether a replacement or a rollback has begun. It is finished outside the maintenance window too.
+pub(crate) fn is_urgent(cluster: &Cluster, shape: &Shape) -> bool {
+    cluster.is_rolling_back || !slots::is_complete(cluster, shape)
+}
+
+fn needs_repair(cluster: &Cluster, at: &Situation<'_>) -> bool {
+    // A new binary finds drift in every cluster at once. That is left to its rollout, unless the cluster is in trouble.
+    let may_repair = || {
+        let days = cluster.health.as_ref().and_then(|it| it.certificate_days);
+        days.is_some_and(|it| it <= URGENT_CERTIFICATE_DAYS)
+            || cluster
+                .settings
+                .iter()
+                .any(|it| it.build == at.policy.settings.build || !cluster.is_healthy())
+    };
+    !cluster.is_settled || (cluster.drift != Drift::None && may_repair())
 }
 
 /// When a new cluster is first checked and backed up. At once, both would slow down its first binding.
@@ -159,17 +192,18 @@ pub(crate) fn first_check(config: &BrokerConfig, created: Millis) -> Millis {
 }
 
 /// When a chore may follow its last attempt.
-fn rested(cluster: &Cluster, chore: Chore, config: &BrokerConfig) -> Millis {
-    match cluster.attempts.get(&chore) {
-        Some(last) if last.failures > 0 => {
-            after(last.finished, backoff(last.failures, &config.operations))
-        }
+fn rested(cluster: &Cluster, chore: Chore, at: &Situation<'_>) -> Millis {
+    let Some(last) = cluster.attempts.get(&chore) else {
+        return 0;
+    };
+    let delay = match &last.failure {
+        Some(failure) if failure.kind == FailureKind::Outage => at.config.maintenance.check_every,
+        Some(_) => backoff(last.failures, &at.config.operations),
         // Drift that returns at once must not keep a thread busy.
-        Some(last) if chore == Chore::Repair && cluster.is_settled => {
-            after(last.finished, config.maintenance.check_every)
-        }
-        _ => 0,
-    }
+        None if chore == Chore::Repair && cluster.is_settled => at.config.maintenance.check_every,
+        None => return 0,
+    };
+    plausible(after(last.finished, delay), delay, at.now)
 }
 
 /// The delay after this many failures in a row.
@@ -191,35 +225,16 @@ pub(crate) fn retry_in(
     (failure.is_transient() && failures < config.attempts).then(|| backoff(failures, config))
 }
 
-/// The worker to replace: one that checks have found down for `replace_after`.
-pub(crate) fn dead_worker<'a>(cluster: &'a Cluster, config: &BrokerConfig) -> Option<&'a str> {
-    let (health, limit) = (cluster.health.as_ref()?, config.maintenance.replace_after);
-    let active = cluster
-        .slots
-        .iter()
-        .filter(|it| it.state == SlotState::Active);
-    let down: Vec<(&String, &Millis)> = active
-        .filter_map(|it| health.down.get_key_value(&it.name))
-        .collect();
-    // When most workers are down, the cause is more likely the network, and their volumes are intact.
-    if limit.is_zero() || down.len() > (cluster.shape.workers / 2).max(1) {
-        return None;
-    }
-    let (name, since) = down.into_iter().min_by_key(|it| it.1)?;
-    (health.checked >= after(*since, limit)).then_some(name)
-}
-
 #[cfg(test)]
 mod tests {
     use config::broker::Window;
 
     use super::*;
-    use crate::failure::FailureKind;
     use crate::fixtures::{self, HOUR, MINUTE, MONDAY, down};
     use crate::record::Attempt;
 
     fn when(cluster: &Cluster, chore: Chore) -> Option<Millis> {
-        let all = chores(cluster, &fixtures::config(), MONDAY);
+        let all = chores(cluster, &fixtures::at(MONDAY));
         all.into_iter()
             .find(|it| it.1 == chore)
             .map(|it| it.0.max(MONDAY))
@@ -244,14 +259,14 @@ mod tests {
         let (mut cluster, config) = (fixtures::running(), fixtures::config());
         (cluster.health, cluster.check_at) = (None, first_check(&config, MONDAY));
         let check = (MONDAY + 10_000, Task::Chore(Chore::Check));
-        assert_eq!(next(&cluster, &config, MONDAY), Some(check));
+        assert_eq!(next(&cluster, &fixtures::at(MONDAY)), Some(check));
     }
 
     #[test]
     fn a_failing_repair_does_not_starve_backups() {
         let mut cluster = fixtures::running();
         (cluster.drift, cluster.check_at) = (Drift::Harmless, MONDAY + MINUTE);
-        let task = |cluster: &Cluster| next(cluster, &fixtures::config(), MONDAY).unwrap().1;
+        let task = |cluster: &Cluster| next(cluster, &fixtures::at(MONDAY)).unwrap().1;
         assert_eq!(task(&cluster), Task::Chore(Chore::Repair));
         let attempt = Attempt {
             finished: MONDAY,
@@ -264,14 +279,16 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_is_replaced_after_the_limit_unless_most_are_down() {
-        let dead = |workers: &[&str], minutes| {
-            let mut cluster = fixtures::running();
-            down(&mut cluster, workers, minutes * MINUTE);
-            dead_worker(&cluster, &fixtures::config()).map(str::to_owned)
-        };
-        assert_eq!(dead(&["worker-5"], 9), None);
-        assert_eq!(dead(&["worker-5"], 10).as_deref(), Some("worker-5"));
-        assert_eq!(dead(&["worker-4", "worker-5"], 60), None);
+    fn the_drift_that_a_new_binary_finds_in_a_healthy_cluster_is_left_to_the_rollout() {
+        let mut cluster = fixtures::running();
+        cluster.drift = Drift::Harmless;
+        cluster.settings.as_mut().unwrap().build = "older".to_owned();
+        assert_eq!(when(&cluster, Chore::Repair), None);
+        down(&mut cluster, &["worker-4"], 0);
+        assert_eq!(when(&cluster, Chore::Repair), Some(MONDAY));
+        cluster.settings = None;
+        assert_eq!(when(&cluster, Chore::Repair), None);
+        cluster.health.as_mut().unwrap().certificate_days = Some(20);
+        assert_eq!(when(&cluster, Chore::Repair), Some(MONDAY));
     }
 }

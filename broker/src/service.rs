@@ -1,37 +1,29 @@
 //! Loads a broker's files, and runs it until a signal.
 
-use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use config::broker::{BrokerConfig, PlansFile};
-use config::router::RegistryStore;
 use daemon::{files, notify};
-use store::etcd::Etcd;
-use store::{Embedded, Store};
+use rustls::ServerConfig;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio_rustls::TlsAcceptor;
 
 use crate::accounts::Accounts;
 use crate::admin::Admin;
 use crate::api::{self, listener};
-use crate::backups;
-use crate::database::keys;
 use crate::driver::{self, Driver};
 use crate::key::Key;
 use crate::orders::{self, Order};
 use crate::provider::Host;
-use crate::shared::{Broker, Counters};
+use crate::shared::Broker;
 use crate::slots;
+use crate::state::auditor::Auditor;
+use crate::state::storage;
 use crate::upkeep;
-use crate::view::View;
 use crate::workers;
-
-/// The embedded store, in the state directory.
-const STORE_FILE: &str = "broker.redb";
 
 /// A broker whose files have been read and checked.
 pub struct Service {
@@ -42,7 +34,7 @@ pub struct Service {
     /// `backups.key`.
     pub key: Key,
     accounts: Accounts,
-    tls: TlsAcceptor,
+    tls: Arc<ServerConfig>,
 }
 
 /// Reads `broker.yaml`. Its paths become absolute, because records keep some of them.
@@ -108,7 +100,7 @@ impl Service {
     /// Serves until SIGTERM or SIGINT, then cancels the running tasks and waits for them. A second signal ends the wait.
     ///
     /// # Errors
-    /// If the store, a directory or an address cannot be used.
+    /// If the store, a directory or an address cannot be used, or the store fails its audit.
     pub fn run(self, driver: Box<dyn Driver>) -> Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -130,32 +122,28 @@ impl Service {
             }
         };
         let config = Arc::new(self.config);
-        for directory in [&config.state, &config.backups.directory] {
-            backups::create_directory(directory)
-                .with_context(|| format!("cannot create {}", directory.display()))?;
-        }
-        let _lock = lock(&config.state)?;
-        let store = open_store(&config).await?;
+        let _lock = storage::lock(&config.state)?;
+        let store = storage::open(&config).await?;
+        let auditor = Arc::new(Auditor::start(&config, &store).await?);
         let api = TcpListener::bind(config.listen)
             .await
             .with_context(|| format!("cannot listen on {}", config.listen))?;
         let admin = Admin::bind(&config)?;
-        let broker = Arc::new(Broker {
-            view: View::new(Arc::clone(&config)),
-            config: Arc::clone(&config),
-            plans: self.plans,
-            key: self.key,
+        let broker = Arc::new(Broker::new(
+            Arc::clone(&config),
+            self.plans,
+            self.key,
             driver,
             store,
-            runtime: tokio::runtime::Handle::current(),
-            tasks: Counters::default(),
-            responses: Counters::default(),
-        });
+        ));
         let threads = workers::start(&broker).context("cannot start the worker threads")?;
         tracing::info!(address = %api.local_addr()?, "serving the Open Service Broker API");
         notify::notify(notify::READY);
         let stop = async {
-            signalled().await;
+            tokio::select! {
+                () = signalled() => {}
+                () = auditor.watch(&broker) => {}
+            }
             notify::notify(notify::STOPPING);
             tracing::info!("stopping after the running steps");
             broker.view.stop();
@@ -168,57 +156,16 @@ impl Service {
         };
         tokio::select! {
             () = stop => {}
-            never = upkeep::keep(&broker) => match never {},
+            never = upkeep::keep(&broker, &auditor) => match never {},
             never = workers::tick(&broker) => match never {},
             never = admin.serve(&broker) => match never {},
-            never = listener::serve(api, self.tls, &config, api::routes(&broker, self.accounts)) => match never {},
+            never = listener::serve(api, self.tls, &config, api::routes(&broker, &auditor, self.accounts)) => match never {},
         }
         if let Some(lease) = broker.view.lease() {
             // Otherwise it expires.
             let _ = tokio::time::timeout(Duration::from_secs(2), broker.store.revoke(lease)).await;
         }
-        Ok(())
+        auditor.record_change(&broker.store).await;
+        auditor.verdict()
     }
-}
-
-/// Two brokers must not share a state directory, whatever their store.
-fn lock(state: &Path) -> Result<File> {
-    let path = state.join("broker.lock");
-    let file = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
-    file.try_lock().with_context(|| {
-        format!(
-            "{} is in use by another broker: stop it, or choose another `state`",
-            state.display()
-        )
-    })?;
-    Ok(file)
-}
-
-async fn open_store(config: &BrokerConfig) -> Result<Store> {
-    let store = match &config.store {
-        RegistryStore::Embedded => {
-            Store::Embedded(Embedded::open_named(&config.state, STORE_FILE).await?)
-        }
-        RegistryStore::Etcd(etcd) => Store::Etcd(Etcd::open(etcd)?),
-    };
-    let ranges = [
-        store::Range::key(store::STORE_ID),
-        store::Range::prefix(keys::CLAIMS),
-    ];
-    for entry in store
-        .read(&ranges)
-        .await
-        .context("cannot read the store")?
-        .entries
-    {
-        match (&store, entry.lease) {
-            _ if entry.key == store::STORE_ID => {
-                bail!("the store belongs to a route registry: choose another `store.etcd.prefix`")
-            }
-            // No other broker can have this file open, so the claim's holder has died.
-            (Store::Embedded(_), Some(lease)) => store.revoke(lease).await?,
-            _ => {}
-        }
-    }
-    Ok(store)
 }

@@ -7,8 +7,11 @@ use config::broker::{BrokerConfig, PlansFile};
 use store::Store;
 
 use crate::database::Transaction;
-use crate::driver::Driver;
+use crate::driver::{self, Driver, Target};
 use crate::key::Key;
+use crate::record::{Cluster, Settings, Subject};
+use crate::rollout;
+use crate::situation::Policy;
 use crate::view::View;
 
 /// One running broker.
@@ -28,6 +31,55 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
+    /// Must be called on the thread of the API and the store.
+    pub(crate) fn new(
+        config: Arc<BrokerConfig>,
+        plans: PlansFile,
+        key: Key,
+        driver: Box<dyn Driver>,
+        store: Store,
+    ) -> Self {
+        let policy = Policy {
+            config: Arc::clone(&config),
+            releases: plans.releases.clone(),
+            settings: Settings {
+                build: driver.build(),
+                shared: plans.cluster.clone(),
+            },
+            keys: key.fingerprints(),
+        };
+        Self {
+            view: View::new(policy),
+            config,
+            plans,
+            key,
+            driver,
+            store,
+            runtime: tokio::runtime::Handle::current(),
+            tasks: Counters::default(),
+            responses: Counters::default(),
+        }
+    }
+
+    /// The cluster as it should be now.
+    pub(crate) fn target(&self, cluster: &Cluster) -> Target {
+        driver::target(
+            cluster,
+            &cluster.shape,
+            &cluster.release,
+            self.view.policy.shared(cluster),
+            &self.config,
+        )
+    }
+
+    /// The settings of a cluster that is created or restored now.
+    pub(crate) fn settings_for_new(&self) -> Settings {
+        rollout::settings_for_new(
+            self.view.rollout(Subject::Settings).as_ref(),
+            &self.view.policy.settings,
+        )
+    }
+
     pub(crate) fn transaction(&self) -> Transaction<'_> {
         Transaction::begin(&self.store)
     }

@@ -1,134 +1,138 @@
 //! Which hosts a cluster gains and loses on the way to its shape. Pure, and repeatable at any point.
+//!
+//! A role's oldest hosts fill the shape. Any others are extras: the spare of a replacement, or those of a failed update.
+
+mod surplus;
 
 use config::roles::Role;
 
-use crate::record::{Cluster, Shape, Slot, SlotState};
+pub(crate) use self::surplus::Review;
+use crate::clock::Millis;
+use crate::driver::NodeFacts;
+use crate::failure::{Failure, FailureKind};
+use crate::gate::{self, Asset};
+use crate::limits;
+use crate::record::{Cluster, Phase, Shape, Slot, SlotState, Stage};
+use crate::situation::Situation;
 
-/// Adds slots until the shape is filled without the worker `dead`. Nothing is taken out of service yet, since the provider may
-/// have no host for a new slot.
-pub(crate) fn grow(cluster: &mut Cluster, shape: &Shape, dead: Option<&str>) {
-    let before = cluster.slots.clone();
+/// A host that has failed to join this often is exchanged for another.
+const JOIN_ATTEMPTS: u32 = 3;
+
+/// Adds slots until the shape is filled, and one more for the role `spare`. Drops slots that need no host any more.
+pub(crate) fn grow(cluster: &mut Cluster, shape: &Shape, spare: Option<Role>) {
     for role in Role::ALL {
-        let mut missing = shape.count(role);
-        let mut candidates: Vec<&mut Slot> = cluster.slots.iter_mut().collect();
-        candidates.retain(|it| it.role == role && Some(it.name.as_str()) != dead);
-        candidates.retain(|it| matches!(it.state, SlotState::Active | SlotState::Leaving));
-        candidates.sort_by_key(|it| (it.state != SlotState::Active, it.host.is_none()));
-        for slot in candidates {
-            if missing > 0 && (slot.host.is_some() || slot.initial_size == shape.size_of(role)) {
-                slot.state = SlotState::Active;
-                missing -= 1;
-            } else if slot.host.is_none() {
-                slot.state = SlotState::Releasing;
+        let slots = cluster.slots.iter_mut();
+        let slots = slots.filter(|it| it.role == role && it.state != SlotState::Releasing);
+        let (acquired, empty): (Vec<_>, Vec<_>) = slots.partition(|it| it.host.is_some());
+        let wanted = shape.count(role) + usize::from(spare == Some(role));
+        let mut missing = wanted.saturating_sub(acquired.len());
+        for slot in empty {
+            match missing > 0 && slot.initial_size == shape.size_of(role) {
+                true => missing -= 1,
+                false => slot.state = SlotState::Releasing,
             }
         }
         for _ in 0..missing {
             cluster.slots_created += 1;
             let kind = if role.is_master() { "master" } else { "worker" };
-            cluster.slots.push(Slot {
-                name: format!("{kind}-{}", cluster.slots_created),
-                role,
-                initial_size: shape.size_of(role),
-                state: SlotState::Active,
-                host: None,
-            });
+            let name = format!("{kind}-{}", cluster.slots_created);
+            cluster
+                .slots
+                .push(Slot::new(name, role, shape.size_of(role)));
         }
     }
-    cluster.is_settled &= cluster.slots == before;
 }
 
-/// Takes `dead` and the surplus out of service: workers that are down first, then the newest.
-pub(crate) fn shrink(cluster: &mut Cluster, shape: &Shape, dead: Option<&str>) {
-    let before = cluster.slots.clone();
-    let is_down = |name: &str| cluster.health.iter().any(|it| it.down.contains_key(name));
-    for role in Role::ALL {
-        let mut active: Vec<&mut Slot> = cluster.slots.iter_mut().collect();
-        active.retain(|it| it.role == role && it.state == SlotState::Active);
-        active.sort_by_key(|it| (Some(it.name.as_str()) == dead, is_down(&it.name)));
-        for slot in active.into_iter().skip(shape.count(role)) {
-            slot.state = match Some(slot.name.as_str()) == dead {
-                true => SlotState::Dead,
-                false => SlotState::Leaving,
-            };
-        }
+/// As [`grow`], unless a missing host was discarded and its substitute exceeds the daily limit.
+pub(crate) fn grow_within_limit(
+    cluster: &mut Cluster,
+    shape: &Shape,
+    spare: Option<Role>,
+    now: Millis,
+) -> Result<(), Failure> {
+    if std::mem::take(&mut cluster.awaits_substitute) && !is_filled(cluster, shape) {
+        limits::check_substitutions(cluster, now)?;
+        limits::count_substitution(cluster, now);
     }
-    cluster.is_settled &= cluster.slots == before;
+    grow(cluster, shape, spare);
+    Ok(())
 }
 
-/// Whether a host is on its way out of the cluster.
-pub(crate) fn is_departing(slot: &Slot) -> bool {
-    matches!(slot.state, SlotState::Leaving | SlotState::Dead)
+/// Whether a host may have to go, which takes a [`Review`].
+pub(crate) fn needs_review(cluster: &Cluster, shape: &Shape) -> bool {
+    let has_extras = |role: &Role| cluster.members(*role).count() > shape.count(*role);
+    let is_in_doubt = |it: &Slot| it.is_departing() || (it.is_member() && cannot_join(it));
+    cluster.phase == Phase::Running
+        && (Role::ALL.iter().any(has_extras) || cluster.slots.iter().any(is_in_doubt))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fixtures::{self, acquire_all, down};
+/// Whether the shape is filled, and no host is joining or leaving.
+pub(crate) fn is_complete(cluster: &Cluster, shape: &Shape) -> bool {
+    let is_moving = |it: &Slot| it.is_departing() || (it.is_member() && it.stage != Stage::Joined);
+    is_filled(cluster, shape) && !cluster.slots.iter().any(is_moving)
+}
 
-    fn states(cluster: &Cluster) -> Vec<String> {
-        let workers = cluster.slots.iter().filter(|it| it.role == Role::Worker);
-        workers
-            .map(|it| format!("{} {:?}", it.name, it.state))
-            .collect()
+fn is_filled(cluster: &Cluster, shape: &Shape) -> bool {
+    Role::ALL
+        .iter()
+        .all(|it| cluster.members(*it).count() >= shape.count(*it))
+}
+
+/// Charges a failed apply to the hosts that were joining, and discards the unused ones that cannot.
+pub(crate) fn charge(cluster: &mut Cluster, shape: &Shape, failure: &Failure, at: &Situation<'_>) {
+    use FailureKind::{Incomplete, Invalid, Step, Timeout, Unreachable};
+    if !matches!(
+        failure.kind,
+        Incomplete | Invalid | Step | Timeout | Unreachable
+    ) {
+        return;
     }
-
-    fn with_workers(cluster: &Cluster, workers: usize) -> Shape {
-        Shape {
-            workers,
-            ..cluster.shape.clone()
+    let is_any =
+        failure.nodes.is_empty() && failure.kind != Invalid && cluster.phase == Phase::Running;
+    for index in 0..cluster.slots.len() {
+        let slot = &mut cluster.slots[index];
+        if !slot.is_member()
+            || slot.stage == Stage::Joined
+            || !(is_any || failure.nodes.contains(&slot.name))
+        {
+            continue;
+        }
+        slot.join_failures += 1;
+        if failure.kind == Invalid && slot.stage == Stage::Unused {
+            slot.unfit = Some(failure.message.clone());
+        }
+        let slot = &cluster.slots[index];
+        // At the limit, a new cluster keeps the host, and fails with its error. In a running one, it would block all repairs.
+        let may_discard =
+            cluster.phase == Phase::Running || limits::check_substitutions(cluster, at.now).is_ok();
+        if may_discard
+            && cannot_join(slot)
+            && gate::decide(cluster, Asset::Node(slot, &NodeFacts::default()), at).is_ok()
+        {
+            take_out(cluster, shape, index, SlotState::Releasing, at);
         }
     }
+}
 
-    #[test]
-    fn a_dead_worker_stays_until_its_replacement_has_a_host() {
-        let mut cluster = fixtures::running();
-        let (shape, dead) = (cluster.shape.clone(), Some("worker-4"));
-        for _ in 0..2 {
-            grow(&mut cluster, &shape, dead);
+fn cannot_join(slot: &Slot) -> bool {
+    slot.stage != Stage::Joined && (slot.unfit.is_some() || slot.join_failures >= JOIN_ATTEMPTS)
+}
+
+/// Takes a slot out of service. Giving up a host that the shape needs is a substitution.
+pub(crate) fn take_out(
+    cluster: &mut Cluster,
+    shape: &Shape,
+    index: usize,
+    state: SlotState,
+    at: &Situation<'_>,
+) {
+    let slot = &mut cluster.slots[index];
+    slot.state = state;
+    let role = slot.role;
+    if state == SlotState::Releasing && cluster.members(role).count() < shape.count(role) {
+        match limits::check_substitutions(cluster, at.now) {
+            Ok(()) => limits::count_substitution(cluster, at.now),
+            Err(_) => cluster.awaits_substitute = true,
         }
-        assert_eq!(
-            states(&cluster),
-            ["worker-4 Active", "worker-5 Active", "worker-6 Active"]
-        );
-
-        let mut repaired = cluster.clone();
-        grow(&mut repaired, &shape, None);
-        assert_eq!(
-            states(&repaired),
-            ["worker-4 Active", "worker-5 Active", "worker-6 Releasing"]
-        );
-
-        acquire_all(&mut cluster);
-        shrink(&mut cluster, &shape, dead);
-        grow(&mut cluster, &shape, None);
-        assert_eq!(
-            states(&cluster),
-            ["worker-4 Dead", "worker-5 Active", "worker-6 Active"]
-        );
-    }
-
-    #[test]
-    fn scaling_in_removes_a_worker_that_is_down_and_can_be_rolled_back() {
-        let mut cluster = fixtures::running();
-        down(&mut cluster, &["worker-4"], 0);
-        let (one, two) = (with_workers(&cluster, 1), with_workers(&cluster, 2));
-        shrink(&mut cluster, &one, None);
-        grow(&mut cluster, &one, None);
-        assert_eq!(states(&cluster), ["worker-4 Leaving", "worker-5 Active"]);
-        assert!(!cluster.is_settled);
-        grow(&mut cluster, &two, None);
-        assert_eq!(states(&cluster), ["worker-4 Active", "worker-5 Active"]);
-    }
-
-    #[test]
-    fn a_host_that_is_being_released_never_returns() {
-        let mut cluster = fixtures::running();
-        cluster.slots[4].state = SlotState::Releasing;
-        let shape = cluster.shape.clone();
-        grow(&mut cluster, &shape, None);
-        assert_eq!(
-            states(&cluster),
-            ["worker-4 Active", "worker-5 Releasing", "worker-6 Active"]
-        );
     }
 }

@@ -1,21 +1,25 @@
 //! Runs one job: claims its record, does the work, and records the result.
 
+mod backend;
+mod backup;
 mod binding;
 mod chores;
 mod claim;
 mod converge;
 mod hosts;
+mod live;
 mod order;
+mod replace;
+mod rollout;
 mod session;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Instant;
 
 use store::Revision;
 
+pub(crate) use self::backend::{Backend, Desired};
 use self::claim::Claim;
 use self::session::Session;
-use crate::clock;
 use crate::database::decode;
 use crate::failure::{Failure, FailureKind};
 use crate::record::{Binding, Cluster};
@@ -30,28 +34,22 @@ pub(crate) fn run(broker: &Broker, job: &Job) -> Revision {
     let result = match job.task {
         Task::Binding => {
             let is_due = |it: &Binding| {
+                let at = broker.view.situation();
                 it.operation.id == job.operation
                     && it.operation.is_in_progress()
-                    && it.operation.not_before <= clock::now()
+                    && schedule::next_attempt(&it.operation, &at) <= at.now
             };
             let binding = claim.take(|entry| Ok(Some(decode(entry)?).filter(is_due)));
             binding.map(|it| binding::run(&claim, &it))
         }
         task => {
             let is_due = |it: &Cluster| {
-                let now = clock::now();
+                let at = broker.view.situation();
                 it.operation.id == job.operation
-                    && schedule::next(it, &broker.config, now)
-                        .is_some_and(|it| it.0 <= now && it.1 == task)
+                    && schedule::next(it, &at).is_some_and(|it| it.0 <= at.now && it.1 == task)
             };
             let cluster = claim.take(|entry| Ok(Some(decode(entry)?).filter(is_due)));
-            cluster.map(|cluster| {
-                let session = Session::new(&claim, cluster);
-                match task {
-                    Task::Chore(chore) => chores::run(&session, chore),
-                    _ => order::run(&session),
-                }
-            })
+            cluster.map(|cluster| run_on(&claim, job, cluster))
         }
     };
     if let Some(result) = result {
@@ -63,7 +61,7 @@ pub(crate) fn run(broker: &Broker, job: &Job) -> Revision {
                 ..
             }) => "cancelled",
             Err(Failure {
-                kind: FailureKind::Declined,
+                kind: FailureKind::Declined | FailureKind::Outage,
                 ..
             }) => "deferred",
             Err(error) => {
@@ -83,6 +81,15 @@ pub(crate) fn run(broker: &Broker, job: &Job) -> Revision {
     claim.seen()
 }
 
+/// Runs a job on a cluster that is claimed.
+pub(crate) fn run_on(backend: &dyn Backend, job: &Job, cluster: Cluster) -> Result<(), Failure> {
+    let session = Session::new(backend, job, cluster);
+    match job.task {
+        Task::Chore(chore) => chores::run(&session, chore),
+        _ => order::run(&session),
+    }
+}
+
 /// Runs the work of a job. A panic fails this attempt only. After a cancellation, the work's own error is a mere consequence.
 fn attempt<T>(job: &Job, work: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
     let panicked = |_| {
@@ -94,7 +101,7 @@ fn attempt<T>(job: &Job, work: impl FnOnce() -> Result<T, Failure>) -> Result<T,
     catch_unwind(AssertUnwindSafe(work))
         .unwrap_or_else(panicked)
         .map_err(|failure| {
-            if Instant::now() >= job.deadline {
+            if job.is_overdue() {
                 Failure::new(
                     FailureKind::Timeout,
                     format!("`operations.timeout` has passed: {failure}"),

@@ -9,28 +9,31 @@ use store::{LeaseId, Store, StoreError};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::shared::Broker;
+use crate::state::auditor::Auditor;
 
 /// How long the tasks of a broker that has died wait for another one.
 const TTL: Duration = Duration::from_secs(20);
 const RETRY: Duration = Duration::from_secs(1);
 
-pub(crate) async fn keep(broker: &Broker) -> Infallible {
-    tokio::join!(follow(broker), hold_lease(broker), compact(broker)).0
+pub(crate) async fn keep(broker: &Broker, auditor: &Auditor) -> Infallible {
+    tokio::join!(follow(broker, auditor), hold_lease(broker), compact(broker)).0
 }
 
-async fn follow(broker: &Broker) -> Infallible {
+async fn follow(broker: &Broker, auditor: &Auditor) -> Infallible {
     loop {
         let watch = async {
-            let listing = broker.store.list().await?;
+            let listing = auditor.list(&broker.store).await?;
             let mut watch = broker.store.watch(listing.revision).await?;
             broker.view.reset(listing);
             loop {
-                broker.view.apply(watch.next().await?);
+                let batch = watch.next().await?;
+                auditor.observe(&batch);
+                broker.view.apply(batch);
             }
         };
-        let Err::<Infallible, StoreError>(error) = watch.await;
+        let Err::<Infallible, anyhow::Error>(error) = watch.await;
         broker.view.mark_stale();
-        tracing::warn!(%error, "cannot watch the store");
+        tracing::warn!(error = format!("{error:#}"), "cannot watch the store");
         sleep(RETRY).await;
     }
 }

@@ -1,27 +1,29 @@
 //! This broker's copy of the records, and the queues of due tasks that worker threads wait on.
 
+mod job;
 mod queue;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use config::broker::BrokerConfig;
 use store::{Batch, Event, KeyValue, LeaseId, Listing, Revision};
 
+pub(crate) use self::job::Job;
 use self::queue::Queue;
 use crate::clock::{self, Millis};
 use crate::database::{DatabaseError, decode, keys};
-use crate::record::{Binding, Chore, Cluster, Operation, OperationKind, Rollout};
+use crate::record::{Binding, Cluster, Controls, Operation, Rollout, Subject};
 use crate::schedule::{self, Lane, Task};
+use crate::situation::{Policy, Situation};
 
 /// Waiting threads look again this often, in case the clock was set.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 
 /// Follows the store. The cost of a change does not depend on the number of clusters.
 pub(crate) struct View {
-    config: Arc<BrokerConfig>,
+    pub(crate) policy: Policy,
     state: Mutex<State>,
     /// One for each lane.
     queued: [Condvar; 4],
@@ -35,20 +37,6 @@ pub(crate) struct Snapshot {
     pub(crate) clusters: Vec<(Arc<Cluster>, bool)>,
 }
 
-/// A task that this broker has taken from a queue.
-#[derive(Clone)]
-pub(crate) struct Job {
-    /// The record's key.
-    pub(crate) key: String,
-    pub(crate) task: Task,
-    pub(crate) lease: LeaseId,
-    pub(crate) cancelled: Arc<AtomicBool>,
-    pub(crate) deadline: Instant,
-    tenant: String,
-    /// The ID of the record's operation when the job was taken.
-    pub(crate) operation: String,
-}
-
 #[derive(Default)]
 struct State {
     revision: Revision,
@@ -56,7 +44,13 @@ struct State {
     clusters: BTreeMap<String, Arc<Cluster>>,
     bindings: HashMap<String, Binding>,
     claims: HashMap<String, Option<LeaseId>>,
-    rollout: Option<Rollout>,
+    /// One for each subject.
+    rollouts: [Option<Rollout>; 2],
+    controls: Controls,
+    /// The broker's own problems, by their source.
+    problems: BTreeMap<&'static str, String>,
+    /// Whether the last heartbeat could not be written.
+    is_read_only: bool,
     /// This broker's. No job starts without one.
     lease: Option<LeaseId>,
     /// Whether the records have been read, and are being watched.
@@ -69,9 +63,9 @@ struct State {
 }
 
 impl View {
-    pub(crate) fn new(config: Arc<BrokerConfig>) -> Self {
+    pub(crate) fn new(policy: Policy) -> Self {
         Self {
-            config,
+            policy,
             state: Mutex::default(),
             queued: Default::default(),
             advanced: Condvar::new(),
@@ -87,11 +81,14 @@ impl View {
         let mut state = self.lock();
         let clusters = state.clusters.keys().chain(state.bindings.keys()).cloned();
         let claims = state.claims.keys().map(|it| keys::claim(it));
-        let known = clusters.chain(claims).chain([keys::ROLLOUT.to_owned()]);
+        let known = clusters
+            .chain(claims)
+            .chain(Subject::ALL.map(|it| keys::rollout(it).to_owned()));
         let mut events: Vec<Event> = known.map(Event::Delete).collect();
         events.extend(listing.entries.into_iter().map(Event::Put));
         self.change(&mut state, listing.revision, events);
         state.is_following = true;
+        self.queued.iter().for_each(Condvar::notify_all);
     }
 
     /// The records are out of date until the next reset.
@@ -102,7 +99,31 @@ impl View {
     /// Whether the records are current, and jobs can start.
     pub(crate) fn is_connected(&self) -> bool {
         let state = self.lock();
-        state.is_following && state.lease.is_some()
+        state.is_following && state.lease.is_some() && !state.is_read_only
+    }
+
+    pub(crate) fn is_following(&self) -> bool {
+        self.lock().is_following
+    }
+
+    pub(crate) fn set_read_only(&self, is_read_only: bool) {
+        self.lock().is_read_only = is_read_only;
+    }
+
+    /// Sets or clears a problem of the broker itself.
+    pub(crate) fn set_problem(&self, source: &'static str, problem: Option<String>) {
+        match problem {
+            Some(problem) => self.lock().problems.insert(source, problem),
+            None => self.lock().problems.remove(source),
+        };
+    }
+
+    pub(crate) fn problems(&self) -> BTreeMap<&'static str, String> {
+        self.lock().problems.clone()
+    }
+
+    pub(crate) fn situation(&self) -> Situation<'_> {
+        self.policy.at(self.lock().controls, clock::now())
     }
 
     /// How many of a lane's tasks are due but not started, and how many are running.
@@ -117,6 +138,7 @@ impl View {
     }
 
     fn change(&self, state: &mut State, revision: Revision, events: Vec<Event>) {
+        let before = state.controls;
         for event in events {
             let key = match event {
                 Event::Put(entry) => {
@@ -133,6 +155,20 @@ impl View {
             };
             self.requeue(state, key.strip_prefix(keys::CLAIMS).unwrap_or(&key));
         }
+        // A pause or a jump of the clock changes what is due everywhere.
+        if (Controls {
+            heartbeat: before.heartbeat,
+            ..state.controls
+        }) != before
+        {
+            let all: Vec<String> = state
+                .clusters
+                .keys()
+                .chain(state.bindings.keys())
+                .cloned()
+                .collect();
+            all.iter().for_each(|key| self.requeue(state, key));
+        }
         state.revision = revision;
         self.advanced.notify_all();
     }
@@ -141,6 +177,12 @@ impl View {
         if let Some((at, task, tenant)) = state.due.remove(key) {
             state.queues[task.lane() as usize].remove(&tenant, &(at, key.to_owned()));
         }
+        let at = self.policy.at(state.controls, clock::now());
+        if let Some((job, cluster)) = state.jobs.get(key).zip(state.clusters.get(key))
+            && job.is_superseded(cluster, &at)
+        {
+            job.cancel();
+        }
         // A claim on this broker's own lease, without a job, is left from a commit whose response was lost.
         if state.jobs.contains_key(key)
             || state.claims.get(key).is_some_and(|it| *it != state.lease)
@@ -148,12 +190,12 @@ impl View {
             return;
         }
         let due = match state.clusters.get(key) {
-            Some(cluster) => schedule::next(cluster, &self.config, clock::now()),
+            Some(cluster) => schedule::next(cluster, &at),
             None => {
                 let operation = state.bindings.get(key).map(|it| &it.operation);
                 operation
                     .filter(|it| it.is_in_progress())
-                    .map(|it| (it.not_before, Task::Binding))
+                    .map(|it| (schedule::next_attempt(it, &at), Task::Binding))
             }
         };
         if let Some(((at, task), (tenant, _))) = due.zip(state.owner(key)) {
@@ -169,7 +211,7 @@ impl View {
         let mut state = self.lock();
         while !state.is_stopping {
             let now = clock::now();
-            let wait = match state.first(lane, &self.config) {
+            let wait = match state.first(lane, &self.policy.config) {
                 Some((at, job)) if at <= now => {
                     state.jobs.insert(job.key.clone(), job.clone());
                     self.requeue(&mut state, &job.key);
@@ -218,11 +260,11 @@ impl View {
     }
 
     pub(crate) fn cancel_overdue(&self) {
-        let (state, now) = (self.lock(), Instant::now());
+        let state = self.lock();
         state
             .jobs
             .values()
-            .filter(|it| it.deadline <= now)
+            .filter(|it| it.is_overdue())
             .for_each(Job::cancel);
     }
 
@@ -236,8 +278,8 @@ impl View {
         }
     }
 
-    pub(crate) fn rollout(&self) -> Option<Rollout> {
-        self.lock().rollout.clone()
+    pub(crate) fn rollout(&self, subject: Subject) -> Option<Rollout> {
+        self.lock().rollouts[subject as usize].clone()
     }
 }
 
@@ -247,26 +289,17 @@ impl State {
         if let Some(record) = key.strip_prefix(keys::CLAIMS) {
             self.claims.insert(record.to_owned(), entry.lease);
         } else if key.starts_with(keys::CLUSTERS) {
-            let cluster: Cluster = decode(entry)?;
-            let operation = &cluster.operation;
-            if let Some(job) = self
-                .jobs
-                .get(&key)
-                .filter(|it| it.operation != operation.id)
-                && (operation.kind == OperationKind::Delete
-                    || job.task == Task::Chore(Chore::Check))
-            {
-                job.cancel();
-            }
-            self.clusters.insert(key, Arc::new(cluster));
+            self.clusters.insert(key, Arc::new(decode(entry)?));
         } else if key.starts_with(keys::BINDINGS) {
             let binding = Binding {
                 encrypted: None,
                 ..decode(entry)?
             };
             self.bindings.insert(key, binding);
-        } else if key == keys::ROLLOUT {
-            self.rollout = Some(decode(entry)?);
+        } else if key == keys::CONTROLS {
+            self.controls = decode(entry)?;
+        } else if let Some(rollout) = self.rollout_mut(&key) {
+            *rollout = Some(decode(entry)?);
         }
         Ok(())
     }
@@ -274,16 +307,23 @@ impl State {
     fn delete(&mut self, key: &str) {
         if let Some(record) = key.strip_prefix(keys::CLAIMS) {
             self.claims.remove(record);
-        } else if key == keys::ROLLOUT {
-            self.rollout = None;
+        } else if let Some(rollout) = self.rollout_mut(key) {
+            *rollout = None;
         }
         self.clusters.remove(key);
         self.bindings.remove(key);
     }
 
+    fn rollout_mut(&mut self, key: &str) -> Option<&mut Option<Rollout>> {
+        let subject = Subject::ALL
+            .into_iter()
+            .find(|it| keys::rollout(*it) == key)?;
+        Some(&mut self.rollouts[subject as usize])
+    }
+
     /// The lane's earliest task whose tenant has less than half of the lane's threads: a tenant can stall its own clusters.
     fn first(&self, lane: Lane, config: &BrokerConfig) -> Option<(Millis, Job)> {
-        let lease = self.lease?;
+        let lease = self.lease.filter(|_| self.is_following)?;
         let share = lane.threads(&config.operations).div_ceil(2);
         let may_start = |tenant: &str| {
             let held = self
@@ -314,15 +354,5 @@ impl State {
                 .get(key)
                 .map(|it| (&*it.tenant, &it.operation)),
         }
-    }
-}
-
-impl Job {
-    fn cancel(&self) {
-        self.cancelled.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_cancelled(&self) -> bool {
-        self.cancelled.load(Ordering::Relaxed)
     }
 }

@@ -1,4 +1,4 @@
-//! The threads that run tasks, and the timer behind timeouts and fleet upgrades.
+//! The threads that run tasks, and the timer behind timeouts, heartbeats and rollouts.
 
 use std::convert::Infallible;
 use std::io;
@@ -6,12 +6,16 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crate::operator;
+use crate::clock::{self, Millis};
+use crate::operator::{self, rollouts};
+use crate::record::Subject;
 use crate::schedule::Lane;
 use crate::shared::Broker;
 use crate::tasks;
 
 const TICK: Duration = Duration::from_millis(250);
+/// A heartbeat shows a jump of the clock, and a store that takes no writes.
+const HEARTBEAT_MILLIS: Millis = 5000;
 
 /// Starts the threads of all lanes. They exit when the view is stopped.
 pub(crate) fn start(broker: &Arc<Broker>) -> io::Result<Vec<JoinHandle<()>>> {
@@ -31,10 +35,26 @@ pub(crate) fn start(broker: &Arc<Broker>) -> io::Result<Vec<JoinHandle<()>>> {
 }
 
 pub(crate) async fn tick(broker: &Broker) -> Infallible {
+    let (mut last_beat, mut has_announced) = (0, false);
     loop {
         broker.view.cancel_overdue();
-        if let Err(error) = operator::advance_rollout(broker).await {
-            tracing::warn!(%error, "cannot continue the fleet upgrade");
+        if broker.view.is_following() {
+            let now = clock::now();
+            if now.abs_diff(last_beat) >= HEARTBEAT_MILLIS {
+                last_beat = now;
+                let written = operator::change_controls(broker, |_| ()).await;
+                broker.view.set_read_only(written.is_err());
+                if let Err(error) = written {
+                    tracing::error!(%error, "cannot write to the store");
+                }
+            }
+            // Once, so that brokers with different files do not take turns.
+            has_announced = has_announced || rollouts::announce_settings(broker).await.is_ok();
+            for subject in Subject::ALL {
+                if let Err(error) = rollouts::advance(broker, subject).await {
+                    tracing::warn!(?subject, %error, "cannot continue a rollout");
+                }
+            }
         }
         tokio::time::sleep(TICK).await;
     }

@@ -97,6 +97,8 @@ pub struct Backups {
     pub every: Duration,
     /// How many backups of a cluster are kept.
     pub keep: usize,
+    /// The disk space for one tenant's backups.
+    pub quota_bytes: u64,
     /// How long a deleted cluster's backups are kept; zero for no final backup.
     pub undelete_within: Duration,
 }
@@ -106,7 +108,7 @@ pub struct Backups {
 pub struct Maintenance {
     /// The interval between health checks.
     pub check_every: Duration,
-    /// How long a worker is down before it is replaced; zero for never.
+    /// How long a worker, or one master of three, is down before it is replaced; zero for never.
     pub replace_after: Duration,
     /// The window of clusters that have none of their own. `None`: any time.
     pub window: Option<Window>,

@@ -8,6 +8,7 @@ mod ingress_config;
 mod ssh;
 mod version;
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -47,6 +48,8 @@ pub struct ClusterSpec {
     pub dns: Dns,
     /// Edge routers, which are let in beside the cluster's nodes.
     pub routers: Vec<Router>,
+    /// `listeners` of the routers that have it, by name.
+    pub router_listeners: BTreeMap<String, Vec<SocketAddr>>,
     /// How routers serve the cluster's public names.
     pub edge: Edge,
     /// What else the node guards admit.

@@ -49,6 +49,9 @@ impl Addon {
 pub(crate) struct Report {
     pub(crate) version: String,
     pub(crate) problems: Vec<String>,
+    /// Those among them that are the tenant's to fix.
+    #[serde(skip)]
+    pub(crate) of_tenant: Vec<String>,
     /// Days until the certificate expires with which it signs others, if it has one.
     pub(crate) issuer_days: Option<i64>,
 }

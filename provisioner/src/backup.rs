@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! take: a master's etcd --snapshot, piece by piece--> archive (tar) --age--> destination: a file, or another program
-//! trial: archive --> an etcd of one's own on loopback     restore: archive --> every master
+//! trial: archive --> a temporary etcd in a sandbox        restore: archive --> every master
 //! ```
 //!
 //! Nothing of it lies unencrypted on the operator's machine, but for the moments of a [`trial`].

@@ -10,6 +10,7 @@ mod fleet;
 mod init;
 mod kubeconfig;
 mod lock;
+mod ordered;
 mod plan;
 mod pool;
 mod reset;
@@ -27,10 +28,12 @@ use config::cluster::ClusterSpec;
 use daemon::documents::{CompletionsArgs, ManPagesArgs};
 use daemon::output;
 
+use self::ordered::ORDERED;
 use crate::balance::BalanceArgs;
+use crate::input::read_as;
 use crate::operations::credentials::{Kubectl, with_kubectl};
 use crate::operations::{Error, Wanted};
-use crate::survey::read_spec;
+use crate::service;
 
 /// Everything went well; for `plan`: nothing has to be done.
 const OK: u8 = 0;
@@ -174,7 +177,7 @@ impl<T: Args> WithCluster<T> {
         &self,
         command: fn(&T, &ClusterSpec, &mut Kubectl<'_>) -> anyhow::Result<u8>,
     ) -> anyhow::Result<u8> {
-        let spec = read_spec(&self.cluster.file)?;
+        let spec = self.cluster.read()?.0;
         let environment = self.cluster.environment()?;
         with_kubectl(&spec, &environment, |kubectl| {
             command(&self.command, &spec, kubectl)
@@ -203,9 +206,24 @@ struct ClusterArgs {
     bundle: Option<PathBuf>,
 }
 
+impl SpecArgs {
+    /// The cluster file, and its text.
+    fn read(&self) -> anyhow::Result<(ClusterSpec, String)> {
+        match ORDERED.get().map(|it| &it.target) {
+            Some(target) => Ok((service::parse(&target.file, target)?, target.file.clone())),
+            None => read_as(&self.file, |text, file| {
+                Ok((ClusterSpec::parse(text, file)?, text.to_owned()))
+            }),
+        }
+    }
+}
+
 impl ClusterArgs {
     fn wanted(&self) -> Result<Wanted, Error> {
-        Wanted::read(&self.spec.file, self.bundle.as_deref())
+        match ORDERED.get() {
+            Some(ordered) => service::wanted(&ordered.target).map_err(Error::invalid),
+            None => Wanted::read(&self.spec.file, self.bundle.as_deref()),
+        }
     }
 }
 
@@ -222,6 +240,21 @@ fn exit_code<T>(result: Result<T, Error>) -> anyhow::Result<u8> {
 #[must_use]
 pub fn main() -> ExitCode {
     let end = match Cli::parse().command {
+        Command::Balance(args) => return crate::balance::main(&args),
+        Command::Agent => return crate::agent::main(),
+        command => execute(command),
+    };
+    match end {
+        Ok(code) => ExitCode::from(code),
+        Err(error) => {
+            output::fail("provisioner", &ordered::advice(&format!("{error:#}")));
+            ExitCode::from(FAILED)
+        }
+    }
+}
+
+fn execute(command: Command) -> anyhow::Result<u8> {
+    match command {
         Command::Init(args) => init::init(&args),
         Command::Check(args) => init::check(&args),
         Command::Plan(args) => plan::run(&args),
@@ -243,16 +276,8 @@ pub fn main() -> ExitCode {
         Command::Backup(args) => backup::run(&args),
         Command::Restore(args) => restore::run(&args),
         Command::Etcd(args) => etcd::run(&args),
-        Command::Balance(args) => return crate::balance::main(&args),
         Command::Wireguard => crate::wireguard::run().map(|()| OK),
-        Command::Agent => return crate::agent::main(),
-    };
-    match end {
-        Ok(code) => ExitCode::from(code),
-        Err(error) => {
-            output::fail("provisioner", &format!("{error:#}"));
-            ExitCode::from(FAILED)
-        }
+        Command::Balance(_) | Command::Agent => unreachable!("`main` runs these itself"),
     }
 }
 

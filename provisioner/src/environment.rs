@@ -22,6 +22,20 @@ pub type Approver<'a> = Box<dyn Fn(&Proposal<'_>) -> Result<bool> + Send + Sync 
 /// Gives a host the `size` that it has in the spec.
 pub type Resizer<'a> = Box<dyn Fn(&Host) -> Result<()> + Send + Sync + 'a>;
 
+/// Decides whether a host that is no longer in the spec may go. An error keeps the host, and ends the operation.
+pub type RemovalGate<'a> = Box<dyn Fn(&Removal<'_>) -> Result<()> + Send + Sync + 'a>;
+
+/// A host that is about to be removed, as the cluster reports it at that moment. `None` is unknown.
+#[derive(Clone, Debug)]
+pub struct Removal<'a> {
+    /// Its name.
+    pub host: &'a str,
+    /// Whether a worker's Node is Ready, or a master's etcd member is healthy.
+    pub is_up: Option<bool>,
+    /// The bound claims whose volumes are on it, as `NAMESPACE/NAME`.
+    pub claims: Option<Vec<String>>,
+}
+
 /// The surroundings of one operation.
 pub struct Environment<'a> {
     /// How hosts are reached.
@@ -38,6 +52,8 @@ pub struct Environment<'a> {
     pub approve: Approver<'a>,
     /// Replaces `resize.command`.
     pub resize: Option<Resizer<'a>>,
+    /// Called just before a removed host's Node or etcd member is deleted, and again before the host is reset.
+    pub confirm_removal: Option<RemovalGate<'a>>,
 }
 
 impl Environment<'_> {
@@ -52,6 +68,7 @@ impl Environment<'_> {
             events: Box::new(|_| {}),
             approve: Box::new(|_| Ok(true)),
             resize: None,
+            confirm_removal: None,
         }
     }
 
@@ -106,6 +123,15 @@ impl From<Arc<AtomicBool>> for CancelToken {
 pub enum Event<'a> {
     /// The preflight checks found errors or warnings.
     Problems(&'a [Problem]),
+    /// The operation is about to end with [`Error::Preflight`].
+    PreflightFailed {
+        /// The problems that stop it.
+        blockers: &'a [Problem],
+        /// The hosts that fail a check which another host could pass.
+        unfit: &'a [String],
+    },
+    /// This host cannot be reached or belongs to another cluster, or its connection was lost.
+    Unreachable(&'a str),
     /// An approved plan starts. The hosts are inspected again after each round, so another may follow.
     RoundStarted(&'a Plan),
     /// A step starts.
@@ -154,6 +180,8 @@ pub enum Proposal<'a> {
         /// When the backup was taken: `2026-12-23T14:00:00Z`.
         taken: &'a str,
     },
+    /// etcd is compacted and defragmented.
+    Defragment,
     /// The old CAs are removed.
     FinishCaRotation,
 }

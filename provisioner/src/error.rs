@@ -39,6 +39,8 @@ pub enum Error {
     Incomplete {
         /// The skipped workers, each with the reason.
         skipped: BTreeMap<String, String>,
+        /// Whether nothing else is left: no add-on, resize or removal, and no step on another host.
+        is_rest_done: bool,
         /// The whole message.
         message: String,
     },

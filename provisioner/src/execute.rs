@@ -15,7 +15,7 @@ use crate::environment::Event;
 use crate::error::Error;
 use crate::layout;
 use crate::layout::unfinished;
-use crate::phases::{addons, etcd, guard, ingress, nodes, registry, sizes, wireguard};
+use crate::phases::{addons, etcd, guard, ingress, nodes, registry, removal, sizes, wireguard};
 use crate::plan::{Action, Change, Plan, Step, names};
 use crate::protocol::{NewFile, Request, Source, UnitAction};
 use crate::site::{KeyStore, Site};
@@ -183,7 +183,10 @@ fn act(site: &Site<'_>, keys: &KeyStore, step: &Step) -> Result<()> {
         Action::Node(change) => nodes::run(site, host, change),
         Action::Resize => sizes::run(site, host),
         Action::Registry(change) => registry::run(site, host, change),
-        Action::Reset => site.call(host, Request::Reset).map(drop),
+        Action::Reset(role) => {
+            removal::confirm(site, *role, host)?;
+            site.call(host, Request::Reset).map(drop)
+        }
     }
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod isolation;
 pub(crate) mod mutual_tls;
 pub(crate) mod network;
 pub(crate) mod routes;
+pub(crate) mod webhooks;
 
 use anyhow::{Context as _, Result};
 
@@ -24,6 +25,17 @@ pub(crate) fn check(
 ) -> Vec<String> {
     let master = view.cluster.api_master.as_deref();
     or_unchecked(master.context("no API server responds").and_then(problems))
+}
+
+/// As [`check`], for a check of the tenant's objects: what it finds is also added to `of_tenant`.
+pub(crate) fn check_tenant(
+    view: &View<'_>,
+    of_tenant: &mut Vec<String>,
+    problems: impl FnOnce(&str) -> Result<Vec<String>>,
+) -> Vec<String> {
+    check(view, |master| {
+        problems(master).inspect(|it| of_tenant.extend_from_slice(it))
+    })
 }
 
 /// The problems that a check found, or the reason why it could not run.

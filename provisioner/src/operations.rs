@@ -21,7 +21,7 @@ pub use self::restore::{RestoreOptions, restore};
 pub use self::status::{NodeState, Status, StatusOptions, status};
 pub use crate::bundle::Bundle;
 pub use crate::environment::{
-    Approver, CancelToken, Environment, Event, EventSink, Proposal, Resizer,
+    Approver, CancelToken, Environment, Event, EventSink, Proposal, Removal, RemovalGate, Resizer,
 };
 pub use crate::error::Error;
 pub use crate::plan::{Plan, Step};

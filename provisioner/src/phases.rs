@@ -14,6 +14,7 @@ pub(crate) mod nodes;
 pub(crate) mod poll;
 pub(crate) mod record;
 pub(crate) mod registry;
+pub(crate) mod removal;
 pub(crate) mod rollout;
 pub(crate) mod sizes;
 pub(crate) mod wireguard;

@@ -4,6 +4,7 @@ pub(crate) mod action;
 mod approval;
 pub(crate) mod capacity;
 pub(crate) mod difference;
+mod harmless;
 pub(crate) mod isolation;
 pub(crate) mod names;
 mod phase;
@@ -118,7 +119,7 @@ impl Step {
             Action::Manifest(_) => self.interrupts.is_some(),
             action => matches!(
                 action,
-                Action::Reset
+                Action::Reset(_)
                     | Action::Resize
                     | Action::Node(
                         NodeChange::Vacate

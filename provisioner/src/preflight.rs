@@ -1,5 +1,6 @@
 //! What is wrong with hosts before anything is changed: everything at once. Pure.
 
+mod blame;
 mod etcd;
 mod host;
 mod isolation;
@@ -17,6 +18,7 @@ use crate::problem::Problem;
 use crate::render;
 use crate::state::records;
 
+pub(crate) use blame::unfit;
 pub(crate) use host::{problems as host_problems, setup_query};
 pub(crate) use workloads::obstacles;
 

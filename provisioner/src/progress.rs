@@ -52,6 +52,8 @@ impl Display {
                 });
             }
             Event::Notice(text) => self.line(text),
+            // The error reports these.
+            Event::PreflightFailed { .. } | Event::Unreachable(_) => {}
         }
     }
 

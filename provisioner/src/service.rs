@@ -1,7 +1,11 @@
 //! The broker's driver: runs the provisioner's operations for `provisioner serve`.
 
+pub(crate) mod advice;
+mod causes;
+mod report;
 mod session;
 mod ssh_config;
+mod workspace;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,19 +16,20 @@ use broker::clock::Millis;
 use broker::driver::{Context, Credentials, Driver, Report, Target};
 use broker::failure::{Failure, FailureKind};
 use broker::parameters::Access;
-use broker::record::{Binding, Drift};
+use broker::record::Binding;
 use broker::service::Service;
 use clap::ValueEnum as _;
 use config::broker::BrokerConfig;
 use config::cluster::ClusterSpec;
 use config::plans::Plan;
 
-use self::session::{Session, failure};
+use self::session::Session;
+pub(crate) use self::workspace::Workspace;
 use crate::operations::backup::{self, BackupOptions, Destination, Recipients};
-use crate::operations::credentials::{self, Role};
+use crate::operations::credentials::{self, Revoked, Role};
 use crate::operations::{
-    self, ApplyOptions, Departures, DestroyOptions, Error, Executable, NodeState, RestoreOptions,
-    Status, StatusOptions, Step, Wanted,
+    self, ApplyOptions, Departures, DestroyOptions, Error, Executable, RestoreOptions,
+    StatusOptions, Wanted,
 };
 
 /// Works on real hosts.
@@ -45,7 +50,7 @@ impl Provisioner {
         })
     }
 
-    /// Read for each binding, so that a new CA needs no restart.
+    /// Read at each use, so that a new CA needs no restart.
     fn router_ca(&self) -> Result<Option<String>, Failure> {
         let read = |file: &PathBuf| {
             let text =
@@ -63,10 +68,15 @@ impl Driver for Provisioner {
         wanted(target).map(drop)
     }
 
+    fn build(&self) -> String {
+        self.executable.sha256().to_owned()
+    }
+
     fn apply(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {
         let wanted = wanted(target)?;
         let options = ApplyOptions {
             departures: departures(target),
+            is_unattended: true,
             ..ApplyOptions::default()
         };
         Session::open(self, target, context)?
@@ -77,10 +87,21 @@ impl Driver for Provisioner {
         let wanted = wanted(target)?;
         let options = StatusOptions {
             plan: Some(departures(target)),
+            // What a binding's kubeconfig trusts.
+            router_ca: Some(self.router_ca()?.unwrap_or_default()),
         };
         let status = Session::open(self, target, context)?
             .run(|it| operations::status(&wanted, &options, it))?;
-        Ok(report(&status, &wanted.spec))
+        let previous = target
+            .previous
+            .as_ref()
+            .map(|it| parse(it, target))
+            .transpose()?;
+        Ok(report::of(
+            &status,
+            target,
+            previous.iter().chain([&wanted.spec]),
+        ))
     }
 
     fn backup(&self, target: &Target, file: &Path, context: &dyn Context) -> Result<(), Failure> {
@@ -94,12 +115,22 @@ impl Driver for Provisioner {
             };
             backup::create(&wanted.spec, options, environment)?;
             context.progress("verifying it");
-            backup::verify(file, &self.config.backups.key, &wanted.bundle).map(drop)
+            backup::verify_untrusted(
+                file,
+                &self.config.backups.key,
+                &wanted.bundle,
+                &environment.cancel,
+            )
+            .map(drop)
         })
     }
 
     fn restore(&self, target: &Target, file: &Path, context: &dyn Context) -> Result<(), Failure> {
         let wanted = wanted(target)?;
+        let revoked = Revoked {
+            prefix: Binding::CREDENTIAL_PREFIX,
+            except: Vec::new(),
+        };
         let options = RestoreOptions {
             backup: file,
             identity: &self.config.backups.key,
@@ -109,17 +140,11 @@ impl Driver for Provisioner {
             },
             // It was verified when it was taken, and the hosts have nothing to lose.
             skip_verify: true,
+            revoked: Some(&revoked),
         };
-        Session::open(self, target, context)?.run(|environment| {
-            operations::restore(&wanted, &options, environment)?;
-            let held = credentials::list(&wanted.spec, environment)?;
-            let mut bound = held
-                .iter()
-                .filter(|it| it.name.starts_with(Binding::CREDENTIAL_PREFIX));
-            bound.try_for_each(|it| {
-                credentials::revoke(&wanted.spec, &it.name, environment).map(drop)
-            })
-        })
+        Session::open(self, target, context)?
+            .without_removal_gate()
+            .run(|it| operations::restore(&wanted, &options, it))
     }
 
     fn destroy(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {
@@ -185,7 +210,7 @@ impl Driver for Provisioner {
     }
 }
 
-fn parse(text: &str, target: &Target) -> Result<ClusterSpec, Failure> {
+pub(crate) fn parse(text: &str, target: &Target) -> Result<ClusterSpec, Failure> {
     let invalid = |errors| {
         Failure::new(
             FailureKind::Invalid,
@@ -195,44 +220,20 @@ fn parse(text: &str, target: &Target) -> Result<ClusterSpec, Failure> {
     ClusterSpec::parse(text, &target.base).map_err(invalid)
 }
 
-fn wanted(target: &Target) -> Result<Wanted, Failure> {
-    let wanted = Wanted::parse(&target.file, &target.base, None).map_err(|it| failure(&it))?;
+/// The target's cluster files, and their bundle.
+pub(crate) fn wanted(target: &Target) -> Result<Wanted, Failure> {
+    let invalid = |error: Error| Failure::new(FailureKind::Invalid, error.to_string());
+    let wanted = Wanted::parse(&target.file, &target.base, None).map_err(invalid)?;
     match &target.previous {
-        Some(text) => wanted
-            .with_previous(&parse(text, target)?)
-            .map_err(|it| failure(&it)),
+        Some(text) => wanted.with_previous(&parse(text, target)?).map_err(invalid),
         None => Ok(wanted),
     }
 }
 
-fn departures(target: &Target) -> Departures {
+pub(crate) fn departures(target: &Target) -> Departures {
     Departures {
         abandon: target.abandon.iter().cloned().collect(),
         abandon_all: false,
-    }
-}
-
-fn report(status: &Status, spec: &ClusterSpec) -> Report {
-    let mut problems = status.problems();
-    let drift = match &status.pending {
-        Some(pending) if pending.is_blocked => {
-            let fatal = pending.problems.iter().filter(|it| it.fatal);
-            problems
-                .extend(fatal.map(|it| format!("cannot be repaired: {}: {}", it.host, it.what)));
-            Drift::None
-        }
-        Some(pending) if pending.plan.steps.iter().any(Step::is_destructive) => Drift::Destructive,
-        Some(pending) if !pending.plan.is_empty() => Drift::Harmless,
-        _ => Drift::None,
-    };
-    let is_known = status.nodes.values().all(|it| *it != NodeState::Unknown);
-    let workers = spec.workers.iter().map(|it| it.name.clone());
-    let down = workers.filter(|it| status.nodes.get(it) == Some(&NodeState::NotReady));
-    Report {
-        problems,
-        certificate_days: status.certificate_days(),
-        workers_down: is_known.then(|| down.collect()),
-        drift,
     }
 }
 

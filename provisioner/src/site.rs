@@ -155,6 +155,7 @@ impl<'a> Site<'a> {
                     let reason = reason
                         .strip_prefix(&format!("{}: ", host.name))
                         .unwrap_or(&reason);
+                    self.environment.emit(&Event::Unreachable(&host.name));
                     unreachable.insert(host.name.clone(), reason.to_owned());
                 }
             }
@@ -295,7 +296,10 @@ impl<'a> Site<'a> {
         answer.map_err(|Failure { error, log }| {
             let message = error + &untrusted::quoted(&log);
             match remote.is_lost() {
-                true => anyhow!(Error::Unreachable(message)),
+                true => {
+                    self.environment.emit(&Event::Unreachable(host));
+                    anyhow!(Error::Unreachable(message))
+                }
                 false => anyhow!(message),
             }
         })

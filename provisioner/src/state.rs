@@ -10,6 +10,7 @@ pub(crate) mod nodes;
 pub(crate) mod records;
 pub(crate) mod registry;
 mod requests;
+mod volumes;
 
 use std::collections::BTreeMap;
 
@@ -19,10 +20,11 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use self::etcd::EtcdState;
-use self::nodes::{Claim, Node, Pod};
+use self::nodes::{Node, Pod};
 pub(crate) use self::records::Record;
 use self::records::Records;
 use self::requests::Requests;
+use self::volumes::Volume;
 use crate::facts::Facts;
 use crate::render::admin;
 
@@ -38,8 +40,8 @@ pub(crate) struct ClusterState {
     pub pods: Option<Vec<Pod>>,
     /// Disruption budgets that currently allow no eviction: `shop/web`.
     pub blocking_budgets: Option<Vec<String>>,
-    /// The claims that are bound to local volumes.
-    pub claims: Option<Vec<Claim>>,
+    /// The volumes that have, or had, a claim.
+    pub volumes: Option<Vec<Volume>>,
     /// The resources that pods request.
     pub requests: Option<Requests>,
     /// The recorded version of each applied add-on, by key.
@@ -93,6 +95,15 @@ pub(crate) fn queries() -> BTreeMap<String, Vec<String>> {
     queries
 }
 
+/// Those that [`ClusterState::is_up`] and [`ClusterState::bound_claims`] need.
+pub(crate) fn removal_queries() -> BTreeMap<String, Vec<String>> {
+    let mut queries = queries();
+    queries.retain(|name, _| {
+        [nodes::NODES, nodes::CLAIMS, "etcd-members", "etcd-health"].contains(&name.as_str())
+    });
+    queries
+}
+
 impl ClusterState {
     /// Parses the masters' facts. Workers are not trusted to report on the cluster.
     #[must_use]
@@ -114,7 +125,9 @@ impl ClusterState {
             nodes: masters.items(nodes::NODES).map(|it| nodes::nodes(&it)),
             pods: masters.output(nodes::PODS).map(nodes::pods),
             blocking_budgets: masters.output(nodes::BUDGETS).map(nodes::blocking_budgets),
-            claims: masters.output(nodes::CLAIMS).map(nodes::claims),
+            volumes: masters
+                .items(nodes::CLAIMS)
+                .map(|it| it.iter().filter_map(Volume::parse).collect()),
             requests: masters.output(requests::QUESTION).and_then(Requests::parse),
             applied: masters.output(addons::APPLIED).and_then(addons::applied),
             objects: masters.items(addons::OBJECTS),
@@ -133,6 +146,34 @@ impl ClusterState {
     #[must_use]
     pub(crate) fn node(&self, name: &str) -> Option<&Node> {
         self.nodes.as_ref()?.get(name)
+    }
+
+    /// Whether a worker's Node is Ready, or a master's etcd member is healthy.
+    pub(crate) fn is_up(&self, role: Role, host: &str) -> Option<bool> {
+        match role.is_worker() {
+            true => Some(self.nodes.as_ref()?.get(host).is_some_and(|it| it.is_up)),
+            false => self.etcd.is_healthy(host),
+        }
+    }
+
+    /// The volumes that may have data on a host.
+    pub(crate) fn volumes_on(&self, host: &str) -> Option<impl Iterator<Item = &Volume>> {
+        let nodes = self.nodes.as_ref()?;
+        Some(
+            self.volumes
+                .as_ref()?
+                .iter()
+                .filter(move |it| it.is_on(host, nodes)),
+        )
+    }
+
+    /// The claims that are bound to them. A dedicated master runs no pod, whatever a tenant's volume says.
+    pub(crate) fn bound_claims(&self, role: Role, host: &str) -> Option<Vec<String>> {
+        if !role.is_worker() {
+            return Some(Vec::new());
+        }
+        let bound = self.volumes_on(host)?.filter(|it| it.is_bound);
+        Some(bound.map(|it| it.claim.clone()).collect())
     }
 }
 

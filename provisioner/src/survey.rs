@@ -12,6 +12,7 @@ use config::cluster::{ClusterSpec, IngressController};
 use config::guard::InboundMode;
 
 use crate::bundle::{Bundle, Checked};
+use crate::environment::Event;
 use crate::error::Error;
 use crate::facts::{Facts, Query};
 use crate::identity::Identity;
@@ -284,6 +285,14 @@ impl Wanted {
         skipped: &BTreeMap<String, String>,
     ) -> Assessment {
         sick_workers::assess(view, skipped, |view| self.plan(view, found))
+    }
+
+    /// Tells the caller which problems stop an operation, and which hosts are at fault.
+    pub(crate) fn report_blockers(&self, site: &Site<'_>, view: &View<'_>, blockers: &[Problem]) {
+        let bytes = |item: &str| self.bundle.item(item).map_or(0, |it| it.bytes);
+        let unfit = &preflight::unfit(view, &planner::plan(view), blockers, &bytes);
+        site.environment
+            .emit(&Event::PreflightFailed { blockers, unfit });
     }
 
     /// Why F5's template cannot be patched, if the plan needs it: before the first host is changed.

@@ -7,6 +7,7 @@ mod inside;
 mod neighbour;
 mod objects;
 mod outside;
+pub(crate) mod reach;
 mod router;
 
 use std::collections::BTreeMap;

@@ -76,6 +76,10 @@ fn exchange<T: DeserializeOwned>(
                 Value::Null
             }
             ("approve", Some(context)) => json!(context.approve(value == true)),
+            ("confirm", Some(context)) => {
+                let (node, facts): (String, _) = from_value(value.clone())?;
+                json!(context.confirm_removal(&node, &facts).err())
+            }
             ("resize", Some(context)) => json!(context.resize(text).err()),
             _ => bail!("unexpected message {name}"),
         })?;

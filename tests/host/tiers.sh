@@ -65,14 +65,14 @@ default_tier() {
 subject() {
     case $1 in
         router) needs='edge keepalived:keepalived pebble:pebble' crates=router binaries=router ;;
-        registry) needs='edge etcd hosts parts pebble:pebble' crates='store registry registry-client' binaries=router ;;
+        registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
-        provisioner) needs='edge hosts docker-registry:docker-registry' crates=provisioner binaries=provisioner ;;
+        provisioner) needs='edge etcd hosts parts docker-registry:docker-registry' crates='sandbox provisioner' binaries=provisioner ;;
         broker) needs='edge etcd' crates=broker binaries=provisioner ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
         docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner' ;;
-        fast) needs=openssl:openssl crates='config daemon certificates store registry-client registry router nodeguard broker provisioner' binaries='' ;;
+        fast) needs=openssl:openssl crates='config daemon certificates store listener sandbox registry-client registry router nodeguard broker provisioner' binaries='' ;;
         *) wrong "test: unknown subject '$1'. Choose one of: $SUBJECTS fast long drills fresh" ;;
     esac
 }
@@ -122,6 +122,7 @@ long_tier() {
             nft_floods | mutants) all="$all guard" ;;
             boots) all="$all guard hosts" ;;
             broker_kills) all="$all edge" ;;
+            simulation) all="$all iproute2:ip" ;;
             storm) all="$all edge etcd" ;;
             schemathesis) all="$all edge schemathesis" ;;
             packages) all="$all $CLUSTER second-guard debs" ;;

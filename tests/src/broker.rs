@@ -138,6 +138,45 @@ impl Broker {
         self.process(Process::crash);
     }
 
+    /// Sends SIGTERM, and waits for the exit.
+    pub fn stop(&self) {
+        self.process(Process::stop);
+    }
+
+    /// Starts a process that must exit with this error.
+    #[track_caller]
+    pub fn refuses_to_start(&self, error: &str) {
+        let tool = Tool::new(&binary().to_string_lossy()).args(["serve"]);
+        let output = tool
+            .args([self.world.socket(), self.file()])
+            .run()
+            .expect("it exits");
+        assert!(
+            !output.status.success() && output.stderr.contains(error),
+            "{output:?}"
+        );
+    }
+
+    /// Merges `settings` over `broker.yaml`, for the next start.
+    pub fn configure(&self, settings: Value) {
+        let text = std::fs::read(self.file()).expect("it was written");
+        let mut config = serde_json::from_slice(&text).expect("it is JSON");
+        merge(&mut config, settings);
+        self.write("broker.yaml", &format!("{config:#}"));
+    }
+
+    /// Runs `provisioner fleet` in its directory, with the words of `line`. Returns whether it succeeded, and its output.
+    #[must_use]
+    pub fn fleet(&self, line: &str) -> (bool, String) {
+        let provisioner = program::binary("provisioner").expect("./x test builds it");
+        let tool = Tool::new(&provisioner.to_string_lossy()).folder(self.directory());
+        let tool = tool
+            .args(["fleet", "--config", "broker.yaml"])
+            .args(line.split(' '));
+        let output = tool.run().expect("it exits");
+        (output.status.success(), output.stdout + &output.stderr)
+    }
+
     /// Gives access to the latest process.
     pub fn process<T>(&self, with: impl FnOnce(&mut Process) -> T) -> T {
         let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);

@@ -7,8 +7,13 @@ use std::path::PathBuf;
 
 use serde::de::DeserializeOwned;
 
+pub use super::protocol::RolloutOptions;
 use super::protocol::{Request, SOCKET_FILE, TIMEOUT, with_address};
+use crate::commands::Command;
+use crate::driver::Target;
 use crate::fleet::{Details, Fleet, FleetUpgrade};
+use crate::record::Subject;
+use crate::state::Dump;
 
 /// Calls the broker that runs on this machine. Every method fails with a [`ClientError`], and takes a cluster's name or
 /// instance ID.
@@ -58,27 +63,47 @@ impl Client {
         self.call(&Request::Cluster { cluster })
     }
 
-    /// Starts a fleet upgrade, unless the same one is running.
-    pub fn upgrade(&self, parallel: usize, skip: &[String]) -> Result<FleetUpgrade, ClientError> {
-        let skip = skip.to_vec();
-        self.call(&Request::Upgrade { parallel, skip })
-    }
-
-    /// Cancels the running fleet upgrade.
-    pub fn cancel_upgrade(&self) -> Result<FleetUpgrade, ClientError> {
-        self.call(&Request::CancelUpgrade)
-    }
-
-    /// Starts to restore a deleted cluster.
-    pub fn undelete(&self, cluster: &str) -> Result<Details, ClientError> {
+    /// A cluster's file and hosts.
+    pub fn target(&self, cluster: &str) -> Result<Target, ClientError> {
         let cluster = cluster.to_owned();
-        self.call(&Request::Undelete { cluster })
+        self.call(&Request::Target { cluster })
     }
 
-    /// Starts to delete a cluster without a final backup.
-    pub fn delete_without_backup(&self, cluster: &str) -> Result<Details, ClientError> {
+    /// The names of the credentials of a cluster's bindings.
+    pub fn credentials(&self, cluster: &str) -> Result<Vec<String>, ClientError> {
         let cluster = cluster.to_owned();
-        self.call(&Request::DeleteWithoutBackup { cluster })
+        self.call(&Request::Credentials { cluster })
+    }
+
+    /// Starts a rollout, unless the same one is running.
+    pub fn roll_out(&self, options: RolloutOptions) -> Result<FleetUpgrade, ClientError> {
+        self.call(&Request::Roll(options))
+    }
+
+    /// Cancels a running rollout.
+    pub fn cancel(&self, subject: Subject) -> Result<FleetUpgrade, ClientError> {
+        self.call(&Request::Cancel(subject))
+    }
+
+    /// Pauses or resumes the whole fleet. Resuming also closes the circuit breaker.
+    pub fn set_paused(&self, is_paused: bool) -> Result<Fleet, ClientError> {
+        self.call(&Request::SetPaused(is_paused))
+    }
+
+    /// Runs a command on a cluster's record.
+    pub fn command(&self, cluster: &str, command: Command) -> Result<Details, ClientError> {
+        let cluster = cluster.to_owned();
+        self.call(&Request::Command { cluster, command })
+    }
+
+    /// Reads all records.
+    pub fn back_up_store(&self) -> Result<Dump, ClientError> {
+        self.call(&Request::BackUpStore)
+    }
+
+    /// Declares that an accepted store lacks no cluster or binding that exists.
+    pub fn resolve_store(&self) -> Result<(), ClientError> {
+        self.call(&Request::ResolveStore)
     }
 
     fn call<T: DeserializeOwned>(&self, request: &Request) -> Result<T, ClientError> {

@@ -12,6 +12,9 @@ use crate::record::Phase;
 #[derive(Default)]
 pub struct Numbers<'a> {
     pub(super) store_connected: bool,
+    pub(super) is_paused: bool,
+    pub(super) is_outage: bool,
+    pub(super) problems: usize,
     pub(super) totals: Totals,
     pub(super) clusters: &'a [Summary],
     pub(super) upgrade: Option<&'a FleetUpgrade>,
@@ -47,7 +50,7 @@ impl Numbers<'_> {
         page.sample(&[("version", env!("CARGO_PKG_VERSION"))], 1);
         page.gauge(
             "gatehouse_broker_store_connected",
-            "1 if the broker follows its store and holds a lease. Otherwise it starts no task.",
+            "1 if the broker follows its store, can write to it and holds a lease. Otherwise it starts no task.",
             self.store_connected.into(),
         );
         page.family(
@@ -85,6 +88,21 @@ impl Numbers<'_> {
     }
 
     fn fleet(&self, page: &mut Page) {
+        page.gauge(
+            "gatehouse_broker_problems",
+            "Problems that belong to no single cluster, such as a failed rollout of settings.",
+            self.problems as u64,
+        );
+        page.gauge(
+            "gatehouse_broker_paused",
+            "1 while automatic changes are paused for the whole fleet.",
+            self.is_paused.into(),
+        );
+        page.gauge(
+            "gatehouse_broker_circuit_breaker_open",
+            "1 while replacements wait because hosts of many clusters have failed together.",
+            self.is_outage.into(),
+        );
         page.family(
             "gatehouse_broker_clusters",
             Kind::Gauge,
@@ -142,13 +160,18 @@ impl Numbers<'_> {
         };
         gauge(
             "gatehouse_broker_cluster_healthy",
-            "1 if a running cluster passed its last health check, by cluster and tenant.",
+            "1 if a running cluster passed its last health check and the next is not overdue, by cluster and tenant.",
             |it| Some((it.health == Some(Condition::Healthy)).into()),
         );
         gauge(
             "gatehouse_broker_cluster_last_backup_timestamp_seconds",
             "When a running cluster's newest verified backup was taken; 0 if it has none.",
             |it| Some(it.last_backup.unwrap_or(0)),
+        );
+        gauge(
+            "gatehouse_broker_cluster_last_data_loss_timestamp_seconds",
+            "When volumes of a running cluster were last deleted with a host; absent if never.",
+            |it| it.last_loss,
         );
         gauge(
             "gatehouse_broker_cluster_certificate_days",

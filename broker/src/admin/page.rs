@@ -84,6 +84,9 @@ fn metrics(broker: &Broker) -> String {
     };
     let numbers = Numbers {
         store_connected: fleet.store_connected,
+        is_paused: fleet.paused,
+        is_outage: fleet.outage,
+        problems: fleet.problems.len(),
         totals: fleet.totals,
         clusters: &fleet.clusters,
         upgrade: fleet.upgrade.as_ref(),
@@ -125,6 +128,7 @@ fn select(fleet: &Fleet, selection: &Selection) -> Value {
     let row = |cluster: &&Summary| {
         let mut shown = (*cluster).clone();
         shown.problems.truncate(SHOWN_PROBLEMS);
+        shown.notices.truncate(SHOWN_PROBLEMS);
         let more = cluster.problems.len() - shown.problems.len();
         json!({ "state": cluster.state(), "cluster": shown, "more_problems": more })
     };
@@ -135,7 +139,7 @@ fn select(fleet: &Fleet, selection: &Selection) -> Value {
             "failure": it.failure,
             "upgraded": it.upgraded,
             "left": it.upgrading.len() + it.waiting.len(),
-            "skipped": it.skipped.len(),
+            "skipped": it.skipped.len() + it.blocked.len(),
         })
     });
     json!({
@@ -143,6 +147,8 @@ fn select(fleet: &Fleet, selection: &Selection) -> Value {
         "now": fleet.now,
         "store_connected": fleet.store_connected,
         "latest_release": fleet.latest_release,
+        "paused": fleet.paused,
+        "problems": fleet.problems,
         "totals": fleet.totals,
         "upgrade": upgrade,
         "total": rows.len(),
@@ -168,6 +174,7 @@ fn matches(cluster: &Summary, words: &[&str]) -> bool {
         [name, tenant, &cluster.instance_id, &cluster.plan, &version]
             .into_iter()
             .chain(&cluster.activity)
+            .chain(&cluster.notices)
             .chain(
                 cluster
                     .problems

@@ -2,12 +2,17 @@
 
 use std::fs::File;
 use std::io;
+use std::num::NonZeroU16;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use config::broker::{Release, Template};
 use serde::{Deserialize, Serialize};
+
+use crate::commands::Command;
+use crate::record::Subject;
 
 /// The socket, in the state directory.
 pub(super) const SOCKET_FILE: &str = "broker.sock";
@@ -20,10 +25,31 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) enum Request {
     Fleet,
     Cluster { cluster: String },
-    Upgrade { parallel: usize, skip: Vec<String> },
-    CancelUpgrade,
-    Undelete { cluster: String },
-    DeleteWithoutBackup { cluster: String },
+    Target { cluster: String },
+    Credentials { cluster: String },
+    Command { cluster: String, command: Command },
+    SetPaused(bool),
+    Roll(RolloutOptions),
+    Cancel(Subject),
+    BackUpStore,
+    ResolveStore,
+}
+
+/// A rollout that the operator asks for.
+#[derive(Serialize, Deserialize)]
+pub struct RolloutOptions {
+    /// What it changes.
+    pub subject: Subject,
+    /// How many clusters it changes at a time, after the first.
+    pub parallel: NonZeroU16,
+    /// The clusters to leave out.
+    pub skip: Vec<String>,
+    /// The last release of the plans file on disk, which the broker may not have read yet.
+    pub release: Release,
+    /// The shared settings of that file.
+    pub shared: Template,
+    /// Only report what it would do.
+    pub is_dry_run: bool,
 }
 
 /// Calls `action` with a path to the socket that fits a socket address, which holds 107 bytes.

@@ -1,5 +1,6 @@
 //! The server of the operator's socket.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
@@ -15,13 +16,15 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::protocol::{Request, SOCKET_FILE, TIMEOUT, with_address};
+use super::protocol::{Request, RolloutOptions, SOCKET_FILE, TIMEOUT, with_address};
 use super::reporter;
+use crate::commands;
 use crate::database::keys;
-use crate::operator;
-use crate::record::{Cluster, Rollout, RolloutState};
+use crate::operator::{self, rollouts};
+use crate::record::{Cluster, Phase, Rollout, RolloutState, Settings, Subject};
 use crate::rejection::Rejection;
 use crate::shared::Broker;
+use crate::state::{self, Dump};
 
 const MAX_REQUEST_BYTES: u64 = 1024 * 1024;
 /// How long a request waits for the view to catch up with the store.
@@ -97,59 +100,122 @@ async fn respond(broker: &Broker, request: Request) -> Result<Vec<u8>, Rejection
     match request {
         Request::Fleet => Ok(encode(Ok(reporter(broker).fleet(&broker.view.snapshot())))),
         Request::Cluster { cluster } => details(broker, &cluster),
-        Request::Upgrade { parallel, skip } => {
-            let names = skip.iter().map(|it| Ok(find(broker, it)?.0.name.clone()));
-            let mut skip = names.collect::<Result<Vec<_>, Rejection>>()?;
-            skip.sort();
-            skip.dedup();
-            let rollout = match same_rollout(broker, parallel, &skip)? {
-                Some(rollout) => rollout,
-                None => operator::start_rollout(broker, parallel, skip).await?,
-            };
-            upgrade(broker, rollout).await
-        }
-        Request::CancelUpgrade => upgrade(broker, operator::cancel_rollout(broker).await?).await,
-        Request::Undelete { cluster } => {
+        Request::Credentials { cluster } => {
             let name = find(broker, &cluster)?.0.name.clone();
-            operator::undelete(broker, &name).await?;
-            catch_up(broker, &keys::cluster(&name)).await?;
-            details(broker, &name)
+            Ok(encode(Ok(super::credentials::valid(broker, &name).await?)))
         }
-        Request::DeleteWithoutBackup { cluster } => {
-            let name = find(broker, &cluster)?.0.name.clone();
-            operator::delete_without_backup(broker, &name).await?;
+        Request::Target { cluster } => match find(broker, &cluster)?.0 {
+            it if it.phase == Phase::Running => Ok(encode(Ok(broker.target(&it)))),
+            it => Err(Rejection::Unprocessable(format!(
+                "{0} is not running: see `provisioner fleet status {0}`",
+                it.name
+            ))),
+        },
+        Request::Roll(options) if options.is_dry_run => {
+            progress(broker, &draft(broker, options)?).await
+        }
+        Request::Roll(options) => {
+            progress(broker, &roll_out(broker, draft(broker, options)?).await?).await
+        }
+        Request::Cancel(subject) => {
+            progress(broker, &rollouts::cancel(broker, subject).await?).await
+        }
+        Request::BackUpStore => Ok(encode(
+            Dump::take(&broker.store)
+                .await
+                .map_err(|it| format!("{it:#}")),
+        )),
+        Request::ResolveStore => Ok(encode(
+            state::resolve(&broker.store)
+                .await
+                .map_err(|it| it.to_string()),
+        )),
+        Request::SetPaused(is_paused) => {
+            operator::change_controls(broker, |it| it.set_paused(is_paused)).await?;
+            tracing::info!(is_paused, "accepted an operator's request");
+            catch_up(broker, keys::CONTROLS).await?;
+            Ok(encode(Ok(reporter(broker).fleet(&broker.view.snapshot()))))
+        }
+        Request::Command { cluster, command } => {
+            let (name, settings) = (
+                find(broker, &cluster)?.0.name.clone(),
+                broker.settings_for_new(),
+            );
+            operator::change(broker, &name, |it| {
+                commands::run(it, &command, &settings, &broker.view.situation())
+            })
+            .await?;
+            tracing::info!(cluster = name, ?command, "accepted an operator's request");
             catch_up(broker, &keys::cluster(&name)).await?;
             details(broker, &name)
         }
     }
 }
 
-/// The running rollout, if the request repeats it. A request that forgets one of its skipped clusters is rejected.
-fn same_rollout(
-    broker: &Broker,
-    parallel: usize,
-    skip: &[String],
-) -> Result<Option<Rollout>, Rejection> {
-    let running = broker.view.rollout();
-    let Some(running) = running.filter(|it| it.state == RolloutState::Running) else {
-        return Ok(None);
+fn draft(broker: &Broker, options: RolloutOptions) -> Result<Rollout, Rejection> {
+    let names = options
+        .skip
+        .iter()
+        .map(|it| Ok(find(broker, it)?.0.name.clone()));
+    let mut rollout = Rollout {
+        parallel: options.parallel.get().into(),
+        skip: Vec::from_iter(names.collect::<Result<BTreeSet<_>, Rejection>>()?),
+        ..rollouts::draft(broker, options.subject)
     };
-    let is_forgotten = |name: &&String| !skip.contains(name) && find(broker, name).is_ok();
-    if let Some(name) = running.skip.iter().find(is_forgotten) {
+    let is_edited = match options.subject {
+        Subject::Release => options.release.version != rollout.release.version,
+        Subject::Settings => options.shared != broker.plans.cluster,
+    };
+    if options.is_dry_run {
+        rollout.release = options.release;
+        rollout.settings = rollout.settings.map(|it| Settings {
+            shared: options.shared,
+            ..it
+        });
+    } else if is_edited {
+        let file = broker.config.plans.display();
         return Err(Rejection::Conflict(format!(
-            "the running fleet upgrade skips {name}: repeat `--skip {name}`, or run `provisioner fleet upgrade --cancel` first"
+            "{file} has changed since the broker started: restart the broker first"
         )));
     }
-    Ok(Some(running).filter(|it| {
-        it.parallel == parallel && it.skip == skip && it.release == *broker.plans.latest()
-    }))
+    Ok(rollout)
 }
 
-async fn upgrade(broker: &Broker, rollout: Rollout) -> Result<Vec<u8>, Rejection> {
-    catch_up(broker, keys::ROLLOUT).await?;
-    let mut reporter = reporter(broker);
-    reporter.rollout = Some(rollout);
-    Ok(encode(Ok(reporter.fleet(&broker.view.snapshot()).upgrade)))
+/// Starts a rollout, unless it repeats the running one. A request that forgets one of its skipped clusters is rejected.
+async fn roll_out(broker: &Broker, new: Rollout) -> Result<Rollout, Rejection> {
+    let subject = new.subject();
+    if let Some(running) = broker
+        .view
+        .rollout(subject)
+        .filter(|it| it.state == RolloutState::Running)
+    {
+        let is_forgotten = |name: &&String| !new.skip.contains(name) && find(broker, name).is_ok();
+        if let Some(name) = running.skip.iter().find(is_forgotten) {
+            return Err(Rejection::Conflict(format!(
+                "the running {} skips {name}: repeat `--skip {name}`, or run `{} --cancel` first",
+                subject.noun(),
+                subject.command()
+            )));
+        }
+        if (
+            running.parallel,
+            &running.skip,
+            &running.release,
+            &running.settings,
+        ) == (new.parallel, &new.skip, &new.release, &new.settings)
+        {
+            return Ok(running);
+        }
+    }
+    rollouts::start(broker, &new).await?;
+    Ok(new)
+}
+
+async fn progress(broker: &Broker, rollout: &Rollout) -> Result<Vec<u8>, Rejection> {
+    catch_up(broker, keys::rollout(rollout.subject())).await?;
+    Ok(encode(Ok(
+        reporter(broker).progress(rollout, &broker.view.snapshot())
+    )))
 }
 
 fn details(broker: &Broker, wanted: &str) -> Result<Vec<u8>, Rejection> {

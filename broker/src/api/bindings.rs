@@ -1,22 +1,42 @@
 //! `/v2/service_instances/ID/service_bindings/ID`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::extract::rejection::BytesRejection;
+use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 
 use super::request::{Body, Call};
-use super::response::{accepted, polled, state};
+use super::response::{accepted, error, polled, state};
 use crate::bindings::{self, Address, UNKNOWN, Wanted};
 use crate::clock::rfc3339;
 use crate::parameters::Access;
-use crate::record::{Binding, OperationKind};
+use crate::record::{Binding, Operation, OperationKind};
 use crate::rejection::Rejection;
 use crate::shared::Broker;
+
+/// How long a request waits for its result. Cloud Foundry fails the delete of an app or an instance if an unbind responds with 202.
+fn timeout(call: &Call) -> Duration {
+    Duration::from_secs(if call.query.accepts_incomplete { 8 } else { 25 })
+}
+
+/// The response if the operation is slow or has failed. After a 5xx, a platform deletes the binding.
+fn unfinished(call: &Call, operation: &Operation) -> Response {
+    if call.query.accepts_incomplete {
+        return accepted(operation, json!({}));
+    }
+    let state = state(operation, None);
+    let description = state["description"].as_str().unwrap_or_default();
+    error(
+        StatusCode::SERVICE_UNAVAILABLE,
+        &format!("{description}. Try again later"),
+    )
+}
 
 fn address(call: &Call) -> Address<'_> {
     Address {
@@ -37,14 +57,22 @@ pub(super) async fn bind(
         None => {
             body.check_service(&broker.plans)?;
             body.required("plan_id")?;
-            Wanted::Access(Access::parse(&body.parameters()?)?)
+            Wanted::Access(Access::parse(
+                &body.parameters()?,
+                broker.plans.service.binding_lifetime,
+            )?)
         }
     };
-    call.query.require_async()?;
     let binding = bindings::bind(&broker, &address(&call), &wanted).await?;
+    if binding.encrypted.is_some() {
+        return Ok(credentials(broker, binding).await?.into_response());
+    }
+    let current = bindings::wait(&broker, &binding, timeout(&call)).await?;
+    let current = current.filter(|it| it.operation.id == binding.operation.id);
+    let binding = current.ok_or(Rejection::Busy)?;
     Ok(match binding.encrypted {
-        Some(_) => credentials(broker, binding).await?.into_response(),
-        None => accepted(&binding.operation, json!({})),
+        Some(_) => (StatusCode::CREATED, credentials(broker, binding).await?).into_response(),
+        None => unfinished(&call, &binding.operation),
     })
 }
 
@@ -53,9 +81,13 @@ pub(super) async fn unbind(
     call: Call,
 ) -> Result<Response, Rejection> {
     call.query.require_ids()?;
-    call.query.require_async()?;
     let binding = bindings::unbind(&broker, &address(&call)).await?;
-    Ok(accepted(&binding.operation, json!({})))
+    Ok(
+        match bindings::wait(&broker, &binding, timeout(&call)).await? {
+            Some(it) if it.credential == binding.credential => unfinished(&call, &it.operation),
+            _ => Json(json!({})).into_response(),
+        },
+    )
 }
 
 pub(super) async fn fetch(
@@ -119,6 +151,7 @@ async fn credentials(broker: Arc<Broker>, binding: Binding) -> Result<Json<Value
     let renew_before = expires - expires.saturating_sub(binding.operation.started) / 5;
     Ok(Json(json!({
         "credentials": credentials,
+        "parameters": binding.access.parameters(),
         "metadata": {"expires_at": timestamp(expires), "renew_before": timestamp(renew_before)},
     })))
 }

@@ -13,9 +13,11 @@ use serde_json::{Value, json};
 use super::request::{Body, Call, check_id};
 use super::response::{accepted, polled, state};
 use crate::catalog;
+use crate::clock;
+use crate::fleet::notices;
 use crate::instances::{self, UNKNOWN};
 use crate::orders::{Change, Order};
-use crate::parameters::Parameters;
+use crate::parameters::{Parameters, invalid};
 use crate::record::{Cluster, OperationKind, OperationState, Phase};
 use crate::rejection::Rejection;
 use crate::shared::Broker;
@@ -27,7 +29,8 @@ pub(super) async fn provision(
 ) -> Result<Response, Rejection> {
     let body = Body::parse(body)?;
     body.check_service(&broker.plans)?;
-    body.required("space_guid")?;
+    let space = body.required("space_guid")?;
+    check_id(&space).map_err(|reason| Rejection::Invalid(format!("space_guid: {reason}")))?;
     let organization = body.required("organization_guid")?;
     Account::check_tenant(&organization)
         .map_err(|reason| Rejection::Invalid(format!("organization_guid {reason}")))?;
@@ -36,6 +39,7 @@ pub(super) async fn provision(
         account: call.account.name.clone(),
         instance_id: call.instance_id,
         tenant: call.account.tenant.clone().unwrap_or(organization),
+        space,
         plan_id: body.required("plan_id")?,
         parameters: Parameters::parse(&body.parameters()?)?,
     };
@@ -44,6 +48,9 @@ pub(super) async fn provision(
         .restore
         .as_deref()
         .map_or(Ok(()), check_id)?;
+    if !order.parameters.accept_data_loss.is_empty() {
+        return Err(invalid("accept_data_loss", "applies only to an update"));
+    }
     call.query.require_async()?;
     let cluster = instances::provision(&broker, &order).await?;
     let body = json!({"metadata": metadata(&cluster)});
@@ -127,6 +134,13 @@ pub(super) async fn last_operation(
         Rejection::Invalid("the instance has no recent operation with this ID".to_owned())
     })?;
     let mut body = state(operation, cluster.progress.as_deref());
+    if let Value::String(description) = &mut body["description"] {
+        description.extend(
+            notices::of_data(&cluster, clock::now())
+                .iter()
+                .map(|it| format!("; {it}")),
+        );
+    }
     if operation.state == OperationState::Failed && operation.kind != OperationKind::Create {
         body["instance_usable"] = json!(cluster.phase == Phase::Running);
         if operation.kind == OperationKind::Update {
@@ -137,5 +151,12 @@ pub(super) async fn last_operation(
 }
 
 fn metadata(cluster: &Cluster) -> Value {
-    json!({"attributes": {"cluster": cluster.name}})
+    let (mut attributes, notices) = (
+        json!({"cluster": cluster.name}),
+        notices::all(cluster, clock::now()),
+    );
+    if !notices.is_empty() {
+        attributes["notices"] = json!(notices.join("; "));
+    }
+    json!({"attributes": attributes})
 }

@@ -1,8 +1,6 @@
 //! Accepts the API's TLS connections.
 
-use std::collections::HashMap;
 use std::convert::Infallible;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,14 +9,16 @@ use axum::Router;
 use certificates::pem;
 use config::broker::BrokerConfig;
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
+use hyper::{Request, body::Incoming};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use listener::{ConnectionLimits, Handshakes, Patient, Place};
 use rustls::ServerConfig;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
-use tokio::time::{interval, sleep, timeout};
-use tokio_rustls::TlsAcceptor;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
 /// Together with the worker threads' descriptors, this stays under the usual limit of 1024.
 const MAX_CONNECTIONS: usize = 512;
@@ -26,12 +26,14 @@ const MAX_CONNECTIONS_PER_SOURCE: usize = 128;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a request's head, and so for an idle connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// From the handshake to the first authenticated request.
+const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bounds a client that never reads its responses.
-const CONNECTION_LIFETIME: Duration = Duration::from_secs(10 * 60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const RELOAD_EVERY: Duration = Duration::from_secs(10);
 
 /// Reads the certificate and its key.
-pub(crate) fn load_tls(config: &BrokerConfig) -> Result<TlsAcceptor> {
+pub(crate) fn load_tls(config: &BrokerConfig) -> Result<Arc<ServerConfig>> {
     let (chain_name, key_name) = (
         || config.certificate.display().to_string(),
         || config.key.display().to_string(),
@@ -48,69 +50,70 @@ pub(crate) fn load_tls(config: &BrokerConfig) -> Result<TlsAcceptor> {
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
-    Ok(Arc::new(tls).into())
+    Ok(Arc::new(tls))
 }
 
+/// Every request carries its connection's [`Place`], which `routes` must mark once the client has authenticated.
 pub(crate) async fn serve(
-    listener: TcpListener,
-    mut tls: TlsAcceptor,
+    socket: TcpListener,
+    tls: Arc<ServerConfig>,
     config: &BrokerConfig,
     routes: Router,
 ) -> Infallible {
-    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    // A source's connections each hold a reference.
-    let mut sources: HashMap<IpAddr, Arc<()>> = HashMap::new();
-    let mut reload = interval(RELOAD_EVERY);
+    let limits = Arc::new(ConnectionLimits::new(
+        MAX_CONNECTIONS,
+        MAX_CONNECTIONS_PER_SOURCE,
+    ));
+    let (handshakes, tls) = (Arc::default(), watch::Sender::new(tls));
+    let serve = |tcp, _, place| {
+        let tls = Arc::clone(&tls.borrow());
+        connection(tcp, place, Arc::clone(&handshakes), tls, routes.clone())
+    };
+    tokio::join!(
+        listener::accept(socket, &limits, || (), serve),
+        reload(&tls, config)
+    )
+    .0
+}
+
+async fn reload(tls: &watch::Sender<Arc<ServerConfig>>, config: &BrokerConfig) {
     loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            _ = reload.tick() => {
-                match load_tls(config) {
-                    Ok(loaded) => tls = loaded,
-                    Err(error) => tracing::error!(error = format!("{error:#}"), "cannot reload the certificate: the previous one stays active"),
-                }
-                continue;
-            }
-        };
-        let (tcp, peer) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection");
-                sleep(Duration::from_millis(200)).await;
-                continue;
-            }
-        };
-        sources.retain(|_, it| Arc::strong_count(it) > 1);
-        let source = sources.entry(peer.ip()).or_default();
-        if Arc::strong_count(source) <= MAX_CONNECTIONS_PER_SOURCE
-            && let Ok(place) = Arc::clone(&places).try_acquire_owned()
-        {
-            let (held, connection) = (
-                (place, Arc::clone(source)),
-                connection(tcp, tls.clone(), routes.clone()),
-            );
-            tokio::spawn(async move {
-                connection.await;
-                drop(held);
-            });
+        sleep(RELOAD_EVERY).await;
+        match load_tls(config) {
+            Ok(loaded) => drop(tls.send_replace(loaded)),
+            Err(error) => tracing::error!(
+                error = format!("{error:#}"),
+                "cannot reload the certificate: the previous one stays active"
+            ),
         }
     }
 }
 
-async fn connection(tcp: TcpStream, tls: TlsAcceptor, routes: Router) {
-    let _ = tcp.set_nodelay(true);
-    let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, tls.accept(tcp)).await else {
+async fn connection(
+    tcp: TcpStream,
+    place: Arc<Place>,
+    handshakes: Arc<Handshakes>,
+    tls: Arc<ServerConfig>,
+    routes: Router,
+) {
+    let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, handshakes.shake(tcp, tls)).await else {
         return;
     };
+    let routes = TowerToHyperService::new(routes);
+    let service = service_fn(|mut request: Request<Incoming>| {
+        request.extensions_mut().insert(Arc::clone(&place));
+        routes.call(request)
+    });
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT);
-    let mut served = std::pin::pin!(
-        builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes))
-    );
-    if timeout(CONNECTION_LIFETIME, served.as_mut()).await.is_err() {
-        served.as_mut().graceful_shutdown();
-        let _ = timeout(HEAD_TIMEOUT, served).await;
+    let stream = TokioIo::new(Patient::new(stream, WRITE_TIMEOUT));
+    let mut served = std::pin::pin!(builder.serve_connection(stream, service));
+    let is_open = timeout(AUTHENTICATION_TIMEOUT, served.as_mut())
+        .await
+        .is_err();
+    if is_open && !place.is_strangers() {
+        let _ = served.await;
     }
 }

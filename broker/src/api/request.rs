@@ -30,7 +30,7 @@ pub(super) struct Call {
 #[derive(Deserialize)]
 pub(super) struct Options {
     #[serde(default)]
-    accepts_incomplete: bool,
+    pub(super) accepts_incomplete: bool,
     service_id: Option<String>,
     plan_id: Option<String>,
     pub(super) operation: Option<String>,
@@ -52,7 +52,8 @@ impl<S: Send + Sync> FromRequestParts<S> for Call {
         Ok(Self {
             account: parts
                 .extensions
-                .remove()
+                .get()
+                .cloned()
                 .expect("every request is authenticated before it is routed"),
             instance_id: ids.next().unwrap_or_default(),
             binding_id: ids.next().unwrap_or_default(),

@@ -1,10 +1,11 @@
 //! Writes a cluster's `cluster.yaml` from its record and the plans file. Pure.
 
 use config::broker::{BrokerConfig, Release, Template};
+use config::roles::Role;
 use serde_json::{Value, json};
 
 use super::Target;
-use crate::record::{Cluster, Shape, Slot, SlotState};
+use crate::record::{Cluster, Shape, Slot, SlotState, Stage};
 
 /// Settings that a running cluster cannot change, as a field and an optional subfield.
 const IMMUTABLE: [(&str, Option<&str>); 4] = [
@@ -22,12 +23,6 @@ pub(crate) fn target(
     shared: &Template,
     config: &BrokerConfig,
 ) -> Target {
-    let slots = |is_master: bool, state: SlotState| -> Vec<&Slot> {
-        let acquired = cluster.slots.iter().filter(|it| it.host.is_some());
-        acquired
-            .filter(|it| it.role.is_master() == is_master && it.state == state)
-            .collect()
-    };
     let file = |masters: &[&Slot], workers: &[&Slot]| {
         let mut file = Value::Object(settings(shared, &cluster.initial_settings, &shape.settings));
         file["name"] = json!(cluster.name);
@@ -38,11 +33,14 @@ pub(crate) fn target(
         file["workers"] = hosts(workers, shape);
         format!("{file:#}\n")
     };
-    let [mut masters, mut workers] = [true, false].map(|it| slots(it, SlotState::Active));
-    // The spare of an unfinished replacement is not part of the cluster yet.
-    workers.truncate(*shape.topology.workers().end());
+    let (mut masters, mut workers): (Vec<_>, Vec<_>) =
+        in_file(cluster, shape).partition(|it| it.role.is_master());
     let current = file(&masters, &workers);
-    let [old_masters, old_workers] = [true, false].map(|it| slots(it, SlotState::Leaving));
+    let leaving = cluster
+        .slots
+        .iter()
+        .filter(|it| it.state == SlotState::Leaving);
+    let (old_masters, old_workers): (Vec<_>, Vec<_>) = leaving.partition(|it| it.role.is_master());
     let has_departures = !old_masters.is_empty() || !old_workers.is_empty();
     masters.extend(old_masters);
     if !old_workers.is_empty() {
@@ -66,6 +64,24 @@ pub(crate) fn target(
             .filter_map(|it| Some((it.name.clone(), it.host.clone()?)))
             .collect(),
     }
+}
+
+/// The hosts in the cluster file. A spare for which it has no room waits until the old host has left.
+pub(crate) fn in_file<'a>(
+    cluster: &'a Cluster,
+    shape: &'a Shape,
+) -> impl Iterator<Item = &'a Slot> {
+    Role::ALL.into_iter().flat_map(move |role| {
+        let departing = cluster
+            .slots
+            .iter()
+            .filter(|it| it.role == role && it.is_departing());
+        let room = shape.limit(role).saturating_sub(departing.count());
+        let members = cluster.members(role).take(shape.limit(role)).enumerate();
+        members
+            .filter(move |(index, it)| *index < room || it.stage != Stage::Unused)
+            .map(|it| it.1)
+    })
 }
 
 fn hosts(slots: &[&Slot], shape: &Shape) -> Value {

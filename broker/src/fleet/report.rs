@@ -8,7 +8,7 @@ use config::cluster::Version;
 use config::roles::Role;
 use serde::{Deserialize, Serialize};
 
-use crate::record::{Chore, OperationKind, OperationState, Phase, SlotState};
+use crate::record::{Chore, OperationKind, OperationState, Phase, SlotState, Subject};
 
 /// Seconds since 1970.
 pub type Seconds = u64;
@@ -22,10 +22,20 @@ pub struct Fleet {
     pub store_connected: bool,
     /// The last release in the plans file.
     pub latest_release: Version,
+    /// Whether automatic changes are paused for all clusters.
+    pub paused: bool,
+    /// Whether the circuit breaker holds back a replacement.
+    pub outage: bool,
+    /// For a day after the clock has jumped or no broker has run: the times before and after.
+    pub clock_gap: Option<[Seconds; 2]>,
+    /// What needs attention, and belongs to no single cluster.
+    pub problems: Vec<Problem>,
     /// Sums over the clusters.
     pub totals: Totals,
     /// The latest fleet upgrade.
     pub upgrade: Option<FleetUpgrade>,
+    /// The latest rollout of settings.
+    pub reconfiguration: Option<FleetUpgrade>,
     /// In the order of their names.
     pub clusters: Vec<Summary>,
 }
@@ -76,6 +86,12 @@ pub struct Summary {
     pub activity: Option<String>,
     /// What needs the operator's attention.
     pub problems: Vec<Problem>,
+    /// What the tenant must know or fix.
+    pub notices: Vec<String>,
+    /// Whether its automatic changes, or the fleet's, are paused.
+    pub paused: bool,
+    /// When volumes were last deleted with a host.
+    pub last_loss: Option<Seconds>,
     /// Earliest first.
     pub due: Vec<Due>,
     /// When its newest backup was taken.
@@ -92,7 +108,7 @@ pub enum Condition {
     Healthy,
     /// At least one.
     Unhealthy,
-    /// There has been no check.
+    /// There has been no check, or the last one is too old.
     Unchecked,
 }
 
@@ -136,6 +152,8 @@ pub struct Details {
     pub operations: Vec<OperationReport>,
     /// Newest first.
     pub backups: Vec<BackupFile>,
+    /// The name of the backup that is being restored.
+    pub restoring: Option<String>,
 }
 
 /// A node and its host.
@@ -153,6 +171,10 @@ pub struct Node {
     pub address: Option<IpAddr>,
     /// Since when checks have found it down.
     pub down_since: Option<Seconds>,
+    /// The bound claims whose volumes it holds; the first 20.
+    pub claims: Vec<String>,
+    /// Whether the operator or the tenant has asked for its replacement.
+    pub replace_requested: bool,
 }
 
 /// A create, update or delete.
@@ -183,11 +205,13 @@ pub struct BackupFile {
     pub path: String,
 }
 
-/// The progress of a fleet upgrade.
+/// The progress of a fleet upgrade, or of a rollout of settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FleetUpgrade {
     /// Tells it from earlier ones.
     pub id: String,
+    /// What it changes.
+    pub subject: Subject,
     /// The version of the target release.
     pub release: Version,
     /// How many clusters are upgraded at a time, after the first.
@@ -206,6 +230,10 @@ pub struct FleetUpgrade {
     pub waiting: Vec<Waiting>,
     /// The clusters that need the release, but are left out.
     pub skipped: Vec<String>,
+    /// The clusters whose own state is in the way.
+    pub blocked: Vec<UpgradeFailure>,
+    /// The changes of settings, each with the number of clusters that still lack it.
+    pub changes: BTreeMap<String, usize>,
 }
 
 /// The states of a [`FleetUpgrade`].
@@ -222,7 +250,7 @@ pub enum FleetUpgradeState {
     Done,
 }
 
-/// The failure that stopped a fleet upgrade.
+/// Why a rollout did not change a cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct UpgradeFailure {
     /// The cluster's name.

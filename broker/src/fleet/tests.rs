@@ -3,17 +3,18 @@ use std::sync::Arc;
 use store::Revision;
 
 use super::*;
-use crate::failure::{Failure, FailureKind};
+use crate::failure::Failure;
 use crate::fixtures::{self, HOUR, MONDAY};
 use crate::record::{Attempt, Drift};
 
 fn report(cluster: &Cluster, rollout: Option<Rollout>, now: Millis) -> Fleet {
     let reporter = Reporter {
-        config: &fixtures::config(),
+        at: fixtures::at(now),
         plans: &fixtures::plans(),
-        rollout,
+        upgrade: rollout,
+        reconfiguration: None,
         store_connected: true,
-        now,
+        problems: BTreeMap::new(),
     };
     reporter.fleet(&Snapshot {
         revision: Revision(1),
@@ -22,7 +23,9 @@ fn report(cluster: &Cluster, rollout: Option<Rollout>, now: Millis) -> Fleet {
 }
 
 fn sources(cluster: &Cluster, now: Millis) -> Vec<String> {
-    let problems = report(cluster, None, now).clusters.remove(0).problems;
+    let mut cluster = cluster.clone();
+    cluster.health.as_mut().unwrap().checked = now;
+    let problems = report(&cluster, None, now).clusters.remove(0).problems;
     problems.into_iter().map(|it| it.source).collect()
 }
 
@@ -62,16 +65,20 @@ fn the_progress_of_a_task_that_no_broker_runs_is_not_shown() {
 
 #[test]
 fn an_upgrade_is_due_when_the_window_opens() {
-    let rollout = Rollout {
-        id: "r".to_owned(),
-        release: fixtures::release("1.35.0"),
-        parallel: 1,
-        skip: Vec::new(),
-        started: MONDAY,
-        state: RolloutState::Running,
-    };
-    let fleet = report(&fixtures::running(), Some(rollout), MONDAY);
+    let fleet = report(&fixtures::running(), Some(fixtures::rollout()), MONDAY);
     let (task, at) = (Chore::Upgrade, seconds(MONDAY + 122 * HOUR));
     assert_eq!(fleet.clusters[0].due.last(), Some(&Due { task, at }));
     assert_eq!(fleet.upgrade.unwrap().waiting[0].until, Some(at));
+}
+
+#[test]
+fn a_check_that_is_overdue_or_from_the_future_is_a_problem() {
+    for (now, state, problems) in [
+        (MONDAY, "healthy", 0),
+        (MONDAY + HOUR, "unchecked", 1),
+        (MONDAY - HOUR, "unchecked", 1),
+    ] {
+        let summary = report(&fixtures::running(), None, now).clusters.remove(0);
+        assert_eq!((summary.state(), summary.problems.len()), (state, problems));
+    }
 }

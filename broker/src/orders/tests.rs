@@ -20,6 +20,8 @@ fn deleted() -> Cluster {
         file: "1.backup".to_owned(),
         taken: MONDAY,
         release: release("1.33.0"),
+        bytes: 1,
+        keys: vec!["key".to_owned()],
     });
     cluster
 }
@@ -114,23 +116,34 @@ fn a_delete_replaces_a_running_operation_once() {
 }
 
 #[test]
-fn only_its_own_tenant_restores_a_cluster_and_only_in_time() {
-    let restored = restore(Some(&deleted()), &order(), &plans(), MONDAY).unwrap();
+fn only_its_own_space_restores_a_cluster() {
+    let restored = restore(Some(&deleted()), &order(), &plans(), &fixtures::at(MONDAY)).unwrap();
     assert_eq!((restored.phase, restored.purge_at), (Phase::Creating, None));
     assert_eq!(restored.release, release("1.33.0"));
 
-    let unknown = restore(None, &order(), &plans(), MONDAY).unwrap_err();
-    let others: [fn(&mut Order); 2] = [|it| it.tenant.push('2'), |it| it.account.push('2')];
+    let unknown = restore(None, &order(), &plans(), &fixtures::at(MONDAY)).unwrap_err();
+    let others: [fn(&mut Order); 3] = [
+        |it| it.space.push('2'),
+        |it| it.tenant.push('2'),
+        |it| it.account.push('2'),
+    ];
     for change in others {
         let mut other = order();
         change(&mut other);
         assert_eq!(
-            restore(Some(&deleted()), &other, &plans(), MONDAY),
+            restore(Some(&deleted()), &other, &plans(), &fixtures::at(MONDAY)),
             Err(unknown.clone())
         );
     }
-    assert!(restore(Some(&deleted()), &order(), &plans(), MONDAY + 1).is_err());
-    assert!(restore(Some(&fixtures::running()), &order(), &plans(), MONDAY).is_err());
+    assert!(
+        restore(
+            Some(&fixtures::running()),
+            &order(),
+            &plans(),
+            &fixtures::at(MONDAY)
+        )
+        .is_err()
+    );
 }
 
 #[test]
@@ -156,4 +169,49 @@ fn a_tenant_cannot_pile_up_backups_by_ordering_and_deleting() {
     assert_eq!(deleted().usage(), Some(0));
     assert!(allows(&[0; 19], None) && !allows(&[0; 20], None));
     assert!(allows(&[0; 20], Some(0)) && !allows(&[0, 1], Some(0)));
+}
+
+#[test]
+fn a_cluster_without_a_recorded_space_is_restored_by_its_instance_id_only() {
+    let cluster = Cluster {
+        space: None,
+        ..deleted()
+    };
+    for (source, is_allowed) in [("1", true), ("k1", false)] {
+        let mut order = order();
+        order.parameters.restore = Some(source.to_owned());
+        assert_eq!(
+            restore(Some(&cluster), &order, &plans(), &fixtures::at(MONDAY)).is_ok(),
+            is_allowed
+        );
+    }
+}
+
+#[test]
+fn a_backup_is_chosen_by_its_file_or_its_time() {
+    let chosen = |wanted| {
+        let mut cluster = deleted();
+        let older = Backup {
+            file: "0.backup".to_owned(),
+            taken: MONDAY - 500,
+            ..cluster.backups[0].clone()
+        };
+        cluster.backups.push(older);
+        undelete(&mut cluster, Some(wanted), &fixtures::at(MONDAY))
+            .map(|()| cluster.restore_from.unwrap())
+    };
+    for wanted in [
+        "/backups/k1/0.backup",
+        "2026-12-20",
+        "2026-12-20 23:59 UTC",
+        "2026-12-20T23:59:59Z",
+    ] {
+        assert_eq!(chosen(wanted).unwrap(), "0.backup");
+    }
+    assert!(
+        chosen("2026-12-19")
+            .unwrap_err()
+            .to_string()
+            .contains("choose one of 2026-12-21T")
+    );
 }

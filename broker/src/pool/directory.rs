@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::PoolError;
 use super::leases::{Leases, Record};
 
-const FORMAT: u32 = 1;
+/// Format 1 lacks `released`.
+const FORMAT: u32 = 2;
 const MAX_STATE_BYTES: u64 = 64 * 1024 * 1024;
 const LEASES: &str = "leases.json";
 /// Exists once the leases have been written, and so tells a lost file from a new pool.
@@ -121,7 +122,7 @@ fn decode(bytes: &[u8]) -> Result<Leases, String> {
     }
     let corrupt = |error| format!("is corrupt ({error}): {RECOVERY}");
     let Header { format } = serde_json::from_slice(bytes).map_err(corrupt)?;
-    if format != FORMAT {
+    if !(1..=FORMAT).contains(&format) {
         return Err(format!(
             "has format {format}, but this version reads format {FORMAT}: upgrade the provisioner"
         ));

@@ -3,6 +3,7 @@
 //! A host is identified by its name and address together. If either changes in `pool.yaml`, the old host is missing and a new
 //! one has appeared, and nothing tells whether they are the same machine. So no new host is leased while a used one is missing.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -12,7 +13,9 @@ use config::pool::PoolHost;
 use serde::{Deserialize, Serialize};
 
 use super::PoolError;
-use crate::provider::{Acquire, Host, Listed};
+use crate::provider::{Acquire, Condition, Host, Listed, Release};
+
+const MAX_REASON_CHARS: usize = 500;
 
 /// Every host that the pool has seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +35,9 @@ pub(super) struct Record {
     configured_size: Size,
     configured_host_key: Option<String>,
     pub(super) state: State,
+    /// Orders the hosts by their last release; zero if there was none.
+    #[serde(default)]
+    pub(super) released: u64,
     /// Whether `pool.yaml` has it.
     #[serde(skip)]
     pub(super) is_listed: bool,
@@ -92,6 +98,7 @@ impl Leases {
     }
 
     /// The host of the request's key, or else the smallest free one that fits, or else the largest that can be resized.
+    /// Of one size, the host that was released last is chosen last: it may be why an order failed.
     pub(super) fn acquire(
         &mut self,
         request: &Acquire,
@@ -104,9 +111,10 @@ impl Leases {
         let free = (0..self.0.len()).filter(|it| self.0[*it].state == State::Free);
         let size = |index: &usize| self.0[*index].least_size();
         let fitting = free.clone().filter(|it| size(it) >= request.size);
+        let resizable = free.filter(|_| can_resize);
         let chosen = fitting
-            .min_by_key(size)
-            .or_else(|| free.filter(|_| can_resize).rev().max_by_key(size));
+            .min_by_key(|it| (size(it), self.0[*it].released))
+            .or_else(|| resizable.min_by_key(|it| (Reverse(size(it)), self.0[*it].released)));
         let Some(index) = chosen else {
             return Err(PoolError::NoCapacity(format!(
                 "the pool has no free host of size {} or larger: see `provisioner pool status`",
@@ -193,6 +201,7 @@ impl Record {
             configured_size: host.size,
             configured_host_key: host.host_key.clone(),
             state: State::Unverified,
+            released: 0,
             is_listed: true,
         }
     }
@@ -257,6 +266,25 @@ impl Record {
         self.check_listed()?;
         self.size = None;
         Ok(true)
+    }
+
+    /// Ends the lease if no tenant has had access to the host, which then needs no reimage.
+    pub(super) fn release_if_unused(&mut self, request: &Release, is_busy: bool) {
+        let State::Leased(lease) = &self.state else {
+            return;
+        };
+        match request.condition {
+            Condition::Unused if self.is_listed && !is_busy => self.state = State::Free,
+            Condition::Unfit => {
+                let reason = request.reason.as_deref().unwrap_or("no reason was given");
+                let reason: String = reason.chars().take(MAX_REASON_CHARS).collect();
+                self.state = State::Quarantined {
+                    lease: lease.clone(),
+                    reason: format!("unfit: {}", reason.replace(char::is_control, " ")),
+                };
+            }
+            Condition::Unused | Condition::Used => {}
+        }
     }
 
     /// Ends the lease, and returns whether the reimage hook has to run. `is_busy`: one of its hooks is running.

@@ -7,11 +7,12 @@ use config::plans::{Plan, Size};
 use config::roles::Role;
 use serde::{Deserialize, Serialize};
 
-use super::{Operation, OperationKind, OperationState, Upgrade};
+use super::{
+    Operation, OperationKind, OperationState, Settings, Slot, SlotState, Subject, Upgrade,
+};
 use crate::clock::Millis;
 use crate::failure::Failure;
 use crate::parameters::Parameters;
-use crate::provider::Host;
 
 /// Earlier operations that a record keeps.
 const HISTORY: usize = 5;
@@ -27,6 +28,12 @@ pub struct Cluster {
     pub instance_id: String,
     /// Whose quota it counts against.
     pub tenant: String,
+    /// The space that ordered it. Records of format 1 have none.
+    pub space: Option<String>,
+    /// Until a restore has succeeded: the instance ID that it was deleted with.
+    pub former_instance_id: Option<String>,
+    /// The backup to restore. `None`: the newest.
+    pub restore_from: Option<String>,
     /// The plan's ID and the parameters of the order, to recognise a repeat.
     pub order: (String, Parameters),
     /// Where it is in its life.
@@ -37,6 +44,8 @@ pub struct Cluster {
     pub previous_shape: Option<Shape>,
     /// The shared `cluster` settings at its creation. Those that cannot change are read from here.
     pub initial_settings: Template,
+    /// The shared settings that it was created with, or that a rollout has verified on it. Records of format 1 have none.
+    pub settings: Option<Settings>,
     /// The newest release that any of its hosts may have.
     pub release: Release,
     /// During an update: the release that the tenant asked for.
@@ -45,6 +54,24 @@ pub struct Cluster {
     pub is_installed: bool,
     /// Whether the last change of its hosts was completed.
     pub is_settled: bool,
+    /// Whether that change skipped a worker that was down, which may therefore have an older release.
+    #[serde(default)]
+    pub has_skipped: bool,
+    /// Whether a disruptive change of settings has yet to be rolled back.
+    #[serde(default)]
+    pub is_rolling_back: bool,
+    /// Whether the operator has paused its automatic changes.
+    #[serde(default)]
+    pub is_paused: bool,
+    /// When it last took hosts in place of others.
+    #[serde(default)]
+    pub substitutions: Vec<Millis>,
+    /// Whether it has discarded a host while it was at the limit of those.
+    #[serde(default)]
+    pub awaits_substitute: bool,
+    /// The volumes that were given up, newest first.
+    #[serde(default)]
+    pub losses: Vec<Loss>,
     /// Its hosts, oldest first.
     pub slots: Vec<Slot>,
     /// How many slots it has ever had. Node names are not reused.
@@ -67,6 +94,8 @@ pub struct Cluster {
     pub attempts: BTreeMap<Chore, Attempt>,
     /// Its part in the latest fleet upgrade that reached it.
     pub upgrade: Option<Upgrade>,
+    /// Its part in the latest rollout of settings that reached it.
+    pub reconfiguration: Option<Upgrade>,
     /// When to ask the provider once more for hosts that an interrupted `acquire` created.
     pub sweep_at: Option<Millis>,
     /// When the record and the backups of a deleted cluster are removed.
@@ -110,37 +139,9 @@ pub struct Shape {
     pub settings: Template,
 }
 
-/// A place for one host. It is recorded before the host is acquired, and removed after it is released.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Slot {
-    /// The node's name.
-    pub name: String,
-    /// What it runs.
-    pub role: Role,
-    /// The size that it is acquired with.
-    pub initial_size: Size,
-    /// Whether it stays.
-    pub state: SlotState,
-    /// The provider's response.
-    pub host: Option<Host>,
-}
-
-/// The states of a [`Slot`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum SlotState {
-    /// Part of the cluster.
-    Active,
-    /// To be drained and reset.
-    Leaving,
-    /// To be removed without being contacted.
-    Dead,
-    /// Never contacted again: the host may already be another tenant's.
-    Releasing,
-}
-
 /// The result of a health check.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Health {
     /// When it was made.
     pub checked: Millis,
@@ -148,8 +149,29 @@ pub struct Health {
     pub problems: Vec<String>,
     /// Days until the first certificate expires.
     pub certificate_days: Option<i64>,
-    /// The workers that are down, and since when.
+    /// The dedicated masters and workers that are down, and since when.
     pub down: BTreeMap<String, Millis>,
+    /// Since when no API server has responded.
+    pub unknown_since: Option<Millis>,
+    /// The tenant's own mistakes.
+    pub tenant_problems: Vec<String>,
+    /// Some of each node's bound claims. For reports only: the gate needs fresh facts.
+    pub claims: BTreeMap<String, Vec<String>>,
+    /// Whether a replacement or a rollback can take its next step.
+    pub needs_replacement: bool,
+}
+
+/// Volumes that were given up with their host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Loss {
+    /// When.
+    pub at: Millis,
+    /// The node's name.
+    pub node: String,
+    /// Their claims.
+    pub claims: Vec<String>,
+    /// Whether the operator accepted it, or else the tenant.
+    pub by_operator: bool,
 }
 
 /// What an `apply` would do.
@@ -163,6 +185,8 @@ pub enum Drift {
     Harmless,
     /// Steps that evict pods or remove something.
     Destructive,
+    /// Both, and some harmless steps can run while the others wait.
+    Mixed,
 }
 
 /// A verified backup.
@@ -174,6 +198,12 @@ pub struct Backup {
     pub taken: Millis,
     /// The release that can restore it.
     pub release: Release,
+    /// Its size; zero if unknown.
+    #[serde(default)]
+    pub bytes: u64,
+    /// The fingerprints of the keys that decrypt it; empty if unknown.
+    #[serde(default)]
+    pub keys: Vec<String>,
 }
 
 /// Work that the broker starts by itself, most urgent first.
@@ -182,10 +212,12 @@ pub struct Backup {
 pub enum Chore {
     /// Release hosts that the cluster no longer needs.
     Release,
-    /// Replace a dead worker.
+    /// Replace a dead host, or remove a spare.
     Replace,
     /// Take part in a fleet upgrade.
     Upgrade,
+    /// Take part in a rollout of settings.
+    Reconfigure,
     /// Repair drift and renew certificates.
     Repair,
     /// Check its health.
@@ -207,7 +239,55 @@ pub struct Attempt {
     pub failure: Option<Failure>,
 }
 
+impl Chore {
+    /// Whether a pause stops it.
+    pub(crate) fn is_change(self) -> bool {
+        !matches!(self, Self::Check | Self::Backup)
+    }
+}
+
 impl Cluster {
+    /// The hosts of a role that stay, oldest first. Those beyond the shape's count are extras.
+    pub(crate) fn members(&self, role: Role) -> impl Iterator<Item = &Slot> {
+        self.slots
+            .iter()
+            .filter(move |it| it.role == role && it.is_member())
+    }
+
+    pub(crate) fn slot(&self, node: &str) -> Option<&Slot> {
+        self.slots.iter().find(|it| it.name == node)
+    }
+
+    pub(crate) fn slot_mut(&mut self, node: &str) -> Option<&mut Slot> {
+        self.slots.iter_mut().find(|it| it.name == node)
+    }
+
+    /// Since when checks have found a node down.
+    pub(crate) fn down_since(&self, node: &str) -> Option<Millis> {
+        self.health.as_ref()?.down.get(node).copied()
+    }
+
+    /// The claims that the last check found on a node.
+    pub(crate) fn claims_on(&self, node: &str) -> &[String] {
+        let claims = self.health.as_ref().and_then(|it| it.claims.get(node));
+        claims.map_or(&[], Vec::as_slice)
+    }
+
+    /// Its part in the latest rollout of that subject.
+    pub(crate) fn part(&self, subject: Subject) -> Option<&Upgrade> {
+        match subject {
+            Subject::Release => self.upgrade.as_ref(),
+            Subject::Settings => self.reconfiguration.as_ref(),
+        }
+    }
+
+    pub(crate) fn part_mut(&mut self, subject: Subject) -> &mut Option<Upgrade> {
+        match subject {
+            Subject::Release => &mut self.upgrade,
+            Subject::Settings => &mut self.reconfiguration,
+        }
+    }
+
     /// Whether the last check found no problem.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
@@ -227,7 +307,17 @@ impl Cluster {
     #[must_use]
     pub fn usage(&self) -> Option<usize> {
         let shapes = self.previous_shape.iter().chain([&self.shape]);
-        let hosts = shapes.map(|it| it.masters + it.workers).max();
+        // One spare of each role is free. More remain only if a failed update's workers hold volumes.
+        let held = |role| {
+            let slots = self.slots.iter();
+            let held = slots.filter(|it| it.role == role && it.state != SlotState::Releasing);
+            self.shape.count(role).max(held.count().saturating_sub(1))
+        };
+        let held = self
+            .previous_shape
+            .is_none()
+            .then(|| Role::ALL.map(held).iter().sum());
+        let hosts = shapes.map(|it| it.masters + it.workers).chain(held).max();
         match self.phase {
             Phase::Deleted => (!self.backups.is_empty()).then_some(0),
             _ => hosts,
@@ -270,6 +360,14 @@ impl Shape {
             (Role::Single, Plan::Single) | (Role::Master, Plan::Clustered) => self.masters,
             (Role::Worker, _) => self.workers,
             _ => 0,
+        }
+    }
+
+    /// How many hosts of this role a cluster file can have.
+    pub(crate) fn limit(&self, role: Role) -> usize {
+        match role {
+            Role::Worker => *self.topology.workers().end(),
+            Role::Master | Role::Single => *self.topology.masters().end(),
         }
     }
 

@@ -9,7 +9,7 @@ use super::claim::Claim;
 use super::{attempt, cancelled};
 use crate::clock::{self, Millis};
 use crate::database::keys;
-use crate::driver::{self, Context};
+use crate::driver::{Context, NodeFacts};
 use crate::failure::{Failure, FailureKind};
 use crate::record::{Binding, Cluster, OperationKind, Phase};
 use crate::schedule;
@@ -60,24 +60,15 @@ fn work(claim: &Claim<'_>, binding: &Binding) -> Result<Option<(String, Millis)>
     let (broker, context) = (claim.broker, Unattended(&claim.job.cancelled));
     let cluster: Option<Cluster> = claim.read(&keys::cluster(&binding.cluster))?;
     let running = cluster.filter(|it| it.phase == Phase::Running);
-    let target = running.map(|it| {
-        driver::target(
-            &it,
-            &it.shape,
-            &it.release,
-            &broker.plans.cluster,
-            &broker.config,
-        )
-    });
+    let target = running.map(|it| broker.target(&it));
     if binding.operation.kind == OperationKind::Unbind {
-        // An expired token needs no working cluster to be harmless.
-        if let Some(target) = target.filter(|_| binding.expires.is_none_or(|it| it > clock::now()))
-        {
-            broker
-                .driver
-                .revoke(&target, &binding.credential, &context)?;
-        }
-        return Ok(None);
+        // A token that was never delivered, or has expired, needs no working cluster to be harmless. It is still revoked
+        // if possible, since the clock may be wrong.
+        let is_harmless = binding.expires.is_none_or(|it| it <= clock::now());
+        return match target.map(|it| broker.driver.revoke(&it, &binding.credential, &context)) {
+            Some(Err(failure)) if !is_harmless || claim.job.is_cancelled() => Err(failure),
+            _ => Ok(None),
+        };
     }
     let target =
         target.ok_or_else(|| Failure::new(FailureKind::Invalid, "the cluster is being deleted"))?;
@@ -104,6 +95,13 @@ impl Context for Unattended<'_> {
 
     fn approve(&self, _: bool) -> bool {
         false
+    }
+
+    fn confirm_removal(&self, node: &str, _: &NodeFacts) -> Result<(), Failure> {
+        Err(Failure::new(
+            FailureKind::Invalid,
+            format!("a binding cannot remove {node}"),
+        ))
     }
 
     fn resize(&self, node: &str) -> Result<(), Failure> {

@@ -1,90 +1,208 @@
 //! Brings a cluster's hosts to its shape, and upgrades them.
 
 use config::broker::Release;
+use config::roles::Role;
 
-use super::hosts;
 use super::session::{Call, Session};
-use crate::failure::Failure;
-use crate::failure::FailureKind::{Step, Timeout, Unreachable};
-use crate::record::{Chore, Cluster, Drift, SlotState};
+use super::{Desired, hosts};
+use crate::driver::{self, Report};
+use crate::failure::{Failure, FailureKind};
+use crate::limits;
+use crate::record::{Chore, Cluster, Drift, Phase, SlotState, Stage, UpgradeState};
 use crate::rollout;
-use crate::slots;
+use crate::schedule::{self, Task};
+use crate::situation::Situation;
+use crate::slots::{self, Review};
 
-/// Acquires the hosts that the shape lacks, and marks the surplus and the worker `dead` for removal.
-pub(super) fn fill(session: &Session<'_>, dead: Option<&str>) -> Result<Cluster, Failure> {
-    session.update(|it| slots::grow(it, &session.shape, dead))?;
-    hosts::acquire(session)?;
-    session.update(|it| slots::shrink(it, &session.shape, dead))
+/// Makes the hosts match the shape at the cluster's release. Workers that were already down are skipped.
+pub(super) fn reconcile(session: &Session<'_>, title: &str) -> Result<(), Failure> {
+    // Each further round follows the removal of a host, and `limits` bounds their substitutes.
+    loop {
+        let filled = fill(session, None);
+        // A provider without capacity must not hold up the renewal of certificates.
+        if session.job.task == Task::Order {
+            filled.clone()?;
+        }
+        review(session)?;
+        let before = session.cluster();
+        let result = apply(session, &before.release, title).or_else(|it| excuse(session, it));
+        let after = session.cluster();
+        let has_discarded = |role: &Role| {
+            after.members(*role).count()
+                < before
+                    .members(*role)
+                    .count()
+                    .min(session.shape.count(*role))
+        };
+        match result.and(filled) {
+            Ok(()) if !after.is_settled => {}
+            Err(_) if Role::ALL.iter().any(has_discarded) => {}
+            result => return result,
+        }
+    }
+}
+
+/// Acquires the hosts that the shape lacks, and a spare of this role.
+pub(super) fn fill(session: &Session<'_>, spare: Option<Role>) -> Result<(), Failure> {
+    let now = session.at().now;
+    session.try_update(|it| slots::grow_within_limit(it, &session.shape, spare, now))?;
+    hosts::acquire(session)
+}
+
+/// Fails while the circuit breaker is open for this cluster.
+pub(super) fn check_outage(session: &Session<'_>) -> Result<(), Failure> {
+    let fleet = session.backend.fleet();
+    limits::check_outage(
+        &session.cluster(),
+        fleet.iter().map(|it| &**it),
+        &session.at(),
+    )
+}
+
+/// What may follow from a check that was just made.
+pub(super) fn review_of<'a>(session: &'a Session<'_>, report: &'a Report) -> Review<'a> {
+    Review {
+        shape: &session.shape,
+        previous: None,
+        report,
+        is_outage: check_outage(session).is_err(),
+        at: session.at(),
+    }
+}
+
+/// Looks at the cluster, and decides which hosts leave. An earlier attempt's decision counts for nothing.
+fn review(session: &Session<'_>) -> Result<(), Failure> {
+    let cluster = session.cluster();
+    if !slots::needs_review(&cluster, &session.shape) {
+        return Ok(());
+    }
+    let report = session.check()?;
+    let review = Review {
+        previous: cluster
+            .previous_shape
+            .as_ref()
+            .filter(|_| session.job.task == Task::Order),
+        ..review_of(session, &report)
+    };
+    let recorded = session.try_update(|it| {
+        review.shrink(it)?;
+        it.is_settled &= slots::is_complete(it, &session.shape);
+        Ok(())
+    });
+    recorded.map(drop)
 }
 
 /// Applies the cluster file at `release`, then releases the hosts that have left.
-pub(super) fn apply(
-    session: &Session<'_>,
-    release: &Release,
-    may_disrupt: bool,
-    title: &str,
-) -> Result<(), Failure> {
+fn apply(session: &Session<'_>, release: &Release, title: &str) -> Result<(), Failure> {
     let cluster = session.progress(title)?;
-    let mut target = session.target(release);
-    // A host that cannot be reset must not hold up the cluster: the provider reinstalls it anyway.
-    let repairs = cluster
-        .attempts
-        .get(&Chore::Repair)
-        .and_then(|it| it.failure.as_ref());
-    let mut failures = cluster.operation.failure.iter().chain(repairs);
-    // Other failures, such as a held lock, say nothing about the host, and its pods still need a drain.
-    if failures.any(|it| matches!(it.kind, Unreachable | Step | Timeout)) {
-        let leaving = cluster
-            .slots
-            .iter()
-            .filter(|it| it.state == SlotState::Leaving);
-        target.abandon.extend(leaving.map(|it| it.name.clone()));
-    }
     let call = Call {
         session,
         installs: Some(release),
-        may_disrupt,
+        may_disrupt: matches!(session.job.task, Task::Order | Task::Chore(Chore::Upgrade))
+            || session.at().is_window_open(&cluster)
+            || schedule::is_urgent(&cluster, &session.shape),
         title,
     };
-    session.broker.driver.apply(&target, &call)?;
-    settle(session, release)?;
-    if session
-        .cluster()
+    let desired = Desired {
+        release,
+        ..session.desired(&cluster)
+    };
+    let backup = cluster
+        .restore_from
+        .as_ref()
+        .or(cluster.backups.first().map(|it| &it.file));
+    let result = match backup.filter(|_| cluster.phase == Phase::Creating) {
+        Some(file) => session.backend.restore(&desired, file, &call),
+        None => session.backend.apply(&desired, &call),
+    };
+    let at = session.at();
+    let cluster = session.update(|cluster| match &result {
+        Ok(()) => settle(session, cluster, release, &[], &at),
+        Err(failure) => {
+            if failure.kind == FailureKind::Incomplete {
+                settle(session, cluster, release, &failure.nodes, &at);
+            }
+            slots::charge(cluster, &session.shape, failure, &at);
+        }
+    })?;
+    if cluster
         .slots
         .iter()
         .any(|it| it.state == SlotState::Releasing)
         && let Err(error) = hosts::release(session)
     {
-        // The cluster is as it should be, and a chore tries again.
+        // A chore tries again.
         tracing::warn!(cluster = cluster.name, %error, "cannot release a host");
     }
-    Ok(())
+    result
 }
 
-/// Records that the hosts match the cluster file.
-pub(super) fn settle(session: &Session<'_>, release: &Release) -> Result<(), Failure> {
-    let recorded = session.update(|cluster| {
-        for slot in cluster
-            .slots
-            .iter_mut()
-            .filter(|it| slots::is_departing(it))
-        {
-            slot.state = SlotState::Releasing;
+/// Records that all hosts but `skipped` match the cluster file.
+fn settle(
+    session: &Session<'_>,
+    cluster: &mut Cluster,
+    release: &Release,
+    skipped: &[String],
+    at: &Situation<'_>,
+) {
+    let installed: Vec<String> = driver::in_file(cluster, &session.shape)
+        .map(|it| it.name.clone())
+        .collect();
+    for index in 0..cluster.slots.len() {
+        match &mut cluster.slots[index] {
+            slot if skipped.contains(&slot.name) => {}
+            slot if installed.contains(&slot.name) => slot.stage = Stage::Joined,
+            slot if slot.is_departing() => {
+                slots::take_out(cluster, &session.shape, index, SlotState::Releasing, at)
+            }
+            _ => {}
         }
-        cluster.release = release.clone();
-        (cluster.is_installed, cluster.is_settled) = (true, true);
-        (cluster.drift, cluster.check_at) = (Drift::None, 0);
+    }
+    cluster.release = release.clone();
+    (cluster.is_installed, cluster.is_rolling_back) = (true, false);
+    (cluster.drift, cluster.check_at) = (Drift::None, 0);
+    cluster.has_skipped = !skipped.is_empty();
+    cluster.is_settled = skipped.is_empty() && slots::is_complete(cluster, &session.shape);
+    if cluster.is_settled {
         cluster.attempts.remove(&Chore::Repair);
+        // A repair has finished the upgrade that the tenant had blocked.
+        cluster.upgrade.take_if(|it| {
+            matches!(it.state, UpgradeState::Blocked { .. })
+                && it.release.version <= release.version
+        });
+    }
+}
+
+/// Accepts an apply that skipped only workers which had joined before and are down.
+fn excuse(session: &Session<'_>, failure: Failure) -> Result<(), Failure> {
+    if failure.kind != FailureKind::Incomplete || session.cluster().phase != Phase::Running {
+        return Err(failure);
+    }
+    let report = session.check()?;
+    let recorded = session.try_update(|cluster| {
+        let is_down = |node: &String| {
+            report.is_up(node) == Some(false)
+                && cluster
+                    .slot(node)
+                    .is_some_and(|it| it.is_member() && it.stage == Stage::Joined)
+        };
+        if !failure.nodes.iter().all(is_down) {
+            return Err(failure.clone());
+        }
+        cluster.is_settled = slots::is_complete(cluster, &session.shape);
+        Ok(())
     });
     recorded.map(drop)
 }
 
-/// Upgrades to `to`, one minor version at a time.
+/// Upgrades to `to`, one minor version at a time. No worker may be skipped, or it would fall too far behind.
 pub(super) fn upgrade(session: &Session<'_>, to: &Release) -> Result<(), Failure> {
-    let cluster = fill(session, None)?;
-    let mut path = rollout::path(&cluster.release, to, &session.broker.plans.releases);
+    fill(session, None)?;
+    review(session)?;
+    let cluster = session.cluster();
+    let mut path = rollout::path(&cluster.release, to, &session.at().policy.releases);
     // An unfinished minor version is finished first. Within one, the newer release may be the fix.
-    if !cluster.is_settled
+    if (!cluster.is_settled || cluster.has_skipped)
         && path
             .first()
             .is_none_or(|it| it.kubernetes.minor != cluster.release.kubernetes.minor)
@@ -95,7 +213,6 @@ pub(super) fn upgrade(session: &Session<'_>, to: &Release) -> Result<(), Failure
         apply(
             session,
             it,
-            true,
             &format!("Upgrading to Kubernetes {}", it.kubernetes),
         )
     })

@@ -1,72 +1,93 @@
 //! Acquires and releases the hosts of a cluster's slots.
 
 use std::collections::BTreeSet;
-use std::thread;
 
 use super::session::Session;
 use crate::clock;
-use crate::failure::Failure;
-use crate::provider::{Acquire, Listed, Release};
-use crate::record::{Slot, SlotState};
+use crate::failure::{Failure, FailureKind};
+use crate::gate::{self, Asset, Refusal};
+use crate::limits;
+use crate::provider::{Acquire, Condition, Listed, Release};
+use crate::record::{Cluster, Slot, SlotState, Stage};
 
-/// Acquires a host for every active slot that has none.
+/// Acquires a host for every active slot that has none. Hosts that have left are released first, so they cannot pile up.
 pub(super) fn acquire(session: &Session<'_>) -> Result<(), Failure> {
     let mut missing = session.cluster().slots;
+    let has_surplus = missing.iter().any(|it| it.state == SlotState::Releasing);
     missing.retain(|it| it.state == SlotState::Active && it.host.is_none());
     if missing.is_empty() {
         return Ok(());
     }
+    if has_surplus {
+        release(session)?;
+    }
     let cluster = session.progress("Acquiring hosts")?;
-    in_parallel(&missing, |slot| {
-        let host = session.provider().acquire(&Acquire {
+    session.backend.each(missing.len(), &|index| {
+        let Slot {
+            name,
+            role,
+            initial_size,
+            ..
+        } = &missing[index];
+        let host = session.backend.acquire(&Acquire {
             cluster: cluster.name.clone(),
-            key: cluster.key_of(&slot.name),
+            key: cluster.key_of(name),
             tenant: cluster.tenant.clone(),
-            role: slot.role,
-            size: slot.initial_size,
+            role: *role,
+            size: *initial_size,
         })?;
+        let now = session.at().now;
         let recorded = session.update(|cluster| {
-            let slots = cluster.slots.iter_mut();
-            slots
-                .filter(|it| it.name == slot.name)
-                .for_each(|it| it.host = Some(host.clone()));
+            let is_new = cluster
+                .slot_mut(name)
+                .is_some_and(|it| it.host.replace(host.clone()).is_none());
+            if is_new && cluster.members(*role).count() > session.shape.count(*role) {
+                limits::count_substitution(cluster, now);
+            }
+            cluster.is_settled = false;
         });
         recorded.map(drop)
     })
 }
 
-/// Releases the hosts of releasing slots, and any that the provider lists and no slot wants.
+/// Releases the hosts of releasing slots, and any that an interrupted `acquire` has left behind.
 pub(super) fn release(session: &Session<'_>) -> Result<(), Failure> {
-    let (cluster, started) = (session.cluster(), clock::now());
+    let (cluster, at) = (session.cluster(), session.at());
     let is_released = |slot: &&Slot| slot.state == SlotState::Releasing;
-    let kept = cluster.slots.iter().filter(|it| !is_released(it));
-    let kept: Vec<String> = kept.map(|it| cluster.key_of(&it.name)).collect();
-    let mut unwanted: BTreeSet<Listed> = session
-        .provider()
-        .list(&cluster.name)?
-        .into_iter()
-        .collect();
-    unwanted.retain(|it| !kept.contains(&it.key));
+    let mut listed = BTreeSet::from_iter(session.backend.list(&cluster.name)?);
     // A cloud's listing may lag behind.
-    unwanted.extend(cluster.slots.iter().filter(is_released).filter_map(|slot| {
+    listed.extend(cluster.slots.iter().filter(is_released).filter_map(|slot| {
         Some(Listed {
             key: cluster.key_of(&slot.name),
             id: slot.host.as_ref()?.id.clone(),
         })
     }));
+    let mut unwanted = Vec::new();
+    for host in listed {
+        match gate::decide(&cluster, Asset::Host(&host.key), &at) {
+            Ok(permit) => unwanted.push((request(&cluster, host), permit)),
+            Err(Refusal::Unknown) => {
+                let message = format!(
+                    "the provider lists the host {}, which the cluster's record never had: if the store is not out of date, release it yourself",
+                    host.key
+                );
+                return Err(Failure::new(FailureKind::Provider, message));
+            }
+            Err(_) => {}
+        }
+    }
     if !unwanted.is_empty() {
         session.progress("Releasing hosts")?;
     }
-    in_parallel(&Vec::from_iter(unwanted), |host| {
-        session.provider().release(&Release {
-            cluster: cluster.name.clone(),
-            key: host.key.clone(),
-            id: host.id.clone(),
-        })
+    session.backend.each(unwanted.len(), &|index| {
+        let (request, permit) = &unwanted[index];
+        session.backend.release(request, permit)
     })?;
-    let timeout = session.broker.config.provider.timeout;
+    let timeout = at.config.provider.timeout;
     let recorded = session.update(|cluster| {
-        cluster.sweep_at = cluster.sweep_at.filter(|it| *it > started);
+        cluster.sweep_at = cluster
+            .sweep_at
+            .filter(|it| clock::plausible(*it, timeout, at.now) > at.now);
         // The `acquire` of a killed broker may still be running, and create its host after this listing.
         if cluster
             .slots
@@ -74,26 +95,28 @@ pub(super) fn release(session: &Session<'_>) -> Result<(), Failure> {
             .filter(is_released)
             .any(|it| it.host.is_none())
         {
-            cluster.sweep_at = Some(clock::after(started, timeout));
+            cluster.sweep_at = Some(clock::after(at.now, timeout));
         }
         cluster.slots.retain(|it| it.state != SlotState::Releasing);
     });
     recorded.map(drop)
 }
 
-/// Waits for all calls, and returns the first failure.
-fn in_parallel<T: Sync>(
-    items: &[T],
-    call: impl Fn(&T) -> Result<(), Failure> + Sync,
-) -> Result<(), Failure> {
-    thread::scope(|scope| {
-        let threads: Vec<_> = items
-            .iter()
-            .map(|item| scope.spawn(|| call(item)))
-            .collect();
-        threads.into_iter().try_for_each(|it| {
-            it.join()
-                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })
-    })
+fn request(cluster: &Cluster, Listed { key, id }: Listed) -> Release {
+    let slot = cluster
+        .slots
+        .iter()
+        .find(|it| cluster.key_of(&it.name) == key);
+    let unused = slot.filter(|it| it.stage == Stage::Unused);
+    Release {
+        cluster: cluster.name.clone(),
+        key,
+        id,
+        condition: match unused.map(|it| &it.unfit) {
+            None => Condition::Used,
+            Some(None) => Condition::Unused,
+            Some(Some(_)) => Condition::Unfit,
+        },
+        reason: unused.and_then(|it| it.unfit.clone()),
+    }
 }

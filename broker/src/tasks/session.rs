@@ -5,18 +5,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use config::broker::Release;
 
-use super::cancelled;
-use super::claim::Claim;
-use crate::database::{DatabaseError, Transaction};
-use crate::driver::{self, Context, Target};
+use super::{Backend, Desired, attempt, cancelled};
+use crate::driver::{self, Context, NodeFacts, Report};
 use crate::failure::{Failure, FailureKind};
-use crate::provider::{Provider, Resize};
-use crate::record::{Cluster, OperationKind, Shape};
-use crate::shared::Broker;
+use crate::gate::{self, Asset, Refusal};
+use crate::health;
+use crate::provider::Resize;
+use crate::record::{Cluster, OperationKind, Shape, Stage};
+use crate::situation::Situation;
+use crate::view::Job;
 
 pub(super) struct Session<'a> {
-    pub(super) broker: &'a Broker,
-    pub(super) claim: &'a Claim<'a>,
+    pub(super) backend: &'a dyn Backend,
+    pub(super) job: &'a Job,
     /// The shape when the job began. An update that arrives meanwhile waits for the next job.
     pub(super) shape: Shape,
     /// As of the last write.
@@ -34,10 +35,10 @@ pub(super) struct Call<'a> {
 }
 
 impl<'a> Session<'a> {
-    pub(super) fn new(claim: &'a Claim<'a>, cluster: Cluster) -> Self {
+    pub(super) fn new(backend: &'a dyn Backend, job: &'a Job, cluster: Cluster) -> Self {
         Self {
-            broker: claim.broker,
-            claim,
+            backend,
+            job,
             shape: cluster.shape.clone(),
             cluster: Mutex::new(cluster),
         }
@@ -50,19 +51,39 @@ impl<'a> Session<'a> {
             .clone()
     }
 
-    pub(super) fn provider(&self) -> Provider<'_> {
-        Provider(&self.broker.config.provider)
+    pub(super) fn at(&self) -> Situation<'a> {
+        self.backend.situation()
     }
 
-    pub(super) fn target(&self, release: &Release) -> Target {
-        let broker = self.broker;
-        driver::target(
-            &self.cluster(),
-            &self.shape,
-            release,
-            &broker.plans.cluster,
-            &broker.config,
-        )
+    /// The cluster in the job's shape, with its own release and settings.
+    pub(super) fn desired<'c>(&'c self, cluster: &'c Cluster) -> Desired<'c> {
+        Desired {
+            cluster,
+            shape: &self.shape,
+            release: &cluster.release,
+            shared: self.at().policy.shared(cluster),
+        }
+    }
+
+    /// Checks the cluster's health, and records the result. A check that cannot be made is a problem.
+    pub(super) fn check(&self) -> Result<Report, Failure> {
+        let check = || {
+            self.backend.check(
+                &self.desired(&self.cluster()),
+                &self.call("Checking health"),
+            )
+        };
+        let report = match attempt(self.job, check) {
+            Ok(report) => report,
+            Err(failure) if failure.kind == FailureKind::Cancelled => return Err(failure),
+            Err(failure) => Report {
+                problems: vec![format!("not checked: {failure}")],
+                ..Report::default()
+            },
+        };
+        let at = self.at();
+        self.update(|it| health::record(it, &report, &at))?;
+        Ok(report)
     }
 
     /// A call that changes no host's software.
@@ -77,40 +98,33 @@ impl<'a> Session<'a> {
 
     /// Changes the record. `change` may run more than once. Fails if a delete or a restore has replaced the job's operation.
     pub(super) fn update(&self, change: impl Fn(&mut Cluster)) -> Result<Cluster, Failure> {
-        self.update_with(async |_, cluster| {
+        self.try_update(|cluster| {
             change(cluster);
             Ok(())
         })
     }
 
-    /// As [`Session::update`], with further changes in the same transaction.
-    pub(super) fn update_with(
+    /// As [`Session::update`]. Nothing is written if `change` fails.
+    pub(super) fn try_update(
         &self,
-        change: impl AsyncFn(&mut Transaction<'_>, &mut Cluster) -> Result<(), DatabaseError>,
+        change: impl Fn(&mut Cluster) -> Result<(), Failure>,
     ) -> Result<Cluster, Failure> {
         // Held throughout, so that the job's threads do not conflict with each other.
         let mut kept = self.cluster.lock().unwrap_or_else(PoisonError::into_inner);
-        let job = self.claim.job;
-        *kept = self.claim.write(async |transaction| {
-            let is_ours = |it: &Cluster| {
-                it.operation.id == job.operation || it.operation.kind == OperationKind::Update
-            };
-            let Some(before) = transaction.get(&job.key).await?.filter(is_ours) else {
-                return Ok(None);
-            };
-            let mut cluster = before.clone();
-            change(transaction, &mut cluster).await?;
-            if cluster != before {
-                transaction.put_cluster(Some(&before), &cluster);
-            }
-            Ok(Some(cluster))
-        })?;
+        *kept = self
+            .backend
+            .update(&|it| match it.operation.id == self.job.operation
+                || it.operation.kind == OperationKind::Update
+            {
+                true => change(it),
+                false => Err(cancelled()),
+            })?;
         Ok(kept.clone())
     }
 
     /// Announces the next stage, unless the job is cancelled.
     pub(super) fn progress(&self, text: &str) -> Result<Cluster, Failure> {
-        if self.claim.job.is_cancelled() {
+        if self.job.is_cancelled() {
             return Err(cancelled());
         }
         self.update(|it| it.progress = Some(text.to_owned()))
@@ -134,13 +148,54 @@ impl Context for Call<'_> {
         let recorded = self.session.update(|it| {
             (it.is_installed, it.is_settled) = (true, false);
             it.release = release.clone();
+            let installed: Vec<String> = driver::in_file(it, &self.session.shape)
+                .map(|it| it.name.clone())
+                .collect();
+            for slot in it
+                .slots
+                .iter_mut()
+                .filter(|it| installed.contains(&it.name))
+            {
+                (slot.stage, slot.unfit) = (slot.stage.max(Stage::Joining), None);
+            }
         });
         recorded.is_ok()
     }
 
+    fn confirm_removal(&self, node: &str, facts: &NodeFacts) -> Result<(), Failure> {
+        let (at, job) = (self.session.at(), self.session.job);
+        let claims = facts.claims.as_deref().unwrap_or_default();
+        let cluster = self.session.try_update(|cluster| {
+            if job.is_cancelled() || job.is_superseded(cluster, &at) {
+                return Err(cancelled());
+            }
+            let slot = cluster
+                .slot(node)
+                .filter(|it| it.is_departing())
+                .ok_or(Refusal::Needed);
+            slot.and_then(|it| gate::decide(cluster, Asset::Node(it, facts), &at))
+                .map_err(|it| it.of(node))?;
+            health::record_loss(cluster, node, claims, at.now);
+            // If it stays after all, it has to join again.
+            if let Some(slot) = cluster.slot_mut(node) {
+                slot.stage = Stage::Joining;
+            }
+            Ok(())
+        })?;
+        if !claims.is_empty() {
+            tracing::warn!(
+                cluster = cluster.name,
+                node,
+                claims = claims.len(),
+                "deleting volumes whose loss was accepted"
+            );
+        }
+        Ok(())
+    }
+
     fn resize(&self, node: &str) -> Result<(), Failure> {
         let cluster = self.session.cluster();
-        let slot = cluster.slots.iter().find(|it| it.name == node);
+        let slot = cluster.slot(node);
         let found = slot.and_then(|it| Some((it.role, it.host.as_ref()?)));
         let (role, host) = found.ok_or_else(|| {
             Failure::new(
@@ -148,7 +203,7 @@ impl Context for Call<'_> {
                 format!("{node} has no host to resize"),
             )
         })?;
-        self.session.provider().resize(&Resize {
+        self.session.backend.resize(&Resize {
             cluster: cluster.name.clone(),
             key: cluster.key_of(node),
             id: host.id.clone(),
@@ -157,6 +212,6 @@ impl Context for Call<'_> {
     }
 
     fn cancelled(&self) -> &Arc<AtomicBool> {
-        &self.session.claim.job.cancelled
+        &self.session.job.cancelled
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 use super::{Account, Backups, BrokerConfig, Maintenance, Operations, Program, Quota, Window};
 use crate::document::Node;
 use crate::error::InvalidValue;
-use crate::net::kinds::{DurationKind, duration, label, socket_address};
+use crate::net::kinds::{DurationKind, duration, label, size, socket_address};
 use crate::reader::kinds::{
     FilePath, List, Placed, Text, integer, list, mapping, named, placed, refuse_twice, text, values,
 };
@@ -274,6 +274,13 @@ impl Mapping for Backups {
             integer(1..=1000),
             json!(7),
         );
+        let quota = f.defaulted(
+            "quota",
+            "Disk space for one tenant's backups. Above it, older backups are deleted early and \
+             new clusters are refused.",
+            size(1, 1 << 50),
+            json!("20GiB"),
+        );
         let undelete_within = f.defaulted(
             "undelete_within",
             "How long a deleted cluster can be restored; 0 to delete without a final backup.",
@@ -285,6 +292,7 @@ impl Mapping for Backups {
             key: key?,
             every: every?,
             keep: keep? as usize,
+            quota_bytes: quota?,
             undelete_within: undelete_within?,
         })
     }
@@ -301,7 +309,7 @@ impl Mapping for Maintenance {
         );
         let replace_after = f.defaulted(
             "replace_after",
-            "How long a worker must be down before it is replaced; 0 for never.",
+            "How long a worker, or one master of three, must be down before it is replaced; 0 for never.",
             duration().or_zero(),
             json!("10m"),
         );
@@ -326,7 +334,7 @@ impl Mapping for Operations {
         let orders = threads("orders", "Concurrent creates, updates and deletes.", 8);
         let maintenance = threads(
             "maintenance",
-            "Concurrent repairs, worker replacements, backups and fleet upgrades.",
+            "Concurrent repairs, host replacements, backups and fleet upgrades.",
             4,
         );
         let checks = threads("checks", "Concurrent health checks.", 8);

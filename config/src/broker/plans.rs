@@ -1,6 +1,8 @@
 //! `plans.yaml`: the catalog of a broker.
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -8,10 +10,11 @@ use serde_json::json;
 use super::template::{Template, TemplateKind};
 use crate::cluster::Version;
 use crate::error::{ConfigErrors, InvalidValue};
-use crate::net::kinds::label;
+use crate::net::kinds::{duration, label};
 use crate::plans::{Plan, Size};
 use crate::reader::kinds::{
-    FilePath, Text, integer, list, mapping, number_choice, placed, refuse_twice, text, values,
+    Boolean, FilePath, Text, integer, list, mapping, number_choice, placed, refuse_twice, text,
+    values,
 };
 use crate::reader::{self, Fields, Mapping};
 
@@ -37,6 +40,14 @@ pub struct Service {
     pub name: String,
     /// Its description.
     pub description: String,
+    /// The lifetime of a binding that has no `expires` parameter.
+    pub binding_lifetime: Duration,
+}
+
+impl Service {
+    /// The lifetimes that a binding may have. Kubernetes issues no token for less than ten minutes.
+    pub const BINDING_LIFETIMES: RangeInclusive<Duration> =
+        Duration::from_mins(10)..=Duration::from_hours(365 * 24);
 }
 
 /// A version of Kubernetes with its bundle.
@@ -59,6 +70,8 @@ pub struct ServicePlan {
     pub name: String,
     /// Its description.
     pub description: String,
+    /// Whether the catalog shows it as free of charge.
+    pub is_free: bool,
     /// The topology.
     pub topology: Plan,
     /// The number of masters.
@@ -195,10 +208,19 @@ impl Mapping for Service {
             description(),
             json!("A dedicated Kubernetes cluster"),
         );
+        let (shortest, longest) = Self::BINDING_LIFETIMES.into_inner();
+        let binding_lifetime = f.defaulted(
+            "binding_lifetime",
+            "Lifetime of a binding that has no `expires` parameter. Cloud Foundry does not renew \
+             bindings, so a bound app loses access after it.",
+            duration().within(shortest, longest),
+            json!("30d"),
+        );
         Some(Self {
             id: id?,
             name: name?,
             description: description?,
+            binding_lifetime: binding_lifetime?,
         })
     }
 }
@@ -237,6 +259,12 @@ impl Mapping for ServicePlan {
             "description",
             "The description in the marketplace.",
             description(),
+        );
+        let is_free = f.defaulted(
+            "free",
+            "`free` in the catalog. With `false`, a platform's quotas for paid plans apply.",
+            Boolean,
+            json!(true),
         );
         let topology = f.required(
             "topology",
@@ -313,6 +341,7 @@ impl Mapping for ServicePlan {
             id: id?.unwrap_or_else(|| name.clone()),
             name,
             description: description?,
+            is_free: is_free?,
             topology,
             masters: counts.0,
             workers: counts.1,

@@ -1,10 +1,14 @@
 //! The `edge` section of `cluster.yaml`: how routers serve the cluster's public names.
 
+use std::net::SocketAddr;
+
 use serde_json::json;
 
 use crate::error::InvalidValue;
+use crate::guard::ReadRouter;
 use crate::net::IpRange;
-use crate::reader::kinds::{Boolean, mapping};
+use crate::net::kinds::socket_address;
+use crate::reader::kinds::{Boolean, list, mapping};
 use crate::reader::{Fields, Mapping};
 use crate::route::AllowList;
 
@@ -26,6 +30,27 @@ pub struct EdgeRoute {
     pub passthrough: bool,
     /// The clients that may use the route; all when absent.
     pub allow: Option<Vec<IpRange>>,
+}
+
+/// An entry of `routers`.
+pub(super) struct RouterEntry {
+    pub(super) peer: ReadRouter,
+    pub(super) listeners: Option<Vec<SocketAddr>>,
+}
+
+impl Mapping for RouterEntry {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let peer = ReadRouter::fields(f);
+        let listeners = f.optional(
+            "listeners",
+            "Where health checks reach its HTTPS listener; `[]` turns them off. Default: port 443 of its `addresses`.",
+            list(socket_address()).of_length(0..=64),
+        );
+        Some(Self {
+            peer: peer?,
+            listeners: listeners?,
+        })
+    }
 }
 
 impl Mapping for Edge {

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 
 use serde_json::json;
 
+use super::edge::RouterEntry;
 use super::ssh::SshDefaults;
 use super::{
     Backup, Blocked, ClusterSpec, Components, Dns, Edge, Eviction, Firewall, Host, ImagePulls,
@@ -12,7 +13,7 @@ use super::{
     Registry, Resize, Runtime, Ssh, Version, Volumes,
 };
 use crate::error::{InvalidValue, quoted};
-use crate::guard::{Protocol, ReadRouter, Router};
+use crate::guard::{Protocol, Router};
 use crate::net::kinds::{duration, host_name, ip_address, ip_range, label, size};
 use crate::net::url::https_url;
 use crate::net::{HostName, IpRange};
@@ -74,7 +75,7 @@ impl Mapping for ClusterSpec {
         let routers = f.required(
             "routers",
             "The edge routers, at least one. They may reach the API servers and the ingress.",
-            list(mapping::<ReadRouter>()).of_length(1..=64),
+            list(mapping::<RouterEntry>()).of_length(1..=64),
         );
         let edge = f.defaulted(
             "edge",
@@ -173,7 +174,7 @@ impl Mapping for ClusterSpec {
         let names: Vec<Placed<String>> = hosts
             .iter()
             .map(|host| &host.name)
-            .chain(routers.iter().flatten().map(|router| &router.name))
+            .chain(routers.iter().flatten().map(|router| &router.peer.name))
             .cloned()
             .collect();
         refuse_twice(f, &names, "this name", Clone::clone);
@@ -184,7 +185,7 @@ impl Mapping for ClusterSpec {
             let routers = routers
                 .iter()
                 .flatten()
-                .flat_map(|router| &router.addresses);
+                .flat_map(|router| &router.peer.addresses);
             let outside = addresses
                 .iter()
                 .map(|item| Placed {
@@ -246,7 +247,15 @@ impl Mapping for ClusterSpec {
             workers: workers?.into_iter().map(host).collect(),
             networks: networks?.into(),
             dns: dns?,
-            routers: routers?.into_iter().map(Router::from).collect(),
+            router_listeners: routers
+                .iter()
+                .flatten()
+                .filter_map(|it| Some((it.peer.name.value.clone(), it.listeners.clone()?)))
+                .collect(),
+            routers: routers?
+                .into_iter()
+                .map(|it| Router::from(it.peer))
+                .collect(),
             edge: edge?,
             firewall: firewall?,
             monitoring: monitoring?,

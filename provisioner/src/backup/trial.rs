@@ -1,193 +1,183 @@
-//! Whether a backup would do: it is restored into an etcd of its own on this machine's loopback, and read.
+//! Verifies a backup: restores it into a temporary etcd on this machine, and reads it.
+//!
+//! A tenant that is root on its single host can craft the snapshot, so only sandboxed processes open it.
 
-use std::collections::BTreeSet;
-use std::fs::{self, OpenOptions};
+mod client;
+
+use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, Read};
-use std::net::{Ipv4Addr, TcpListener};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
-use std::thread::sleep;
+use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use serde::Deserialize;
+use anyhow::{Context as _, Result, bail, ensure};
+use sandbox::{Process, Sandbox};
+use tokio::time::sleep;
 
+use self::client::Client;
 use super::archive::{self, Backup, Manifest};
 use super::secrets::{self, Checker, Tally};
-use super::{COUNT, counted};
 use crate::bundle::Bundle;
-use crate::component::{Authority, Certificate, Shared};
+use crate::component::Shared;
+use crate::environment::CancelToken;
 use crate::pki::Keyring;
-use crate::stack;
+use crate::{stack, untrusted};
 
-/// How long the etcd may take until it answers.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// For the whole verification.
+const TIMEOUT: Duration = Duration::from_mins(15);
+/// Until etcd's first response.
+const START_TIMEOUT: Duration = Duration::from_mins(2);
+/// The memory and the disk space that an empty snapshot gets.
+const BASE_BYTES: u64 = 1 << 30;
+/// How much is extracted between two checks for cancellation.
+const CHUNK_BYTES: u64 = 16 << 20;
+/// The default URLs name localhost, which the sandbox cannot resolve.
+const RESTORE: [&str; 5] = [
+    "snapshot",
+    "restore",
+    "etcd.db",
+    "--initial-cluster=default=http://127.0.0.1:2380",
+    "--initial-advertise-peer-urls=http://127.0.0.1:2380",
+];
 
-/// Tries it with the programs of a bundle, and decrypts its secrets.
-///
-/// # Errors
-/// What is wrong with it.
+/// How a backup is verified.
+#[derive(Default)]
+pub(crate) struct Trial {
+    /// Whether to fail on a system that has no sandbox.
+    pub(crate) requires_sandbox: bool,
+    pub(crate) cancel: CancelToken,
+}
+
+/// Verifies a backup for an operator's command.
 pub(crate) fn verify(file: &Path, identity: &Path, bundle: &Bundle) -> Result<(Manifest, Tally)> {
-    let folder = tempfile::Builder::new()
-        .prefix("gatehouse-backup-")
-        .tempdir()?;
-    archive::read(file, identity, |backup, snapshot| {
-        // Everything in here is as secret as the backup; the folder has mode 0700.
-        let kept = folder.path().join("etcd.db");
-        io::copy(snapshot, &mut fs::File::create(&kept)?).context("extract the snapshot")?;
-        let etcd = bundle.item("etcd");
-        let restorer = match etcd.is_some_and(|it| stack::needs_etcdutl(&it.version)) {
-            true => "etcdutl",
-            false => "etcdctl",
+    Trial::default().run(file, identity, bundle)
+}
+
+impl Trial {
+    /// Restores the backup with the binaries of a bundle, and decrypts its secrets.
+    pub(crate) fn run(
+        &self,
+        file: &Path,
+        identity: &Path,
+        bundle: &Bundle,
+    ) -> Result<(Manifest, Tally)> {
+        let deadline = Instant::now() + TIMEOUT;
+        // Everything in here is as secret as the backup.
+        let directory = tempfile::Builder::new()
+            .prefix("gatehouse-backup-")
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        archive::read(file, identity, |backup, snapshot| {
+            let mut copy = fs::File::create(directory.path().join("etcd.db"))?;
+            while io::copy(&mut Read::take(&mut *snapshot, CHUNK_BYTES), &mut copy)
+                .context("extract the snapshot")?
+                > 0
+            {
+                self.cancel.check()?;
+            }
+            let bytes = copy.metadata()?.len();
+            let sandbox = Sandbox {
+                directory: directory.path(),
+                memory_bytes: BASE_BYTES + bytes,
+                // The snapshot and its restored copy.
+                disk_bytes: BASE_BYTES + 2 * bytes,
+                deadline,
+                allows_unconfined: !self.requires_sandbox,
+            };
+            let restorer = install(bundle, directory.path())?;
+            let tally = runtime.block_on(self.restore_and_read(sandbox, backup, restorer))?;
+            Ok((backup.manifest.clone(), tally))
+        })
+    }
+
+    async fn restore_and_read(
+        &self,
+        sandbox: Sandbox<'_>,
+        backup: &Backup,
+        restorer: &str,
+    ) -> Result<Tally> {
+        let parts = backup.keys.iter();
+        let keys = Keyring::read(&parts.map(|(it, text)| (*it, text.to_string())).collect())?;
+        let checker = Checker::new(keys.text(Shared::Encryption))?;
+        let client = Client::prepare(sandbox.directory, &keys)?;
+        let start = |binary: &str, arguments: &[&str]| {
+            let process = sandbox.spawn(binary, &[arguments, &["--data-dir=data"]].concat());
+            process.with_context(|| format!("cannot start {binary}"))
         };
-        for program in BTreeSet::from(["etcd", "etcdctl", restorer]) {
-            let item = bundle.item(program);
-            let item = item.with_context(|| format!("the bundle lacks {program}"))?;
-            let mut options = OpenOptions::new();
-            options.write(true).create_new(true).mode(0o700);
-            let mut file = options.open(folder.path().join(program))?;
-            io::copy(&mut bundle.reader(item)?, &mut file)?;
-        }
-        let tally = read_back(folder.path(), backup, restorer)?;
-        Ok((backup.manifest.clone(), tally))
-    })
-}
-
-fn read_back(folder: &Path, backup: &Backup, restorer: &str) -> Result<Tally> {
-    let parts = backup.keys.iter();
-    let keys = Keyring::read(&parts.map(|(it, text)| (*it, text.to_string())).collect())?;
-    let authority = folder.join("ca.crt");
-    fs::write(
-        &authority,
-        keys.text(Shared::AuthorityCertificate(Authority::Etcd)),
-    )?;
-    for (name, common_name, server) in [("server", "trial", true), ("root", "root", false)] {
-        let pair = keys.issue(&Certificate {
-            client: true,
-            stem: name.to_owned(),
-            authority: Authority::Etcd,
-            common_name: common_name.to_owned(),
-            organization: None,
-            names: vec![Ipv4Addr::LOCALHOST.to_string()],
-            server,
-            owner: None,
-        })?;
-        fs::write(folder.join(format!("{name}.crt")), pair.certificate)?;
-        fs::write(folder.join(format!("{name}.key")), pair.key.as_bytes())?;
-    }
-    let run = |program: &str, arguments: &[&str]| -> Result<Output> {
-        // A tenant that is root on its single host can craft the snapshot.
-        let mut command = Command::new("timeout");
-        command.args(["--foreground", "--verbose", "--signal=KILL", "30m"]);
-        command.arg(folder.join(program));
-        let command = command.current_dir(folder).env("ETCDCTL_API", "3");
-        Ok(command.args(arguments).stdin(Stdio::null()).output()?)
-    };
-    let restored = run(
-        restorer,
-        &["snapshot", "restore", "etcd.db", "--data-dir=data"],
-    )?;
-    if !restored.status.success() {
-        bail!(
+        let mut restore = start(restorer, &RESTORE)?;
+        ensure!(
+            self.supervise(&mut restore).await?.success(),
             "etcd cannot restore the snapshot: {}",
-            last_words(&restored.stderr)
+            last_line(&restore)?
         );
+        let mut etcd = start("etcd", client::SERVER_ARGUMENTS)?;
+        tokio::select! {
+            tally = read(&client, &backup.manifest, checker) => tally,
+            status = self.supervise(&mut etcd) => {
+                bail!("the restored etcd does not respond ({}): {}", status?, last_line(&etcd)?)
+            }
+        }
     }
-    let free = [(); 2].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
-    let [clients, peers] = free.map(|it| it.and_then(|it| it.local_addr()));
-    let (clients, peers) = (
-        format!("https://{}", clients?),
-        format!("http://{}", peers?),
-    );
-    let log = fs::File::create(folder.join("log"))?;
-    let mut command = Command::new(folder.join("etcd"));
-    command.current_dir(folder).args([
-        "--data-dir=data",
-        "--client-cert-auth",
-        "--trusted-ca-file=ca.crt",
-        "--cert-file=server.crt",
-        "--key-file=server.key",
-        &format!("--listen-client-urls={clients}"),
-        &format!("--advertise-client-urls={clients}"),
-        &format!("--listen-peer-urls={peers}"),
-    ]);
-    command
-        .stdin(Stdio::null())
-        .stdout(log.try_clone()?)
-        .stderr(log);
-    let mut etcd = Running(command.spawn().context("start etcd")?);
-    let access = ["--cacert=ca.crt", "--cert=root.crt", "--key=root.key"];
-    let endpoint = format!("--endpoints={clients}");
-    let asked = [&COUNT[..], &access, &[&endpoint]].concat();
-    let began = Instant::now();
-    let answer = loop {
-        let answer = run("etcdctl", &asked)?;
-        if answer.status.success() {
-            break answer.stdout;
+
+    /// Waits for the exit, a limit or a cancellation.
+    async fn supervise(&self, process: &mut Process<'_>) -> Result<ExitStatus> {
+        loop {
+            self.cancel.check()?;
+            if let Some(status) = process.poll()? {
+                return Ok(status);
+            }
+            sleep(sandbox::POLL).await;
         }
-        let ended = etcd.0.try_wait()?.is_some();
-        if ended || began.elapsed() > PATIENCE {
-            let mut log = Vec::new();
-            fs::File::open(folder.join("log"))?.read_to_end(&mut log)?;
-            let words = if ended { &log } else { &answer.stderr };
-            bail!("the restored etcd does not respond: {}", last_words(words));
-        }
-        sleep(Duration::from_millis(100));
-    };
-    let count = counted(&String::from_utf8_lossy(&answer))?;
-    let expected = backup.manifest.keys;
-    if count != expected {
-        bail!("the restored etcd has {count} keys, not {expected}");
     }
-    check_secrets(keys.text(Shared::Encryption), |arguments| {
-        let output = run("etcdctl", &[arguments, &access, &[&endpoint]].concat())?;
-        if !output.status.success() {
-            bail!(
-                "cannot read the backup's secrets: {}",
-                last_words(&output.stderr)
-            );
-        }
-        Ok(output.stdout)
-    })
 }
 
-/// Reads the secrets a page at a time: each may hold a megabyte.
-fn check_secrets(
-    configuration: &str,
-    etcdctl: impl Fn(&[&str]) -> Result<Vec<u8>>,
-) -> Result<Tally> {
-    #[derive(Deserialize)]
-    struct Page {
-        #[serde(rename = "header")]
-        _header: serde::de::IgnoredAny,
-        #[serde(default)]
-        kvs: Vec<Entry>,
-        #[serde(default)]
-        more: bool,
+/// Copies etcd and the binary that restores snapshots, and returns the latter's name.
+fn install(bundle: &Bundle, directory: &Path) -> Result<&'static str> {
+    let etcd = bundle.item("etcd");
+    let restorer = match etcd.is_some_and(|it| stack::needs_etcdutl(&it.version)) {
+        true => "etcdutl",
+        false => "etcdctl",
+    };
+    for binary in ["etcd", restorer] {
+        let item = bundle.item(binary);
+        let item = item.with_context(|| format!("the bundle lacks {binary}"))?;
+        let mut options = OpenOptions::new();
+        options.write(true).create_new(true).mode(0o700);
+        io::copy(
+            &mut bundle.reader(item)?,
+            &mut options.open(directory.join(binary))?,
+        )?;
     }
-    #[derive(Deserialize)]
-    struct Entry {
-        key: String,
-        #[serde(default)]
-        value: String,
-    }
-    let mut checker = Checker::new(configuration)?;
+    Ok(restorer)
+}
+
+async fn read(client: &Client, manifest: &Manifest, mut checker: Checker) -> Result<Tally> {
+    let began = Instant::now();
+    let count = loop {
+        match client.count().await {
+            Err(_) if began.elapsed() < START_TIMEOUT => sleep(sandbox::POLL).await,
+            count => break count.context("the restored etcd does not respond")?,
+        }
+    };
+    let expected = manifest.keys;
+    ensure!(
+        count == expected,
+        "the restored etcd has {count} keys, not {expected}"
+    );
     // `0` follows `/`.
     let end = secrets::PREFIX.trim_end_matches('/').to_owned() + "0";
-    let mut start = secrets::PREFIX.to_owned();
+    let mut start = secrets::PREFIX.as_bytes().to_vec();
     loop {
-        let get = ["get", &start, &end, "--limit=200", "-w", "json"];
-        let output = etcdctl(&[&get[..], &["--command-timeout=120s"]].concat())?;
-        let page: Page =
-            serde_json::from_slice(&output).context("cannot parse the backup's secrets")?;
-        for entry in &page.kvs {
-            let key = STANDARD.decode(&entry.key)?;
-            checker.check(&key, &STANDARD.decode(&entry.value)?)?;
-            // The next possible key: an argument cannot hold NUL, and neither can a name.
-            start = String::from_utf8(key)? + "\u{1}";
+        let page = client.page(&start, end.as_bytes()).await;
+        let page = page.context("cannot read the backup's secrets")?;
+        for entry in page.entries {
+            checker.check(&entry.key, &entry.value)?;
+            start = entry.key;
+            start.push(0);
         }
         if !page.more {
             return Ok(checker.tally);
@@ -195,18 +185,8 @@ fn check_secrets(
     }
 }
 
-/// Ends with its value.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn last_words(output: &[u8]) -> String {
-    let text = String::from_utf8_lossy(output);
-    let last = text.lines().rev().find(|it| !it.trim().is_empty());
-    last.unwrap_or("no output").to_owned()
+fn last_line(process: &Process<'_>) -> Result<String> {
+    let output = process.output()?;
+    let last = output.lines().rev().find(|it| !it.trim().is_empty());
+    Ok(untrusted::line(last.unwrap_or("no output")))
 }

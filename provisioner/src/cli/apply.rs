@@ -34,6 +34,7 @@ pub(super) fn run(args: &ApplyArgs) -> Result<u8> {
         departures: args.departures.departures(),
         force_lock: args.force_lock,
         accept_response_changes: args.accept_answers,
+        is_unattended: false,
     };
     exit_code(operations::apply(&wanted, &options, &environment))
 }

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Args, Subcommand};
-use config::cluster::ClusterSpec;
 use daemon::output;
 
 use super::{ClusterArgs, OK};
@@ -13,7 +12,6 @@ use crate::backup::destination;
 use crate::bundle::Bundle;
 use crate::input::read_as;
 use crate::operations::backup::{self, BackupOptions, Destination, KeyPair, Manifest, Recipients};
-use crate::survey::read_spec;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -95,10 +93,13 @@ pub(super) fn run(args: &BackupArgs) -> Result<u8> {
     match &args.command {
         BackupCommand::Create(args) => create(args),
         BackupCommand::Verify(args) => {
-            let spec = read_spec(&args.cluster.spec.file)?;
+            let spec = args.cluster.spec.read()?.0;
             let bundle = args.cluster.bundle.clone().or(spec.bundle);
             let bundle =
                 bundle.context("verification needs the etcd from a bundle: use --bundle")?;
+            if let Err(error) = sandbox::check() {
+                output::complain(&format!("warning: etcd runs unconfined: {error}\n"));
+            }
             let (manifest, secrets) =
                 backup::verify(&args.backup, &args.identity, &Bundle::open(&bundle)?)?;
             let (described, count) = (told(&manifest), secrets.readable);
@@ -133,9 +134,7 @@ pub(super) fn run(args: &BackupArgs) -> Result<u8> {
 }
 
 fn create(args: &CreateArgs) -> Result<u8> {
-    let (spec, text) = read_as(&args.cluster.file, |text, file| {
-        Ok((ClusterSpec::parse(text, file)?, text.to_owned()))
-    })?;
+    let (spec, text) = args.cluster.read()?;
     let recipients = read_as(&args.recipients, |text, _| Ok(text.to_owned()))?;
     let recipients = Recipients::parse(&recipients, &args.recipients.display().to_string())?;
     let has_destination = args.output.is_some() || args.folder.is_some() || args.to_command;

@@ -13,7 +13,7 @@ use daemon::{output, table};
 use serde::{Serialize, Serializer};
 
 use super::terminal::{agreed, approver};
-use super::{ClusterArgs, FAILED, OK, exit_code};
+use super::{ClusterArgs, FAILED, OK, exit_code, ordered};
 use crate::component::{Authority, Shared};
 use crate::layout;
 use crate::operations::{self, Environment, Error, Wanted};
@@ -124,10 +124,10 @@ pub(super) fn run(args: &CertsArgs) -> Result<u8> {
                  the old ones.";
             let end = change.ask_and_run(question, operations::start_ca_rotation)?;
             if end == OK {
-                output::complain(
+                output::complain(&ordered::advice(
                     "The new CAs are trusted, but sign nothing yet. Restart the pods that use \
                      the Kubernetes API, then run:\n  provisioner certs rotate-ca --finish\n",
-                );
+                ));
             }
             Ok(end)
         }
@@ -174,7 +174,7 @@ fn status(args: &StatusArgs) -> Result<u8> {
     if args.json {
         output::print(&(serde_json::to_string_pretty(&held)? + "\n"))?;
     } else {
-        output::print(&shown(&held))?;
+        output::print(&ordered::advice(&shown(&held)))?;
     }
     for (host, reason) in &unreachable {
         output::complain(&format!("{host} is unreachable: {reason}\n"));

@@ -13,6 +13,7 @@ use daemon::{output, table};
 use time::OffsetDateTime;
 
 use super::kubeconfig::FileArgs;
+use super::ordered;
 use crate::operations::credentials::accounts::{list, moment, revoke, undo};
 use crate::operations::credentials::{
     Access, Held, Kubectl, Role, check_label, check_lifetime, check_name, issue,
@@ -115,14 +116,14 @@ pub(super) fn hand_out(
         || "all namespaces".to_owned(),
         |namespace| format!("namespace {namespace}"),
     );
-    output::complain(&format!(
+    output::complain(&ordered::advice(&format!(
         "{} has the role {} in {place} of {} until {}\nTo revoke it earlier: provisioner \
          credentials revoke {0}\n",
         access.name,
         access.role.name(),
         cluster.name,
         issued.expires
-    ));
+    )));
     Ok(0)
 }
 

@@ -1,9 +1,9 @@
 //! `provisioner etcd`: maintenance of the cluster's etcd.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 
-use super::terminal::agreed;
+use super::terminal::{DEFRAGMENT, agreed};
 use super::{ClusterArgs, FAILED, OK};
 use crate::phases::etcd::defragment::Defragmentation;
 use crate::site::Site;
@@ -37,10 +37,15 @@ pub(super) fn run(args: &EtcdArgs) -> Result<u8> {
     site.lock("etcd defragment", false)?;
     let found = wanted.look(&site)?;
     let defragmentation = Defragmentation::plan(&wanted.view(&found))?;
-    if !yes && !agreed("Each etcd member pauses in turn, and so does the API server on its host.")?
-    {
+    if !yes && !agreed(DEFRAGMENT)? {
         return Ok(FAILED);
     }
-    defragmentation.run(&site, |line| environment.notice(line))?;
+    let full = defragmentation.run(&site, |line| environment.notice(line))?;
+    ensure!(
+        full.is_empty(),
+        "etcd's database on {} still exceeds its quota: delete objects from the cluster or raise the quota, then run this \
+         command again",
+        full.join(", ")
+    );
     Ok(OK)
 }

@@ -1,24 +1,24 @@
 //! `provisioner fleet`: the operator's commands for a running broker.
 
+mod rollout;
+mod run;
+mod store;
 mod text;
 
 use std::path::PathBuf;
-use std::thread;
-use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use broker::admin::client::Client;
-use broker::fleet::{FleetUpgrade, FleetUpgradeState};
-use broker::record::Phase;
+use broker::commands::Command as Change;
+use broker::record::{Phase, Subject};
 use clap::{Args, Subcommand};
 use daemon::colour::Tone;
 use daemon::output;
 use serde::Serialize;
 
+use self::rollout::RolloutArgs;
 use super::terminal::agreed;
 use super::{FAILED, OK};
-
-const POLL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(super) struct FleetArgs {
@@ -47,7 +47,8 @@ enum Command {
     },
     /// Show what needs attention in the fleet, or everything about one cluster
     ///
-    /// Exits with 1 if a cluster is unhealthy, its operation or maintenance has failed, or the broker's store is unavailable.
+    /// Exits with 1 if a cluster is unhealthy, its operation or maintenance has failed, or the broker itself has a problem.
+    /// A tenant's own mistakes are listed, but do not count.
     Status {
         /// Name or instance ID of a cluster
         cluster: Option<String>,
@@ -57,13 +58,43 @@ enum Command {
     },
     /// Upgrade all clusters to the last release in the plans file
     ///
-    /// One cluster goes first. Each cluster waits until it is healthy and its maintenance window is open. The first failure
-    /// stops the upgrade; run the command again to continue.
-    Upgrade(UpgradeArgs),
-    /// Restore a deleted cluster from its newest backup, on new hosts
+    /// One cluster goes first. Each cluster waits until it is healthy and its maintenance window is open. A cluster that its
+    /// tenant blocks is skipped. Any other failure stops the upgrade; run the command again to continue.
+    Upgrade(RolloutArgs),
+    /// Preview, repeat or cancel the rollout of the shared settings in the plans file
+    ///
+    /// The broker starts this rollout by itself when it starts with new settings or a new binary. One cluster goes first. If it
+    /// fails its health check, it is rolled back and the rollout stops.
+    Reconfigure(RolloutArgs),
+    /// Stop repairs, replacements, rollouts, host releases and the deletion of backups
+    ///
+    /// Health checks, backups and tenants' orders continue. Certificates are not renewed.
+    Pause {
+        /// Name or instance ID of a cluster [default: the whole fleet]
+        cluster: Option<String>,
+    },
+    /// End a pause
+    ///
+    /// For the whole fleet, this also closes the circuit breaker. For one cluster, it also resets the daily limit on
+    /// replacements and retries failed maintenance at once.
+    Resume {
+        /// Name or instance ID of a cluster [default: the whole fleet]
+        cluster: Option<String>,
+    },
+    /// Replace a worker or a master with a new host
+    Replace(ReplaceArgs),
+    /// Run a provisioner command, such as verify, kubeconfig or restore, on an ordered cluster
+    ///
+    /// The command gets the cluster's file and the broker's SSH settings, router CA and backup key. Root runs it as the
+    /// broker's user.
+    Run(run::RunArgs),
+    /// Restore a deleted cluster from a backup, on new hosts
     Undelete {
         /// Name or instance ID of the cluster
         cluster: String,
+        /// File, date or time of the backup, as `fleet status CLUSTER` lists it [default: the newest]
+        #[arg(long)]
+        backup: Option<String>,
     },
     /// Delete a cluster whose final backup cannot be taken
     Delete {
@@ -72,39 +103,57 @@ enum Command {
         /// Take no final backup; changes since the last backup are lost
         #[arg(long, required = true)]
         skip_backup: bool,
+        /// Delete it even if the broker's key opens none of its backups
+        #[arg(long)]
+        accept_data_loss: bool,
         /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
     },
+    /// Back up, restore and repair the broker's store
+    #[command(subcommand)]
+    Store(store::Command),
 }
 
 #[derive(Debug, Args)]
-struct UpgradeArgs {
-    /// Clusters to upgrade at a time, after the first
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
-    parallel: u16,
-    /// Leave out this cluster; may be repeated
-    #[arg(long, value_name = "CLUSTER")]
-    skip: Vec<String>,
-    /// Start no further cluster's upgrade; those that have started continue
-    #[arg(long, conflicts_with_all = ["parallel", "skip", "wait"])]
-    cancel: bool,
-    /// Show progress until the upgrade ends, and exit with 1 unless it is done; Ctrl-C does not cancel it
+struct ReplaceArgs {
+    /// Name or instance ID of the cluster
+    cluster: String,
+    /// Name of the node, such as worker-2
+    node: String,
+    /// Delete the volumes on it; no backup has their data
     #[arg(long)]
-    wait: bool,
+    accept_data_loss: bool,
+    /// Withdraw an earlier request
+    #[arg(long, conflicts_with = "accept_data_loss")]
+    cancel: bool,
 }
 
 pub(super) fn run(args: &FleetArgs) -> Result<u8> {
-    let client = Client::new(broker::service::read_config(&args.config)?.state);
+    let config = broker::service::read_config(&args.config)?;
+    let client = Client::new(config.state.clone());
     match &args.command {
         Command::List { tenant, json } => list(&client, tenant.as_deref(), *json),
         Command::Status { cluster, json } => status(&client, cluster.as_deref(), *json),
-        Command::Upgrade(args) => upgrade(&client, args),
-        Command::Undelete { cluster } => {
-            output::print(&text::undeleting(&client.undelete(cluster)?))?;
+        Command::Run(args) => run::run(args, &config),
+        Command::Store(command) => store::run(command, &args.config),
+        Command::Upgrade(args) => rollout::run(&client, &config, Subject::Release, args),
+        Command::Reconfigure(args) => rollout::run(&client, &config, Subject::Settings, args),
+        Command::Pause { cluster } => set_paused(&client, cluster.as_deref(), true),
+        Command::Resume { cluster } => set_paused(&client, cluster.as_deref(), false),
+        Command::Replace(args) => replace(&client, args),
+        Command::Undelete { cluster, backup } => {
+            output::print(&text::undeleting(
+                &client.command(cluster, Change::Undelete(backup.clone()))?,
+            ))?;
             Ok(OK)
         }
-        Command::Delete { cluster, yes, .. } => delete(&client, cluster, *yes),
+        Command::Delete {
+            cluster,
+            accept_data_loss,
+            yes,
+            ..
+        } => delete(&client, cluster, *accept_data_loss, *yes),
     }
 }
 
@@ -129,7 +178,9 @@ fn status(client: &Client, cluster: Option<&str>, json: bool) -> Result<u8> {
         }
         None => {
             let fleet = client.fleet()?;
-            let is_good = check_store(fleet.store_connected) && fleet.totals.need_attention == 0;
+            let is_good = check_store(fleet.store_connected)
+                && fleet.totals.need_attention == 0
+                && fleet.problems.is_empty();
             print_status(&fleet, text::fleet, json, is_good)?
         }
     };
@@ -151,41 +202,61 @@ fn print_status<T: Serialize>(
     Ok(is_good)
 }
 
-fn upgrade(client: &Client, args: &UpgradeArgs) -> Result<u8> {
-    let started = match args.cancel {
-        true => client.cancel_upgrade()?,
-        false => client.upgrade(args.parallel.into(), &args.skip)?,
+fn set_paused(client: &Client, cluster: Option<&str>, is_paused: bool) -> Result<u8> {
+    let text = match cluster {
+        Some(cluster) => {
+            let change = if is_paused {
+                Change::Pause
+            } else {
+                Change::Resume
+            };
+            let summary = client.command(cluster, change)?.summary;
+            match (is_paused, summary.paused) {
+                (true, _) => format!("Automatic changes to {} are paused.\n", summary.name),
+                (false, true) => format!(
+                    "{} resumes with the fleet, which is still paused.\n",
+                    summary.name
+                ),
+                (false, false) => format!("Automatic changes to {} are resumed.\n", summary.name),
+            }
+        }
+        None => {
+            let resumed = if is_paused {
+                ""
+            } else {
+                "Automatic changes are resumed.\n"
+            };
+            resumed.to_owned() + &text::paused(&client.set_paused(is_paused)?)
+        }
     };
-    output::print(&text::upgrade(&started))?;
-    match args.wait {
-        true => wait(client, &started),
-        false => Ok(OK),
-    }
+    output::print(&text)?;
+    Ok(OK)
 }
 
-fn wait(client: &Client, started: &FleetUpgrade) -> Result<u8> {
-    let mut shown = text::progress(started);
-    loop {
-        thread::sleep(POLL);
-        let fleet = client
-            .fleet()
-            .context("cannot follow the fleet upgrade, which is not cancelled")?;
-        let upgrade = fleet.upgrade.filter(|it| it.id == started.id).context(
-            "another fleet upgrade has replaced this one: see `provisioner fleet status`",
-        )?;
-        if upgrade.state != FleetUpgradeState::Running {
-            output::print(&text::upgrade(&upgrade))?;
-            return Ok(code(upgrade.state == FleetUpgradeState::Done));
-        }
-        let progress = text::progress(&upgrade);
-        if progress != shown {
-            output::print(&format!("{progress}\n"))?;
-            shown = progress;
-        }
-    }
+fn replace(client: &Client, args: &ReplaceArgs) -> Result<u8> {
+    let (node, accept_data_loss) = (args.node.clone(), args.accept_data_loss);
+    let (change, doing) = match args.cancel {
+        true => (
+            Change::CancelReplace(node),
+            "Withdrew the request to replace",
+        ),
+        false => (
+            Change::Replace {
+                node,
+                accept_data_loss,
+            },
+            "Replacing",
+        ),
+    };
+    let name = client.command(&args.cluster, change)?.summary.name;
+    output::print(&format!(
+        "{doing} {}. Follow it with `provisioner fleet status {name}`.\n",
+        args.node
+    ))?;
+    Ok(OK)
 }
 
-fn delete(client: &Client, cluster: &str, yes: bool) -> Result<u8> {
+fn delete(client: &Client, cluster: &str, accept_data_loss: bool, yes: bool) -> Result<u8> {
     let details = client.cluster(cluster)?;
     let name = &details.summary.name;
     if details.summary.phase == Phase::Deleted {
@@ -195,7 +266,7 @@ fn delete(client: &Client, cluster: &str, yes: bool) -> Result<u8> {
     if !yes && !agreed(&text::delete_warning(&details))? {
         return Ok(FAILED);
     }
-    client.delete_without_backup(name)?;
+    client.command(name, Change::Delete { accept_data_loss })?;
     output::print(&format!(
         "Deleting {name} without a final backup. Follow it with `provisioner fleet status {name}`.\n"
     ))?;

@@ -7,7 +7,6 @@ use daemon::output;
 use super::{FAILED, OK, SpecArgs};
 use crate::facts::Query;
 use crate::site::Site;
-use crate::survey::read_spec;
 
 #[derive(Debug, Args)]
 pub(super) struct LockArgs {
@@ -30,7 +29,7 @@ enum LockCommand {
 
 pub(super) fn run(args: &LockArgs) -> Result<u8> {
     let (LockCommand::Show(cluster) | LockCommand::Break(cluster)) = &args.command;
-    let spec = read_spec(&cluster.file)?;
+    let spec = cluster.read()?.0;
     let environment = cluster.environment()?;
     let mut site = Site::connect(&spec, None, &environment)?;
     let mut hosts: Vec<String> = spec.hosts().map(|(_, host)| host.name.clone()).collect();

@@ -7,10 +7,12 @@ use clap::Args;
 use daemon::output;
 use serde_json::json;
 
+use super::ordered::{self, ORDERED};
 use super::{CHANGES, ClusterArgs, FAILED, OK};
 use crate::operations::{self, Departures, Preview, Problem, Wanted};
 use crate::plan::shown;
 use crate::progress::told;
+use crate::service;
 use crate::survey::read_spec;
 
 #[derive(Debug, Args)]
@@ -55,6 +57,9 @@ impl DepartureArgs {
     }
 
     pub(super) fn departures(&self) -> Departures {
+        if let Some(ordered) = ORDERED.get() {
+            return service::departures(&ordered.target);
+        }
         Departures {
             abandon: self.abandon.iter().cloned().collect(),
             abandon_all: false,
@@ -91,7 +96,7 @@ pub(super) fn run(args: &PlanArgs) -> Result<u8> {
         let text = json!({"problems": problems, key: plan.steps});
         output::print(&format!("{text:#}\n"))?;
     } else {
-        output::complain(&told(&problems));
+        output::complain(&ordered::advice(&told(&problems)));
         if !plan.is_empty() || !is_fatal {
             output::print(&shown(&plan))?;
         }

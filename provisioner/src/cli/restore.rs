@@ -5,9 +5,10 @@ use clap::Args;
 
 use super::backup::BackupFile;
 use super::exit_code;
+use super::ordered::ORDERED;
 use super::plan::DepartureArgs;
 use super::terminal::approver;
-use crate::operations::{self, RestoreOptions};
+use crate::operations::{self, Departures, RestoreOptions};
 use crate::plan::Approval;
 
 #[derive(Debug, Args)]
@@ -36,7 +37,12 @@ pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
     let options = RestoreOptions {
         backup,
         identity,
-        departures: args.departures.departures(),
+        departures: Departures {
+            // The broker may have replaced hosts since the backup.
+            abandon_all: ORDERED.get().is_some(),
+            ..args.departures.departures()
+        },
+        revoked: ORDERED.get().map(|it| &it.revoked),
         skip_verify: args.skip_verify,
     };
     exit_code(operations::restore(&wanted, &options, &environment))

@@ -36,6 +36,11 @@ pub(super) fn run(args: &ServeArgs) -> Result<u8> {
     let service = Service::load(&args.config)?;
     let driver = Provisioner::new(&service)?;
     service.check(&driver)?;
+    if let Err(error) = sandbox::check() {
+        output::complain(&format!(
+            "warning: every backup will fail its verification: {error}\n"
+        ));
+    }
     if args.check {
         let plans: Vec<&str> = service
             .plans

@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::Args;
 use daemon::output;
 
-use super::{ClusterArgs, FAILED, OK};
+use super::{ClusterArgs, FAILED, OK, ordered};
 use crate::operations::status::Checked;
 use crate::operations::{self, Status, StatusOptions};
 use crate::untrusted;
@@ -28,7 +28,7 @@ pub(super) fn run(args: &StatusArgs) -> Result<u8> {
         true => serde_json::to_string_pretty(&status)? + "\n",
         false => for_people(&status),
     };
-    output::print(&text)?;
+    output::print(&ordered::advice(&text))?;
     Ok(if status.healthy { OK } else { FAILED })
 }
 
@@ -53,8 +53,21 @@ fn for_people(status: &Status) -> String {
         );
         indented(&mut text, &host.problems);
     }
+    let own = |subject: &str, lines: &[String]| {
+        Vec::from_iter(
+            lines
+                .iter()
+                .filter(|it| !status.is_tenants(subject, it))
+                .cloned(),
+        )
+    };
     let etcd = &status.etcd;
-    section(&mut text, "etcd", &etcd.summary(), &etcd.details());
+    section(
+        &mut text,
+        "etcd",
+        &etcd.summary(),
+        &own("etcd", &etcd.details()),
+    );
     if let Some(backups) = &status.backups {
         section(&mut text, "backups", &backups.summary(), &backups.problems);
     }
@@ -68,7 +81,10 @@ fn for_people(status: &Status) -> String {
         (
             "pod network",
             Some(&status.network),
-            "every host reaches the pods of every worker",
+            match status.unreachable.is_empty() {
+                true => "every host reaches the pods of every worker",
+                false => "works between the reachable hosts",
+            },
         ),
         ("add-ons", Some(&status.addons), "complete and running"),
         (
@@ -82,24 +98,51 @@ fn for_people(status: &Status) -> String {
         let Some(Checked { problems }) = checked else {
             continue;
         };
-        let summary = if problems.is_empty() {
-            healthy
-        } else {
-            "unhealthy"
-        };
-        section(&mut text, name, summary, problems);
+        let own = own(name, problems);
+        section(&mut text, name, summary(healthy, problems, &own), &own);
     }
+    let routers = &status.routers;
+    let unchecked = routers.unreachable.iter().chain(&routers.skipped);
+    let unchecked = Vec::from_iter(unchecked.map(|it| format!("not checked: {it}")));
+    let healthy = match unchecked.is_empty() {
+        true => "every router serves the cluster",
+        false => "not all checked",
+    };
+    let problems = own("routers", &routers.problems);
+    section(
+        &mut text,
+        "routers",
+        summary(healthy, &routers.problems, &problems),
+        &problems,
+    );
+    indented(&mut text, &unchecked);
     for (name, addon) in &status.installed {
         let days = addon
             .issuer_days
             .map_or("-".to_owned(), |days| days.to_string());
         let summary = format!("{}  certificates {days} days", addon.version);
-        section(&mut text, name, &summary, &addon.problems);
+        section(&mut text, name, &summary, &own(name, &addon.problems));
+    }
+    if !status.tenant_problems.is_empty() {
+        section(
+            &mut text,
+            "tenant",
+            "has problems in its own objects",
+            &status.tenant_problems,
+        );
     }
     for notice in &status.notices {
         section(&mut text, "notice", &untrusted::line(notice), &[]);
     }
     text
+}
+
+fn summary(healthy: &'static str, problems: &[String], of_platform: &[String]) -> &'static str {
+    match (problems, of_platform) {
+        ([], _) => healthy,
+        (_, []) => "see the tenant's problems",
+        _ => "unhealthy",
+    }
 }
 
 fn section(text: &mut String, name: &str, summary: &str, details: &[String]) {

@@ -9,11 +9,16 @@ use config::cluster::ClusterSpec;
 use daemon::output;
 
 use super::SpecArgs;
-use crate::environment::{Approver, CancelToken, Environment, Proposal};
+use super::ordered::{self, ORDERED};
+use crate::environment::{Approver, CancelToken, Environment, Event, Proposal};
 use crate::plan::{Approval, shown};
 use crate::progress::Display;
 use crate::remote::{Client, Executable};
 use crate::state_home::StateDirectory;
+
+/// What a defragmentation interrupts.
+pub(super) const DEFRAGMENT: &str =
+    "Each etcd member pauses in turn, and so does the API server on its host.";
 
 impl SpecArgs {
     /// For a command that a signal may kill at any moment. Progress is printed as plain lines.
@@ -46,11 +51,24 @@ impl SpecArgs {
             is_here: false,
         };
         let display = Display::new(is_live, &cancel);
-        Ok(Environment {
+        let mut environment = Environment {
             cancel,
-            events: Box::new(move |event| display.show(event)),
+            events: Box::new(move |event| match event {
+                Event::Notice(text) => display.show(&Event::Notice(&ordered::advice(text))),
+                event => display.show(event),
+            }),
             ..Environment::new(client, holder(), StateDirectory::of_user())
-        })
+        };
+        if let Some(ordered) = ORDERED.get() {
+            environment
+                .client
+                .ssh_config
+                .clone_from(&ordered.ssh_config);
+            environment.state.clone_from(&ordered.state);
+            // Plans then show a pending resize as the broker's do.
+            environment.resize = Some(Box::new(|_| bail!("only the broker resizes its hosts")));
+        }
+        Ok(environment)
     }
 }
 
@@ -67,6 +85,7 @@ pub(super) fn approver(spec: &ClusterSpec, approval: Approval, yes: bool) -> App
     Box::new(move |proposal| {
         let question = match *proposal {
             Proposal::Plan(plan) => {
+                ORDERED.get().map_or(Ok(()), |it| it.check(plan))?;
                 output::print(&shown(plan))?;
                 let mut approval = approval.lock().unwrap_or_else(PoisonError::into_inner);
                 approval.question(plan).map(str::to_owned)
@@ -75,6 +94,7 @@ pub(super) fn approver(spec: &ClusterSpec, approval: Approval, yes: bool) -> App
                 "All changes to {cluster} since {taken} will be lost. Its API is unavailable \
                  during the restore."
             )),
+            Proposal::Defragment => Some(DEFRAGMENT.to_owned()),
             Proposal::FinishCaRotation => Some(
                 "Pods that started before the new CAs were trusted will lose access to the \
                  Kubernetes API."

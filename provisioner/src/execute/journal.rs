@@ -123,7 +123,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("new/acme.journal");
         assert_eq!(Journal::left_at(&path), None);
-        let step = Step::new("etcd", "master-1", "join etcd", "", Action::Reset);
+        let step = Step::new("etcd", "master-1", "join etcd", "", Action::Resize);
         let journal = Journal::begin(&path).unwrap();
         let started = Event::StepStarted {
             step: &step,

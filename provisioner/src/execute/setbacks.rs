@@ -18,6 +18,8 @@ pub(crate) struct Setbacks {
     add_ons_failed: bool,
     /// A host that was to leave still serves.
     departure_failed: bool,
+    /// A step was left out for the sake of another host.
+    is_withheld: bool,
     errors: Vec<String>,
 }
 
@@ -62,11 +64,24 @@ impl Setbacks {
             return false;
         }
         let is_troubled = self.holds_rollout || self.add_ons_failed;
-        match step.phase {
+        let is_allowed = match step.phase {
             "sizes" | "departures" => !is_troubled,
             phases::CLOSING => !is_troubled && !self.departure_failed,
             _ => !(is_add_on(step) && is_troubled),
-        }
+        };
+        self.is_withheld |= !is_allowed;
+        is_allowed
+    }
+
+    /// Notes a step that the last plan put off.
+    pub(crate) fn deferred(&mut self, step: &Step) {
+        self.errors
+            .push(format!("{}: postponed: {}", step.host, step.what));
+    }
+
+    /// Whether everything is done, except on skipped workers that stay in the cluster.
+    pub(crate) fn is_rest_done(&self) -> bool {
+        !self.is_withheld && !self.departure_failed && self.report().is_empty()
     }
 
     /// What is left undone, beside the hosts that were skipped.

@@ -3,10 +3,13 @@
 use serde::{Serialize, Serializer};
 
 use crate::phases::etcd;
-use crate::phases::etcd::defragment::is_nearly_full;
+use crate::phases::etcd::defragment::{is_full_of_live_data, is_nearly_full};
 use crate::plan::{Seen, View};
 use crate::state::etcd::Alarm;
 use crate::untrusted;
+
+/// The one problem of etcd that is the tenant's to fix.
+pub(crate) const LIVE_DATA: &str = "the cluster's objects fill most of the quota, at which etcd rejects writes (NOSPACE): delete some";
 
 /// The state of etcd.
 #[derive(Debug, Serialize)]
@@ -55,11 +58,11 @@ impl Database {
         }
     }
 
-    fn problem(&self) -> Option<String> {
+    fn problem(&self, can_shrink: bool) -> Option<String> {
         let host = &self.host;
         match self.size_bytes.zip(self.quota_bytes) {
             None => Some(format!("the size or quota of the database on {host} is unknown")),
-            Some((size, quota)) => is_nearly_full(size, quota).then(|| {
+            Some((size, quota)) => (can_shrink && is_nearly_full(size, quota)).then(|| {
                 format!("the database on {host} is close to its quota: run `provisioner etcd defragment`")
             }),
         }
@@ -102,8 +105,15 @@ impl Report {
         } else if answering < voters {
             problems.push("not every member responds: run `provisioner apply`".to_owned());
         }
-        problems.extend(alarms.iter().map(Alarm::advice));
-        problems.extend(databases.iter().filter_map(Database::problem));
+        let can_shrink = !is_full_of_live_data(view);
+        problems.extend(
+            alarms
+                .iter()
+                .filter(|it| can_shrink || !it.is_no_space())
+                .map(Alarm::advice),
+        );
+        problems.extend(databases.iter().filter_map(|it| it.problem(can_shrink)));
+        problems.extend((!can_shrink).then(|| LIVE_DATA.to_owned()));
         Self {
             voters,
             answering,

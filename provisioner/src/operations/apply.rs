@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result, bail};
 
 use super::Departures;
+use super::credentials::{Revoked, accounts};
 use crate::environment::{Environment, Event, Proposal};
 use crate::error::Error;
 use crate::execute::journal::Journal;
@@ -12,8 +13,9 @@ use crate::execute::{self, Setbacks};
 use crate::health;
 use crate::inventory;
 use crate::phases::etcd;
+use crate::phases::etcd::defragment::Defragmentation;
 use crate::pki::rotation::{self, Step};
-use crate::plan::{View, isolation};
+use crate::plan::{Plan, View, isolation};
 use crate::site::{KeyStore, Site};
 use crate::survey::{Assessment, Wanted};
 
@@ -30,6 +32,8 @@ pub struct ApplyOptions {
     pub force_lock: bool,
     /// Switch to another ingress controller even if its responses differ from the current one's.
     pub accept_response_changes: bool,
+    /// Also defragment a full etcd. If a plan is declined, propose its [harmless part](Plan::harmless_part).
+    pub is_unattended: bool,
 }
 
 /// The result of [`apply`].
@@ -76,6 +80,8 @@ pub(super) struct Reconciler<'a> {
     options: ApplyOptions,
     /// Workers that could not be reached or locked. Every stage skips them, and retries the workers that an earlier stage skipped.
     unavailable: BTreeMap<String, String>,
+    /// Credentials in restored data that have yet to be deleted.
+    pub(super) revoked: Option<&'a Revoked>,
 }
 
 impl<'a> Reconciler<'a> {
@@ -96,6 +102,7 @@ impl<'a> Reconciler<'a> {
     pub(super) fn new(wanted: &'a Wanted, options: ApplyOptions, site: Site<'a>) -> Self {
         Self {
             unavailable: site.skipped(),
+            revoked: None,
             site,
             wanted,
             options,
@@ -126,6 +133,7 @@ impl<'a> Reconciler<'a> {
             }
             Ok(_) => Err(Error::Incomplete {
                 skipped,
+                is_rest_done: setbacks.as_ref().is_some_and(Setbacks::is_rest_done),
                 message: format!(
                     "{left}\nEverything else is done. Fix the above, then run: provisioner apply"
                 ),
@@ -145,6 +153,7 @@ impl<'a> Reconciler<'a> {
             site,
             wanted,
             options,
+            revoked,
             ..
         } = self;
         let environment = site.environment;
@@ -152,11 +161,26 @@ impl<'a> Reconciler<'a> {
         let mut anew = requested;
         let mut renew_before = None;
         let mut reported = Vec::new();
+        let mut defragmented = None;
         for round in 0..MOST_ROUNDS {
             let found = wanted.look(site)?;
             let mut view = options.departures.view(wanted, &found);
             view.accepts_answers = options.accept_response_changes;
             view.skip(|host| site.is_skipped(host));
+            if options.is_unattended
+                && defragmented.is_none()
+                && let Some(due) = Defragmentation::due(&view)
+            {
+                environment.propose(&Proposal::Defragment)?;
+                // Its failure must not hold up repairs and renewals.
+                defragmented = Some(due.run(site, |it| environment.notice(it)).map(drop));
+                continue;
+            }
+            // A round that wakes etcd ends there, so no API server has started yet.
+            if let Some(names) = revoked.filter(|_| view.cluster.etcd.members().is_some()) {
+                accounts::purge(site, names)?;
+                *revoked = None;
+            }
             let keys = KeyStore::of(&view);
             // What is asleep is woken first, and WireGuard's rounds do not distribute keys.
             if !etcd::is_asleep(&view) && !isolation::is_between_stages(&view) {
@@ -189,6 +213,7 @@ impl<'a> Reconciler<'a> {
                     None => "Nothing was changed.",
                     Some(_) => "The remaining steps were not run.",
                 });
+                wanted.report_blockers(site, &view, &assessment.blockers());
                 return Err(Error::Preflight(assessment.problems));
             }
             let Assessment {
@@ -216,11 +241,20 @@ impl<'a> Reconciler<'a> {
                     Journal::finish(journal)?;
                 }
                 inventory()?;
+                for step in plan.deferred.iter().filter(|it| !site.is_skipped(&it.host)) {
+                    setbacks.deferred(step);
+                }
+                defragmented.transpose().context("cannot defragment etcd")?;
                 return Ok(round);
             }
-            environment.propose(&Proposal::Plan(&plan))?;
+            let (plan, leaving) = match environment.propose(&Proposal::Plan(&plan)) {
+                Err(Error::Declined) if options.is_unattended => {
+                    (harmless_part(&plan, environment)?, Vec::new())
+                }
+                approval => approval.map(|()| (plan, view.hosts_to_reset()))?,
+            };
             inventory()?;
-            site.add(&view.hosts_to_reset())
+            site.add(&leaving)
                 .and_then(|()| site.lock("apply", options.force_lock))
                 .context(
                     "cannot reset a removed host (if it is gone for good, use `--abandon HOST` to \
@@ -243,6 +277,15 @@ impl<'a> Reconciler<'a> {
                 .to_owned(),
         ))
     }
+}
+
+/// What may run of a plan that was declined.
+fn harmless_part(plan: &Plan, environment: &Environment<'_>) -> Result<Plan, Error> {
+    let part = plan.harmless_part();
+    if part.is_empty() || !plan.is_destructive() {
+        return Err(Error::Declined);
+    }
+    environment.propose(&Proposal::Plan(&part)).map(|()| part)
 }
 
 /// Reports where the journal of the previous run ends, unless that run finished.

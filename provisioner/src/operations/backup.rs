@@ -14,7 +14,7 @@ pub use crate::backup::archive::Manifest;
 pub use crate::backup::secrets::Tally;
 use crate::backup::{destination, kept, take, trial};
 use crate::bundle::Bundle;
-use crate::environment::Environment;
+use crate::environment::{CancelToken, Environment};
 use crate::error::Error;
 use crate::layout;
 use crate::render::backup::STAMP;
@@ -117,6 +117,25 @@ fn write(site: &Site<'_>, options: BackupOptions<'_>) -> Result<Manifest, Error>
 /// If the backup cannot be decrypted or restored, or is incomplete.
 pub fn verify(backup: &Path, identity: &Path, bundle: &Bundle) -> Result<(Manifest, Tally), Error> {
     Ok(trial::verify(backup, identity, bundle)?)
+}
+
+/// As [`verify`], but it can be cancelled, and never opens the snapshot outside a sandbox.
+///
+/// # Errors
+/// As [`verify`], and if this system has no sandbox.
+pub fn verify_untrusted(
+    backup: &Path,
+    identity: &Path,
+    bundle: &Bundle,
+    cancel: &CancelToken,
+) -> Result<(Manifest, Tally), Error> {
+    let trial = trial::Trial {
+        requires_sandbox: true,
+        cancel: cancel.clone(),
+    };
+    let verified = trial.run(backup, identity, bundle);
+    cancel.check()?;
+    Ok(verified?)
 }
 
 impl KeyPair {

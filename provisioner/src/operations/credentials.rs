@@ -63,6 +63,15 @@ pub struct Access {
     pub expires: Duration,
 }
 
+/// Credentials that a restore must not bring back.
+#[derive(Clone, Debug)]
+pub struct Revoked {
+    /// How their names start.
+    pub prefix: &'static str,
+    /// Names with that prefix that are still valid.
+    pub except: Vec<String>,
+}
+
 /// A new credential. It has no `Debug`, which would put the token into logs.
 pub struct Credential {
     /// The bearer token.

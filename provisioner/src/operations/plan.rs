@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::environment::Environment;
 use crate::error::Error;
+use crate::phases::etcd::defragment::Defragmentation;
 use crate::plan::{Plan, View};
 use crate::problem::Problem;
 use crate::site::Site;
@@ -20,6 +21,10 @@ pub struct Preview {
     pub is_complete: bool,
     /// Whether `apply` would fail with [`Error::Preflight`].
     pub is_blocked: bool,
+    /// The reasons for that, other than unreachable hosts.
+    pub blockers: Vec<Problem>,
+    /// Whether an [unattended](super::ApplyOptions::is_unattended) `apply` would defragment etcd, even if it is blocked.
+    pub defragments: bool,
 }
 
 /// What happens to hosts that are no longer in the spec. By default they are drained and reset, so they must be reachable.
@@ -71,11 +76,17 @@ impl Preview {
                 problems: unreachable.clone().into_iter().map(problem).collect(),
                 is_complete: false,
                 is_blocked: true,
+                blockers: Vec::new(),
+                defragments: false,
             };
         }
         let mut view = departures.view(wanted, found);
         let assessment = wanted.assess(&mut view, found, unreachable);
+        let mut blockers = assessment.blockers();
+        blockers.retain(|it| !unreachable.contains_key(&it.host));
         Self {
+            blockers,
+            defragments: Defragmentation::due(&view).is_some(),
             is_blocked: assessment.is_blocked(),
             is_complete: unreachable.is_empty(),
             plan: assessment.plan,

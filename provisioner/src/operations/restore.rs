@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result};
 
 use super::Departures;
 use super::apply::{Anew, ApplyOptions, Reconciler, report_unfinished_run};
+use super::credentials::{Revoked, accounts};
 use crate::backup::archive::Backup;
 use crate::backup::trial;
 use crate::environment::{Environment, Event, Proposal};
@@ -29,6 +30,8 @@ pub struct RestoreOptions<'a> {
     pub departures: Departures,
     /// Do not [verify](super::backup::verify) the backup on this machine first.
     pub skip_verify: bool,
+    /// Credentials to delete from the restored data before the API servers start.
+    pub revoked: Option<&'a Revoked>,
 }
 
 /// Checks everything, puts a backup on all masters, and then applies the file.
@@ -54,6 +57,7 @@ pub fn restore(
     if !problems.is_empty() {
         environment.emit(&Event::Problems(&problems));
         environment.notice("Nothing was changed.");
+        wanted.report_blockers(&site, &view, &problems);
         return Err(Error::Preflight(problems));
     }
     site.probe(&view.hosts_to_reset())
@@ -89,19 +93,31 @@ pub fn restore(
     let joined = site
         .add_workers()
         .and_then(|()| site.lock_skipping_workers("restore", false));
+    let revoked = options.revoked;
     let options = ApplyOptions {
         departures: options.departures.clone(),
         ..ApplyOptions::default()
     };
     let mut reconciler = Reconciler::new(wanted, options, site);
+    reconciler.revoked = revoked;
     let end = joined
         .map_err(Error::from)
         .and_then(|()| reconciler.run(Anew::Nothing));
     // API servers of a newer release would rewrite the restored data.
     let rolls_back = record::reached(&view).is_some_and(|it| it > wanted.spec.version.minor);
-    if end.is_err() {
+    if let Err(error) = &end {
         if !rolls_back {
             start(&reconciler.site);
+        }
+        if let Some(Err(cause)) = reconciler
+            .revoked
+            .map(|it| accounts::purge(&reconciler.site, it))
+        {
+            let advice = format!(
+                "revoked credentials may be valid again ({cause:#}): run the restore again"
+            );
+            environment.notice(&advice);
+            return Err(error.clone());
         }
         environment.notice(
             "The backup is restored. Fix the reported problems, then run `provisioner apply`.",

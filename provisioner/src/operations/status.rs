@@ -12,20 +12,24 @@ use crate::health;
 use crate::plan::{Seen, View, names};
 use crate::render;
 use crate::site::Site;
+use crate::state::ClusterState;
 use crate::survey::Wanted;
 use crate::untrusted;
+use crate::verify::reach;
 
 /// Options of [`status`].
 #[derive(Clone, Debug, Default)]
 pub struct StatusOptions {
     /// Also plan from the same facts, with these departures.
     pub plan: Option<Departures>,
+    /// Also verify the routers' certificates for the API, against this PEM, which may be empty, and the system's CAs.
+    pub router_ca: Option<String>,
 }
 
 /// The health of a cluster. It serializes to the output of `provisioner status --json`.
 #[derive(Debug, Serialize)]
 pub struct Status {
-    /// Whether there are no [problems](Status::problems).
+    /// Whether there are no [problems](Status::problems), be they the platform's or the tenant's.
     #[serde(flatten, serialize_with = "health_keys")]
     pub healthy: bool,
     /// The node of each host that runs pods, whether or not the host is reachable.
@@ -36,6 +40,16 @@ pub struct Status {
     pub pending: Option<Preview>,
     /// What the operator should know, such as a protection that is off. It does not affect `healthy`.
     pub notices: Vec<String>,
+    /// Whether there are no [problems of the platform](Status::platform_problems).
+    pub platform_healthy: bool,
+    /// Mistakes in the tenant's own objects, in the form of [`Status::problems`].
+    pub tenant_problems: Vec<String>,
+    /// The hosts that could not be inspected.
+    #[serde(skip)]
+    pub unreachable: Vec<String>,
+    #[serde(skip)]
+    pub(crate) cluster: ClusterState,
+    pub(crate) routers: reach::Report,
     pub(crate) etcd: health::etcd::Report,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) backups: Option<health::backups::Report>,
@@ -56,6 +70,23 @@ impl Status {
     /// Every problem, as one line that starts with its host or subject.
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
+        self.lines(|_| true)
+    }
+
+    /// The problems that are not the tenant's.
+    #[must_use]
+    pub fn platform_problems(&self) -> Vec<String> {
+        let mut problems = self.problems();
+        problems.retain(|it| !self.tenant_problems.contains(it));
+        problems
+    }
+
+    /// Whether a problem of this subject is among [`Status::tenant_problems`].
+    pub(crate) fn is_tenants(&self, subject: &str, problem: &str) -> bool {
+        self.tenant_problems.contains(&line(subject, problem))
+    }
+
+    fn lines(&self, is_wanted: impl Fn(&String) -> bool) -> Vec<String> {
         let hosts = self
             .hosts
             .iter()
@@ -66,6 +97,7 @@ impl Status {
             ("pod network", Some(&self.network.problems)),
             ("add-ons", Some(&self.addons.problems)),
             ("routes", self.routes.as_ref().map(|it| &it.problems)),
+            ("routers", Some(&self.routers.problems)),
             ("ingress", self.ingress.as_ref().map(|it| &it.problems)),
         ]);
         let subjects = subjects.chain(
@@ -75,8 +107,8 @@ impl Status {
         );
         let mut lines = Vec::new();
         for (subject, problems) in subjects {
-            let line = |problem: &String| format!("{subject}: {}", untrusted::line(problem));
-            lines.extend(problems.into_iter().flatten().map(line));
+            let wanted = problems.into_iter().flatten().filter(|it| is_wanted(it));
+            lines.extend(wanted.map(|it| line(subject, it)));
         }
         lines
     }
@@ -89,6 +121,10 @@ impl Status {
             .chain(self.installed.values().filter_map(|it| it.issuer_days))
             .min()
     }
+}
+
+fn line(subject: &str, problem: &str) -> String {
+    format!("{subject}: {}", untrusted::line(problem))
 }
 
 /// A worker's node, according to the API.
@@ -127,7 +163,7 @@ pub(crate) struct HostStatus {
     pub(crate) free_bytes: u64,
 }
 
-/// Checks hosts, components, etcd, backups, the pod network, add-ons and routes. Changes nothing and takes no lock.
+/// Checks hosts, components, etcd, backups, the pod network, add-ons, routes and routers. Changes nothing and takes no lock.
 ///
 /// # Errors
 /// If the route registry cannot be reached, or a master fails while it is inspected. An unreachable host is only a problem in
@@ -161,13 +197,14 @@ pub fn status(
     let network = Checked {
         problems: health::check(&view, |master| health::network::problems(&site, master)),
     };
+    let mut of_tenant = vec![health::etcd::LIVE_DATA.to_owned()];
     let ingress = (!view.stack.ingress.is_empty()).then(|| Checked {
-        problems: health::check(&view, |master| {
+        problems: health::check_tenant(&view, &mut of_tenant, |master| {
             health::ingresses::problems(&site, master, &view)
         }),
     });
     let addons = Checked {
-        problems: health::addons::problems(&view),
+        problems: health::addons::problems(&view, &mut of_tenant),
     };
     let edge = site
         .edge
@@ -180,12 +217,13 @@ pub fn status(
             view.spec,
         )),
     });
+    let has_broken_ingress = health::addons::has_tenant_broken_ingress(&view);
     if let Some(routes) = &mut routes {
-        routes
-            .problems
-            .extend(health::or_unchecked(health::mutual_tls::problems(
-                &site, &view,
-            )));
+        let problems = health::or_unchecked(health::mutual_tls::problems(&site, &view));
+        if has_broken_ingress {
+            of_tenant.extend_from_slice(&problems);
+        }
+        routes.problems.extend(problems);
     }
     let installed = addons::enabled(view.spec)
         .map(|it| (it.name(), (it.status)(&site, &view)))
@@ -206,6 +244,11 @@ pub fn status(
             .as_ref()
             .map(|it| Preview::of(wanted, &found, it, &unreachable)),
         notices: Vec::new(),
+        platform_healthy: false,
+        tenant_problems: Vec::new(),
+        unreachable: unreachable.into_keys().collect(),
+        cluster: view.cluster.clone(),
+        routers: reach::Report::of(view.spec, options.router_ca.as_deref(), &environment.cancel),
         etcd,
         backups,
         hosts,
@@ -218,6 +261,22 @@ pub fn status(
     };
     status.notices.extend(health::mutual_tls::notices(&view));
     status.notices.extend(status.isolation.notices(&view));
+    of_tenant.extend(
+        status
+            .installed
+            .values()
+            .flat_map(|it| it.of_tenant.clone()),
+    );
+    let apps = render::registrar::apps_pattern(view.spec);
+    status.tenant_problems =
+        status.lines(|it| of_tenant.contains(it) || has_broken_ingress && it.contains(&apps));
+    if let Some(master) = &view.cluster.api_master {
+        let webhooks = health::or_unchecked(health::webhooks::problems(&site, master));
+        status
+            .tenant_problems
+            .extend(webhooks.iter().map(|it| line("webhooks", it)));
+    }
+    status.platform_healthy = status.platform_problems().is_empty();
     status.healthy = status.problems().is_empty();
     Ok(status)
 }
@@ -283,6 +342,11 @@ mod tests {
             healthy: true,
             nodes: BTreeMap::new(),
             pending: None,
+            platform_healthy: true,
+            tenant_problems: vec!["linkerd: down".to_owned()],
+            unreachable: Vec::new(),
+            cluster: ClusterState::parse(&[]),
+            routers: reach::Report::default(),
             notices: Vec::new(),
             etcd: health::etcd::Report {
                 voters: 3,
@@ -308,15 +372,18 @@ mod tests {
                 Report {
                     version: "edge".to_owned(),
                     problems: vec!["down".to_owned()],
+                    of_tenant: Vec::new(),
                     issuer_days: Some(9),
                 },
             )]
             .into(),
         };
         assert_eq!(status.problems(), ["linkerd: down"]);
+        assert_eq!(status.platform_problems(), [""; 0]);
         assert_eq!(status.certificate_days(), Some(9));
         let json = serde_json::to_value(status).unwrap();
         assert_eq!(json["linkerd"]["issuer_days"], 9);
+        assert_eq!(json["linkerd"]["problems"][0], "down");
         assert_eq!(json["healthy"], true);
         assert_eq!(json["well"], true);
         assert_eq!(json["etcd"]["responding"], 2);

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use config::cluster::{ClusterSpec, Ingress};
+use config::roles::Role;
 
 use self::drain::vacate;
-use super::{Phase, etcd, poll, workers};
+use super::{Phase, etcd, poll, removal, workers};
 pub(crate) use crate::plan::action::NodeChange as Change;
 use crate::plan::{Action, Plan, Seen, Step, View};
 use crate::render::admin::kubectl;
@@ -33,14 +34,13 @@ const WAS_CORDONED: &str = "was-cordoned";
 /// What goes with a node: its pods, and for good what they keep on its disk.
 fn lost_with(view: &View<'_>, node: &str) -> String {
     let pods = losses::of_drain(view.cluster.pods.as_deref(), node);
-    let Some(claims) = &view.cluster.claims else {
+    let Some(volumes) = view.cluster.volumes_on(node) else {
         return format!(
             "{pods}. DATA LOSS: its local volumes are deleted (cannot list the claims: no API \
              server responds)"
         );
     };
-    let here = claims.iter().filter(|it| it.node == node);
-    let claims: Vec<&str> = here.map(|it| it.name.as_str()).collect();
+    let claims: Vec<&str> = volumes.map(|it| it.claim.as_str()).collect();
     match claims.as_slice() {
         [] => pods,
         claims => format!(
@@ -138,7 +138,7 @@ pub(crate) fn plan_departures(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         }
         plan.steps.extend(etcd::departure(phase, view, record));
         if !abandoned {
-            let reset = step("reset the host", Action::Reset);
+            let reset = step("reset the host", Action::Reset(record.role));
             plan.steps
                 .push(reset.interrupting("all cluster components on it, and deletes their data"));
         }
@@ -167,15 +167,11 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
                 false => Ok(()),
             }
         }
-        Change::Drain if !exists(site, host)? => delete(site, host),
-        Change::Drain => match vacate(site, host)? {
-            true => {
-                ingress_leaves(site, host)?;
-                delete(site, host)
-            }
-            false => Ok(()),
-        },
-        Change::Delete => delete(site, host),
+        Change::Drain if exists(site, host)? => drain_and_delete(site, host),
+        Change::Drain | Change::Delete => {
+            removal::confirm(site, Role::Worker, host)?;
+            delete(site, host)
+        }
         Change::DeleteUnlisted => {
             let names = site.kube().run(
                 &["get", "nodes", "-o=jsonpath={.items[*].metadata.name}"],
@@ -187,6 +183,18 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             unlisted.try_for_each(|it| delete(site, it))
         }
     }
+}
+
+fn drain_and_delete(site: &Site<'_>, host: &str) -> Result<()> {
+    if !vacate(site, host)? {
+        return Ok(());
+    }
+    ingress_leaves(site, host)?;
+    if let Err(refusal) = removal::confirm(site, Role::Worker, host) {
+        take_back(site, host).with_context(|| format!("{refusal:#}"))?;
+        return Err(refusal);
+    }
+    delete(site, host)
 }
 
 fn exists(site: &Site<'_>, host: &str) -> Result<bool> {

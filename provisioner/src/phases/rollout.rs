@@ -35,10 +35,12 @@ pub(crate) fn wait(site: &Site<'_>, workload: &str, namespace: &str) -> Result<(
     })
 }
 
-/// Whether a Deployment serves, and only waits for a worker that is closed to pods: its replicas must not share one.
+/// Whether a Deployment serves, and only waits for a worker that is down or closed to pods: its replicas must not share one.
 fn lacks_a_worker(site: &Site<'_>, workload: &str, namespace: &str) -> Result<bool> {
     const UNSCHEDULED: &str =
         r#"{range .items[*]}{.metadata.name} {.status.conditions[*].reason}{"\n"}{end}"#;
+    const NODES: &str = r#"{range .items[*]}{.metadata.name} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}"#;
+    const PODS: &str = r#"{range .items[*]}{.metadata.name} {.spec.nodeName} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}"#;
     let get = |what: &str, path: &str| {
         site.kube().run(
             &["get", what, namespace, &format!("-o=jsonpath={path}")],
@@ -51,7 +53,25 @@ fn lacks_a_worker(site: &Site<'_>, workload: &str, namespace: &str) -> Result<bo
         .split(' ')
         .any(|it| it == "NoSchedule")
         && !get(workload, "{.status.availableReplicas}")?.is_empty()
-        && get("pods", UNSCHEDULED)?.lines().any(is_waiting))
+        && (get("pods", UNSCHEDULED)?.lines().any(is_waiting)
+            || is_stranded(name, &get("nodes", NODES)?, &get("pods", PODS)?)))
+}
+
+/// Whether a workload has unready pods, and all are on nodes that are down. Kubernetes evicts those only after five minutes.
+fn is_stranded(name: &str, nodes: &str, pods: &str) -> bool {
+    let is_unready = |line: &&str| !line.ends_with(" True");
+    let down = Vec::from_iter(
+        nodes
+            .lines()
+            .filter(is_unready)
+            .map(|it| it.split(' ').next()),
+    );
+    let mut unready = pods
+        .lines()
+        .filter(is_unready)
+        .filter(|it| it.starts_with(name))
+        .peekable();
+    unready.peek().is_some() && unready.all(|it| down.contains(&it.split(' ').nth(1)))
 }
 
 /// Why pods do not start is said nowhere else: `FailedMount: secret "x" not found`.
@@ -67,4 +87,17 @@ fn last_warning(site: &Site<'_>, namespace: &str) -> Option<String> {
     ];
     let events = site.kube().run(&line, "").ok()?;
     events.lines().last().map(str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_pods_on_a_dead_worker_are_excused() {
+        let is_stranded = |pods| super::is_stranded("dns", "w1 Unknown\nw2 True\n", pods);
+        assert!(is_stranded(
+            "dns-a w1 False\ndns-b w2 True\nother w2 False\n"
+        ));
+        assert!(!is_stranded("dns-a w1 False\ndns-b w2 False\n"));
+        assert!(!is_stranded("dns-b w2 True\n"));
+    }
 }

@@ -41,22 +41,27 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         let changes = noted && difference::of(&note, seen.facts, &view.known).is_some();
         let is_resized = view.can_resize || !lacks(seen).is_empty();
         if changes && is_resized {
+            let (size, reason) = (seen.host.size, "its size changed in the cluster file");
+            let resize = Step::new(
+                phase.name,
+                name,
+                format!("resize to {size}"),
+                reason,
+                Action::Resize,
+            )
+            .interrupting("everything on the host while it is powered off");
             // Its pods need the worker that is left out of this plan.
             if seen.role.is_worker() && view.workers().count() < view.spec.workers.len() {
+                plan.defer("no worker is skipped", |plan| plan.steps.push(resize));
                 continue;
             }
-            let (size, reason) = (seen.host.size, "its size changed in the cluster file");
             let vacates = seen.role.is_worker() && others;
             let first = plan.steps.len();
             if vacates {
                 plan.steps
                     .push(nodes::leaving_step(phase, view, name, reason));
             }
-            let what = format!("resize to {size}");
-            plan.steps.push(
-                Step::new(phase.name, name, what, reason, Action::Resize)
-                    .interrupting("everything on the host while it is powered off"),
-            );
+            plan.steps.push(resize);
             if vacates {
                 plan.steps.push(nodes::return_step(phase, name));
             }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use config::cluster::IngressController;
+use config::roles::Role;
 
 use super::Change;
 use crate::component::Component;
@@ -39,8 +40,8 @@ pub(crate) enum Action {
     Resize,
     /// Names are leased, or a token is made.
     Registry(RegistryChange),
-    /// The host is made what it was before.
-    Reset,
+    /// The host, which had this role, is made what it was before.
+    Reset(Role),
 }
 
 /// What happens to a host's tunnel.

@@ -34,11 +34,14 @@ impl Approval {
 
 #[cfg(test)]
 mod tests {
+    use config::roles::Role;
+
     use super::*;
     use crate::plan::Action;
 
     fn plan(resets: &[&str]) -> Plan {
-        let reset = |host: &&str| Step::new("departures", host, "reset", "", Action::Reset);
+        let reset =
+            |host: &&str| Step::new("departures", host, "reset", "", Action::Reset(Role::Worker));
         let restart = Step::new(
             "network",
             "m1",

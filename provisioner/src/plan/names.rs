@@ -34,7 +34,13 @@ mod tests {
     #[test]
     fn json_keeps_the_old_name_of_a_phase_and_adds_the_standard_one() {
         for (old, new) in [("departures", "host removal"), ("etcd", "etcd")] {
-            let step = Step::new(old, "w1", "reset the host", "", Action::Reset);
+            let step = Step::new(
+                old,
+                "w1",
+                "reset the host",
+                "",
+                Action::Reset(config::roles::Role::Worker),
+            );
             let json = serde_json::to_value(step).unwrap();
             assert_eq!(json["phase"], old);
             assert_eq!(json["phase_name"], new);

@@ -45,27 +45,34 @@ pub(crate) fn problems(
 ) -> Vec<Problem> {
     let mut problems = Vec::new();
     for seen in &view.hosts {
-        let steps = plan.steps.iter().filter(|it| it.host == seen.host.name);
-        let host = Host {
-            view,
-            seen,
-            components: render::components(&view.context(seen)),
-            steps: steps.collect(),
-        };
+        let host = Host::new(view, seen, plan);
         let mut wrong = |fatal: bool, what: String| {
             let host = seen.host.name.clone();
             problems.push(Problem { host, what, fatal });
         };
-        packages::check(&host, &mut wrong);
-        leftovers::check(&host, &mut wrong);
-        directories::check(&host, &mut wrong);
-        disk::check(&host, item_bytes, &mut wrong);
+        host.check_installation(item_bytes, &mut wrong);
         network::check(&host, &mut wrong);
         if let Some(warning) = reserved::warning(view, seen) {
             wrong(false, warning);
         }
     }
     problems
+}
+
+/// Whether a host fails a check that does not depend on the cluster's settings.
+pub(super) fn is_defective(
+    view: &View<'_>,
+    seen: &Seen<'_>,
+    plan: &Plan,
+    now_ms: i64,
+    item_bytes: &dyn Fn(&str) -> u64,
+) -> bool {
+    let mut is_defective = false;
+    let mut wrong = |fatal: bool, _: String| is_defective |= fatal;
+    machine(seen, now_ms, &mut wrong);
+    taken_ports(view, seen, &mut wrong);
+    Host::new(view, seen, plan).check_installation(item_bytes, &mut wrong);
+    is_defective
 }
 
 /// A host with its share of the plan.
@@ -76,7 +83,28 @@ struct Host<'a> {
     steps: Vec<&'a Step>,
 }
 
-impl Host<'_> {
+impl<'a> Host<'a> {
+    fn new(view: &'a View<'a>, seen: &'a Seen<'a>, plan: &'a Plan) -> Self {
+        let steps = plan.steps.iter().filter(|it| it.host == seen.host.name);
+        Self {
+            view,
+            seen,
+            components: render::components(&view.context(seen)),
+            steps: steps.collect(),
+        }
+    }
+
+    fn check_installation(
+        &self,
+        item_bytes: &dyn Fn(&str) -> u64,
+        wrong: &mut impl FnMut(bool, String),
+    ) {
+        packages::check(self, wrong);
+        leftovers::check(self, wrong);
+        directories::check(self, wrong);
+        disk::check(self, item_bytes, wrong);
+    }
+
     fn has(&self, name: &str) -> bool {
         self.components.iter().any(|it| it.name == name)
     }

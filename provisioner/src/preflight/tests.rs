@@ -154,9 +154,11 @@ fn what_no_api_server_tells_is_not_passed_over_in_silence() {
     assert!(warns_of_loss(&facts));
 
     let master = facts.get_mut("m1").unwrap();
-    master
-        .commands
-        .insert("claims".to_owned(), succeeded(String::new()));
+    for query in ["nodes", "claims"] {
+        master
+            .commands
+            .insert(query.to_owned(), succeeded(r#"{"items": []}"#.to_owned()));
+    }
     assert_eq!(told(&shrunk, &facts), []);
     assert!(!warns_of_loss(&facts));
 }
@@ -257,5 +259,34 @@ fn a_kubernetes_newer_than_any_that_was_checked_is_a_warning() {
     assert!(
         told.iter().any(|it| it.1.contains("newer than")) && told.iter().all(|it| !it.0),
         "{told:?}"
+    );
+}
+
+#[test]
+fn a_host_is_not_blamed_for_the_file_or_for_this_machines_clock() {
+    let unfit = |more: &str, change: fn(&str, &mut Facts)| {
+        let spec = spec(&format!("{FILE}{more}"));
+        let mut facts = healthy(&spec);
+        facts
+            .iter_mut()
+            .for_each(|(host, facts)| change(host, facts));
+        with_view(&spec, &facts, |view| {
+            let mut blockers = problems(view, 0);
+            blockers.retain(|it| it.fatal);
+            assert_ne!(blockers, []);
+            super::unfit(view, &planner::plan(view), &blockers, &|_| 0).join(" ")
+        })
+    };
+    assert_eq!(unfit("", |_, it| it.machine.swap_bytes = 1), "w1");
+    assert_eq!(
+        unfit("", |host, it| it.machine.clock_ms =
+            i64::from(host == "m1") * 60_000),
+        "m1"
+    );
+    assert_eq!(unfit("", |_, it| it.machine.clock_ms = 60_000), "");
+    let typo = "firewall: {ssh_from: [192.0.2.8]}";
+    assert_eq!(
+        unfit(typo, |_, it| it.setup.ssh_client = "192.0.2.9".parse().ok()),
+        ""
     );
 }

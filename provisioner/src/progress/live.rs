@@ -241,7 +241,7 @@ mod tests {
             ("m1", "install etcd"),
             ("worker-1", "install kube-controller-manager"),
         ] {
-            let step = Step::new("etcd", host, what, "", Action::Reset);
+            let step = Step::new("etcd", host, what, "", Action::Resize);
             let line = live.finished(&step, 123.45, true, 8);
             assert_eq!(line.chars().count(), COLUMNS, "{line:?}");
             assert!(
@@ -261,7 +261,7 @@ mod tests {
     fn a_step_brings_no_escape_sequence_to_the_terminal() {
         let mut live = Live::new(&CancelToken::default());
         live.colours = false;
-        let step = Step::new("etcd", "m1", "remove \x1b[2J", "", Action::Reset);
+        let step = Step::new("etcd", "m1", "remove \x1b[2J", "", Action::Resize);
         assert!(!live.finished(&step, 1.0, true, 8).contains('\x1b'));
     }
 }

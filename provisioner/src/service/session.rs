@@ -2,20 +2,19 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use broker::driver::{Context, Target};
-use broker::failure::{Failure, FailureKind};
-use tempfile::TempDir;
+use broker::driver::{Context, NodeFacts, Target};
+use broker::failure::Failure;
 
-use super::{Provisioner, parse, ssh_config};
-use crate::operations::{Client, Environment, Error, Event, Proposal, StateDirectory, Step};
+use super::causes::Causes;
+use super::{Provisioner, Workspace};
+use crate::operations::{Client, Environment, Error, Event, Proposal, RemovalGate};
 
-/// Its state directory is temporary: the broker's record, which every broker can read, takes the place of the inventory.
 pub(super) struct Session<'a> {
     client: Client,
-    state: StateDirectory,
+    workspace: Workspace,
     cluster: &'a str,
     context: &'a dyn Context,
-    _directory: TempDir,
+    confirms_removals: bool,
 }
 
 impl<'a> Session<'a> {
@@ -24,37 +23,26 @@ impl<'a> Session<'a> {
         target: &'a Target,
         context: &'a dyn Context,
     ) -> Result<Self, Failure> {
-        let config = &provisioner.config;
-        // The parser has then checked the addresses that go into the SSH configuration.
-        target
-            .previous
-            .iter()
-            .chain([&target.file])
-            .try_for_each(|it| parse(it, target).map(drop))?;
-        let failed = |error| {
-            Failure::new(
-                FailureKind::Step,
-                format!("cannot write a temporary directory: {error}"),
-            )
-        };
-        let directory = TempDir::with_prefix("gatehouse-").map_err(failed)?;
-        let ssh_config = ssh_config::write(
-            directory.path(),
-            target.hosts.values(),
-            config.ssh_config.as_deref(),
-        );
+        let workspace = Workspace::create(&provisioner.config, target)?;
         Ok(Self {
             client: Client {
                 executable: Arc::clone(&provisioner.executable),
-                ssh_config: ssh_config.map_err(failed)?,
+                ssh_config: workspace.ssh_config.clone(),
                 is_here: false,
             },
-            state: StateDirectory::new(directory.path().to_owned())
-                .with_checksum_cache(config.state.join("checked")),
+            workspace,
             cluster: &target.name,
             context,
-            _directory: directory,
+            confirms_removals: true,
         })
+    }
+
+    /// For a restore, where the hosts that leave are gone already.
+    pub(super) fn without_removal_gate(self) -> Self {
+        Self {
+            confirms_removals: false,
+            ..self
+        }
     }
 
     pub(super) fn run<T>(
@@ -69,6 +57,14 @@ impl<'a> Session<'a> {
             machine.to_string_lossy(),
             std::process::id()
         );
+        let gate: RemovalGate<'_> = Box::new(|removal| {
+            let facts = NodeFacts {
+                is_up: removal.is_up,
+                claims: removal.claims.clone(),
+            };
+            let verdict = context.confirm_removal(removal.host, &facts);
+            Ok(verdict.inspect_err(|it| held().causes.refusal = Some(it.clone()))?)
+        });
         let environment = Environment {
             cancel: Arc::clone(context.cancelled()).into(),
             events: Box::new(|event| {
@@ -78,29 +74,30 @@ impl<'a> Session<'a> {
                 }
             }),
             approve: Box::new(|proposal| {
-                let is_harmless = matches!(proposal, Proposal::Plan(plan) if !plan.steps.iter().any(Step::is_destructive));
-                Ok(context.approve(!is_harmless))
+                Ok(context.approve(match proposal {
+                    Proposal::Plan(plan) => plan.is_destructive(),
+                    Proposal::Defragment => false,
+                    Proposal::Restore { .. } | Proposal::FinishCaRotation => true,
+                }))
             }),
             resize: Some(Box::new(|host| Ok(context.resize(&host.name)?))),
-            ..Environment::new(self.client, holder, self.state)
+            confirm_removal: self.confirms_removals.then_some(gate),
+            ..Environment::new(self.client, holder, self.workspace.state.clone())
         };
-        operation(&environment).map_err(|error| match (&error, held().blocked.take()) {
-            (Error::Incomplete { .. }, Some(blocked)) => failure(&blocked),
-            _ => failure(&error),
-        })
+        operation(&environment).map_err(|error| held().causes.failure(self.cluster, &error))
     }
 }
 
 #[derive(Default)]
 struct Progress {
     phase: String,
-    /// A blocked drain only skips its worker, but it is what the tenant has to fix.
-    blocked: Option<Error>,
+    causes: Causes,
 }
 
 impl Progress {
     /// Returns a report when a phase starts.
     fn note(&mut self, event: &Event<'_>) -> Option<String> {
+        self.causes.note(event);
         match *event {
             Event::StepStarted {
                 phase,
@@ -109,15 +106,10 @@ impl Progress {
                 ..
             } if phase != self.phase => {
                 phase.clone_into(&mut self.phase);
-                return Some(format!("{} (step {number} of {total})", activity(phase)));
+                Some(format!("{} (step {number} of {total})", activity(phase)))
             }
-            Event::StepFinished {
-                error: Some(error @ Error::Blocked(_)),
-                ..
-            } => self.blocked = Some(error.clone()),
-            _ => {}
+            _ => None,
         }
-        None
     }
 }
 
@@ -167,19 +159,6 @@ fn log(cluster: &str, event: &Event<'_>) {
         Event::Notice(text) => tracing::debug!(cluster, text, "notice"),
         _ => {}
     }
-}
-
-pub(super) fn failure(error: &Error) -> Failure {
-    let kind = match error {
-        Error::Invalid(_) | Error::Preflight(_) => FailureKind::Invalid,
-        Error::Locked(_) => FailureKind::Locked,
-        Error::Unreachable(_) => FailureKind::Unreachable,
-        Error::Blocked(_) => FailureKind::Blocked,
-        Error::StepFailed(_) | Error::Incomplete { .. } => FailureKind::Step,
-        Error::Cancelled(_) => FailureKind::Cancelled,
-        Error::Declined => FailureKind::Declined,
-    };
-    Failure::new(kind, error.to_string())
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use config::cluster::{ClusterSpec, Host};
 
 use super::{Site, refuse};
 use crate::bundle::Bundle;
-use crate::environment::Environment;
+use crate::environment::{Environment, Event};
 use crate::error::Error;
 use crate::identity::Identity;
 use crate::protocol::{Answer, LOCK_IS_HELD, Request};
@@ -107,6 +107,7 @@ impl<'a> Site<'a> {
             if let Err(error) = owner.and_then(|it| it.map_or(Ok(()), |it| self.identity.owns(&it)))
             {
                 self.hosts.remove(&host);
+                self.environment.emit(&Event::Unreachable(&host));
                 refused.insert(host, format!("{error:#}"));
             }
         }

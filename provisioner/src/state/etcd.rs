@@ -14,6 +14,9 @@ use crate::render::flannel;
 /// Holds the version of etcd's users and roles once authentication is on.
 pub(crate) const ACCOUNTS_KEY: &str = "/gatehouse/accounts";
 
+/// Exists on a master whose last defragmentation left the database nearly full. It holds the time, in seconds since 1970.
+pub(crate) const STILL_FULL: &str = "/var/lib/gatehouse/etcd-full";
+
 /// etcd's own quota, which applies where the unit sets none.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
@@ -51,6 +54,7 @@ impl EtcdState {
             members: None,
             status: None,
             quota_bytes: None,
+            still_full: None,
             is_joining: false,
             health: None,
         };
@@ -78,6 +82,21 @@ impl EtcdState {
         alarms
     }
 
+    /// Whether a host has a voting member that responds. Unknown unless some member is healthy.
+    pub(crate) fn is_healthy(&self, host: &str) -> Option<bool> {
+        let Some(member) = self
+            .members()?
+            .iter()
+            .find(|it| it.name == host && !it.learner)
+        else {
+            return Some(false);
+        };
+        let mut endpoints = self.all().filter_map(|it| it.health.as_ref()).flatten();
+        endpoints
+            .any(Endpoint::takes_part)
+            .then(|| !self.is_unwell(member))
+    }
+
     /// Whether a member does not answer that master which reaches most of them.
     #[must_use]
     pub(crate) fn is_unwell(&self, member: &Member) -> bool {
@@ -99,6 +118,8 @@ pub(crate) struct LocalMember {
     pub status: Option<Status>,
     /// Its quota. Before etcd 3.6 it is read from the unit's environment.
     pub quota_bytes: Option<u64>,
+    /// The time in [`STILL_FULL`].
+    pub still_full: Option<i64>,
     /// Whether it runs and has no vote yet: it then refuses to list its members.
     pub is_joining: bool,
     health: Option<Vec<Endpoint>>,
@@ -124,6 +145,9 @@ impl LocalMember {
             members: facts.answer("etcd-members").and_then(parse_members),
             status,
             quota_bytes: reported.or_else(configured),
+            still_full: facts
+                .answer("etcd-full")
+                .and_then(|it| it.trim().parse().ok()),
             is_joining: listing.is_some_and(|it| it.stderr.contains("not supported for learner")),
             health: health.and_then(|it| serde_json::from_str(&it.stdout).ok()),
         }
@@ -288,6 +312,7 @@ pub(super) fn questions() -> BTreeMap<String, Vec<String>> {
             etcdctl(&["endpoint", "health", "--cluster", "-w", "json"]),
         ),
         ("etcd-status", etcdctl(&STATUS)),
+        ("etcd-full", ["cat", STILL_FULL].map(str::to_owned).into()),
         ("etcd-accounts", get(ACCOUNTS_KEY)),
         ("etcd-network", get(flannel::NETWORK_KEY)),
         (

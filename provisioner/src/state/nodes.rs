@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use config::cluster::Version;
 use serde_json::Value;
 
-use crate::render::VOLUMES_NODE;
 use crate::render::admin::kubectl;
 use crate::stack::numbers;
 
@@ -28,6 +27,10 @@ const POD_LINES: &str = r#"-o=jsonpath={range .items[*]}{.spec.nodeName} {.metad
 pub(crate) struct Node {
     /// Whether it is ready, and labelled with its role.
     pub ready: bool,
+    /// Whether it is ready, whatever its labels are.
+    pub is_up: bool,
+    /// Its labels.
+    pub labels: BTreeMap<String, String>,
     /// Whether we have sent its pods elsewhere and it was not taken back yet.
     pub vacated: bool,
     /// Whether it is closed to new pods, by us or somebody else.
@@ -51,22 +54,10 @@ pub(crate) struct Pod {
     pub empty_dirs: Vec<String>,
 }
 
-/// A claim that is bound to a local volume.
-#[derive(Clone, Debug)]
-pub(crate) struct Claim {
-    /// The node that has the volume.
-    pub node: String,
-    /// `namespace/name`
-    pub name: String,
-}
-
 /// What a master is asked about nodes and who keeps pods on them.
 pub(super) fn questions() -> BTreeMap<String, Vec<String>> {
     const BUDGET_LINES: &str = r#"jsonpath={range .items[*]}{.metadata.namespace}/{.metadata.name} {.status.disruptionsAllowed} {.status.expectedPods}{"\n"}{end}"#;
-    // The node that a volume is on, and who has claimed it.
-    const CLAIM_LINES: &str = r#"jsonpath={range .items[?(@.spec.claimRef)]}{.spec.nodeAffinity.required.nodeSelectorTerms[0].matchExpressions[0].values[0]} {.spec.claimRef.namespace}/{.spec.claimRef.name}{"\n"}{end}"#;
     let timeout = "--request-timeout=5s";
-    let volumes = ["get", "persistentvolumes", "--selector", VOLUMES_NODE];
     let budgets = ["get", "poddisruptionbudgets", "--all-namespaces"];
     [
         (NODES, kubectl(&["get", "nodes", "-o", "json", timeout])),
@@ -80,7 +71,7 @@ pub(super) fn questions() -> BTreeMap<String, Vec<String>> {
         ),
         (
             CLAIMS,
-            kubectl(&[&volumes[..], &["-o", CLAIM_LINES, timeout]].concat()),
+            kubectl(&["get", "persistentvolumes", "-o", "json", timeout]),
         ),
     ]
     .map(|(name, line)| (name.to_owned(), line))
@@ -97,6 +88,8 @@ pub(super) fn nodes(items: &[Value]) -> BTreeMap<String, Node> {
         let name = item["metadata"]["name"].as_str()?;
         let node = Node {
             ready: ready && labelled,
+            is_up: ready,
+            labels: serde_json::from_value(item["metadata"]["labels"].clone()).unwrap_or_default(),
             vacated: item["metadata"]["annotations"][VACATED].is_string(),
             cordoned: item["spec"]["unschedulable"] == true,
             version: item["status"]["nodeInfo"]["kubeletVersion"]
@@ -129,16 +122,4 @@ pub(super) fn blocking_budgets(output: &str) -> Vec<String> {
         (allowed == "0" && pods != "0").then(|| name.to_owned())
     };
     output.lines().filter_map(blocking).collect()
-}
-
-pub(super) fn claims(output: &str) -> Vec<Claim> {
-    let claim = |(node, name): (&str, &str)| Claim {
-        node: node.to_owned(),
-        name: name.to_owned(),
-    };
-    output
-        .lines()
-        .filter_map(|it| it.split_once(' '))
-        .map(claim)
-        .collect()
 }

@@ -22,8 +22,16 @@ impl Assessment {
     /// Whether nothing may be changed.
     #[must_use]
     pub(crate) fn is_blocked(&self) -> bool {
-        let mut problems = self.problems.iter();
-        problems.any(|it| it.fatal && !self.expendable.contains(&it.host))
+        !self.blockers().is_empty()
+    }
+
+    /// The problems that are the reason.
+    pub(crate) fn blockers(&self) -> Vec<Problem> {
+        let fatal = self.problems.iter().filter(|it| it.fatal);
+        fatal
+            .filter(|it| !self.expendable.contains(&it.host))
+            .cloned()
+            .collect()
     }
 }
 

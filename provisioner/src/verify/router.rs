@@ -15,7 +15,7 @@ use tokio::runtime::Runtime;
 use crate::pki;
 use crate::render::registrar::api_name;
 
-const HTTPS: u16 = 443;
+pub(super) const HTTPS: u16 = 443;
 /// How long one exchange may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How much of a response is read.
@@ -27,7 +27,8 @@ pub(crate) struct Router {
     addresses: Vec<SocketAddr>,
     /// Whether the address was given, so that no proxy of the environment may choose another.
     is_explicit: bool,
-    cas: Vec<Certificate>,
+    /// `None`: any certificate is accepted.
+    cas: Option<Vec<Certificate>>,
 }
 
 /// What came back.
@@ -57,8 +58,30 @@ impl Router {
         Ok(Self {
             addresses,
             is_explicit: address.is_some(),
-            cas: Certificate::from_pem_bundle(pem.as_bytes())?,
+            cas: Some(Certificate::from_pem_bundle(pem.as_bytes())?),
         })
+    }
+
+    /// Sends a GET request without credentials to one listener. Its certificate is verified only if `ca` is given, against
+    /// that PEM and the system's CAs. The error is the root cause.
+    pub(super) fn probe(
+        address: SocketAddr,
+        ca: Option<&str>,
+        host: &str,
+        path: &str,
+    ) -> Result<Response, String> {
+        let exchange = async {
+            let cas = ca
+                .map(|it| Certificate::from_pem_bundle(it.as_bytes()))
+                .transpose()?;
+            let router = Self {
+                addresses: vec![address],
+                is_explicit: true,
+                cas,
+            };
+            read(router.begin(host, path, &[], false)?.send().await?).await
+        };
+        bounded(exchange).map_err(|it| it.root_cause().to_string())
     }
 
     /// The same routers, for clients that also trust the certificates in `pem`.
@@ -66,6 +89,7 @@ impl Router {
         let mut router = self.clone();
         router
             .cas
+            .get_or_insert_default()
             .extend(Certificate::from_pem_bundle(pem.as_bytes())?);
         Ok(router)
     }
@@ -144,8 +168,11 @@ impl Router {
         let mut client = Client::builder()
             .http1_only()
             .redirect(redirect::Policy::none())
-            .tls_certs_merge(self.cas.clone())
             .resolve_to_addrs(host, &self.addresses);
+        client = match &self.cas {
+            Some(cas) => client.tls_certs_merge(cas.clone()),
+            None => client.tls_danger_accept_invalid_certs(true),
+        };
         if self.is_explicit {
             client = client.no_proxy();
         }
@@ -168,9 +195,7 @@ impl Router {
         host: &str,
         exchange: impl Future<Output = Result<Response>>,
     ) -> Result<Response> {
-        let result = runtime()?.block_on(async { tokio::time::timeout(TIMEOUT, exchange).await });
-        let result = result.context("timed out").and_then(|it| it);
-        result.map_err(|error| {
+        bounded(exchange).map_err(|error| {
             let cause = error.root_cause().to_string();
             let advice = match cause.contains("certificate") {
                 true => "pass the CA of the router's certificate with --ca",
@@ -183,6 +208,11 @@ impl Router {
             )
         })
     }
+}
+
+fn bounded(exchange: impl Future<Output = Result<Response>>) -> Result<Response> {
+    let result = runtime()?.block_on(async { tokio::time::timeout(TIMEOUT, exchange).await });
+    result.ok().context("timed out")?
 }
 
 async fn locate(spec: &ClusterSpec) -> Vec<SocketAddr> {

@@ -23,8 +23,8 @@ const SUCCESSES: [&str; 12] = [
     "serviceInstance.get 200",
     "serviceInstance.lastOperation.get 200",
     "serviceBinding.binding 200",
-    "serviceBinding.binding 202",
-    "serviceBinding.unbinding 202",
+    "serviceBinding.binding 201",
+    "serviceBinding.unbinding 200",
     "serviceBinding.get 200",
     "serviceBinding.lastOperation.get 200",
 ];
@@ -43,8 +43,7 @@ fn main() -> Result<()> {
         api.create(id, "clustered");
     }
     for binding in ["stable", "deleted"] {
-        api.bind("stable", binding, json!({})).expect(202);
-        api.succeeds(&format!("stable/service_bindings/{binding}"));
+        api.create_binding("stable", binding);
     }
     fs::write(directory.join("ca.pem"), broker.ca.pem())?;
     let exceptions = fs::read_to_string(format!("{DIRECTORY}/osb-exceptions.txt"))?;

@@ -174,6 +174,13 @@ impl Client {
         self.request("PUT", &path, &body)
     }
 
+    /// Requests a binding, and waits for it.
+    #[track_caller]
+    pub fn create_binding(&self, id: &str, binding: &str) {
+        self.bind(id, binding, json!({}));
+        self.succeeds(&format!("{id}/service_bindings/{binding}"));
+    }
+
     /// Polls the latest operation of an instance or a binding until it is over, and returns the last body.
     pub fn wait(&self, id: &str) -> Value {
         self.poll(&format!("{id}/last_operation")).body

@@ -1,5 +1,6 @@
 //! What each call does to the world, and the invariants that a broker must keep. It is as strict as the provisioner.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -10,6 +11,9 @@ use serde_json::{Value, json};
 
 use super::state::{Cluster, Host, Node, State, Verb};
 use super::world::{Call, Moment, failure};
+
+/// The only address at which a router is.
+const ROUTER: &str = "192.0.2.200";
 
 type Outcome<T = Value> = Result<T, Value>;
 
@@ -83,6 +87,7 @@ impl Call<'_> {
             address: Ipv4Addr::from_bits(Ipv4Addr::new(198, 18, 0, 1).to_bits() + number),
             size: self.text("size").to_owned(),
             is_down: false,
+            claims: Vec::new(),
         });
         Ok(json!({"id": host.address, "address": host.address}))
     }
@@ -169,15 +174,28 @@ impl Call<'_> {
     /// `restored` replaces what is on the hosts.
     fn apply(&self, restored: Option<Cluster>) -> Outcome {
         let spec = self.spec("file")?;
-        spec.hosts().try_for_each(|it| self.contact(&it.1.name))?;
         let mut cluster = restored.or(self.installed().ok()).unwrap_or(Cluster {
             version: spec.version,
             nodes: [].into(),
             objects: [].into(),
             credentials: [].into(),
             problems: Vec::new(),
+            router: String::new(),
             drift: "none".to_owned(),
         });
+        let workers = spec.workers.iter().map(|it| &it.name);
+        let skipped = Vec::from_iter(
+            workers.filter(|it| cluster.nodes.contains_key(*it) && self.contact(it).is_err()),
+        );
+        let reached = || spec.hosts().filter(|it| !skipped.contains(&&it.1.name));
+        reached().try_for_each(|it| self.contact(&it.1.name))?;
+        let outcome = match skipped.is_empty() {
+            true => Ok(Value::Null),
+            false => Err(
+                json!({"kind": "incomplete", "message": "workers are skipped", "nodes": skipped}),
+            ),
+        };
+        let router = spec.routers[0].addresses[0].to_string();
         let oldest = cluster.nodes.values().map(|it| it.version.minor).min();
         if spec.version < cluster.version || oldest.is_some_and(|it| spec.version.minor > it + 1) {
             let what = format!("{} cannot follow {:?}", spec.version, cluster.nodes);
@@ -187,13 +205,13 @@ impl Call<'_> {
             version: spec.version,
             size: host.size.to_string(),
         };
-        let wanted = spec.hosts().map(|it| (it.1.name.clone(), Some(node(it.1))));
+        let wanted = reached().map(|it| (it.1.name.clone(), Some(node(it.1))));
         let mut changes: Vec<_> = wanted.collect();
         changes.retain(|(name, node)| cluster.nodes.get(name) != node.as_ref());
         let leaving = self.leaving(&spec, &cluster)?;
         changes.extend(leaving.into_iter().map(|it| (it, None)));
-        if changes.is_empty() && cluster.drift == "none" {
-            return Ok(Value::Null);
+        if changes.is_empty() && cluster.drift == "none" && cluster.router == router {
+            return outcome;
         }
         let evicts = changes.iter().any(|it| cluster.nodes.contains_key(&it.0));
         if self.context("approve", json!(evicts || cluster.drift == "destructive"))? != true {
@@ -202,6 +220,9 @@ impl Call<'_> {
         for (name, node) in changes {
             self.context("progress", json!(name))?;
             self.step(Moment::During, &name)?;
+            if node.is_none() {
+                self.confirm_removal(&name)?;
+            }
             let size = self.world.state().host(self.cluster, &name).size.clone();
             if node.as_ref().is_some_and(|it| it.size != size)
                 && let error @ Value::Object(_) = self.context("resize", json!(name))?
@@ -219,24 +240,57 @@ impl Call<'_> {
             cluster = changed.clone();
         }
         "none".clone_into(&mut self.world.state().cluster(self.cluster).drift);
-        Ok(Value::Null)
+        self.world.state().cluster(self.cluster).router = router;
+        outcome
+    }
+
+    fn confirm_removal(&self, node: &str) -> Outcome<()> {
+        let host = self.world.state().host(self.cluster, node).clone();
+        let refusal = self.context(
+            "confirm",
+            json!([node, {"is_up": !host.is_down, "claims": host.claims}]),
+        )?;
+        let state = &mut *self.world.state();
+        match refusal {
+            Value::Null if host.claims.is_empty() || state.allows_data_loss => Ok(()),
+            Value::Null => Err(self.violation(state, &format!("{node} has volumes"))),
+            refusal => Err(refusal),
+        }
     }
 
     fn check(&self) -> Outcome {
         let (spec, mut cluster) = (self.spec("file")?, self.installed()?);
-        let down = |hosts: &[config::cluster::Host]| -> Vec<String> {
-            let names = hosts.iter().map(|it| it.name.clone());
-            names.filter(|it| self.contact(it).is_err()).collect()
-        };
-        let (masters, workers) = (down(&spec.masters), down(&spec.workers));
-        let all = masters.iter().chain(&workers);
+        let state = self.world.state();
+        let hosts = state.hosts_of(self.cluster).into_iter();
+        let hosts = Vec::from_iter(hosts.map(|it| (it, &state.hosts[&self.key(it)])));
+        let down = hosts
+            .iter()
+            .filter(|it| it.1.is_down || !cluster.nodes.contains_key(it.0))
+            .map(|it| it.0);
+        let (masters, workers): (Vec<&str>, Vec<&str>) =
+            down.partition(|it| it.starts_with("master"));
+        let members = cluster.nodes.keys().filter(|it| it.starts_with("master"));
+        let has_api = members
+            .map(|it| if masters.contains(&&**it) { -1 } else { 1 })
+            .sum::<i32>()
+            > 0;
+        let listed = masters
+            .iter()
+            .chain(&workers)
+            .filter(|node| spec.hosts().any(|it| it.1.name == **node));
         cluster
             .problems
-            .extend(all.map(|it| format!("{it} is down")));
+            .extend(listed.map(|it| format!("{it} is down")));
+        cluster.problems.extend(
+            (!cluster.router.starts_with(ROUTER)).then(|| "the router is cut off".to_owned()),
+        );
         Ok(json!({
             "problems": cluster.problems,
             "certificate_days": 300,
-            "workers_down": (masters.len() * 2 < spec.masters.len()).then_some(workers),
+            "workers_down": has_api.then_some(workers),
+            "masters_down": masters,
+            "unreachable": Vec::from_iter(hosts.iter().filter(|it| it.1.is_down).map(|it| it.0)),
+            "claims": has_api.then(|| BTreeMap::from_iter(hosts.iter().map(|it| (it.0, &it.1.claims)))),
             "drift": cluster.drift,
         }))
     }

@@ -34,7 +34,7 @@ pub struct State {
     pub clusters: BTreeMap<String, Cluster>,
     /// How many hosts the provider has. `None`: no limit.
     pub capacity: Option<usize>,
-    /// Whether a cluster may be destroyed without a platform's delete or a final backup.
+    /// Whether a node may be removed with volumes, or a cluster destroyed without a platform's delete or a final backup.
     pub allows_data_loss: bool,
     /// The nodes that were removed without a drain.
     pub abandoned: BTreeSet<String>,
@@ -58,6 +58,8 @@ pub struct Host {
     pub size: String,
     /// Whether it is unreachable.
     pub is_down: bool,
+    /// The claims whose volumes it holds.
+    pub claims: Vec<String>,
 }
 
 /// A Kubernetes cluster. A backup holds this, as JSON.
@@ -73,6 +75,8 @@ pub struct Cluster {
     pub credentials: BTreeMap<String, (String, Value)>,
     /// What a check reports, besides hosts that are down.
     pub problems: Vec<String>,
+    /// The address that its guards admit as the router's.
+    pub router: String,
     /// `none`, `harmless` or `destructive`. An apply removes it.
     pub drift: String,
 }

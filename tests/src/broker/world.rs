@@ -149,6 +149,7 @@ impl World {
     pub fn backups_of(&self, cluster: &str) -> Vec<PathBuf> {
         let entries = std::fs::read_dir(self.backups().join(cluster)).into_iter();
         let mut files: Vec<_> = entries.flatten().flatten().map(|it| it.path()).collect();
+        files.retain(|it| it.is_file());
         files.sort();
         files
     }

@@ -1,5 +1,6 @@
 //! The rules of the Open Service Broker API, and the broker's limits.
 
+use std::net::TcpStream;
 use std::thread;
 
 use harness::broker::{Broker, Client, PASSWORD, SERVICE, Verb, until};
@@ -30,20 +31,15 @@ fn a_request_needs_a_password_and_a_version() {
     let body: Value = serde_json::from_slice(&catalog(&broker.client()).body).unwrap();
     let plan = &body["services"][0]["plans"][0];
     assert_eq!(plan["maintenance_info"]["version"], "1.32.0");
+    assert_eq!([&plan["free"], &plan["binding_rotatable"]], [true, true]);
 }
 
 #[test]
-fn every_change_must_accept_an_asynchronous_response() {
+fn every_change_of_an_instance_must_accept_an_asynchronous_response() {
     let broker = Broker::start(json!({}));
     let api = broker.client();
     api.create("a", "single");
-    for (method, path) in [
-        ("PUT", "b"),
-        ("PATCH", "a"),
-        ("DELETE", "a"),
-        ("PUT", "a/service_bindings/x"),
-        ("DELETE", "a/service_bindings/x"),
-    ] {
+    for (method, path) in [("PUT", "b"), ("PATCH", "a"), ("DELETE", "a")] {
         let path = format!("{path}?service_id={SERVICE}&plan_id=single");
         let reply = api.request(method, &path, &api.order("single", json!({})));
         assert_eq!(reply.expect(422)["error"], "AsyncRequired", "{path}");
@@ -167,8 +163,7 @@ fn another_account_or_tenant_reaches_nothing() {
     let broker = Broker::start(json!({}));
     let api = broker.client().as_tenant("acme");
     let name = api.create("a", "single");
-    api.bind("a", "x", json!({})).expect(202);
-    api.succeeds("a/service_bindings/x");
+    api.create_binding("a", "x");
     let other = broker.client().as_account("acme", PASSWORD);
     for id in ["a", &name, "..%2Fplatform%2Fa"] {
         for path in ["", "/last_operation", "/service_bindings/x"] {
@@ -241,4 +236,19 @@ fn a_renewed_certificate_is_served_without_a_restart() {
         thread::sleep(std::time::Duration::from_millis(200));
         api.exchange("GET", "/v2/catalog", "").ok()
     });
+}
+
+#[test]
+fn unauthenticated_connections_do_not_block_orders() {
+    let broker = Broker::start(json!({}));
+    let catalog = |api: &Client| api.exchange("GET", "/v2/catalog", "").unwrap().status;
+    let connected = broker.client();
+    assert_eq!(catalog(&connected), 200);
+    // More than the broker's limit, and from the platform's own address.
+    let _idle: Vec<_> = (0..600)
+        .map(|_| TcpStream::connect(broker.address()).unwrap())
+        .collect();
+    let new = broker.client();
+    assert_eq!([catalog(&new), catalog(&connected)], [200, 200]);
+    new.create("a", "single");
 }

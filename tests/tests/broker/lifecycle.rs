@@ -106,21 +106,24 @@ fn a_binding_is_issued_rotated_and_revoked_and_its_token_is_never_stored() {
     let (old, new) = ("a/service_bindings/old", "a/service_bindings/new");
     let access = json!({"role": "view", "namespace": "shop", "expires": "1h"});
     let blocked = broker.world.block(Verb::Grant, "");
-    let accepted = api.bind("a", "old", access.clone()).expect(202);
-    assert_eq!(api.bind("a", "old", access.clone()).expect(202), accepted);
+    let bind = || broker.client().bind("a", "old", access.clone()).expect(202);
+    std::thread::scope(|scope| {
+        let repeat = scope.spawn(bind);
+        assert_eq!(bind(), repeat.join().unwrap());
+    });
     api.bind("a", "old", json!({})).expect(409);
     api.fetch(old).expect(404);
     drop(blocked);
     api.succeeds(old);
     let binding = api.fetch(old).expect(200);
+    assert_eq!(binding["parameters"], access);
     assert_eq!(api.bind("a", "old", access).expect(200), binding);
     let time = |field: &str| binding["metadata"][field].as_str().unwrap();
     assert!(time("renew_before") < time("expires_at"));
     assert_eq!(time("expires_at").len(), "2026-12-31T23:59:59.0Z".len());
 
     let rotation = json!({"predecessor_binding_id": "old"});
-    api.request("PUT", &format!("{new}?accepts_incomplete=true"), &rotation)
-        .expect(202);
+    api.request("PUT", new, &rotation).expect(201);
     api.succeeds(new);
     let blocked = broker.world.block(Verb::Revoke, "");
     let unbind = api.deprovision(old).expect(202);
@@ -143,12 +146,36 @@ fn a_binding_is_issued_rotated_and_revoked_and_its_token_is_never_stored() {
 }
 
 #[test]
+fn a_binding_is_synchronous_unless_it_fails() {
+    let broker = Broker::start(json!({}));
+    let api = broker.client();
+    let name = api.create("a", "single");
+    let send = |method, id: &str| {
+        let path = format!("a/service_bindings/{id}?service_id={SERVICE}&plan_id=single");
+        api.request(method, &path, &api.order("single", json!({})))
+    };
+    let created = send("PUT", "x").expect(201);
+    assert!(created["credentials"]["token"].is_string());
+    assert_eq!(created["parameters"]["expires"], "30d");
+
+    let down = [Verb::Grant, Verb::Revoke].map(|it| broker.world.fail(it, "", "invalid"));
+    send("PUT", "y").expect(503);
+    api.bind("a", "y", json!({})).expect(202);
+    // Its token was never delivered.
+    send("DELETE", "y").expect(200);
+    assert_eq!(down[1].hits(), 1);
+    send("DELETE", "x").expect(503);
+    drop(down);
+    send("DELETE", "x").expect(200);
+    assert!(broker.world.state().cluster(&name).credentials.is_empty());
+}
+
+#[test]
 fn a_deleted_cluster_is_restored_with_its_objects_and_without_its_bindings() {
     let broker = Broker::start(json!({}));
     let api = broker.client();
     let name = api.create("a", "clustered");
-    api.bind("a", "x", json!({})).expect(202);
-    api.succeeds("a/service_bindings/x");
+    api.create_binding("a", "x");
     api.provision("b", "clustered", json!({"restore": "a"}))
         .expect(422);
     api.deprovision("a").expect(202);

@@ -9,4 +9,6 @@ mod lifecycle;
 mod maintenance;
 mod platform;
 mod pool;
+mod safety;
 mod several;
+mod store;

@@ -9,12 +9,12 @@ use harness::wait::PATIENCE;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-fn watchful() -> Broker {
+pub(crate) fn watchful() -> Broker {
     Broker::start(json!({"maintenance": {"check_every": "50ms", "replace_after": "100ms"}}))
 }
 
 /// Waits until the broker has had the chance to act on the cluster's state.
-fn several_checks(broker: &Broker, name: &str) {
+pub(crate) fn several_checks(broker: &Broker, name: &str) {
     let before = broker.world.state().count(Verb::Check, name);
     broker
         .world

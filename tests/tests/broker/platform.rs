@@ -36,7 +36,7 @@ impl Platform {
             reply = self.api.wait_for(id, &reply.body);
             assert_ne!(reply.body["state"], "failed", "{id}: {reply:?}");
         }
-        assert!([200, 410].contains(&reply.status), "{id}: {reply:?}");
+        assert!([200, 201, 410].contains(&reply.status), "{id}: {reply:?}");
         if self.below(2) == 0 {
             let late = request(&self.api);
             assert!([200, 410].contains(&late.status), "{id}: {late:?}");

@@ -287,7 +287,7 @@ fn damaged_state_is_never_taken_for_an_empty_pool() {
     for (content, message) in [
         ("", "is corrupt"),
         (r#"{"format": 1}"#, "is corrupt"),
-        (r#"{"format": 2, "leases": {}}"#, "has format 2"),
+        (r#"{"format": 3, "leases": {}}"#, "has format 3"),
     ] {
         fs::write(&file, content).unwrap();
         pool.fail(&["acquire"], &next, 1, message);
@@ -319,4 +319,23 @@ fn what_root_creates_belongs_to_the_brokers_user() {
     let files = fs::read_dir(pool.path("state")).unwrap();
     let owners = files.map(|it| it.unwrap().metadata().unwrap().uid());
     assert_eq!(owners.collect::<BTreeSet<_>>(), [1234].into());
+}
+
+#[test]
+fn an_unused_host_is_freed_and_chosen_last_and_an_unfit_one_is_quarantined() {
+    let pool = Pool::new(2, json!({"reimage": hook(LOGGING)}));
+    let release = |node: &str, condition: &str| {
+        let mut request: Value = serde_json::from_str(&request(node, "small")).unwrap();
+        (request["condition"], request["reason"]) = (json!(condition), json!("swap\nis on"));
+        pool.succeed(&["release"], &request.to_string());
+    };
+    assert_eq!(pool.call("acquire", "a", "small")["id"], "h1");
+    release("a", "unused");
+    assert_eq!(pool.call("acquire", "b", "small")["id"], "h2");
+    assert_eq!(pool.call("acquire", "c", "small")["id"], "h1");
+    release("c", "unfit");
+    release("c", "unused");
+    assert_eq!(pool.status()["reason"], "unfit: swap is on");
+    pool.assert_exhausted();
+    assert!(pool.runs().is_empty());
 }

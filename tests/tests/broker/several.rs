@@ -8,6 +8,8 @@ use harness::folder::Folder;
 use harness::servers::etcd::{Cluster, Place};
 use serde_json::{Map, Value, json};
 
+use crate::store::{fails, succeeds};
+
 const PREFIX: &str = "/gatehouse-broker/";
 
 struct Site {
@@ -27,13 +29,17 @@ impl Site {
     }
 
     fn broker(&self) -> Broker {
+        Broker::start_in(Arc::clone(&self.world), self.settings())
+    }
+
+    fn settings(&self) -> Value {
         let etcd = json!({
             "endpoints": self.etcd.endpoints(),
             "ca": self.etcd.ca(),
             "certificate": self.etcd.certificate(),
             "key": self.etcd.key(),
         });
-        Broker::start_in(Arc::clone(&self.world), json!({"store": {"etcd": etcd}}))
+        json!({"store": {"etcd": etcd}})
     }
 
     fn get(&self, key: &str) -> Value {
@@ -71,7 +77,7 @@ fn two_brokers_share_the_work_and_one_takes_over_from_the_other() {
     }
     ids.iter().for_each(|id| apis[1].succeeds(id));
     apis[0].provision("f", "single", json!({})).expect(422);
-    apis[0].bind("b", "x", json!({})).expect(202);
+    apis[0].create_binding("b", "x");
     apis[1].succeeds("b/service_bindings/x");
     let [one, other] = [0, 1].map(|it| apis[it].fetch("b/service_bindings/x").expect(200));
     assert_eq!(one, other);
@@ -95,10 +101,10 @@ fn a_record_of_a_newer_format_is_left_alone() {
     let mut record = until("its first check", || {
         Some(site.get(&key)).filter(|it| it["record"]["health"].is_object())
     });
-    record["format"] = json!(2);
+    record["format"] = json!(99);
     record["record"]["check_at"] = json!(0);
     site.put(&key, &record);
-    until("the error", || broker.log().find("has format 2"));
+    until("the error", || broker.log().find("has format 99"));
     api.deprovision("a").expect(503);
     api.provision("a", "single", json!({})).expect(503);
     broker.restart();
@@ -113,6 +119,7 @@ fn records_of_format_1_are_read() {
     let site = Site::new();
     let records: Map<String, Value> = serde_json::from_str(include_str!("format-1.json")).unwrap();
     records.iter().for_each(|(key, value)| site.put(key, value));
+    std::fs::create_dir_all(site.world.backups().join("ketxrdg1qf")).unwrap();
     let _no_hosts = site.world.hook(|_| Action::Wait);
     let broker = site.broker();
     let api = broker.client();
@@ -120,7 +127,81 @@ fn records_of_format_1_are_read() {
     api.succeeds("running/service_bindings/x");
     assert_eq!(api.wait("failed")["state"], "failed");
     api.deprovision("deleted").expect(410);
+    let is_updating = |it: &&Value| it["record"]["operation"]["state"] == "in progress";
+    let updating = records.values().find(is_updating).unwrap();
+    let name = updating["record"]["name"].as_str().unwrap();
     site.world
-        .wait("the update resumes", |it| it.count(Verb::Apply, "") > 0);
+        .wait("the update resumes", |it| it.count(Verb::Check, name) > 0);
+    assert_eq!(
+        site.get(&format!("claim/cluster/{name}"))["record"],
+        "order"
+    );
     assert!(!broker.log().contains("ignoring a record"));
+}
+
+#[test]
+fn the_embedded_store_moves_to_etcd() {
+    let site = Site::new();
+    let broker = Broker::start_in(Arc::clone(&site.world), json!({}));
+    let api = broker.client();
+    api.create("a", "single");
+    api.create_binding("a", "x");
+    let binding = api.fetch("a/service_bindings/x").expect(200);
+    broker.stop();
+    succeeds(&broker, "store backup copy", "Clusters: 1");
+    broker.configure(site.settings());
+    broker.refuses_to_start("the store is empty");
+
+    // What an interrupted restore of another backup leaves.
+    site.put("restoring", &json!(""));
+    site.put("cluster/other", &json!({}));
+    broker.refuses_to_start("was interrupted");
+    fails(&broker, "store accept --yes", "was interrupted");
+    succeeds(&broker, "store restore copy", "Clusters: 1");
+    assert_eq!(site.get("cluster/other"), Value::Null);
+    broker.run();
+    assert_eq!(api.fetch("a/service_bindings/x").expect(200), binding);
+
+    broker.stop();
+    broker.configure(json!({"store": "embedded"}));
+    broker.refuses_to_start("the store is older");
+}
+
+#[test]
+fn brokers_stop_when_etcd_is_restored_under_them() {
+    let mut site = Site::new();
+    let brokers = [site.broker(), site.broker()];
+    let (api, snapshot) = (brokers[0].client(), brokers[0].directory().join("snapshot"));
+    api.create("a", "single");
+    site.etcd.save(&snapshot).unwrap();
+    api.create("b", "single");
+    site.etcd.replace(Some(&snapshot)).unwrap();
+    let delete = "/v2/service_instances/b?accepts_incomplete=true&service_id=a&plan_id=a";
+    for broker in &brokers {
+        let status = until("the broker's exit", || {
+            if let Ok(response) = broker.client().exchange("DELETE", delete, "") {
+                assert_eq!(response.status, 503);
+            }
+            broker.process(|it| it.ended())
+        });
+        assert!(!status.success() && broker.log().contains("the store is older"));
+    }
+    assert_eq!(site.world.state().hosts.len(), 2);
+}
+
+#[test]
+fn a_token_that_looks_expired_is_still_revoked() {
+    let site = Site::new();
+    let broker = site.broker();
+    let api = broker.client();
+    let name = api.create("a", "single");
+    api.create_binding("a", "x");
+    let key = format!("binding/{name}/x");
+    let mut record = site.get(&key);
+    record["record"]["expires"] = json!(1);
+    site.put(&key, &record);
+    api.deprovision("a/service_bindings/x");
+    site.world.wait("the token is revoked", |it| {
+        it.cluster(&name).credentials.is_empty()
+    });
 }

@@ -216,6 +216,7 @@ fn a_cluster_is_restored_to_a_new_host(operator: &Operator<'_>, acme: &Wanted) {
 
     let moved = operator.wanted("acme-7", "m2");
     let options = RestoreOptions {
+        revoked: None,
         backup: &file,
         identity: &identity,
         departures: abandon_all(),
@@ -247,6 +248,7 @@ fn assert_healthy(operator: &Operator<'_>, wanted: &Wanted, host: &str) {
     let environment = operator.environment("acme");
     let options = StatusOptions {
         plan: Some(abandon_all()),
+        router_ca: None,
     };
     let status = wait::until_ok("the cluster to be healthy", || {
         let status = operator.run(|| operations::status(wanted, &options, &environment))?;

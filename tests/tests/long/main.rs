@@ -6,6 +6,7 @@ mod addons;
 mod boots;
 mod broker;
 mod broker_kills;
+mod broker_master;
 mod certificates;
 mod changes;
 mod checkov;

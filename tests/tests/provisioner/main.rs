@@ -3,5 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
 mod agent;
+mod backup_verify;
 mod balance;
 mod bundle_official;

@@ -12,6 +12,8 @@ import { counted, element, find, number, setText, when } from "./format.js";
  * @property {number} hosts
  * @property {string | null} activity
  * @property {{source: string, failures: number, message: string}[]} problems
+ * @property {string[]} notices
+ * @property {boolean} paused
  * @property {{task: string, at: number}[]} due
  *
  * @typedef {{state: string, cluster: Cluster, more_problems: number}} Row
@@ -23,6 +25,8 @@ import { counted, element, find, number, setText, when } from "./format.js";
  * @property {number} now
  * @property {boolean} store_connected
  * @property {string} latest_release
+ * @property {boolean} paused
+ * @property {{message: string}[]} problems
  * @property {Totals} totals
  * @property {Upgrade | null} upgrade
  * @property {number} total
@@ -42,7 +46,7 @@ export function showState(state) {
 }
 
 /** @param {Fleet} fleet */
-export function showOverview({ version, store_connected, latest_release, totals, upgrade }) {
+export function showOverview({ version, store_connected, latest_release, paused, problems, totals, upgrade }) {
   showState(store_connected ? "serving" : "store unavailable");
   setText(find("#process"), `version ${version}`);
   const states = (/** @type {string[]} */ names) => counts(names.map((it) => [it, totals.states[it] ?? 0]));
@@ -58,8 +62,11 @@ export function showOverview({ version, store_connected, latest_release, totals,
     card("upgrade", state === "stopped" ? "bad" : "", title, `to ${release}: ${counts(Object.entries({ upgraded, left, skipped }))}`);
   }
   const failure = upgrade?.failure;
-  find("#stopped").hidden = !failure;
-  if (failure) setText(find("#stopped"), `The fleet upgrade stopped at ${failure.cluster}: ${failure.error}`);
+  const alerts = problems.map((it) => `Problem: ${it.message}`);
+  if (paused) alerts.push("Automatic changes are paused");
+  if (failure) alerts.push(`The fleet upgrade stopped at ${failure.cluster}: ${failure.error}`);
+  find("#stopped").hidden = alerts.length === 0;
+  setText(find("#stopped"), alerts.join(". "));
 }
 
 /**
@@ -89,6 +96,8 @@ function cells({ state, cluster, more_problems }, now) {
   const status = cluster.problems.map(({ source, failures, message }) => line("problem", failures > 0 ? `${source} failed: ${message}` : message));
   if (cluster.activity !== null) status.unshift(element("div", "", cluster.activity));
   if (more_problems > 0) status.push(element("div", "muted", `and ${number(more_problems)} more`));
+  if (cluster.paused) status.push(element("div", "note", "automatic changes are paused"));
+  status.push(...cluster.notices.map((it) => line("line note", `for the tenant: ${it}`)));
   // Every running cluster has a health check due.
   const due = cluster.due.filter((it) => it.task !== "check");
   return [

@@ -14,6 +14,7 @@ use crate::health;
 use crate::phases::addons;
 use crate::plan::View;
 use crate::render::admin::kubectl;
+use crate::render::ingress;
 use crate::site::Site;
 use crate::state::Masters;
 
@@ -89,6 +90,7 @@ pub(super) fn questions() -> BTreeMap<String, Vec<String>> {
 
 pub(super) fn status(site: &Site<'_>, view: &View<'_>) -> Report {
     let state = State::of(view);
+    let mut of_tenant = Vec::new();
     let mut problems = match state.not_ready {
         Some(names) => names
             .iter()
@@ -99,12 +101,13 @@ pub(super) fn status(site: &Site<'_>, view: &View<'_>) -> Report {
                     .iter()
                     .map(|it| format!("{it} is missing: run `provisioner apply`")),
             )
-            .chain(health::check(view, |master| {
+            .chain(health::check_tenant(view, &mut of_tenant, |master| {
                 proxies::problems(site, master)
             }))
             .collect(),
         None => vec!["state unknown: no API server responds".to_owned()],
     };
+    of_tenant.retain(|it| !it.starts_with(&format!("pod {}/", ingress::NAME)));
     let end = state.issuer_end;
     let issuer_days = end.map(|end| (end - view.known.now) / 86_400);
     if issuer_days.is_some_and(|days| days < health::SOON_DAYS) {
@@ -120,6 +123,7 @@ pub(super) fn status(site: &Site<'_>, view: &View<'_>) -> Report {
             .cloned()
             .unwrap_or_default(),
         problems,
+        of_tenant,
         issuer_days,
     }
 }

@@ -7,7 +7,7 @@ use broker::fleet::{
     Details, Due, Fleet, FleetUpgrade, FleetUpgradeState, Node, OperationReport, Problem, Seconds,
     Summary,
 };
-use broker::record::{Chore, OperationState, Phase};
+use broker::record::{Chore, OperationState, Phase, Subject};
 use daemon::output::printable;
 use daemon::table::table;
 
@@ -80,22 +80,64 @@ pub(super) fn fleet(fleet: &Fleet) -> String {
         "Latest release: {} ({} outdated)\n",
         fleet.latest_release, totals.outdated
     );
-    if let Some(report) = &fleet.upgrade {
+    text += &paused(fleet);
+    if fleet.outage {
+        text += "The circuit breaker is open: hosts of many clusters failed together. To replace them: provisioner fleet resume\n";
+    }
+    if let Some([before, after]) = fleet.clock_gap.map(|it| it.map(time)) {
+        text += &format!(
+            "The clock jumped, or no broker ran, from {before} to {after}. Purges are postponed.\n"
+        );
+    }
+    text += &quotes("Problems of the broker", fleet.problems.iter().map(problem));
+    let unfinished = fleet
+        .reconfiguration
+        .iter()
+        .filter(|it| !it.changes.is_empty() || it.failure.is_some());
+    for report in fleet.upgrade.iter().chain(unfinished) {
         text += &format!("\n{}", upgrade(report));
     }
-    let row = |it: &Summary| {
-        let first = problem(it.problems.first()?);
+    let row = |it: &Summary, first: &str, count: usize| {
         let mut brief: String = first.chars().take(BRIEF_CHARS).collect();
         if brief != first {
             brief += "...";
         }
-        if it.problems.len() > 1 {
-            brief += &format!(" (and {} more)", it.problems.len() - 1);
+        if count > 1 {
+            brief += &format!(" (and {} more)", count - 1);
         }
         Some([&it.name, &it.tenant, it.state(), &brief].map(cell))
     };
-    let head = ["NAME", "TENANT", "STATE", "PROBLEM"];
-    text + &section(head, fleet.clusters.iter().filter_map(row).collect())
+    let problems = fleet
+        .clusters
+        .iter()
+        .filter_map(|it| row(it, &problem(it.problems.first()?), it.problems.len()));
+    let notices = fleet
+        .clusters
+        .iter()
+        .filter_map(|it| row(it, it.notices.first()?, it.notices.len()));
+    text += &section(["NAME", "TENANT", "STATE", "PROBLEM"], problems.collect());
+    text + &section(
+        ["NAME", "TENANT", "STATE", "FOR THE TENANT"],
+        notices.collect(),
+    )
+}
+
+/// A line on what is paused, if anything is.
+pub(super) fn paused(fleet: &Fleet) -> String {
+    let names: Vec<String> = fleet
+        .clusters
+        .iter()
+        .filter(|it| it.paused)
+        .map(|it| it.name.clone())
+        .collect();
+    match (fleet.paused, names.is_empty()) {
+        (true, _) => {
+            "Automatic changes are paused for all clusters, until: provisioner fleet resume\n"
+                .to_owned()
+        }
+        (false, false) => format!("Paused: {}\n", some_of(names)),
+        (false, true) => String::new(),
+    }
 }
 
 pub(super) fn details(details: &Details) -> String {
@@ -121,15 +163,17 @@ pub(super) fn details(details: &Details) -> String {
         ),
         ("Checked:", details.checked.map(|it| relative(it, now))),
         ("Certificates:", cluster.certificate_days.map(expiry)),
+        (
+            "Paused:",
+            cluster.paused.then(|| "no automatic changes".to_owned()),
+        ),
         ("Operation:", cluster.activity.clone()),
         ("Due:", (!due.is_empty()).then(|| due.join(", "))),
     ] {
         text.extend(value.map(|it| format!("{name:14}{}\n", cell(&it))));
     }
-    if !cluster.problems.is_empty() {
-        text += "\nProblems:\n";
-        text.extend(cluster.problems.iter().map(|it| quote(&problem(it))));
-    }
+    text += &quotes("Problems", cluster.problems.iter().map(problem));
+    text += &quotes("For the tenant", cluster.notices.iter().cloned());
     if cluster.phase == Phase::Running && cluster.problems.iter().any(|it| it.source == "delete") {
         text += &format!(
             "To delete it without a final backup: provisioner fleet delete {} --skip-backup\n",
@@ -142,10 +186,18 @@ pub(super) fn details(details: &Details) -> String {
             it.name.clone(),
             it.address.map_or("-".to_owned(), |it| it.to_string()),
             cell(it.id.as_deref().unwrap_or("-")),
-            it.down_since.map_or_else(|| word(it.state), down),
+            it.down_since.map_or_else(|| word(it.state), down)
+                + if it.replace_requested {
+                    ", to be replaced"
+                } else {
+                    ""
+                },
+            it.claims
+                .first()
+                .map_or("-".to_owned(), |_| cell(&some_of(it.claims.clone()))),
         ]
     };
-    let head = ["NODE", "ADDRESS", "HOST", "STATE"];
+    let head = ["NODE", "ADDRESS", "HOST", "STATE", "CLAIMS"];
     text += &section(head, details.nodes.iter().map(node).collect());
     let operation = |it: &OperationReport| {
         let result = match (it.state, it.next_attempt) {
@@ -175,6 +227,7 @@ pub(super) fn progress(upgrade: &FleetUpgrade) -> String {
     for (count, name) in [
         (upgrade.waiting.len(), left),
         (upgrade.skipped.len(), "skipped"),
+        (upgrade.blocked.len(), "blocked"),
     ] {
         text.extend((count > 0).then(|| format!(", {count} {name}")));
     }
@@ -183,31 +236,18 @@ pub(super) fn progress(upgrade: &FleetUpgrade) -> String {
 
 pub(super) fn upgrade(upgrade: &FleetUpgrade) -> String {
     let mut text = format!(
-        "The fleet upgrade to {} is {}: {}\n",
-        upgrade.release,
+        "{} is {}: {}\n{}",
+        title(upgrade),
         word(upgrade.state),
-        progress(upgrade)
+        progress(upgrade),
+        remainder(upgrade)
     );
-    let mut groups = BTreeMap::<&str, Vec<String>>::new();
-    for waiting in &upgrade.waiting {
-        let opens = waiting.until.map(|it| format!(" (opens {})", time(it)));
-        let name = waiting.cluster.clone() + &opens.unwrap_or_default();
-        groups.entry(&waiting.reason).or_default().push(name);
-    }
-    groups.insert("skipped", upgrade.skipped.clone());
-    for (reason, mut names) in groups.into_iter().filter(|it| !it.1.is_empty()) {
-        if names.len() > NAMED {
-            let more = names.split_off(NAMED).len();
-            names.push(format!("and {more} more"));
-        }
-        text += &format!("  {reason}: {}\n", names.join(", "));
-    }
     if let Some(failure) = &upgrade.failure {
-        let mut command = "provisioner fleet upgrade".to_owned();
+        let mut command = upgrade.subject.command().to_owned();
         command.extend((upgrade.parallel > 1).then(|| format!(" --parallel {}", upgrade.parallel)));
         command.extend(upgrade.skipped.iter().map(|it| format!(" --skip {it}")));
         text += &format!(
-            "The upgrade of {name} failed:\n{}To try it again:        {command}\nTo continue without it: {command} --skip {name}\n",
+            "It failed on {name}:\n{}To try it again:        {command}\nTo continue without it: {command} --skip {name}\n",
             quote(&failure.error),
             name = failure.cluster
         );
@@ -215,12 +255,62 @@ pub(super) fn upgrade(upgrade: &FleetUpgrade) -> String {
     text
 }
 
-pub(super) fn undeleting(details: &Details) -> String {
-    let name = &details.summary.name;
-    let taken = details.summary.last_backup.map(time).unwrap_or_default();
+pub(super) fn preview(upgrade: &FleetUpgrade) -> String {
+    let count = (upgrade.waiting.len() + upgrade.upgrading.len()) as u64;
     format!(
-        "Restoring {name} from its backup of {taken}. Follow it with `provisioner fleet status {name}`.\n"
+        "{} would change {}.\n{}",
+        title(upgrade),
+        counted(count, "cluster"),
+        remainder(upgrade)
     )
+}
+
+fn title(upgrade: &FleetUpgrade) -> String {
+    match upgrade.subject {
+        Subject::Release => format!("The {} to {}", upgrade.subject.noun(), upgrade.release),
+        Subject::Settings => format!("The {}", upgrade.subject.noun()),
+    }
+}
+
+/// What a rollout has yet to do.
+fn remainder(upgrade: &FleetUpgrade) -> String {
+    let mut text = String::new();
+    for (change, count) in &upgrade.changes {
+        text += &format!(
+            "  {} ({})\n",
+            cell(change),
+            counted(*count as u64, "cluster")
+        );
+    }
+    let mut groups = BTreeMap::<&str, Vec<String>>::new();
+    for waiting in &upgrade.waiting {
+        let opens = waiting.until.map(|it| format!(" (opens {})", time(it)));
+        let name = waiting.cluster.clone() + &opens.unwrap_or_default();
+        groups.entry(&waiting.reason).or_default().push(name);
+    }
+    groups.insert("skipped", upgrade.skipped.clone());
+    for (reason, names) in groups.into_iter().filter(|it| !it.1.is_empty()) {
+        text += &format!("  {reason}: {}\n", some_of(names));
+    }
+    let blocked = upgrade.blocked.iter().take(NAMED);
+    text.extend(blocked.map(|it| quote(&format!("blocked: {}: {}", it.cluster, it.error))));
+    text
+}
+
+fn some_of(mut names: Vec<String>) -> String {
+    if names.len() > NAMED {
+        let more = names.split_off(NAMED).len();
+        names.push(format!("and {more} more"));
+    }
+    names.join(", ")
+}
+
+pub(super) fn undeleting(details: &Details) -> String {
+    let (name, file) = (
+        &details.summary.name,
+        details.restoring.as_deref().unwrap_or("its backup"),
+    );
+    format!("Restoring {name} from {file}. Follow it with `provisioner fleet status {name}`.\n")
 }
 
 pub(super) fn delete_warning(details: &Details) -> String {
@@ -267,6 +357,14 @@ fn cell(text: &str) -> String {
 /// Untrusted text, indented. Its further lines are marked.
 fn quote(text: &str) -> String {
     format!("  {}\n", printable(text).replace('\n', "\n  | "))
+}
+
+/// A list under a heading, or nothing without items.
+fn quotes(heading: &str, items: impl Iterator<Item = String>) -> String {
+    match items.map(|it| quote(&it)).collect::<String>() {
+        list if list.is_empty() => list,
+        list => format!("\n{heading}:\n{list}"),
+    }
 }
 
 /// The name of a one-word variant.

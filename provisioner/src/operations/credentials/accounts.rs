@@ -5,12 +5,16 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
-use super::{Access, Kubectl};
+use super::{Access, Kubectl, Revoked};
+use crate::phases::etcd;
+use crate::site::Site;
 
 /// Where the accounts of credentials are.
 const NAMESPACE: &str = "gatehouse-credentials";
 /// Label of everything that belongs to a credential; its value is the credential's name.
 const LABEL: &str = "gatehouse/credential";
+/// Precedes a credential's name in that of its role binding.
+const BINDING_PREFIX: &str = "gatehouse-credential-";
 /// Annotations of an account, for `list`.
 const ROLE: &str = "gatehouse/role";
 const FOR_NAMESPACE: &str = "gatehouse/namespace";
@@ -110,6 +114,33 @@ pub(crate) fn revoke(name: &str, kubectl: &mut Kubectl<'_>) -> anyhow::Result<bo
     Ok(deleted.contains("serviceaccount/"))
 }
 
+/// Deletes credentials from etcd itself, so that no API server has to run and no webhook can object.
+pub(crate) fn purge(site: &Site<'_>, revoked: &Revoked) -> anyhow::Result<()> {
+    let master = site.masters().next().context("there is no master")?;
+    etcd::wait_for_member(site, master)?;
+    for (directory, prefix) in [
+        (format!("/registry/serviceaccounts/{NAMESPACE}/"), ""),
+        ("/registry/clusterrolebindings/".to_owned(), BINDING_PREFIX),
+        ("/registry/rolebindings/".to_owned(), BINDING_PREFIX),
+    ] {
+        let keys = site
+            .etcd(master)
+            .run(&["get", "--prefix", "--keys-only", &directory])?;
+        for key in keys.lines().filter(|it| it.starts_with(&directory)) {
+            let name = key
+                .rsplit('/')
+                .next()
+                .and_then(|it| it.strip_prefix(prefix));
+            if name.is_some_and(|name| {
+                name.starts_with(revoked.prefix) && revoked.except.iter().all(|it| it != name)
+            }) {
+                site.etcd(master).run(&["del", key])?;
+            }
+        }
+    }
+    Ok(())
+}
+
 fn account(access: &Access, expires: Option<&str>) -> Value {
     json!({
         "apiVersion": "v1",
@@ -131,7 +162,7 @@ fn account(access: &Access, expires: Option<&str>) -> Value {
 
 fn binding(access: &Access) -> Value {
     let mut metadata = json!({
-        "name": format!("gatehouse-credential-{}", access.name),
+        "name": format!("{BINDING_PREFIX}{}", access.name),
         "labels": {LABEL: access.name},
     });
     let kind = match &access.namespace {

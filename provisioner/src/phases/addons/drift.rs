@@ -21,7 +21,7 @@ pub(crate) struct Drift {
 
 impl Drift {
     /// Why the manifest has to be applied again.
-    pub(super) fn damage(&self) -> Option<String> {
+    pub(crate) fn damage(&self) -> Option<String> {
         // Routers and kubelets depend on the Services' ports and addresses.
         let breaks =
             !self.down.is_empty() || self.edited.iter().any(|it| it.starts_with("Service "));

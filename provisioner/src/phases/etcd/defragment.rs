@@ -1,19 +1,25 @@
 //! Shrinks etcd's database files, one member at a time, and clears the NOSPACE alarm.
 
+use std::time::UNIX_EPOCH;
+
 use anyhow::{Context as _, Result, bail, ensure};
 
 use super::data::free_bytes;
 use super::membership::wait_for_member;
 use crate::plan::View;
+use crate::protocol::{NewFile, Request, Source};
 use crate::render::etcd::STATE;
 use crate::site::Site;
-use crate::state::etcd::{Alarm, Status};
+use crate::state::etcd::{Alarm, LocalMember, STILL_FULL, Status};
 
 /// How long one member may take to compact, or to defragment.
 const TIMEOUT_SECONDS: u64 = 900;
 
 /// From this share of the quota on, a database needs attention.
 pub(crate) const NEARLY_FULL_PERCENT: u64 = 80;
+
+/// How long an automatic defragmentation waits after one that freed too little.
+const RETRY_SECONDS: u64 = 15 * 60;
 
 /// What a defragmentation does.
 #[derive(Debug, PartialEq, Eq)]
@@ -27,6 +33,19 @@ pub(crate) struct Defragmentation {
 }
 
 impl Defragmentation {
+    /// The one to run without an operator, if a database is full or nearly full and it may help.
+    pub(crate) fn due(view: &View<'_>) -> Option<Self> {
+        let plan = Self::plan(view).ok()?;
+        let members = || view.masters().map(|it| view.etcd_on(it));
+        let is_recent = members()
+            .filter_map(|it| it.still_full)
+            .any(|it| it.abs_diff(view.known.now) < RETRY_SECONDS);
+        let may_shrink =
+            members().any(|it| fills(it, |it| it.size_bytes)) && !is_full_of_live_data(view);
+        // Under the alarm nothing compacts, so only another attempt shows whether objects were deleted.
+        (!is_recent && (plan.has_alarm || may_shrink)).then_some(plan)
+    }
+
     /// Decides what to do.
     ///
     /// # Errors
@@ -77,11 +96,12 @@ impl Defragmentation {
         })
     }
 
-    /// Carries it out. `report` gets a line for each member.
+    /// Carries it out. `report` gets a line for each member. Returns the masters where live data alone exceeds the quota; the
+    /// alarm stays if there are any.
     ///
     /// # Errors
-    /// A disk is too full, a member fails, or live data alone fills the quota.
-    pub(crate) fn run(&self, site: &Site<'_>, report: impl Fn(&str)) -> Result<()> {
+    /// A disk is too full, or a member fails.
+    pub(crate) fn run(&self, site: &Site<'_>, report: impl Fn(&str)) -> Result<Vec<&str>> {
         let mut full = Vec::new();
         for (host, quota) in &self.members {
             let before = site.etcd(host).status()?.size_bytes;
@@ -89,21 +109,24 @@ impl Defragmentation {
             let after = site.etcd(host).status()?.size_bytes;
             let (old, new) = (before >> 20, after >> 20);
             report(&format!("{host}: {old} MiB -> {new} MiB"));
+            record(
+                site,
+                host,
+                quota.is_some_and(|it| is_nearly_full(after, it)),
+            )?;
             if quota.is_some_and(|it| after >= it) {
                 full.push(host.as_str());
             }
         }
-        ensure!(
-            full.is_empty(),
-            "etcd's database on {} still exceeds its quota: delete objects from the cluster or raise the quota, then run \
-             this command again",
-            full.join(", ")
-        );
-        if let Some((host, _)) = self.members.last().filter(|_| self.has_alarm) {
+        if let Some((host, _)) = self
+            .members
+            .last()
+            .filter(|_| self.has_alarm && full.is_empty())
+        {
             site.etcd(host).run(&["alarm", "disarm"])?;
             report("The NOSPACE alarm is cleared.");
         }
-        Ok(())
+        Ok(full)
     }
 
     fn shrink(&self, site: &Site<'_>, host: &str) -> Result<()> {
@@ -129,6 +152,34 @@ impl Defragmentation {
         slow(site, host, &["defrag"])?;
         wait_for_member(site, host)
     }
+}
+
+/// Whether a defragmentation has shown that the cluster's objects fill the database, and they still do.
+pub(crate) fn is_full_of_live_data(view: &View<'_>) -> bool {
+    let mut members = view.masters().map(|it| view.etcd_on(it));
+    members.any(|it| it.still_full.is_some() && fills(it, |it| it.used_bytes))
+}
+
+fn fills(member: &LocalMember, bytes: fn(&Status) -> u64) -> bool {
+    let known = member.status.as_ref().zip(member.quota_bytes);
+    known.is_some_and(|(status, quota)| is_nearly_full(bytes(status), quota))
+}
+
+fn record(site: &Site<'_>, host: &str, is_still_full: bool) -> Result<()> {
+    let path = STILL_FULL.to_owned();
+    if !is_still_full {
+        return site.call(host, Request::Remove(vec![path])).map(drop);
+    }
+    let source = Source::Text(format!("{}\n", UNIX_EPOCH.elapsed()?.as_secs()));
+    site.write(
+        host,
+        vec![NewFile {
+            path,
+            mode: 0o644,
+            owner: None,
+            source,
+        }],
+    )
 }
 
 /// Whether so many bytes are close to a quota.

@@ -4,9 +4,11 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use config::roles::Role;
 
 use super::{ACCOUNTS, Change, data};
 use crate::backup::kept;
+use crate::phases::removal;
 use crate::render::etcd::{UNIT, access, etcdctl, etcdctl_at, peer_url};
 use crate::render::flannel;
 use crate::site::{KeyStore, Site};
@@ -62,7 +64,7 @@ fn write_first_start(site: &Site<'_>, host: &str, initial: &str, state: &str) ->
 }
 
 /// Waits until a host's member serves reads.
-pub(super) fn wait_for_member(site: &Site<'_>, host: &str) -> Result<()> {
+pub(crate) fn wait_for_member(site: &Site<'_>, host: &str) -> Result<()> {
     site.wait(host, "an etcd quorum", etcdctl(&READ), 60)
 }
 
@@ -202,6 +204,9 @@ fn leave(site: &Site<'_>, name: &str, id: u64, lost: bool) -> Result<()> {
             let target = format!("{via_id:x}");
             let _ = site.etcd(name).run(&["move-leader", &target]);
         }
+    }
+    if site.masters().all(|it| it != name) {
+        removal::confirm(site, Role::Master, name)?;
     }
     ask_when_settled(site, &via, &["member", "remove", &format!("{id:x}")])?;
     if site.etcd(&via).members()?.iter().any(|it| it.id == id) {

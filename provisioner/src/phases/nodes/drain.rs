@@ -39,7 +39,10 @@ pub(super) fn vacate(site: &Site<'_>, host: &str) -> Result<bool> {
         Ok(_) => error,
         Err(other) => error.context(format!("{other:#}")),
     };
-    if site.environment.cancel.is_cancelled() {
+    // Neither is the fault of the tenant's objects.
+    if site.environment.cancel.is_cancelled()
+        || matches!(error.downcast_ref(), Some(Error::Unreachable(_)))
+    {
         return Err(error);
     }
     if site.spec.eviction.blocked == Blocked::Skip {

@@ -7,7 +7,7 @@ use super::{settle, told};
 use crate::backup::archive::Manifest;
 use crate::backup::kept;
 use crate::facts::Facts;
-use crate::health::etcd::Report;
+use crate::health::etcd::{LIVE_DATA, Report};
 use crate::phases::etcd::Change;
 use crate::phases::etcd::defragment::Defragmentation;
 use crate::plan::Action;
@@ -336,4 +336,56 @@ fn defragmentation_takes_the_leader_last_and_spares_a_degraded_cluster() {
     assert_eq!(plan(&mut world), Ok(("h2 h1".to_owned(), Some(900))));
     world.tamper = Box::new(raise("memberID:2 alarm:CORRUPT "));
     assert!(plan(&mut world).unwrap_err().contains("CORRUPT"));
+}
+
+#[test]
+fn an_automatic_defragmentation_that_freed_too_little_is_not_repeated_at_once() {
+    let mut world = cluster();
+    // The file and the data in use, in percent of the quota; minutes since such a defragmentation.
+    for (has_alarm, size, used, minutes, is_due, is_tenants) in [
+        (false, 50, 50, None, false, false),
+        (false, 90, 10, None, true, false),
+        (true, 100, 100, None, true, false),
+        (true, 100, 100, Some(1), false, true),
+        (true, 100, 100, Some(20), true, true),
+        (true, 100, 100, Some(-9999), true, true),
+        (false, 90, 90, Some(20), false, true),
+        (false, 90, 10, Some(20), true, false),
+    ] {
+        let now = world.now;
+        world.tamper = Box::new(move |host, facts| {
+            edit(facts, "etcd-status", |it| {
+                it[0]["Status"]["dbSizeQuota"] = json!(100);
+                it[0]["Status"]["dbSize"] = json!(size);
+                it[0]["Status"]["dbSizeInUse"] = json!(used);
+            });
+            if has_alarm {
+                raise("memberID:2 alarm:NOSPACE ")(host, facts);
+            }
+            if let Some(minutes) = minutes {
+                answer(facts, "etcd-full", &format!("{}", now - 60_i64 * minutes));
+            }
+        });
+        let due = world.look(&spec(&MASTERS, &[11]), |view| Defragmentation::due(view));
+        let found = (due.is_some(), report(&mut world).problems == [LIVE_DATA]);
+        assert_eq!(
+            found,
+            (is_due, is_tenants),
+            "{has_alarm} {size} {used} {minutes:?}"
+        );
+    }
+}
+
+#[test]
+fn a_master_is_down_only_if_a_quorum_says_so() {
+    let mut world = cluster();
+    let health = |world: &mut World| {
+        world.look(&spec(&MASTERS, &[11]), |view| {
+            ["h1", "h3", "h4"].map(|it| view.cluster.etcd.is_healthy(it))
+        })
+    };
+    world.stop_member("h3");
+    assert_eq!(health(&mut world), [Some(true), Some(false), Some(false)]);
+    world.stop_member("h2");
+    assert_eq!(health(&mut world), [None; 3]);
 }

@@ -421,7 +421,7 @@ impl World {
             Action::Restart(unit) => return Err(format!("{unit} is up to date")),
             Action::Resize => return Err("no host gets another size".to_owned()),
             Action::Registry(_) => return Err("there is no registry".to_owned()),
-            Action::Reset => {
+            Action::Reset(_) => {
                 let is_member = self
                     .members
                     .iter()

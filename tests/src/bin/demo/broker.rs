@@ -286,7 +286,13 @@ impl Demo<'_> {
 
     /// Starts an operation, and shows its progress until it has succeeded.
     fn complete(&mut self, tenant: &Tenant, request: &Request) -> Result<Response> {
-        let (response, began) = (self.show(tenant, request, 202)?, Instant::now());
+        let (response, began) = (self.send(tenant, request)?, Instant::now());
+        if response.status == 201 {
+            self.report.result("{\"credentials\": ...} 201");
+            return Ok(response);
+        }
+        let response = response.with_status(202)?;
+        self.report.result(&format!("{} 202", response.body));
         let poll = request.last_operation(&response)?;
         let report = &*self.report;
         report.command(&format!(

@@ -220,7 +220,12 @@ maintenance: {{{maintenance}}}
     /// # Errors
     /// If it is not accepted, or fails.
     pub fn complete(&mut self, tenant: &Tenant, request: &Request) -> Result<Response> {
-        let response = tenant.send(request)?.with_status(202)?;
+        let response = tenant.send(request)?;
+        // A quick bind or unbind.
+        if matches!(response.status, 200 | 201) {
+            return Ok(response);
+        }
+        let response = response.with_status(202)?;
         self.follow(tenant, &request.last_operation(&response)?, |_| {})?;
         Ok(response)
     }

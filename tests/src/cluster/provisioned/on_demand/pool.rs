@@ -87,6 +87,15 @@ impl OnDemand {
         Ok(())
     }
 
+    /// Boots a host that is off, with its disk as it was.
+    ///
+    /// # Errors
+    /// If it does not boot.
+    pub fn power_on(&mut self, name: &str) -> Result<()> {
+        let index = self.index(name)?;
+        self.site.hosts[index].boot().map(drop)
+    }
+
     /// Reinstalls a free host as an operator would, and gives the pool its new key.
     ///
     /// # Errors

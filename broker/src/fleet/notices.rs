@@ -1,0 +1,73 @@
+//! What a tenant must know or fix. The operator sees the same texts, but they raise no alert.
+
+use config::roles::Role;
+
+use crate::clock::{DAY, Millis, rfc3339};
+use crate::record::{Chore, Cluster, Phase, Slot};
+
+/// How long a loss is shown.
+const LOSS_MILLIS: Millis = 30 * DAY;
+
+pub(crate) fn all(cluster: &Cluster, now: Millis) -> Vec<String> {
+    let mut notices = of_data(cluster, now);
+    if cluster.phase != Phase::Running {
+        return notices;
+    }
+    notices.extend(
+        cluster
+            .health
+            .iter()
+            .flat_map(|it| it.tenant_problems.clone()),
+    );
+    let attempts = [Chore::Replace, Chore::Repair].map(|it| cluster.attempts.get(&it));
+    let mut failures = attempts.into_iter().filter_map(|it| it?.failure.as_ref());
+    let blocked = failures.find(|it| it.is_tenants() && !cluster.is_settled);
+    notices.extend(blocked.map(|it| format!("maintenance is blocked: {}", it.for_tenant())));
+    if cluster.is_healthy() && !cluster.operation.is_in_progress() {
+        for extra in cluster.members(Role::Worker).skip(cluster.shape.workers) {
+            let (name, claims) = (&extra.name, cluster.claims_on(&extra.name).join(", "));
+            notices.extend((!claims.is_empty()).then(|| {
+                format!("{name} exceeds the ordered workers, and is kept for the volumes of {claims}: delete the claims, or raise workers")
+            }));
+        }
+    }
+    notices
+}
+
+/// The volumes that are lost or unavailable.
+pub(crate) fn of_data(cluster: &Cluster, now: Millis) -> Vec<String> {
+    let recent = cluster.losses.iter().filter(|it| now < it.at + LOSS_MILLIS);
+    let lost = recent.map(|it| {
+        format!(
+            "the volumes of {} were deleted with {} on {}, as the {} had accepted",
+            it.claims.join(", "),
+            it.node,
+            &rfc3339(it.at)[..10],
+            if it.by_operator { "operator" } else { "tenant" }
+        )
+    });
+    let held = held(cluster).map(|it| {
+        format!(
+            "{} is down, and is held for the volumes of {}: to give them up, delete the claims or list them in the parameter accept_data_loss",
+            it.name,
+            cluster.claims_on(&it.name).join(", ")
+        )
+    });
+    lost.chain(held).collect()
+}
+
+/// The hosts that are down and stay for their volumes.
+pub(crate) fn held(cluster: &Cluster) -> impl Iterator<Item = &Slot> {
+    let down = cluster
+        .members(Role::Worker)
+        .filter(|it| cluster.down_since(&it.name).is_some());
+    down.filter(|it| has_needed_volumes(cluster, it))
+}
+
+/// Whether the last check found a claim on the host whose loss nobody has accepted.
+pub(super) fn has_needed_volumes(cluster: &Cluster, slot: &Slot) -> bool {
+    !cluster
+        .claims_on(&slot.name)
+        .iter()
+        .all(|it| slot.may_lose(it))
+}

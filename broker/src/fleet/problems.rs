@@ -1,0 +1,108 @@
+//! What needs the operator's attention. A tenant's own mistakes are [`notices`].
+
+use super::{Problem, Reporter, notices, verb};
+use crate::clock::{DAY, Millis};
+use crate::health;
+use crate::record::{
+    Cluster, OperationKind, OperationState, Phase, RolloutState, Slot, UpgradeState,
+};
+use crate::schedule::{self, Task};
+
+/// A failed update is rolled back, so it needs attention only for this long.
+const FAILED_UPDATE_MILLIS: Millis = DAY;
+
+impl Reporter<'_> {
+    /// The problems that belong to no single cluster.
+    pub(super) fn own_problems(&self) -> Vec<Problem> {
+        let mut problems = Vec::from_iter(
+            self.problems
+                .iter()
+                .map(|(source, text)| problem(source, 0, text)),
+        );
+        if let Some(RolloutState::Stopped { cluster, .. }) =
+            self.reconfiguration.as_ref().map(|it| &it.state)
+        {
+            let text = format!(
+                "the new shared settings failed on {cluster}: correct the plans file and restart the broker, or run `provisioner fleet reconfigure`"
+            );
+            problems.push(problem("reconfigure", 0, &text));
+        }
+        problems
+    }
+
+    pub(super) fn problems(&self, cluster: &Cluster, is_claimed: bool) -> Vec<Problem> {
+        let (mut problems, operation) = (Vec::new(), &cluster.operation);
+        let is_past = operation.kind == OperationKind::Update
+            && operation.state == OperationState::Failed
+            && self.at.now.saturating_sub(operation.started) > FAILED_UPDATE_MILLIS;
+        if let Some(failure) = operation
+            .failure
+            .as_ref()
+            .filter(|it| !is_past && !it.is_tenants())
+        {
+            problems.push(problem(
+                verb(operation.kind),
+                operation.failures,
+                &failure.message,
+            ));
+        }
+        if cluster.phase == Phase::Running {
+            if let Some(UpgradeState::Failed(error)) = cluster.upgrade.as_ref().map(|it| &it.state)
+            {
+                problems.push(problem("upgrade", 1, error));
+            }
+            // No check runs beside an operation, which has a timeout of its own.
+            if health::is_overdue(cluster, &self.at) && !(is_claimed && cluster.progress.is_some())
+            {
+                problems.push(problem("health", 0, "its health check is overdue: see the broker's log, or raise `operations.checks`"));
+            }
+            let found = cluster.health.iter().flat_map(|it| &it.problems);
+            problems.extend(found.map(|it| problem("health", 0, it)));
+            // A claim may also have appeared since a working host's replacement was requested.
+            let waits = |it: &&Slot| {
+                it.request.is_some()
+                    && cluster.down_since(&it.name).is_none()
+                    && notices::has_needed_volumes(cluster, it)
+            };
+            for slot in notices::held(cluster).chain(cluster.slots.iter().filter(waits)) {
+                let text = format!(
+                    "{1} is held for its volumes: to delete them, run `provisioner fleet replace {0} {1} --accept-data-loss`",
+                    cluster.name, slot.name
+                );
+                problems.push(problem("replace", 0, &text));
+            }
+        }
+        if cluster
+            .backups
+            .iter()
+            .any(|it| self.at.policy.lacks_key(it))
+        {
+            problems.push(problem(
+                "backup",
+                0,
+                "`backups.key` lacks the key of a backup: add the earlier key to that file",
+            ));
+        }
+        // A failure of a chore that is no longer needed is history.
+        for (_, chore) in schedule::chores(cluster, &self.at) {
+            if let Some(attempt) = cluster.attempts.get(&chore)
+                && let Some(failure) = attempt.failure.as_ref().filter(|it| !it.is_tenants())
+            {
+                problems.push(problem(
+                    Task::Chore(chore).name(),
+                    attempt.failures,
+                    &failure.message,
+                ));
+            }
+        }
+        problems
+    }
+}
+
+fn problem(source: &str, failures: u32, message: &str) -> Problem {
+    Problem {
+        source: source.to_owned(),
+        failures,
+        message: message.to_owned(),
+    }
+}

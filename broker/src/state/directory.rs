@@ -1,0 +1,92 @@
+//! What the backup directory shows of the broker's state.
+//!
+//! A marker is an empty file named `ID.COUNTER`. So it needs no disk space, and brokers never overwrite each other's.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use config::broker::Release;
+
+use super::audit::{Facts, Marker};
+use crate::record::Backup;
+use crate::{backups, clock};
+
+const MARKERS: &str = "store-marker";
+
+/// The directory's part of the facts.
+pub(super) fn read(directory: &Path) -> io::Result<Facts> {
+    let markers = names(&directory.join(MARKERS))?;
+    let mut directories = names(directory)?;
+    directories.retain(|it| {
+        it.len() == 10 && it.starts_with('k') && it.bytes().all(|it| it.is_ascii_alphanumeric())
+    });
+    Ok(Facts {
+        markers: markers.iter().filter_map(|it| parse(it)).collect(),
+        directories,
+        ..Facts::default()
+    })
+}
+
+/// Writes a marker, then deletes the others that `replaces` selects. Only a store's first marker creates the directory.
+pub(super) fn mark(
+    directory: &Path,
+    marker: &Marker,
+    replaces: impl Fn(&Marker) -> bool,
+) -> io::Result<()> {
+    let markers = directory.join(MARKERS);
+    if marker.counter == 0 {
+        backups::create_directory(&markers)?;
+        File::open(directory)?.sync_all()?;
+    }
+    File::create(markers.join(format!("{}.{}", marker.id, marker.counter)))?;
+    File::open(&markers)?.sync_all()?;
+    for name in names(&markers)? {
+        if parse(&name).is_some_and(|it| it != *marker && replaces(&it)) {
+            match fs::remove_file(markers.join(name)) {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The finished backups in a cluster's directory, newest first, as if they were all of this release.
+pub(super) fn backups(directory: &Path, release: &Release) -> io::Result<Vec<Backup>> {
+    let describe = |file: String| {
+        let metadata = fs::metadata(directory.join(&file))?;
+        let modified = metadata.modified()?.duration_since(UNIX_EPOCH);
+        Ok(Backup {
+            file,
+            taken: clock::after(0, modified.unwrap_or_default()),
+            release: release.clone(),
+            bytes: metadata.len(),
+            keys: Vec::new(),
+        })
+    };
+    let files = names(directory)?.into_iter().rev();
+    files
+        .filter(|it| it.ends_with(".backup"))
+        .map(describe)
+        .collect()
+}
+
+fn parse(name: &str) -> Option<Marker> {
+    let (id, counter) = name.split_once('.')?;
+    Some(Marker {
+        id: id.to_owned(),
+        counter: counter.parse().ok()?,
+    })
+}
+
+fn names(directory: &Path) -> io::Result<BTreeSet<String>> {
+    match fs::read_dir(directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeSet::new()),
+        entries => entries?
+            .map(|it| Ok(it?.file_name().to_string_lossy().into_owned()))
+            .collect(),
+    }
+}

@@ -1,0 +1,205 @@
+//! Corrects a cluster's old record by what exists now. Pure.
+//!
+//! Nothing that the record was about to do is resumed: it may have been done, or undone, long ago.
+
+use std::collections::BTreeMap;
+
+use config::plans::Plan;
+use config::roles::Role;
+
+use crate::clock::Millis;
+use crate::failure::{Failure, FailureKind};
+use crate::provider::Host;
+use crate::record::{Backup, Cluster, Drift, Phase, Slot, SlotState, Stage};
+
+/// Node numbers that are skipped. Hosts may have come and gone since the copy, and a provider's key is never used twice.
+const NUMBER_GAP: u32 = 100;
+
+/// What exists of a cluster.
+pub(super) struct Found {
+    /// The provider's hosts, by node name.
+    pub(super) hosts: BTreeMap<String, Host>,
+    /// Its backup files, newest first.
+    pub(super) backups: Vec<Backup>,
+}
+
+/// Returns the changes, for the operator. A deleted cluster's backups are kept at least until `purge_at`.
+pub(super) fn reconcile(cluster: &mut Cluster, found: &Found, purge_at: Millis) -> Vec<String> {
+    let mut notes = Vec::new();
+    let has_adopted = hosts(cluster, &found.hosts, &mut notes);
+    backups(cluster, &found.backups, &mut notes);
+
+    let has_hosts = cluster.slots.iter().any(|it| it.state == SlotState::Active);
+    let phase = match cluster.phase {
+        Phase::Failed if !has_adopted => Phase::Failed,
+        _ if has_hosts => Phase::Running,
+        _ => Phase::Deleted,
+    };
+    if phase != cluster.phase {
+        notes.push(match phase {
+            Phase::Running => "mark it as running, since it has hosts".to_owned(),
+            _ => "mark it as deleted, since it has no hosts".to_owned(),
+        });
+    }
+    if cluster.operation.is_in_progress() {
+        notes.push(format!("cancel its {:?}", cluster.operation.kind).to_lowercase());
+        let failure = Failure::new(FailureKind::Step, "the broker's store was restored");
+        cluster.operation.fail(failure, None, 0);
+    }
+    if phase == Phase::Running {
+        fit_shape(cluster);
+    }
+    (cluster.phase, cluster.is_installed) = (phase, has_hosts);
+    cluster.purge_at = cluster
+        .purge_at
+        .max(Some(purge_at))
+        .filter(|_| phase == Phase::Deleted);
+    (
+        cluster.previous_shape,
+        cluster.target_release,
+        cluster.upgrade,
+    ) = (None, None, None);
+    (cluster.progress, cluster.sweep_at) = (None, None);
+    (cluster.health, cluster.drift, cluster.check_at) = (None, Drift::None, 0);
+    (
+        cluster.reconfiguration,
+        cluster.restore_from,
+        cluster.is_rolling_back,
+    ) = (None, None, false);
+    cluster.attempts.clear();
+    notes
+}
+
+/// The role that a node's name stands for.
+pub(super) fn role_of(cluster: &Cluster, node: &str) -> Role {
+    match cluster.shape.topology {
+        Plan::Single => Role::Single,
+        Plan::Clustered if node.starts_with("master") => Role::Master,
+        Plan::Clustered => Role::Worker,
+    }
+}
+
+/// Returns whether it has adopted one.
+fn hosts(cluster: &mut Cluster, hosts: &BTreeMap<String, Host>, notes: &mut Vec<String>) -> bool {
+    for gone in cluster
+        .slots
+        .extract_if(.., |it| !hosts.contains_key(&it.name))
+    {
+        notes.push(format!(
+            "forget {}, which the provider no longer has",
+            gone.name
+        ));
+    }
+    let known = std::mem::take(&mut cluster.slots);
+    for (node, host) in hosts {
+        let role = role_of(cluster, node);
+        let mut slot = Slot::new(node.clone(), role, cluster.shape.size_of(role));
+        (slot.host, slot.stage) = (Some(host.clone()), Stage::Joined);
+        match known.iter().find(|it| it.name == *node) {
+            // This state is final, so it cannot be out of date.
+            Some(it) if it.state == SlotState::Releasing => slot.state = it.state,
+            Some(it) => slot.initial_size = it.initial_size,
+            None => notes.push(format!("adopt {node} ({})", host.address)),
+        }
+        cluster.slots.push(slot);
+    }
+    let number = |it: &Slot| it.name.rsplit('-').next()?.parse::<u32>().ok();
+    cluster.slots.sort_by_key(number);
+    let highest = cluster
+        .slots
+        .iter()
+        .filter_map(number)
+        .fold(cluster.slots_created, u32::max);
+    cluster.slots_created = highest.saturating_add(NUMBER_GAP);
+    cluster.slots.len() > known.len()
+}
+
+/// Makes the shape fit the hosts, so that none is removed as surplus.
+fn fit_shape(cluster: &mut Cluster) {
+    let active = cluster
+        .slots
+        .iter()
+        .filter(|it| it.state == SlotState::Active);
+    let count = |role| active.clone().filter(|it| it.role == role).count();
+    let shape = &mut cluster.shape;
+    let workers = count(Role::Worker).min(shape.limit(Role::Worker));
+    if workers > 0 && workers != shape.workers {
+        (shape.workers, shape.parameters.workers) = (workers, Some(workers));
+    }
+    if count(Role::Master) > 1 {
+        shape.masters = 3;
+    }
+}
+
+fn backups(cluster: &mut Cluster, files: &[Backup], notes: &mut Vec<String>) {
+    let mut known = std::mem::take(&mut cluster.backups);
+    for file in files {
+        let recorded = known.extract_if(.., |it| it.file == file.file).next();
+        if recorded.is_none() {
+            notes.push(format!("adopt the backup {}", file.file));
+        }
+        cluster
+            .backups
+            .push(recorded.unwrap_or_else(|| file.clone()));
+    }
+    notes.extend(
+        known
+            .iter()
+            .map(|it| format!("forget the missing backup {}", it.file)),
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{self, MONDAY};
+    use crate::record::OperationKind;
+
+    #[test]
+    fn a_record_ends_up_with_exactly_the_hosts_that_exist_and_nothing_to_destroy() {
+        let nodes = [
+            "master-1",
+            "master-2",
+            "worker-4",
+            "worker-5",
+            "worker-6",
+            "worker-300",
+        ];
+        let phases = [
+            Phase::Creating,
+            Phase::Running,
+            Phase::Deleting,
+            Phase::Deleted,
+        ];
+        for (subset, phase) in (0..1 << nodes.len()).flat_map(|it| phases.map(|phase| (it, phase)))
+        {
+            let mut cluster = fixtures::running();
+            cluster.begin(OperationKind::Delete, 0);
+            (cluster.phase, cluster.purge_at) = (phase, Some(1));
+            cluster.slots[4].state = SlotState::Leaving;
+            let existing = nodes
+                .iter()
+                .zip(0_u8..)
+                .filter(|it| subset & (1 << it.1) != 0);
+            let hosts =
+                existing.map(|(node, it)| ((*node).to_owned(), Host::at([192, 0, 2, it].into())));
+            let found = Found {
+                hosts: hosts.collect(),
+                backups: Vec::new(),
+            };
+            reconcile(&mut cluster, &found, MONDAY);
+
+            assert_eq!(cluster.slots.len(), found.hosts.len());
+            for slot in &cluster.slots {
+                assert_eq!(slot.host.as_ref(), found.hosts.get(&slot.name));
+                assert_eq!((slot.state, slot.stage), (SlotState::Active, Stage::Joined));
+                let peers = cluster.slots.iter().filter(|it| it.role == slot.role);
+                assert!(peers.count() <= cluster.shape.count(slot.role));
+                assert!(slot.name[7..].parse::<u32>().unwrap() < cluster.slots_created);
+            }
+            assert!(!cluster.operation.is_in_progress());
+            assert_eq!(cluster.phase == Phase::Running, subset != 0);
+            assert_eq!(cluster.purge_at, (subset == 0).then_some(MONDAY));
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! The operator's ways out of a failed audit.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+
+use anyhow::{Context as _, Result, ensure};
+use config::broker::BrokerConfig;
+use config::plans::Size;
+use config::router::RegistryStore;
+use store::Store;
+
+use super::audit::{Marker, Mismatch, RESTORING, STAMP, Stamp};
+use super::reconcile::{Found, reconcile, role_of};
+use super::{Dump, directory, storage};
+use crate::clock;
+use crate::database::{DatabaseError, Transaction, decode, keys};
+use crate::provider::{Acquire, Provider};
+use crate::record::{Binding, Cluster, Controls, Phase, Subject};
+
+const CONFLICT: &str =
+    "a running broker has changed the store: stop all brokers, and repeat the command";
+
+/// An open store. No broker can start on its state directory meanwhile. Every method can be repeated after a failure.
+pub struct Recovery<'a> {
+    config: &'a BrokerConfig,
+    store: Store,
+    _lock: File,
+}
+
+/// What accepting a store would change.
+pub struct Corrections {
+    /// One line for each change, and for each cluster that has no record.
+    pub notes: Vec<String>,
+    /// Each record, before and after.
+    clusters: Vec<(Cluster, Cluster)>,
+}
+
+impl<'a> Recovery<'a> {
+    /// Opens the store, or creates an empty one.
+    ///
+    /// # Errors
+    /// If the broker is running, or the store cannot be read.
+    pub async fn open(config: &'a BrokerConfig) -> Result<Self> {
+        Ok(Self {
+            config,
+            _lock: storage::lock(&config.state)?,
+            store: storage::open(config).await?,
+        })
+    }
+
+    /// Reads all records of an existing store.
+    ///
+    /// # Errors
+    /// As [`Self::open`], and if it is empty.
+    pub async fn back_up(config: &'a BrokerConfig) -> Result<Dump> {
+        if config.store != RegistryStore::Embedded {
+            return Dump::take(&storage::open(config).await?).await;
+        }
+        let file = config.state.join(storage::STORE_FILE);
+        file.metadata()
+            .with_context(|| format!("cannot read {}", file.display()))?;
+        Dump::take(&Self::open(config).await?.store).await
+    }
+
+    /// Writes a backup's records.
+    ///
+    /// # Errors
+    /// If the store is not empty.
+    pub async fn restore(&self, dump: &Dump) -> Result<()> {
+        dump.restore(&self.store).await
+    }
+
+    /// Compares the records with the provider's hosts and the backup files.
+    ///
+    /// # Errors
+    /// If any of them cannot be read.
+    pub async fn compare(&self) -> Result<Corrections> {
+        let backups = &self.config.backups;
+        let purge_at = clock::after(clock::now(), backups.undelete_within);
+        let facts =
+            directory::read(&backups.directory).context("cannot read `backups.directory`")?;
+        let (mut unknown, mut notes, mut clusters) = (facts.directories, Vec::new(), Vec::new());
+        for before in self.clusters().await? {
+            let (name, mut cluster) = (&before.name, before.clone());
+            let found = self
+                .find(&before)
+                .with_context(|| format!("cannot inspect {name}"))?;
+            let changes = reconcile(&mut cluster, &found, purge_at);
+            notes.extend(changes.iter().map(|it| format!("{name}: {it}")));
+            unknown.remove(name);
+            clusters.push((before, cluster));
+        }
+        for name in unknown {
+            let hosts = Provider(&self.config.provider).list(&name)?;
+            let ids: Vec<String> = hosts.into_iter().map(|it| it.id).collect();
+            notes.push(format!(
+                "{name}: has no record; its backups and its hosts {ids:?} are left alone"
+            ));
+        }
+        Ok(Corrections { notes, clusters })
+    }
+
+    /// Writes the corrections, pauses the fleet, and makes this store the current one.
+    ///
+    /// # Errors
+    /// If the store or the backup directory cannot be written.
+    pub async fn accept(&self, corrections: &Corrections) -> Result<()> {
+        // From here until the last write, every store fails its audit.
+        let marker = Marker::generate();
+        directory::mark(&self.config.backups.directory, &marker, |_| true)
+            .context("cannot write to `backups.directory`")?;
+        for (before, cluster) in &corrections.clusters {
+            self.replace(before, cluster).await?;
+        }
+        let mut transaction = Transaction::begin(&self.store);
+        let mut controls: Controls = transaction.get(keys::CONTROLS).await?.unwrap_or_default();
+        controls.is_paused = true;
+        transaction.put(keys::CONTROLS.to_owned(), &controls, None);
+        for subject in Subject::ALL {
+            transaction.delete(keys::rollout(subject).to_owned());
+        }
+        transaction.put(
+            STAMP.to_owned(),
+            &Stamp {
+                marker,
+                is_incomplete: true,
+            },
+            None,
+        );
+        transaction.commit().await?.context(CONFLICT).map(drop)
+    }
+
+    /// Gives an account's clusters to another account, and returns their number.
+    ///
+    /// # Errors
+    /// If `new` is not configured, `old` has no cluster, or both use the same instance ID.
+    pub async fn rename_account(&self, old: &str, new: &str) -> Result<usize> {
+        ensure!(
+            self.config.accounts.iter().any(|it| it.name == new),
+            "the account {new} is not in `accounts`: add it first"
+        );
+        let clusters = self.clusters().await?.into_iter();
+        let moved: Vec<Cluster> = clusters.filter(|it| it.account == old).collect();
+        ensure!(
+            !moved.is_empty(),
+            "the account {old} has no clusters: check its name"
+        );
+        for Cluster {
+            instance_id: id, ..
+        } in &moved
+        {
+            let taken = Transaction::begin(&self.store)
+                .entry(&keys::instance(new, id))
+                .await?;
+            ensure!(
+                taken.is_none(),
+                "the account {new} already uses the instance ID {id:?}: choose another account"
+            );
+        }
+        for before in &moved {
+            let cluster = Cluster {
+                account: new.to_owned(),
+                ..before.clone()
+            };
+            self.replace(before, &cluster).await?;
+        }
+        Ok(moved.len())
+    }
+
+    async fn clusters(&self) -> Result<Vec<Cluster>> {
+        let entries = self.store.list().await?.entries;
+        ensure!(
+            entries.iter().all(|it| it.key != RESTORING),
+            Mismatch::Restoring
+        );
+        let clusters = entries
+            .iter()
+            .filter(|it| it.key.starts_with(keys::CLUSTERS));
+        Ok(clusters.map(decode).collect::<Result<_, _>>()?)
+    }
+
+    fn find(&self, cluster: &Cluster) -> Result<Found> {
+        let (provider, mut hosts) = (Provider(&self.config.provider), BTreeMap::new());
+        for listed in provider.list(&cluster.name)? {
+            let node = listed.key[cluster.key_of("").len()..].to_owned();
+            let slot = cluster.slots.iter().find(|it| it.name == node);
+            let host = match slot.and_then(|it| it.host.clone()) {
+                Some(host) if host.id == listed.id => host,
+                // This returns the key's host. The size is a minimum, so the smallest one resizes nothing.
+                _ => provider.acquire(&Acquire {
+                    cluster: cluster.name.clone(),
+                    key: listed.key,
+                    tenant: cluster.tenant.clone(),
+                    role: role_of(cluster, &node),
+                    size: Size::Small,
+                })?,
+            };
+            hosts.insert(node, host);
+        }
+        let path = self.config.backups.directory.join(&cluster.name);
+        let backups = directory::backups(&path, &cluster.release);
+        let backups = backups.with_context(|| format!("cannot read {}", path.display()))?;
+        Ok(Found { hosts, backups })
+    }
+
+    async fn replace(&self, before: &Cluster, cluster: &Cluster) -> Result<()> {
+        let mut transaction = Transaction::begin(&self.store);
+        let current = transaction
+            .get::<Cluster>(&keys::cluster(&cluster.name))
+            .await?;
+        ensure!(current.as_ref() == Some(before), CONFLICT);
+        if cluster.phase == Phase::Deleted {
+            for binding in transaction
+                .all::<Binding>(&keys::binding(&cluster.name, ""))
+                .await?
+            {
+                transaction.delete(keys::binding(&cluster.name, &binding.id));
+            }
+        }
+        transaction.put_cluster(Some(before), cluster);
+        transaction.commit().await?.context(CONFLICT).map(drop)
+    }
+}
+
+/// Records the operator's word that no cluster or binding without a record is left.
+pub(crate) async fn resolve(store: &Store) -> Result<(), DatabaseError> {
+    loop {
+        let mut transaction = Transaction::begin(store);
+        if let Some(mut stamp) = transaction.get::<Stamp>(STAMP).await? {
+            stamp.is_incomplete = false;
+            transaction.put(STAMP.to_owned(), &stamp, None);
+        }
+        if transaction.commit().await?.is_some() {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Everything that a cluster's tasks read or change outside the process: the clock, the store, hosts and files.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::broker::{Release, Template};
+
+use crate::driver::{Context, Report};
+use crate::failure::Failure;
+use crate::gate::Permit;
+use crate::provider::{self, Acquire, Host, Listed, Resize};
+use crate::record::{Cluster, Rollout, Shape, Subject};
+use crate::situation::Situation;
+
+/// One job's access to the outside. `live` has the real one, and `simulation` another.
+pub(crate) trait Backend: Sync {
+    fn situation(&self) -> Situation<'_>;
+    fn sleep(&self, duration: Duration);
+    /// Makes `count` calls that may run in parallel, waits for all, and returns the first failure.
+    fn each(
+        &self,
+        count: usize,
+        call: &(dyn Fn(usize) -> Result<(), Failure> + Sync),
+    ) -> Result<(), Failure>;
+
+    fn fleet(&self) -> Vec<Arc<Cluster>>;
+    fn rollout(&self, subject: Subject) -> Result<Option<Rollout>, Failure>;
+    /// Changes the job's record, unless `change` fails. It may run more than once.
+    fn update(
+        &self,
+        change: &dyn Fn(&mut Cluster) -> Result<(), Failure>,
+    ) -> Result<Cluster, Failure>;
+
+    fn acquire(&self, request: &Acquire) -> Result<Host, Failure>;
+    fn list(&self, cluster: &str) -> Result<Vec<Listed>, Failure>;
+    fn resize(&self, request: &Resize) -> Result<(), Failure>;
+    fn release(&self, request: &provider::Release, permit: &Permit) -> Result<(), Failure>;
+
+    fn apply(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure>;
+    fn check(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<Report, Failure>;
+    fn restore(
+        &self,
+        desired: &Desired<'_>,
+        file: &str,
+        context: &dyn Context,
+    ) -> Result<(), Failure>;
+    fn destroy(
+        &self,
+        desired: &Desired<'_>,
+        context: &dyn Context,
+        permit: &Permit,
+    ) -> Result<(), Failure>;
+
+    /// Writes and verifies a backup. Returns its size.
+    fn back_up(
+        &self,
+        desired: &Desired<'_>,
+        file: &str,
+        context: &dyn Context,
+    ) -> Result<u64, Failure>;
+    fn delete_backup(&self, cluster: &str, file: &str, permit: &Permit) -> Result<(), Failure>;
+    /// Deletes all of a cluster's backups, and its record.
+    fn purge(&self, cluster: &Cluster, permit: &Permit) -> Result<(), Failure>;
+}
+
+/// What a cluster file is written from.
+pub(crate) struct Desired<'a> {
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) shape: &'a Shape,
+    pub(crate) release: &'a Release,
+    pub(crate) shared: &'a Template,
+}

@@ -1,0 +1,185 @@
+//! The real [`Backend`]: the store, the provider's command, the driver and the backup directory.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use super::claim::Claim;
+use super::{Backend, Desired};
+use crate::backups;
+use crate::database::keys;
+use crate::driver::{self, Context, Report, Target};
+use crate::failure::{Failure, FailureKind};
+use crate::gate::Permit;
+use crate::provider::{Acquire, Host, Listed, Provider, Release, Resize};
+use crate::record::{Binding, Cluster, Phase, Rollout, Subject};
+use crate::situation::Situation;
+
+impl Backend for Claim<'_> {
+    fn situation(&self) -> Situation<'_> {
+        self.broker.view.situation()
+    }
+
+    fn sleep(&self, duration: Duration) {
+        thread::sleep(duration);
+    }
+
+    fn each(
+        &self,
+        count: usize,
+        call: &(dyn Fn(usize) -> Result<(), Failure> + Sync),
+    ) -> Result<(), Failure> {
+        thread::scope(|scope| {
+            let threads: Vec<_> = (0..count)
+                .map(|index| scope.spawn(move || call(index)))
+                .collect();
+            threads.into_iter().try_for_each(|it| {
+                it.join()
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            })
+        })
+    }
+
+    fn fleet(&self) -> Vec<Arc<Cluster>> {
+        self.broker
+            .view
+            .snapshot()
+            .clusters
+            .into_iter()
+            .map(|it| it.0)
+            .collect()
+    }
+
+    fn rollout(&self, subject: Subject) -> Result<Option<Rollout>, Failure> {
+        self.read(keys::rollout(subject))
+    }
+
+    fn update(
+        &self,
+        change: &dyn Fn(&mut Cluster) -> Result<(), Failure>,
+    ) -> Result<Cluster, Failure> {
+        self.write(async |transaction| {
+            let Some(before) = transaction.get::<Cluster>(&self.job.key).await? else {
+                return Ok(None);
+            };
+            let mut cluster = before.clone();
+            if let Err(failure) = change(&mut cluster) {
+                return Ok(Some(Err(failure)));
+            }
+            if cluster.phase == Phase::Deleted && before.phase != Phase::Deleted {
+                for binding in transaction
+                    .all::<Binding>(&keys::binding(&cluster.name, ""))
+                    .await?
+                {
+                    transaction.delete(keys::binding(&cluster.name, &binding.id));
+                }
+            }
+            if cluster != before {
+                transaction.put_cluster(Some(&before), &cluster);
+            }
+            Ok(Some(Ok(cluster)))
+        })?
+    }
+
+    fn acquire(&self, request: &Acquire) -> Result<Host, Failure> {
+        self.provider().acquire(request)
+    }
+
+    fn list(&self, cluster: &str) -> Result<Vec<Listed>, Failure> {
+        self.provider().list(cluster)
+    }
+
+    fn resize(&self, request: &Resize) -> Result<(), Failure> {
+        self.provider().resize(request)
+    }
+
+    fn release(&self, request: &Release, _: &Permit) -> Result<(), Failure> {
+        self.provider().release(request)
+    }
+
+    fn apply(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure> {
+        self.broker.driver.apply(&self.target(desired), context)
+    }
+
+    fn check(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<Report, Failure> {
+        self.broker.driver.check(&self.target(desired), context)
+    }
+
+    fn restore(
+        &self,
+        desired: &Desired<'_>,
+        file: &str,
+        context: &dyn Context,
+    ) -> Result<(), Failure> {
+        let file = backups::path(&self.broker.config.backups, &desired.cluster.name, file);
+        self.broker
+            .driver
+            .restore(&self.target(desired), &file, context)
+    }
+
+    fn destroy(
+        &self,
+        desired: &Desired<'_>,
+        context: &dyn Context,
+        _: &Permit,
+    ) -> Result<(), Failure> {
+        self.broker.driver.destroy(&self.target(desired), context)
+    }
+
+    fn back_up(
+        &self,
+        desired: &Desired<'_>,
+        file: &str,
+        context: &dyn Context,
+    ) -> Result<u64, Failure> {
+        let directory = self
+            .broker
+            .config
+            .backups
+            .directory
+            .join(&desired.cluster.name);
+        let write = |partial: &Path| {
+            self.broker
+                .driver
+                .backup(&self.target(desired), partial, context)
+        };
+        backups::add(&directory, file, write).map_err(|it| file_failure(&directory, &it))?
+    }
+
+    fn delete_backup(&self, cluster: &str, file: &str, _: &Permit) -> Result<(), Failure> {
+        let file = backups::path(&self.broker.config.backups, cluster, file);
+        backups::remove_file(&file).map_err(|it| file_failure(&file, &it))
+    }
+
+    fn purge(&self, cluster: &Cluster, _: &Permit) -> Result<(), Failure> {
+        let directory = self.broker.config.backups.directory.join(&cluster.name);
+        backups::remove_directory(&directory).map_err(|it| file_failure(&directory, &it))?;
+        self.write(async |transaction| {
+            transaction.delete(keys::instance(&cluster.account, &cluster.instance_id));
+            transaction.delete(keys::cluster(&cluster.name));
+            Ok(Some(()))
+        })
+    }
+}
+
+impl Claim<'_> {
+    fn provider(&self) -> Provider<'_> {
+        Provider(&self.broker.config.provider)
+    }
+
+    fn target(&self, it: &Desired<'_>) -> Target {
+        driver::target(
+            it.cluster,
+            it.shape,
+            it.release,
+            it.shared,
+            &self.broker.config,
+        )
+    }
+}
+
+fn file_failure(path: &Path, error: &io::Error) -> Failure {
+    Failure::new(FailureKind::Step, format!("{}: {error}", path.display()))
+}

@@ -1,0 +1,228 @@
+//! `provisioner fleet run`: a command for a cluster file, run on an ordered cluster.
+
+use std::ffi::{CString, OsString};
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use broker::admin::client::Client;
+use broker::driver::Target;
+use broker::key::Key;
+use broker::record::{Binding, OperationState};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _};
+use config::broker::BrokerConfig;
+use nix::unistd::{self, Uid, User};
+
+use crate::cli::ordered::{ORDERED, Ordered};
+use crate::cli::{Cli, execute};
+use crate::operations::credentials::Revoked;
+use crate::service::advice::COMMANDS;
+use crate::service::{self, Workspace};
+
+/// Options whose values only the broker may choose, by their IDs.
+const RESERVED: [&str; 6] = [
+    "file",
+    "bundle",
+    "ssh_config",
+    "abandon",
+    "previous",
+    "here",
+];
+
+const EXAMPLES: &str = "\
+Examples:
+  provisioner fleet run shop verify
+  provisioner fleet run shop kubeconfig >shop.kubeconfig
+  provisioner fleet run shop certs rotate-ca
+  provisioner fleet run shop restore FILE
+      FILE is a backup that `provisioner fleet status shop` lists.";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct RunArgs {
+    /// Name or instance ID of the cluster
+    cluster: String,
+    /// One of status, plan, verify, kubeconfig, credentials, certs, etcd, backup, restore and lock, with its arguments
+    #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
+    command: Vec<String>,
+}
+
+pub(super) fn run(args: &RunArgs, config: &BrokerConfig) -> Result<u8> {
+    let words = Vec::from_iter(args.command.iter().map(String::as_str));
+    ensure!(
+        COMMANDS.contains(&words[0]),
+        "`{}` is not available for an ordered cluster, which only the broker changes and deletes: use one of {}",
+        words[0],
+        COMMANDS.join(", ")
+    );
+    let client = Client::new(config.state.clone());
+    let target = client.target(&args.cluster)?;
+    let user = become_owner(&config.state)?;
+    let workspace = Workspace::create(config, &target)?;
+    let matches = match parse(
+        &words,
+        &defaults(&words, config, &target, workspace.path())?,
+    ) {
+        Ok(matches) => matches,
+        Err(usage) => {
+            drop(workspace);
+            usage.exit()
+        }
+    };
+    reject_reserved(&matches)?;
+    // These go on to apply the cluster file.
+    if matches!(words[0], "restore" | "certs") && !words.starts_with(&["certs", "status"]) {
+        ensure_settled(&client, &target)?;
+    }
+    let revoked = Revoked {
+        prefix: Binding::CREDENTIAL_PREFIX,
+        except: client.credentials(&target.name)?,
+    };
+    ORDERED.get_or_init(|| Ordered {
+        target,
+        ssh_config: workspace.ssh_config.clone(),
+        state: workspace.state.clone(),
+        revoked,
+    });
+    match (execute(Cli::from_arg_matches(&matches)?.command), user) {
+        (Err(error), Some(user)) if format!("{error:#}").contains("Permission denied (os") => {
+            bail!(
+                "{error:#}\nThe command runs as {user}: use a path that this user can access, or redirect standard output"
+            )
+        }
+        (result, _) => result,
+    }
+}
+
+/// Makes root the broker's user, and returns its name. ssh then has that user's keys and known hosts, root runs nothing that
+/// the user can configure, and every new file stays usable for the broker.
+fn become_owner(state: &Path) -> Result<Option<String>> {
+    let owner = Uid::from_raw(
+        fs::metadata(state)
+            .with_context(|| state.display().to_string())?
+            .uid(),
+    );
+    if owner.is_root() || !unistd::geteuid().is_root() {
+        return Ok(None);
+    }
+    let switch = || {
+        let user = User::from_uid(owner)?.context("it has no account")?;
+        unistd::initgroups(&CString::new(&*user.name)?, user.gid)?;
+        unistd::setgid(user.gid)?;
+        unistd::setuid(owner)?;
+        anyhow::Ok(Some(user.name))
+    };
+    switch().with_context(|| format!("cannot become user {owner}, who owns {}", state.display()))
+}
+
+/// The options that the broker's files provide, by their long names.
+fn defaults(
+    words: &[&str],
+    config: &BrokerConfig,
+    target: &Target,
+    scratch: &Path,
+) -> Result<Vec<(&'static str, PathBuf)>> {
+    let mut defaults = vec![("identity", config.backups.key.clone())];
+    // With passthrough, a kubeconfig trusts the cluster's own CA.
+    if words[0] == "verify" || !service::parse(&target.file, target)?.edge.api.passthrough {
+        defaults.extend(config.router_ca.clone().map(|it| ("ca", it)));
+    }
+    if words.starts_with(&["backup", "create"]) {
+        let file = scratch.join("recipients");
+        fs::write(&file, Key::load(&config.backups.key)?.recipients())?;
+        defaults.push(("recipients", file));
+    }
+    Ok(defaults)
+}
+
+/// Parses a command line, with those of `defaults` that its command has and does not override.
+fn parse(words: &[&str], defaults: &[(&str, PathBuf)]) -> Result<ArgMatches, clap::Error> {
+    let root = Cli::command()
+        .args_override_self(true)
+        .no_binary_name(true)
+        .bin_name("provisioner fleet run CLUSTER");
+    let (mut command, mut depth) = (&root, 0);
+    while let Some(next) = words.get(depth).and_then(|it| command.find_subcommand(it)) {
+        (command, depth) = (next, depth + 1);
+    }
+    let mut line = Vec::from_iter(words[..depth].iter().map(OsString::from));
+    for (name, value) in defaults {
+        if command
+            .get_arguments()
+            .any(|it| it.get_long() == Some(name))
+        {
+            line.extend([format!("--{name}").into(), value.into()]);
+        }
+    }
+    line.extend(words[depth..].iter().map(OsString::from));
+    root.try_get_matches_from(line)
+}
+
+fn reject_reserved(matches: &ArgMatches) -> Result<()> {
+    for id in matches.ids().map(clap::Id::as_str) {
+        ensure!(
+            !RESERVED.contains(&id) || matches.value_source(id) != Some(ValueSource::CommandLine),
+            "--{} does not apply to an ordered cluster, which has the broker's settings: omit it",
+            id.replace('_', "-")
+        );
+    }
+    matches
+        .subcommand()
+        .map_or(Ok(()), |(_, it)| reject_reserved(it))
+}
+
+fn ensure_settled(client: &Client, target: &Target) -> Result<()> {
+    let name = &target.name;
+    let operations = client.cluster(name)?.operations;
+    let is_busy = operations
+        .iter()
+        .any(|it| it.state == OperationState::InProgress);
+    ensure!(
+        !is_busy && target.previous.is_none() && target.abandon.is_empty(),
+        "the broker is changing {name}: try again when `provisioner fleet status {name}` shows that it is done"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(line: &str) -> Result<String> {
+        let defaults = [
+            ("identity", "broker.key".into()),
+            ("ca", "router.pem".into()),
+        ];
+        let matches = parse(&Vec::from_iter(line.split(' ')), &defaults)?;
+        reject_reserved(&matches)?;
+        Ok(format!("{:?}", Cli::from_arg_matches(&matches)?))
+    }
+
+    #[test]
+    fn the_brokers_files_are_defaults_and_its_cluster_file_cannot_be_replaced() {
+        for (line, expected) in [
+            ("status", "Status"),
+            ("restore a.backup", "broker.key"),
+            ("backup verify a.backup -i old.key", "old.key"),
+            ("credentials create jane --expires 1d", "router.pem"),
+        ] {
+            assert!(parsed(line).unwrap().contains(expected), "{line}");
+        }
+        for line in [
+            "status -f a",
+            "credentials --file a list",
+            "certs renew --bundle a",
+            "restore a --abandon b",
+        ] {
+            assert!(
+                parsed(line)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("does not apply"),
+                "{line}"
+            );
+        }
+    }
+}

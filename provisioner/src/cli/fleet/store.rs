@@ -1,0 +1,152 @@
+//! `provisioner fleet store`.
+
+use std::ffi::CString;
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use broker::admin::client::{Client, ClientError};
+use broker::state::{Dump, Recovery};
+use clap::Subcommand;
+use config::broker::BrokerConfig;
+use daemon::files::Replacement;
+use daemon::output;
+use nix::unistd::{self, User};
+
+use crate::cli::terminal::agreed;
+use crate::cli::{FAILED, OK};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// Write all records to a file; the broker may be running
+    Backup {
+        /// File to write; an earlier backup of the store is replaced
+        file: PathBuf,
+    },
+    /// Fill an empty store, embedded or etcd, from a backup; stop the brokers first
+    Restore {
+        /// File from `fleet store backup`
+        file: PathBuf,
+    },
+    /// Continue with an old or empty store, or without lost backups; stop the brokers first
+    ///
+    /// Corrects the records by the provider's hosts and the backup files, cancels unfinished operations, and pauses the
+    /// fleet. No host is released and no backup is deleted.
+    Accept {
+        /// Only show the corrections
+        #[arg(long, conflicts_with = "yes")]
+        dry_run: bool,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// After `accept`, confirm that no cluster or binding without a record is left
+    ///
+    /// Until then, the broker refuses to report an unknown ID as deleted.
+    Resolve,
+    /// Give an account's clusters to another account; stop the brokers first
+    RenameAccount {
+        /// Account that ordered the clusters
+        old: String,
+        /// Account in the configuration file
+        new: String,
+    },
+}
+
+pub(super) fn run(command: &Command, config: &Path) -> Result<u8> {
+    let config = broker::service::read_config(config)?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(execute(command, &config))
+}
+
+async fn execute(command: &Command, config: &BrokerConfig) -> Result<u8> {
+    let client = Client::new(config.state.clone());
+    let result = match command {
+        Command::Backup { file } => {
+            let dump = match client.back_up_store() {
+                Err(ClientError::NotRunning(_)) => Recovery::back_up(config).await?,
+                dump => dump?,
+            };
+            write(file, &dump).with_context(|| format!("cannot write {}", file.display()))?;
+            format!(
+                "Backed up the store to {}. Clusters: {}.\n",
+                file.display(),
+                dump.clusters()
+            )
+        }
+        Command::Restore { file } => {
+            let dump = read(file).with_context(|| file.display().to_string())?;
+            open(config).await?.restore(&dump).await?;
+            format!(
+                "Restored the store. Clusters: {}.\nIf a broker has run since the backup, run `provisioner fleet store accept` next.\n",
+                dump.clusters()
+            )
+        }
+        Command::Accept { dry_run, yes } => return accept(config, *dry_run, *yes).await,
+        Command::Resolve => {
+            client.resolve_store()?;
+            "The broker reports unknown IDs as deleted.\n".to_owned()
+        }
+        Command::RenameAccount { old, new } => {
+            let count = open(config).await?.rename_account(old, new).await?;
+            format!("Renamed {old} to {new}. Clusters: {count}.\n")
+        }
+    };
+    output::print(&result)?;
+    Ok(OK)
+}
+
+async fn accept(config: &BrokerConfig, dry_run: bool, yes: bool) -> Result<u8> {
+    let recovery = open(config).await?;
+    let corrections = recovery.compare().await?;
+    match corrections.notes.is_empty() {
+        true => output::print("The records match the provider's hosts and the backup files.\n")?,
+        false => output::print(&(corrections.notes.join("\n") + "\n"))?,
+    }
+    if dry_run {
+        return Ok(OK);
+    }
+    if !yes && !agreed("This store becomes the current one, and the fleet is paused.")? {
+        return Ok(FAILED);
+    }
+    recovery.accept(&corrections).await?;
+    output::print(
+        "Accepted the store and paused the fleet. Start the broker, and follow \"After accepting\" in docs/broker-store.md.\n",
+    )?;
+    Ok(OK)
+}
+
+/// Root first becomes the broker's user, who must own the new files and whose SSH keys the provider may need.
+async fn open(config: &BrokerConfig) -> Result<Recovery<'_>> {
+    let directories = [&config.state, &config.backups.directory];
+    let owner = directories.into_iter().find_map(|it| it.metadata().ok());
+    if let Some(owner) = owner.filter(|it| it.uid() != 0 && unistd::geteuid().is_root()) {
+        match User::from_uid(owner.uid().into())? {
+            Some(user) => unistd::initgroups(&CString::new(user.name)?, user.gid)?,
+            None => unistd::setgroups(&[])?,
+        }
+        unistd::setgid(owner.gid().into())?;
+        unistd::setuid(owner.uid().into())?;
+    }
+    Recovery::open(config).await
+}
+
+fn read(file: &Path) -> Result<Dump> {
+    Dump::parse(&fs::read(file)?)
+}
+
+fn write(file: &Path, dump: &Dump) -> Result<()> {
+    if let Ok(existing) = file.metadata() {
+        anyhow::ensure!(
+            existing.is_file() && (existing.len() == 0 || read(file).is_ok()),
+            "it exists, and is not a backup of a store: choose another path"
+        );
+    }
+    let mut replacement = Replacement::begin(file, 0o600)?;
+    replacement.write_all(&serde_json::to_vec_pretty(dump)?)?;
+    Ok(replacement.finish()?)
+}

@@ -1,0 +1,54 @@
+//! The last check before a host is taken out of the cluster.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use config::roles::Role;
+
+use super::poll;
+use crate::environment::Removal;
+use crate::facts::Query;
+use crate::site::{self, Site};
+use crate::state::{self, ClusterState, Seen};
+
+/// How long busy masters may take to report. After that the facts are passed on as unknown.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Reads the facts about a host that leaves, and passes them to the caller's gate, if it has one.
+///
+/// # Errors
+/// The host must stay.
+pub(crate) fn confirm(site: &Site<'_>, role: Role, host: &str) -> Result<()> {
+    let Some(gate) = &site.environment.confirm_removal else {
+        return Ok(());
+    };
+    let mut removal = Removal {
+        host,
+        is_up: None,
+        claims: None,
+    };
+    poll::until(&site.environment.cancel, TIMEOUT, || {
+        let cluster = read(site);
+        removal.is_up = cluster.is_up(role, host);
+        removal.claims = cluster.bound_claims(role, host);
+        Ok(removal.is_up.is_some() && removal.claims.is_some())
+    })?;
+    gate(&removal)
+}
+
+fn read(site: &Site<'_>) -> ClusterState {
+    let query = Query {
+        commands: state::removal_queries(),
+        ..Query::default()
+    };
+    let masters = &site.spec.masters;
+    let facts = site::all(masters, |it| {
+        site.facts(&it.name, query.clone()).unwrap_or_default()
+    });
+    let seen = masters.iter().zip(&facts).map(|(host, facts)| Seen {
+        role: Role::Master,
+        host,
+        facts,
+    });
+    ClusterState::parse(&Vec::from_iter(seen))
+}

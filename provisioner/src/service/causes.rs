@@ -1,0 +1,105 @@
+//! Turns an operation's error into the broker's failure, with the nodes at fault. Pure.
+
+use std::collections::BTreeSet;
+
+use broker::failure::{Failure, FailureKind};
+
+use super::advice;
+use crate::operations::{Error, Event};
+use crate::plan::Action;
+
+/// What an operation's events say about its error.
+#[derive(Default)]
+pub(super) struct Causes {
+    /// The broker's own refusal of a removal.
+    pub(super) refusal: Option<Failure>,
+    /// A blocked drain only skips its worker, but it is what the tenant has to fix.
+    blocked: Option<Error>,
+    unreachable: BTreeSet<String>,
+    /// The hosts and files that failed the preflight checks.
+    failed: BTreeSet<String>,
+    unfit: Vec<String>,
+}
+
+impl Causes {
+    pub(super) fn note(&mut self, event: &Event<'_>) {
+        match *event {
+            Event::StepFinished {
+                error: Some(error @ Error::Blocked(_)),
+                ..
+            } => self.blocked = Some(error.clone()),
+            // A host is unreachable while it is resized.
+            Event::StepFinished { step, error: None } if matches!(step.action, Action::Resize) => {
+                self.unreachable.remove(&step.host);
+            }
+            Event::Unreachable(host) => drop(self.unreachable.insert(host.to_owned())),
+            Event::PreflightFailed { blockers, unfit } => {
+                self.failed = blockers.iter().map(|it| it.host.clone()).collect();
+                self.unfit = unfit.to_vec();
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn failure(&self, cluster: &str, error: &Error) -> Failure {
+        if let Some(refusal) = &self.refusal {
+            return refusal.clone();
+        }
+        let error = match (error, &self.blocked) {
+            (Error::Incomplete { .. }, Some(blocked)) => blocked,
+            _ => error,
+        };
+        let of = |kind| Failure::new(kind, advice::for_ordered(cluster, &error.to_string()));
+        match error {
+            Error::Invalid(_) => of(FailureKind::Invalid),
+            Error::Preflight(_) if self.failed.is_subset(&self.unreachable) => {
+                of(FailureKind::Unreachable).on(self.failed.clone())
+            }
+            Error::Preflight(_) => of(FailureKind::Invalid).on(self.unfit.clone()),
+            Error::Locked(_) => of(FailureKind::Locked),
+            Error::Unreachable(_) => of(FailureKind::Unreachable).on(self.unreachable.clone()),
+            Error::Blocked(_) => of(FailureKind::Blocked),
+            Error::Incomplete {
+                skipped,
+                is_rest_done,
+                ..
+            } => {
+                let kind = if *is_rest_done {
+                    FailureKind::Incomplete
+                } else {
+                    FailureKind::Step
+                };
+                of(kind).on(skipped.keys().cloned())
+            }
+            Error::StepFailed(_) => of(FailureKind::Step),
+            Error::Cancelled(_) => of(FailureKind::Cancelled),
+            Error::Declined => of(FailureKind::Declined),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operations::Problem;
+
+    #[test]
+    fn a_dead_worker_is_not_blamed_for_the_failed_check_of_a_spare_or_a_bundle() {
+        let failure = |place: &str, unfit: &[String]| {
+            let blockers = &[Problem {
+                host: place.to_owned(),
+                what: String::new(),
+                fatal: true,
+            }];
+            let mut causes = Causes::default();
+            causes.note(&Event::Unreachable("dead"));
+            causes.note(&Event::Unreachable("off"));
+            causes.note(&Event::PreflightFailed { blockers, unfit });
+            let failure = causes.failure("shop", &Error::Preflight(blockers.to_vec()));
+            format!("{:?} {}", failure.kind, failure.nodes.join(" "))
+        };
+        assert_eq!(failure("off", &[]), "Unreachable off");
+        assert_eq!(failure("spare", &["spare".to_owned()]), "Invalid spare");
+        assert_eq!(failure("the bundle", &[]), "Invalid ");
+    }
+}

@@ -1,0 +1,88 @@
+//! A cluster's status, as the broker reads it. Pure.
+
+use std::collections::BTreeMap;
+
+use broker::driver::{Report, Target};
+use broker::record::Drift;
+use config::cluster::ClusterSpec;
+use config::roles::Role;
+
+use super::advice;
+use crate::operations::{Preview, Status};
+
+/// `files`: the target's cluster file, and its previous one.
+pub(super) fn of<'a>(
+    status: &Status,
+    target: &'a Target,
+    files: impl Iterator<Item = &'a ClusterSpec>,
+) -> Report {
+    // An abandoned node may be in no list any more. The broker names nodes after their role.
+    let role = |name: &str| {
+        if name.starts_with(Role::Master.as_str()) {
+            Role::Master
+        } else {
+            Role::Worker
+        }
+    };
+    let mut nodes = BTreeMap::from_iter(target.abandon.iter().map(|it| (it, role(it))));
+    nodes.extend(
+        files
+            .flat_map(ClusterSpec::hosts)
+            .map(|(role, it)| (&it.name, role)),
+    );
+    let cluster = &status.cluster;
+    let down = |wanted: Role| {
+        let down = nodes
+            .iter()
+            .filter(|(name, role)| **role == wanted && cluster.is_up(wanted, name) == Some(false));
+        down.map(|(&name, _)| name.clone()).collect()
+    };
+    let claims = nodes
+        .iter()
+        .map(|(&name, &role)| Some((name.clone(), cluster.bound_claims(role, name)?)));
+
+    let blockers = status.pending.as_ref().map_or(&[][..], |it| &it.blockers);
+    let mut problems = status.platform_problems();
+    problems.extend(
+        status
+            .routers
+            .unreachable
+            .iter()
+            .map(|it| format!("routers: {it}")),
+    );
+    problems.extend(
+        blockers
+            .iter()
+            .map(|it| format!("cannot be repaired: {}: {}", it.host, it.what)),
+    );
+    let advised = |lines: &[String]| {
+        lines
+            .iter()
+            .map(|it| advice::for_ordered(&target.name, it))
+            .collect()
+    };
+    Report {
+        problems: advised(&problems),
+        tenant_problems: advised(&status.tenant_problems),
+        certificate_days: status.certificate_days(),
+        workers_down: cluster.nodes.is_some().then(|| down(Role::Worker)),
+        masters_down: down(Role::Master),
+        unreachable: status.unreachable.clone(),
+        claims: claims
+            .filter(|it| it.as_ref().is_none_or(|it| !it.1.is_empty()))
+            .collect(),
+        is_blocked: !blockers.is_empty(),
+        drift: status.pending.as_ref().map_or(Drift::None, drift),
+    }
+}
+
+fn drift(pending: &Preview) -> Drift {
+    let runs = !pending.is_blocked;
+    let has_harmless = pending.defragments || runs && !pending.plan.harmless_part().is_empty();
+    match (has_harmless, runs && pending.plan.is_destructive()) {
+        (false, false) => Drift::None,
+        (true, false) => Drift::Harmless,
+        (false, true) => Drift::Destructive,
+        (true, true) => Drift::Mixed,
+    }
+}
