@@ -66,6 +66,8 @@ mod api;
 mod workers;
 
 pub mod service;
+#[cfg(any(test, feature = "test-util"))]
+pub mod simulation;
 
 #[cfg(test)]
 mod fixtures;

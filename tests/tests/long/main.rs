@@ -30,6 +30,7 @@ mod private_site;
 mod repairs;
 mod restored;
 mod schemathesis;
+mod simulation;
 mod status_page;
 mod storm;
 mod takeover;

@@ -1,0 +1,134 @@
+//! A seeded simulation of a fleet on a virtual clock.
+//!
+//! The broker's own schedule, tasks, rollouts and reports run against a model of hosts and clusters. Between any two calls of a
+//! task, `events` may strike or another cluster's task may run. `rules` judges every effect by what is true in the `world`. When
+//! the faults stop, the fleet must converge, with an operator who does only what `fleet status` advises.
+
+mod backend;
+mod events;
+mod provisioner;
+mod rules;
+#[cfg(test)]
+mod tests;
+mod world;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use self::world::{HOUR, MINUTE, START, World};
+use crate::clock::Millis;
+use crate::schedule;
+use crate::tasks;
+use crate::view::Job;
+
+const FAULTS_FOR: Millis = 3 * HOUR;
+/// A backoff lasts up to an hour, and several can follow each other.
+const CONVERGES_WITHIN: Millis = 12 * HOUR;
+
+/// Runs these seeds, and returns how often each notable thing happened.
+///
+/// # Errors
+/// The first seed that breaks a rule, with its history.
+pub fn run(seeds: Range<u64>) -> Result<BTreeMap<&'static str, u64>, String> {
+    let (first, mut totals) = (World::new(), BTreeMap::new());
+    for seed in seeds {
+        let simulation = Simulation(Mutex::new(first.seeded(seed)));
+        simulation.run();
+        let world = simulation.world();
+        if let Some(violation) = &world.violation {
+            let trace = world.trace.join("\n");
+            return Err(format!(
+                "{trace}\nseed {seed}: {violation}\nTo repeat it: GATEHOUSE_SEED={seed} ./x test fast simulation"
+            ));
+        }
+        for (name, count) in &world.counts {
+            *totals.entry(*name).or_default() += count;
+        }
+    }
+    Ok(totals)
+}
+
+struct Simulation(Mutex<World>);
+
+impl Simulation {
+    fn world(&self) -> MutexGuard<'_, World> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn run(&self) {
+        self.run_until(START + FAULTS_FOR);
+        self.world().stop_faults();
+        let deadline = self.world().time + CONVERGES_WITHIN;
+        loop {
+            let next = self.world().time + 15 * MINUTE;
+            self.run_until(next);
+            let mut world = self.world();
+            match world.divergence() {
+                Some(what) if world.time > deadline => {
+                    return world.violate(&format!("no convergence: {what}"));
+                }
+                Some(_) if world.violation.is_none() => world.follow_advice(),
+                _ => return,
+            }
+        }
+    }
+
+    fn run_until(&self, end: Millis) {
+        loop {
+            self.world().restart_if_killed();
+            let idle = self.run_task();
+            let mut world = self.world();
+            world.pass(idle.min(2 * MINUTE));
+            world.check_reports();
+            if world.time >= end || world.violation.is_some() {
+                return;
+            }
+        }
+    }
+
+    /// Runs one task that is due. If there is none, returns the time until the next.
+    fn run_task(&self) -> Millis {
+        let mut world = self.world();
+        world.advance_rollouts();
+        let policy = Arc::clone(&world.policy);
+        let at = policy.at(world.controls, world.now());
+        let free = world
+            .records
+            .values()
+            .filter(|it| world.jobs.iter().all(|job| job.key != it.name));
+        let mut tasks: Vec<_> = free
+            .filter_map(|it| Some((schedule::next(it, &at)?, Arc::clone(it))))
+            .collect();
+        let earliest = tasks.iter().map(|it| it.0.0).min().unwrap_or(Millis::MAX);
+        tasks.retain(|it| it.0.0 <= at.now);
+        let Some(((_, task), cluster)) = world.pick(tasks) else {
+            return earliest - at.now;
+        };
+        let job = Job {
+            key: cluster.name.clone(),
+            task,
+            lease: store::LeaseId(1),
+            cancelled: Arc::default(),
+            deadline: Instant::now() + Duration::from_millis(HOUR),
+            tenant: cluster.tenant.clone(),
+            operation: cluster.operation.id.clone(),
+        };
+        world.check_start(&job, &cluster);
+        world.jobs.push(job.clone());
+        drop(world);
+        let backend = backend::Simulated {
+            simulation: self,
+            policy: &policy,
+            job: &job,
+            before: &cluster,
+            started: at.now,
+        };
+        let result = tasks::run_on(&backend, &job, (*cluster).clone());
+        let mut world = self.world();
+        world.jobs.pop();
+        world.check_result(&job, &result);
+        0
+    }
+}

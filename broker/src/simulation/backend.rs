@@ -1,0 +1,238 @@
+//! The simulated store, provider and backup directory.
+
+use std::net::Ipv4Addr;
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+
+use super::Simulation;
+use super::world::{MINUTE, Machine, RACKS, State, World};
+use crate::clock::{Millis, after};
+use crate::driver::{Context, Report};
+use crate::failure::{Failure, FailureKind};
+use crate::gate::Permit;
+use crate::provider::{Acquire, Host, Listed, Release, Resize};
+use crate::record::{Cluster, Rollout, Subject};
+use crate::schedule::{Lane, Task};
+use crate::situation::{Policy, Situation};
+use crate::tasks::{Backend, Desired};
+use crate::view::Job;
+
+/// Tasks that are under way at once.
+const MAX_JOBS: usize = 3;
+
+pub(super) struct Simulated<'a> {
+    pub(super) simulation: &'a Simulation,
+    pub(super) policy: &'a Policy,
+    pub(super) job: &'a Job,
+    /// The record and the broker's clock when the job began.
+    pub(super) before: &'a Cluster,
+    pub(super) started: Millis,
+}
+
+impl Simulated<'_> {
+    /// The world, unless the broker has been killed.
+    pub(super) fn world(&self) -> Result<MutexGuard<'_, World>, Failure> {
+        let world = self.simulation.world();
+        match world.is_killed || world.violation.is_some() {
+            true => Err(Failure::new(FailureKind::Cancelled, "killed")),
+            false => Ok(world),
+        }
+    }
+
+    /// Takes up to `longest`, while anything may happen, and sometimes fails with `kind`.
+    pub(super) fn wait(
+        &self,
+        longest: Millis,
+        kind: FailureKind,
+    ) -> Result<MutexGuard<'_, World>, Failure> {
+        let mut world = self.world()?;
+        let duration = 1 + world.below(longest);
+        world.pass(duration);
+        // Races are rare in time, so changes get more than their share of events.
+        let is_change = self.job.task.lane() != Lane::Checks;
+        if is_change && world.is_unlucky(10) {
+            world.strike();
+        }
+        if is_change && self.job.task != Task::Order && world.is_unlucky(30) {
+            world.recover_host();
+        }
+        let yields =
+            is_change && !world.is_killed && world.jobs.len() < MAX_JOBS && world.below(2) == 0;
+        drop(world);
+        if yields {
+            self.simulation.run_task();
+        }
+        let mut world = self.world()?;
+        match world.is_unlucky(if is_change { 50 } else { 200 }) {
+            true => Err(Failure::new(kind, "bad luck")),
+            false => Ok(world),
+        }
+    }
+}
+
+impl Backend for Simulated<'_> {
+    fn situation(&self) -> Situation<'_> {
+        let world = self.simulation.world();
+        self.policy.at(world.controls, world.now())
+    }
+
+    fn sleep(&self, duration: Duration) {
+        self.simulation.world().pass(after(0, duration));
+    }
+
+    fn each(
+        &self,
+        count: usize,
+        call: &(dyn Fn(usize) -> Result<(), Failure> + Sync),
+    ) -> Result<(), Failure> {
+        Vec::from_iter((0..count).map(call)).into_iter().collect()
+    }
+
+    fn fleet(&self) -> Vec<Arc<Cluster>> {
+        self.simulation.world().records.values().cloned().collect()
+    }
+
+    fn rollout(&self, subject: Subject) -> Result<Option<Rollout>, Failure> {
+        Ok(self.world()?.rollouts[subject as usize].clone())
+    }
+
+    fn update(
+        &self,
+        change: &dyn Fn(&mut Cluster) -> Result<(), Failure>,
+    ) -> Result<Cluster, Failure> {
+        let mut world = self.world()?;
+        let mut cluster = (*world.records[&self.job.key]).clone();
+        change(&mut cluster)?;
+        world.put(cluster.clone());
+        Ok(cluster)
+    }
+
+    fn acquire(&self, request: &Acquire) -> Result<Host, Failure> {
+        let mut world = self.wait(1, FailureKind::Provider)?;
+        if !world.machines.contains_key(&request.key) {
+            if world.faults.is_pool_empty {
+                return Err(Failure::new(FailureKind::NoCapacity, "the pool is empty"));
+            }
+            let state = match world.is_unlucky(25) {
+                true => State::Unfit,
+                false if world.faults.are_new_hosts_dead => State::Off,
+                false => State::On,
+            };
+            let node = &request.key[request.cluster.len() + 1..];
+            let machine = Machine::new(
+                &request.cluster,
+                node,
+                request.role,
+                world.below(RACKS),
+                state,
+            );
+            world.note(&format!(
+                "{} is acquired: rack {}, {:?}",
+                request.key, machine.rack, machine.state
+            ));
+            world.check_acquire(self, request.role);
+            world.machines.insert(request.key.clone(), machine);
+        }
+        drop(world);
+        let longest = if self.job.task == Task::Order {
+            MINUTE / 3
+        } else {
+            5 * MINUTE
+        };
+        self.wait(longest, FailureKind::Provider)?
+            .check_daily_limit(self, request.role);
+        Ok(Host {
+            id: request.key.clone(),
+            ..Host::at(Ipv4Addr::UNSPECIFIED.into())
+        })
+    }
+
+    fn list(&self, cluster: &str) -> Result<Vec<Listed>, Failure> {
+        let world = self.wait(1000, FailureKind::Provider)?;
+        let own = world.machines.iter().filter(|it| it.1.cluster == cluster);
+        Ok(own
+            .map(|(key, _)| Listed {
+                key: key.clone(),
+                id: key.clone(),
+            })
+            .collect())
+    }
+
+    fn resize(&self, _: &Resize) -> Result<(), Failure> {
+        Err(Failure::new(
+            FailureKind::NoCapacity,
+            "all hosts have one size",
+        ))
+    }
+
+    fn release(&self, request: &Release, _: &Permit) -> Result<(), Failure> {
+        let mut world = self.wait(1000, FailureKind::Provider)?;
+        if let Some(machine) = world.machines.remove(&request.key) {
+            world.note(&format!(
+                "{} is released: {:?}",
+                request.key, request.condition
+            ));
+            world.check_release(&machine, request.condition);
+        }
+        drop(world);
+        self.wait(1000, FailureKind::Provider).map(drop)
+    }
+
+    fn apply(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure> {
+        self.install(desired, context)
+    }
+
+    fn check(&self, desired: &Desired<'_>, _: &dyn Context) -> Result<Report, Failure> {
+        Ok(self.wait(2000, FailureKind::Step)?.report(desired))
+    }
+
+    fn restore(
+        &self,
+        desired: &Desired<'_>,
+        file: &str,
+        context: &dyn Context,
+    ) -> Result<(), Failure> {
+        let exists = self.world()?.site(&self.job.key).backups.contains(file);
+        self.world()?
+            .require(exists, "rule 1: the backup to restore was deleted");
+        self.install(desired, context)
+    }
+
+    fn destroy(&self, _: &Desired<'_>, _: &dyn Context, _: &Permit) -> Result<(), Failure> {
+        let mut world = self.wait(MINUTE, FailureKind::Step)?;
+        world.check_destroy(&self.job.key);
+        for machine in world
+            .machines
+            .values_mut()
+            .filter(|it| it.cluster == self.job.key)
+        {
+            (machine.is_node, machine.volumes) = (false, Vec::new());
+        }
+        Ok(())
+    }
+
+    fn back_up(&self, _: &Desired<'_>, file: &str, _: &dyn Context) -> Result<u64, Failure> {
+        let mut world = self.wait(5000, FailureKind::Step)?;
+        world.need_api(&self.job.key)?;
+        world.site(&self.job.key).backups.insert(file.to_owned());
+        Ok(1)
+    }
+
+    fn delete_backup(&self, cluster: &str, file: &str, _: &Permit) -> Result<(), Failure> {
+        let mut world = self.wait(1, FailureKind::Step)?;
+        world.site(cluster).backups.remove(file);
+        let left = world.site(cluster).backups.len();
+        world.require(
+            left >= self.policy.config.backups.keep,
+            "rule 1: too few backups are left",
+        );
+        Ok(())
+    }
+
+    fn purge(&self, cluster: &Cluster, _: &Permit) -> Result<(), Failure> {
+        let mut world = self.wait(1, FailureKind::Step)?;
+        world.check_purge(&cluster.name);
+        world.records.remove(&cluster.name);
+        Ok(())
+    }
+}

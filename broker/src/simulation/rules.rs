@@ -1,0 +1,379 @@
+//! The rules that the broker must keep: (1) no data is lost unless that is accepted, (2) automatic actions are bounded, (3) a bad
+//! change stops at one cluster, and (4) healthy means usable.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use config::roles::Role;
+
+use super::backend::Simulated;
+use super::world::{Machine, State, TENANTS_FAULT, World, revision};
+use crate::clock::after;
+use crate::driver;
+use crate::failure::{Failure, FailureKind};
+use crate::fleet::{Condition, Fleet, Reporter, Summary};
+use crate::provider;
+use crate::record::{Chore, Cluster, Phase, RolloutState, Stage, Subject, UpgradeState};
+use crate::schedule::Task;
+use crate::tasks::Desired;
+use crate::view::{Job, Snapshot};
+
+impl World {
+    pub(super) fn violate(&mut self, what: &str) {
+        self.violation.get_or_insert_with(|| what.to_owned());
+    }
+
+    pub(super) fn require(&mut self, holds: bool, violation: &str) {
+        if !holds {
+            self.violate(violation);
+        }
+    }
+
+    pub(super) fn check_start(&mut self, job: &Job, cluster: &Cluster) {
+        let is_automatic = !matches!(
+            job.task,
+            Task::Order | Task::Chore(Chore::Check | Chore::Backup)
+        );
+        self.require(
+            !is_automatic || !(self.controls.is_paused || cluster.is_paused),
+            "rule 2: a paused cluster is changed",
+        );
+        self.site(&job.key).applies = 0;
+        self.count("task");
+    }
+
+    pub(super) fn check_result(&mut self, job: &Job, result: &Result<(), Failure>) {
+        if let Err(failure) = result {
+            self.require(!failure.message.contains("panicked"), "a task panicked");
+            match failure.kind {
+                FailureKind::Outage => self.count("circuit breaker"),
+                FailureKind::DataLoss => self.count("refused loss"),
+                _ => {}
+            }
+        }
+        if !matches!(job.task, Task::Chore(Chore::Check | Chore::Backup)) {
+            let result = result.as_ref().err().map_or("done", |it| &it.message);
+            self.note(&format!("{}: {}: {result}", job.key, job.task.name()));
+        }
+    }
+
+    pub(super) fn check_acquire(&mut self, task: &Simulated<'_>, role: Role) {
+        let (name, count) = (&task.job.key, task.before.shape.count(role));
+        let peers: Vec<Machine> = self
+            .machines_of(name)
+            .filter(|it| it.role == role)
+            .cloned()
+            .collect();
+        self.require(
+            peers.len() <= count,
+            "rule 2: a cluster exceeds its allowance",
+        );
+        if peers.len() < count || peers.iter().any(|it| it.is_unwanted) {
+            return;
+        }
+        self.count("spare");
+        let record = self.records[name].clone();
+        let down = || {
+            peers
+                .iter()
+                .filter(|it| record.down_since(&it.node).is_some())
+        };
+        let is_repairable =
+            down().all(|it| it.state == State::KubeletStopped) && self.faults.kinds == 0;
+        self.require(
+            !is_repairable || self.sites[name].applies > 0,
+            "rule 2: a host is replaced before it is repaired",
+        );
+        // Other tenants whose hosts were known to be down when the task began.
+        let since = record
+            .health
+            .iter()
+            .flat_map(|it| it.down.values())
+            .max()
+            .copied()
+            .unwrap_or(0);
+        let limit = after(0, self.policy.config.maintenance.replace_after);
+        let known = self.controls.resumed.max(self.at().controls.steady_since) + 1..task.started;
+        let others = self
+            .records
+            .values()
+            .filter(|it| it.phase == Phase::Running && it.tenant != record.tenant);
+        let is_hit = |it: &Cluster| {
+            it.health
+                .iter()
+                .flat_map(|it| it.down.values())
+                .any(|it| known.contains(it) && it.abs_diff(since) <= limit)
+        };
+        let tenants: BTreeSet<&String> = others
+            .filter(|it| is_hit(it))
+            .map(|it| &it.tenant)
+            .collect();
+        self.require(
+            tenants.len() < 2 || !known.contains(&since),
+            "rule 2: a host is replaced during an outage",
+        );
+    }
+
+    /// A simulation lasts less than a day.
+    pub(super) fn check_daily_limit(&mut self, task: &Simulated<'_>, role: Role) {
+        let name = &task.job.key;
+        let peers = || self.machines_of(name).filter(|it| it.role == role);
+        if peers().count() > task.before.shape.count(role)
+            && peers().all(|it| !it.is_unwanted)
+            && !task.job.is_cancelled()
+        {
+            self.site(name).spares += 1;
+            self.require(
+                self.sites[name].spares <= 3,
+                "rule 2: replacements do not end",
+            );
+        }
+    }
+
+    /// A cluster file must be valid, and account for every node.
+    pub(super) fn check_file(&mut self, desired: &Desired<'_>) {
+        let (cluster, shape) = (desired.cluster, desired.shape);
+        let listed = Vec::from_iter(driver::in_file(cluster, shape));
+        let masters = listed.iter().filter(|it| it.role.is_master()).count();
+        let is_valid = shape.topology.masters().contains(&masters)
+            && shape.topology.workers().contains(&(listed.len() - masters));
+        let is_known = |it: &Machine| {
+            listed.iter().any(|slot| slot.name == it.node)
+                || cluster.slot(&it.node).is_some_and(|it| it.is_departing())
+        };
+        let is_whole = self
+            .machines_of(&cluster.name)
+            .filter(|it| it.is_node)
+            .all(is_known);
+        self.require(
+            is_valid && is_whole,
+            "the provisioner would refuse the cluster file",
+        );
+        self.site(&cluster.name).applies += 1;
+    }
+
+    pub(super) fn check_change(&mut self, job: &Job, desired: &Desired<'_>) {
+        let (cluster, new) = (desired.cluster, revision(desired.shared));
+        let has_bad_settings = new % 2 == 1 && new != self.sites[&job.key].first_revision;
+        let is_bad_upgrade = job.task == Task::Chore(Chore::Upgrade)
+            && cluster
+                .upgrade
+                .iter()
+                .any(|it| it.release.version.patch % 2 == 1);
+        for (subject, is_bad) in [
+            (Subject::Settings, has_bad_settings),
+            (Subject::Release, is_bad_upgrade),
+        ] {
+            match cluster
+                .part(subject)
+                .filter(|it| it.state == UpgradeState::Started)
+            {
+                None => self.require(!is_bad, "rule 3: settings change outside a rollout"),
+                Some(part)
+                    if is_bad
+                        && part.known_problems.is_empty()
+                        && self.sites[&job.key].deleted.is_none() =>
+                {
+                    let is_breaking =
+                        subject == Subject::Settings || desired.release == &part.release;
+                    let is_first = !is_breaking
+                        || *self
+                            .victims
+                            .entry(part.rollout.clone())
+                            .or_insert_with(|| job.key.clone())
+                            == job.key;
+                    self.require(is_first, "rule 3: a rollout breaks a second cluster");
+                }
+                Some(_) => {}
+            }
+        }
+    }
+
+    pub(super) fn check_end_of_rollout(&mut self, state: &RolloutState) {
+        self.note(&format!("a rollout ends: {state:?}"));
+        if let RolloutState::Stopped { error, .. } = state {
+            self.count("stopped rollout");
+            self.require(
+                !error.contains(TENANTS_FAULT),
+                "rule 3: a tenant stops a rollout",
+            );
+        }
+    }
+
+    pub(super) fn check_removal(
+        &mut self,
+        task: &Simulated<'_>,
+        machine: &Machine,
+        is_drained: bool,
+    ) {
+        let (record, role) = (self.records[&machine.cluster].clone(), machine.role);
+        self.require(
+            is_drained || !self.is_up(machine),
+            "rule 1: a working node is removed without a drain",
+        );
+        for claim in machine.volumes.iter().take(20) {
+            self.count("accepted loss");
+            self.require(
+                machine.is_written_off || self.sites[&record.name].accepted.contains(claim),
+                "rule 1: a volume is lost",
+            );
+            let notices = self.reporter().summary(&record, true).notices;
+            self.require(
+                notices
+                    .iter()
+                    .any(|it| it.contains(claim) && it.contains("were deleted")),
+                "rule 1: a loss is not reported",
+            );
+        }
+        let (shape, previous) = (&task.before.shape, &task.before.previous_shape);
+        let older = record
+            .slots
+            .iter()
+            .take_while(|it| it.name != machine.node)
+            .filter(|it| it.role == role && it.is_member());
+        let is_new = older.count() >= shape.count(role)
+            || task
+                .before
+                .slot(&machine.node)
+                .is_none_or(|it| it.stage != Stage::Joined);
+        let is_ordered =
+            machine.is_unwanted || previous.iter().any(|it| it.count(role) > shape.count(role));
+        let is_dead = machine
+            .seen_down
+            .is_some_and(|it| after(it, self.policy.config.maintenance.replace_after) <= self.time);
+        self.require(
+            is_new || is_ordered || is_dead,
+            "rule 1: an old host is removed without a reason",
+        );
+        self.count(match (is_drained, role) {
+            (true, _) => "drain",
+            (false, Role::Worker) => "dead worker removed",
+            (false, _) => "dead master removed",
+        });
+    }
+
+    pub(super) fn check_release(&mut self, machine: &Machine, condition: provider::Condition) {
+        self.require(
+            !machine.is_node && machine.volumes.is_empty(),
+            "rule 1: a node is wiped",
+        );
+        self.require(
+            condition == provider::Condition::Used || machine.release.is_none(),
+            "a used host is released as unused",
+        );
+        if condition == provider::Condition::Unfit {
+            self.count("unfit host");
+            self.require(
+                machine.state == State::Unfit,
+                "rule 2: a good host is quarantined",
+            );
+        }
+    }
+
+    pub(super) fn check_destroy(&mut self, cluster: &str) {
+        let (site, is_empty) = (
+            &self.sites[cluster],
+            self.machines_of(cluster).all(|it| it.volumes.is_empty()),
+        );
+        self.require(
+            is_empty || (site.deleted.is_some() && !site.backups.is_empty()),
+            "rule 1: a cluster in use is destroyed",
+        );
+    }
+
+    pub(super) fn check_purge(&mut self, cluster: &str) {
+        let expiry = self.sites[cluster]
+            .deleted
+            .map(|it| after(it, self.policy.config.backups.undelete_within));
+        self.require(
+            expiry.is_some_and(|it| it <= self.time),
+            "rule 1: backups are purged early",
+        );
+        let is_empty = self.machines_of(cluster).next().is_none();
+        self.require(is_empty, "rule 2: a host is leaked");
+        self.count("purge");
+    }
+
+    pub(super) fn check_reports(&mut self) {
+        let (reporter, validity) = (
+            self.reporter(),
+            3 * self.policy.config.maintenance.check_every,
+        );
+        let summaries = Vec::from_iter(self.records.values().map(|it| reporter.summary(it, false)));
+        for it in summaries {
+            let was_served = self.time <= after(self.sites[&it.name].served, validity);
+            self.require(
+                it.health != Some(Condition::Healthy) || was_served,
+                "rule 4: a cluster is healthy without a recent proof",
+            );
+            self.require(
+                !it.problems
+                    .iter()
+                    .any(|it| it.message.contains(TENANTS_FAULT)),
+                "rule 4: a tenant's mistake alerts the operator",
+            );
+        }
+    }
+
+    /// What is not yet as it should be.
+    pub(super) fn divergence(&self) -> Option<String> {
+        let summary = self
+            .fleet()
+            .clusters
+            .into_iter()
+            .find(|it| !self.has_converged(it))?;
+        let slots = self.records[&summary.name]
+            .slots
+            .iter()
+            .map(|it| (&it.name, it.state, it.stage, it.request));
+        Some(format!("{summary:?} on {:?}", Vec::from_iter(slots)))
+    }
+
+    fn has_converged(&self, summary: &Summary) -> bool {
+        let (record, machines) = (&self.records[&summary.name], || {
+            self.machines_of(&summary.name)
+        });
+        if record.phase != Phase::Running {
+            return machines().next().is_none() && summary.activity.is_none();
+        }
+        // A host above the shape stays only for the sake of volumes.
+        let has_shape = |role: &Role| {
+            let peers = || machines().filter(|it| it.role == *role);
+            let extras = peers().count().checked_sub(record.shape.count(*role));
+            extras.is_some_and(|it| it <= peers().filter(|it| !it.volumes.is_empty()).count())
+        };
+        summary.health == Some(Condition::Healthy)
+            && summary.activity.is_none()
+            && summary.last_backup.is_some()
+            && summary
+                .problems
+                .iter()
+                .all(|it| ["update", "delete"].contains(&&*it.source))
+            && Role::ALL.iter().all(has_shape)
+            && machines()
+                .all(|it| self.is_up(it) && it.release == Some(self.plans.latest().version))
+            && self.sites[&summary.name].revision == revision(&self.plans.cluster)
+    }
+
+    pub(super) fn fleet(&self) -> Fleet {
+        let clusters = self
+            .records
+            .values()
+            .map(|it| (it.clone(), false))
+            .collect();
+        self.reporter().fleet(&Snapshot {
+            revision: store::Revision(1),
+            clusters,
+        })
+    }
+
+    fn reporter(&self) -> Reporter<'_> {
+        Reporter {
+            at: self.at(),
+            plans: &self.plans,
+            upgrade: None,
+            reconfiguration: None,
+            store_connected: true,
+            problems: BTreeMap::new(),
+        }
+    }
+}

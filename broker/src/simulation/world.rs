@@ -1,0 +1,357 @@
+//! What is true in a simulation: the time, the machines, the clusters on them, and the broker's store.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+
+use config::broker::{BrokerConfig, PlansFile, Template};
+use config::cluster::Version;
+use config::roles::Role;
+
+use crate::clock::Millis;
+use crate::record::{Cluster, Controls, Rollout, RolloutState, Settings, Subject};
+use crate::rollout::{self, Step};
+use crate::situation::{Policy, Situation};
+use crate::view::Job;
+
+pub(super) const MINUTE: Millis = 60_000;
+pub(super) const HOUR: Millis = 60 * MINUTE;
+/// 2026-12-21, 00:00 UTC.
+pub(super) const START: Millis = 1_797_811_200_000;
+pub(super) const RACKS: u64 = 4;
+/// Starts the text of every problem that a tenant has caused.
+pub(super) const TENANTS_FAULT: &str = "the tenant's";
+
+const CONFIG: &str = "{listen: '127.0.0.1:1', certificate: c, key: k, accounts: [{name: a, password_file: p}], provider: {command: [p]},
+    backups: {key: k, every: 1h, keep: 2, undelete_within: 1h}, operations: {attempts: 4}}";
+const PLANS: &str = "{releases: [{kubernetes: '1.30.0', bundle: b}],
+    cluster: {dns: {zone: example.org}, routers: [{name: r, addresses: [192.0.2.200]}],
+        registry: {addresses: ['https://example.org'], credentials: {token: t}}},
+    plans: [{name: single, description: d, topology: single}, {name: small, description: d, topology: clustered, masters: 1},
+        {name: large, description: d, topology: clustered, masters: 3}]}";
+
+#[derive(Clone)]
+pub(super) struct World {
+    random: u64,
+    /// The true time.
+    pub(super) time: Millis,
+    /// What the broker's clock adds to it.
+    pub(super) skew: i64,
+    pub(super) faults: Faults,
+    /// By the provider's key.
+    pub(super) machines: BTreeMap<String, Machine>,
+    /// By the cluster's name, as are the records.
+    pub(super) sites: BTreeMap<String, Site>,
+
+    /// The file on disk. `policy` has what the broker read.
+    pub(super) plans: PlansFile,
+    pub(super) policy: Arc<Policy>,
+    pub(super) records: BTreeMap<String, Arc<Cluster>>,
+    pub(super) controls: Controls,
+    pub(super) rollouts: [Option<Rollout>; 2],
+    pub(super) jobs: Vec<Job>,
+    pub(super) is_killed: bool,
+
+    /// The healthy cluster that each rollout has broken.
+    pub(super) victims: BTreeMap<String, String>,
+    pub(super) violation: Option<String>,
+    pub(super) trace: Vec<String>,
+    pub(super) counts: BTreeMap<&'static str, u64>,
+}
+
+/// The default is none.
+#[derive(Clone, Default)]
+pub(super) struct Faults {
+    /// One bit for each kind of event. A seed that leaves some out gets further with the others.
+    pub(super) kinds: u64,
+    pub(super) rack: Option<u64>,
+    pub(super) is_pool_empty: bool,
+    pub(super) are_new_hosts_dead: bool,
+}
+
+#[derive(Clone)]
+pub(super) struct Machine {
+    pub(super) cluster: String,
+    pub(super) node: String,
+    pub(super) role: Role,
+    pub(super) rack: u64,
+    pub(super) state: State,
+    /// The release that is installed on it.
+    pub(super) release: Option<Version>,
+    /// Whether it is a Node or an etcd member.
+    pub(super) is_node: bool,
+    /// The claims whose data it has.
+    pub(super) volumes: Vec<String>,
+    /// Whether anybody has asked for its replacement.
+    pub(super) is_unwanted: bool,
+    /// Whether the operator has accepted the loss of its volumes.
+    pub(super) is_written_off: bool,
+    /// When a check first found it down since the broker last recorded it up.
+    pub(super) seen_down: Option<Millis>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    On,
+    /// An apply restarts it.
+    KubeletStopped,
+    /// It fails a preflight check.
+    Unfit,
+    Off,
+    /// Off for good.
+    Broken,
+}
+
+/// A Kubernetes cluster, and what its tenant has said.
+#[derive(Clone, Default)]
+pub(super) struct Site {
+    /// The [`revision`] of the settings on its hosts.
+    pub(super) revision: u64,
+    /// That of its order.
+    pub(super) first_revision: u64,
+    pub(super) has_budget: bool,
+    pub(super) has_mistake: bool,
+    pub(super) accepted: BTreeSet<String>,
+    /// When its delete was requested.
+    pub(super) deleted: Option<Millis>,
+    pub(super) backups: BTreeSet<String>,
+    /// When a check last found it usable.
+    pub(super) served: Millis,
+    /// Spares since the operator or the clock last reset their limit.
+    pub(super) spares: usize,
+    /// Applies that the running task has tried.
+    pub(super) applies: usize,
+}
+
+/// Shared settings are one number. An odd one cuts a cluster off, as does a release with an odd patch version.
+pub(super) fn revision(shared: &Template) -> u64 {
+    shared
+        .get("revision")
+        .and_then(serde_json::Value::as_u64)
+        .unwrap_or(0)
+}
+
+impl Machine {
+    pub(super) fn new(cluster: &str, node: &str, role: Role, rack: u64, state: State) -> Self {
+        Self {
+            cluster: cluster.to_owned(),
+            node: node.to_owned(),
+            role,
+            rack,
+            state,
+            release: None,
+            is_node: false,
+            volumes: Vec::new(),
+            is_unwanted: false,
+            is_written_off: false,
+            seen_down: None,
+        }
+    }
+}
+
+impl World {
+    pub(super) fn new() -> Self {
+        let config =
+            BrokerConfig::parse(CONFIG, Path::new("broker.yaml")).expect("the constant is valid");
+        let mut plans =
+            PlansFile::parse(PLANS, Path::new("plans.yaml")).expect("the constant is valid");
+        plans.cluster.clear();
+        Self {
+            random: 0,
+            time: START,
+            skew: 0,
+            faults: Faults::default(),
+            machines: BTreeMap::new(),
+            sites: BTreeMap::new(),
+            policy: policy(config.into(), &plans),
+            plans,
+            records: BTreeMap::new(),
+            controls: Controls::default(),
+            rollouts: [None, None],
+            jobs: Vec::new(),
+            is_killed: true,
+            victims: BTreeMap::new(),
+            violation: None,
+            trace: Vec::new(),
+            counts: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn seeded(&self, seed: u64) -> Self {
+        let mut world = Self {
+            random: seed,
+            ..self.clone()
+        };
+        world.restart_if_killed();
+        world.faults.kinds =
+            world.below(u64::MAX) | (world.below(u64::MAX) & world.below(u64::MAX));
+        for _ in 0..=world.below(4) {
+            world.order();
+        }
+        world
+    }
+
+    /// SplitMix64.
+    pub(super) fn below(&mut self, limit: u64) -> u64 {
+        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (mixed ^ (mixed >> 31)) % limit
+    }
+
+    pub(super) fn pick<T>(&mut self, mut items: Vec<T>) -> Option<T> {
+        (!items.is_empty()).then(|| items.swap_remove(self.below(items.len() as u64) as usize))
+    }
+
+    /// True once in `times`, until the faults stop.
+    pub(super) fn is_unlucky(&mut self, times: u64) -> bool {
+        self.faults.kinds != 0 && self.below(times) == 0
+    }
+
+    /// The broker's clock.
+    pub(super) fn now(&self) -> Millis {
+        self.time.saturating_add_signed(self.skew)
+    }
+
+    pub(super) fn at(&self) -> Situation<'_> {
+        self.policy.at(self.controls, self.now())
+    }
+
+    /// Lets time pass, with a random event every two minutes on average.
+    pub(super) fn pass(&mut self, mut duration: Millis) {
+        while duration > 0 {
+            let step = duration.min(MINUTE);
+            (self.time, duration) = (self.time + step, duration - step);
+            if !self.is_killed {
+                self.controls = self.controls.at(self.now());
+            }
+            if self.below(2 * MINUTE) < step {
+                self.strike();
+            }
+        }
+    }
+
+    pub(super) fn note(&mut self, text: &str) {
+        if self.violation.is_none() {
+            let seconds = (self.time - START) / 1000;
+            self.trace
+                .push(format!("{:4}:{:02} {text}", seconds / 60, seconds % 60));
+        }
+    }
+
+    pub(super) fn count(&mut self, name: &'static str) {
+        *self.counts.entry(name).or_default() += 1;
+    }
+
+    pub(super) fn site(&mut self, cluster: &str) -> &mut Site {
+        self.sites.get_mut(cluster).expect("an order makes it")
+    }
+
+    pub(super) fn machines_of<'a>(&'a self, cluster: &'a str) -> impl Iterator<Item = &'a Machine> {
+        self.machines
+            .values()
+            .filter(move |it| it.cluster == cluster)
+    }
+
+    pub(super) fn is_reachable(&self, machine: &Machine) -> bool {
+        !matches!(machine.state, State::Off | State::Broken)
+            && self.faults.rack != Some(machine.rack)
+    }
+
+    pub(super) fn is_up(&self, machine: &Machine) -> bool {
+        machine.is_node && machine.state == State::On && self.is_reachable(machine)
+    }
+
+    pub(super) fn has_api(&self, cluster: &str) -> bool {
+        let members = self
+            .machines_of(cluster)
+            .filter(|it| it.role.is_master() && it.is_node);
+        members
+            .map(|it| if self.is_up(it) { 1 } else { -1 })
+            .sum::<i32>()
+            > 0
+    }
+
+    /// Stores a record, and cancels the jobs that the view would cancel.
+    pub(super) fn put(&mut self, cluster: Cluster) {
+        self.records.insert(cluster.name.clone(), Arc::new(cluster));
+        self.cancel_superseded();
+    }
+
+    pub(super) fn cancel_superseded(&self) {
+        let is_superseded = |job: &&Job| {
+            self.records
+                .get(&job.key)
+                .is_some_and(|it| job.is_superseded(it, &self.at()))
+        };
+        self.jobs.iter().filter(is_superseded).for_each(Job::cancel);
+    }
+
+    pub(super) fn restart_if_killed(&mut self) {
+        if !self.is_killed {
+            return;
+        }
+        if self.is_unlucky(8) {
+            self.pass(20 * MINUTE);
+            self.check_reports();
+        }
+        (self.is_killed, self.policy) =
+            (false, policy(Arc::clone(&self.policy.config), &self.plans));
+        if self.rollouts[Subject::Settings as usize]
+            .iter()
+            .all(|it| it.settings.as_ref() != Some(&self.policy.settings))
+        {
+            self.start_rollout(Subject::Settings);
+        }
+    }
+
+    pub(super) fn start_rollout(&mut self, subject: Subject) {
+        let (id, parallel) = (self.below(u64::MAX).to_string(), 1 + self.below(2) as usize);
+        let rollout = rollout::new(
+            subject,
+            id,
+            self.rollouts[subject as usize].as_ref(),
+            &self.at(),
+        );
+        self.rollouts[subject as usize] = Some(Rollout {
+            parallel,
+            ..rollout
+        });
+        self.note(&format!("a {} starts", subject.noun()));
+    }
+
+    pub(super) fn advance_rollouts(&mut self) {
+        for index in 0..self.rollouts.len() {
+            let Some(mut rollout) =
+                self.rollouts[index].take_if(|it| it.state == RolloutState::Running)
+            else {
+                continue;
+            };
+            match rollout::next(&rollout, self.records.values().map(|it| &**it), &self.at()) {
+                Step::Wait => {}
+                Step::Admit(name, is_proven) => {
+                    let mut cluster = (*self.records[&name]).clone();
+                    rollout::admit(&rollout, &mut cluster, is_proven);
+                    self.put(cluster);
+                }
+                Step::Finish(state) => {
+                    self.check_end_of_rollout(&state);
+                    rollout.state = state;
+                }
+            }
+            self.rollouts[index] = Some(rollout);
+        }
+    }
+}
+
+fn policy(config: Arc<BrokerConfig>, plans: &PlansFile) -> Arc<Policy> {
+    Arc::new(Policy {
+        config,
+        releases: plans.releases.clone(),
+        settings: Settings {
+            build: String::new(),
+            shared: plans.cluster.clone(),
+        },
+        keys: Vec::new(),
+    })
+}

@@ -1,0 +1,19 @@
+//! The broker's seeded simulation, at length.
+
+use std::ops::Range;
+
+fn run(seeds: Range<u64>) {
+    let counts = ::broker::simulation::run(seeds).unwrap_or_else(|it| panic!("{it}"));
+    println!("{counts:#?}");
+    assert!(counts["circuit breaker"] > 0 && counts["refused loss"] > 0);
+}
+
+#[test]
+fn the_first_5000_seeds_keep_the_rules() {
+    run(0..5000);
+}
+
+#[test]
+fn the_next_5000_seeds_keep_the_rules() {
+    run(5000..10_000);
+}
