@@ -195,3 +195,17 @@ groups:
         expr: gatehouse_broker_fleet_upgrade_state{state="stopped"} == 1
         labels: {severity: warning}
         annotations: {summary: "A cluster's upgrade failed and stopped the fleet upgrade. Run `provisioner fleet status`."}
+      - alert: BrokerNeedsAttention
+        expr: gatehouse_broker_problems > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A rollout of settings failed, or the broker's records are in doubt. Run `provisioner fleet status`."}
+      - alert: BrokerCircuitBreakerOpen
+        expr: gatehouse_broker_circuit_breaker_open == 1
+        labels: {severity: critical}
+        annotations: {summary: "Hosts of many clusters failed together, and are not replaced. Run `provisioner fleet status`."}
+      - alert: BrokerPaused
+        expr: gatehouse_broker_paused == 1
+        for: 24h
+        labels: {severity: warning}
+        annotations: {summary: "No cluster is repaired or has its certificates renewed. Run `provisioner fleet resume`."}

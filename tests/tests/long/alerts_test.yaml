@@ -29,6 +29,9 @@ tests:
     input_series:
       - {series: 'up{job="j", instance="dead"}', values: "1x5 0x60"}
       - {series: 'gatehouse_broker_build_info{job="j", instance="dead", version="1"}', values: "1x5 stale"}
+      - {series: 'gatehouse_broker_problems{instance="a"}', values: "1x60"}
+      - {series: 'gatehouse_broker_circuit_breaker_open{instance="a"}', values: "1x60"}
+      - {series: 'gatehouse_broker_paused{instance="a"}', values: "1x60"}
       - {series: 'gatehouse_broker_cluster_healthy{instance="a", cluster="sick", tenant="t"}', values: "0x60"}
       - {series: 'gatehouse_broker_cluster_healthy{instance="b", cluster="sick", tenant="t"}', values: "0x60"}
       - {series: 'gatehouse_broker_backup_interval_seconds{job="j", instance="a"}', values: "600x60"}
@@ -41,6 +44,8 @@ tests:
         eval_time: 50m
         exp_samples:
           - {labels: '{alertname="BrokerDown"}', value: 1}
+          - {labels: '{alertname="BrokerNeedsAttention"}', value: 1}
+          - {labels: '{alertname="BrokerCircuitBreakerOpen"}', value: 1}
           - {labels: '{alertname="BrokerClusterUnhealthy", cluster="sick"}', value: 1}
           - {labels: '{alertname="BrokerBackupOverdue", cluster="overdue"}', value: 1}
   - interval: 1m
