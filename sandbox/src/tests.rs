@@ -48,7 +48,7 @@ fn nothing_outside_the_directory_is_reachable() {
         "truncate qq($d/key), 0",
         "sysopen F, qq($d/key), 01003", // O_TRUNC, for neither reading nor writing
         "chmod 0644, qq($d/key)",
-        "unlink qq($d/key)",
+        &format!("0 == syscall {}, 0, qq($d/key), 0", libc::SYS_unlinkat),
         "link qq($d/key), 'hard'",
         "symlink qq($d/key), 'soft'",
         "socket(S, 1, 1, 0) && connect S, pack 'SZ*', 1, qq($d/socket)",
@@ -76,7 +76,8 @@ fn nothing_outside_the_directory_is_reachable() {
 #[test]
 fn each_limit_stops_the_process() {
     let hidden = format!(
-        "open F, '+>x'; syscall {}, 0, 1, 1, 1, fileno F, 0; close F; unlink 'x'",
+        "sysopen F, '.', {}; syscall {}, 0, 1, 1, 1, fileno F, 0; close F",
+        libc::O_TMPFILE | libc::O_RDWR,
         libc::SYS_mmap
     );
     for (script, seconds, limit) in [
