@@ -66,8 +66,10 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         true => after(now, every),
         false => after(now, every.min(UNHEALTHY_EVERY)),
     };
-    // A record of format 1 does not say what its hosts have. Settings with which it is healthy are worth rolling back to.
-    if cluster.settings.is_none() && health.problems.is_empty() {
+    // A record of format 1 does not say what its hosts have. Settings that created it or keep it healthy are worth rolling back to.
+    if cluster.settings.is_none()
+        && (health.problems.is_empty() || *at.policy.shared(cluster) == cluster.initial_settings)
+    {
         let (build, shared) = ("unknown".to_owned(), at.policy.shared(cluster).clone());
         cluster.settings = Some(Settings { build, shared });
     }

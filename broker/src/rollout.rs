@@ -197,6 +197,7 @@ pub(crate) fn admit(rollout: &Rollout, cluster: &mut Cluster, is_proven: bool) {
 ///
 /// Only a failure of the platform stops the rollout: not the tenant's objects, and not a fault that the cluster had before.
 pub(crate) fn verdict(
+    cluster: &Cluster,
     part: &Upgrade,
     failure: Option<&Failure>,
     problems: &[String],
@@ -216,6 +217,8 @@ pub(crate) fn verdict(
         Some(it) if it.kind == FailureKind::Declined => UpgradeState::Deferred,
         Some(it) => blocked(it.message.clone()),
         None if problems.is_empty() || (part.is_proven && !is_worse) => UpgradeState::Done,
+        // Without recorded settings it cannot be rolled back, so no second cluster may follow on trial.
+        None if cluster.settings.is_none() && !part.is_proven => UpgradeState::Failed(unhealthy()),
         None => blocked(unhealthy()),
     }
 }
@@ -297,6 +300,33 @@ mod tests {
     fn a_cluster_waits_for_its_window_and_for_its_health() {
         assert_eq!(step(&[None], |_| (), MONDAY), Step::Wait);
         assert_eq!(step(&[None], |it| it.health = None, SATURDAY), Step::Wait);
+    }
+
+    #[test]
+    fn an_old_fault_stops_new_settings_only_if_they_are_unproven_and_cannot_be_rolled_back() {
+        let mut cluster = fixtures::running();
+        fixtures::down(&mut cluster, &["worker-4"], 0);
+        let rollout = new(
+            Subject::Settings,
+            "r".to_owned(),
+            None,
+            &fixtures::at(MONDAY),
+        );
+        let judge = |cluster: &mut Cluster, is_proven| {
+            admit(&rollout, cluster, is_proven);
+            let part = cluster.reconfiguration.as_ref().unwrap();
+            verdict(cluster, part, None, &part.known_problems, MONDAY)
+        };
+        assert!(matches!(
+            judge(&mut cluster, false),
+            UpgradeState::Blocked { .. }
+        ));
+        cluster.settings = None;
+        assert!(matches!(
+            judge(&mut cluster, false),
+            UpgradeState::Failed(_)
+        ));
+        assert_eq!(judge(&mut cluster, true), UpgradeState::Done);
     }
 
     #[test]

@@ -10,6 +10,8 @@ use crate::schedule::{self, Task};
 
 /// A failed update is rolled back, so it needs attention only for this long.
 const FAILED_UPDATE_MILLIS: Millis = DAY;
+/// An operator's own command holds the hosts' locks for a while: about 20 minutes with the default backoff.
+const LOCKED_ATTEMPTS: u32 = 7;
 
 impl Reporter<'_> {
     /// The problems that belong to no single cluster.
@@ -87,6 +89,7 @@ impl Reporter<'_> {
         for (_, chore) in schedule::chores(cluster, &self.at) {
             if let Some(attempt) = cluster.attempts.get(&chore)
                 && let Some(failure) = attempt.failure.as_ref().filter(|it| !it.is_tenants())
+                && (!failure.is_interruption() || attempt.failures > LOCKED_ATTEMPTS)
             {
                 problems.push(problem(
                     Task::Chore(chore).name(),

@@ -32,12 +32,7 @@ pub(super) fn run(session: &Session<'_>, subject: Subject) -> Result<(), Failure
     if failure.is_some_and(Failure::is_interruption) {
         return result;
     }
-    let verdict =
-        |problems: &[String]| rollout::verdict(&part, failure, problems, session.at().now);
-    let mut state = verdict(&[]);
-    if !matches!(state, UpgradeState::Failed(_)) {
-        state = verdict(&wait_for_health(session, &part)?);
-    }
+    let state = judge(session, &part, failure)?;
     session.update(|it| conclude(it, subject, &state, may_disrupt))?;
     match state {
         UpgradeState::Failed(error) => tracing::warn!(
@@ -86,21 +81,27 @@ fn start(
     Ok(Some(part))
 }
 
-/// Returns the problems that remain.
-fn wait_for_health(session: &Session<'_>, part: &Upgrade) -> Result<Vec<String>, Failure> {
-    let mut found = problems(session)?;
+/// The verdict, once further checks cannot improve it.
+fn judge(
+    session: &Session<'_>,
+    part: &Upgrade,
+    failure: Option<&Failure>,
+) -> Result<UpgradeState, Failure> {
+    let (at, cluster) = (session.at(), session.cluster());
+    let verdict = |problems: &[String]| rollout::verdict(&cluster, part, failure, problems, at.now);
+    let best = verdict(&[]);
+    if matches!(best, UpgradeState::Failed(_)) {
+        return Ok(best);
+    }
+    let mut state = verdict(&problems(session)?);
     for _ in 1..CHECKS {
-        if rollout::verdict(part, None, &found, 0) != UpgradeState::Done
-            && !session.job.is_overdue()
-        {
+        if state != best && !session.job.is_overdue() {
             session.progress("Waiting for the cluster to be healthy")?;
-            session
-                .backend
-                .sleep(session.at().config.operations.retry_after);
-            found = problems(session)?;
+            session.backend.sleep(at.config.operations.retry_after);
+            state = verdict(&problems(session)?);
         }
     }
-    Ok(found)
+    Ok(state)
 }
 
 /// Makes a check, and returns its problems as they are recorded.
