@@ -9,7 +9,7 @@ use crate::isolation::Stage;
 use crate::phases;
 use crate::plan::{Seen, View, difference, isolation};
 use crate::render::{nodeguard, wireguard};
-use crate::state::isolation::{guard, tunnel};
+use crate::state::isolation::{guard, keys, tunnel};
 
 /// How many audited flows are shown; `nodeguard status` has the rest.
 const MAX_FLOWS: usize = 10;
@@ -145,6 +145,14 @@ fn tunnel_problem(view: &View<'_>, seen: &Seen<'_>) -> Option<String> {
         return Some(format!(
             "it has another host's WireGuard key: delete {state}/private.key, restart {unit}, and apply"
         ));
+    }
+    let mut stored = view
+        .masters()
+        .filter_map(|it| keys(it.facts)?.remove(&seen.host.name));
+    if stored.any(|it| it != report.public_key) {
+        return Some(
+            "its WireGuard key has changed, which cuts it off: run `provisioner apply`".to_owned(),
+        );
     }
     if report.is_bypassed {
         let table = wireguard::TABLE;

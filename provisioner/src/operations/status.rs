@@ -311,12 +311,17 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>) -> HostStatus {
         }
     }
     let ends = seen.facts.certificates.values().map(|it| it.not_after);
-    let certificate_days = ends.min().map(|end| (end - view.known.now) / 86_400);
+    let end = ends.min();
+    let certificate_days = end.map(|end| (end - view.known.now) / 86_400);
     if let Some(days) = certificate_days
         && days < health::SOON_DAYS
     {
+        let state = match end.is_some_and(|it| it <= view.known.now) {
+            true => "has expired".to_owned(),
+            false => format!("expires in {days} days"),
+        };
         problems.push(format!(
-            "a certificate expires in {days} days: run `provisioner apply` to renew it"
+            "a certificate {state}: run `provisioner apply` to renew it"
         ));
     }
     let machine = &seen.facts.machine;

@@ -5,13 +5,20 @@ use std::collections::BTreeMap;
 use super::Phase;
 use super::nodes;
 use crate::plan::{Action, Change, Plan, Seen, Step, View, difference};
-use crate::render::images;
+use crate::render::{images, ingress_certificate};
 use crate::stack::Stack;
 use crate::state::nodes::Node;
 
-/// What a worker is asked: which of the bundle's images its runtime has.
+/// What a worker is asked: which of the bundle's images its runtime has, and whether the ingress has its certificate.
 pub(crate) fn questions(stack: &Stack) -> BTreeMap<String, Vec<String>> {
-    [("images".to_owned(), images::list(stack))].into()
+    [
+        ("images".to_owned(), images::list(stack)),
+        (
+            ingress_certificate::NAME.to_owned(),
+            ingress_certificate::check(),
+        ),
+    ]
+    .into()
 }
 
 pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
@@ -21,7 +28,7 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         node.filter(|it| it.ready || it.vacated)
     };
     for seen in view.workers().filter(|it| node(it).is_none()) {
-        plan_images(phase, view, seen, plan);
+        plan_repairs(phase, view, seen, plan);
         plan.components(phase, view, seen);
     }
     nodes::plan_ready(phase, view, plan);
@@ -29,7 +36,7 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let mut turns = 0;
     for seen in view.workers() {
         let Some(node) = node(&seen) else { continue };
-        plan_images(phase, view, seen, plan);
+        plan_repairs(phase, view, seen, plan);
         let first = plan.steps.len();
         plan.components(phase, view, seen);
         let restarts = plan.steps[first..].iter().any(restarts_kubelet);
@@ -65,24 +72,38 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     }
 }
 
-/// Imports and pins images that the runtime has lost, and unpins those of earlier bundles. While the images' files change, the
-/// component itself imports them.
-fn plan_images(phase: &Phase, view: &View<'_>, seen: &Seen<'_>, plan: &mut Plan) {
-    let Some(listed) = seen.facts.answer("images") else {
-        return;
-    };
-    let Some((repair, reason)) = images::repair(&view.context(seen), listed) else {
-        return;
-    };
-    if difference::of(&repair, seen.facts, &view.known).is_none() {
-        let action = Action::Component(Box::new(repair), Change::default());
-        plan.steps.push(Step::new(
-            phase.name,
-            &seen.host.name,
-            "repair images",
-            &reason,
-            action,
-        ));
+/// Restores what components' commands made: the runtime's pinned images, and the ingress's copy of its certificate. While a
+/// component's files change, its own step does that.
+fn plan_repairs(phase: &Phase, view: &View<'_>, seen: &Seen<'_>, plan: &mut Plan) {
+    let context = view.context(seen);
+    let images = seen
+        .facts
+        .answer("images")
+        .and_then(|it| images::repair(&context, it));
+    let faults = seen
+        .facts
+        .answer(ingress_certificate::NAME)
+        .filter(|it| !it.is_empty());
+    let certificate = faults.and_then(|_| {
+        let mut components = phase.components(&context).into_iter();
+        let component = components.find(|it| it.name == ingress_certificate::NAME)?;
+        Some((
+            component,
+            "the controller's copy is missing or damaged".to_owned(),
+        ))
+    });
+    for (repair, reason) in images.into_iter().chain(certificate) {
+        if difference::of(&repair, seen.facts, &view.known).is_none() {
+            let what = format!("repair {}", repair.name);
+            let action = Action::Component(Box::new(repair), Change::default());
+            plan.steps.push(Step::new(
+                phase.name,
+                &seen.host.name,
+                what,
+                &reason,
+                action,
+            ));
+        }
     }
 }
 

@@ -9,11 +9,35 @@ pub(crate) const SERVER_NAME: &str = "ingress.gatehouse.internal";
 const PRIVATE: &str = "/var/lib/gatehouse-ingress";
 /// The directory that the controller's pod mounts.
 pub(super) const DIRECTORY: &str = "/var/lib/gatehouse-ingress/tls";
+/// Where it mounts it.
+pub(super) const CERTIFICATE_MOUNT: &str = "/etc/gatehouse-tls";
 /// Certificate and key in one file there, so that one rename replaces both.
 pub(super) const FILE: &str = "ingress.pem";
 const STEM: &str = "/etc/kubernetes/pki/ingress";
-/// Next to its output, so that `apply` notices if the directory was emptied.
 const SCRIPT: &str = "/var/lib/gatehouse-ingress/tls/install.sh";
+
+pub(crate) const NAME: &str = "ingress-certificate";
+
+/// A command that prints something if the controller does not have the current certificate.
+pub(crate) fn check() -> Vec<String> {
+    let script = format!(
+        "cat {STEM}.crt {STEM}.key | cmp -s - {DIRECTORY}/{FILE} || echo content\n\
+         [ \"$(stat -c %u:%a {DIRECTORY}/{FILE})\" = 101:600 ] || echo permissions\n\
+         {}",
+        for_stale_mounts("echo")
+    );
+    vec!["sh".to_owned(), "-c".to_owned(), script]
+}
+
+/// A script that runs a command with the ID of each process that still mounts a deleted or renamed [`DIRECTORY`].
+fn for_stale_mounts(command: &str) -> String {
+    format!(
+        "cd /proc\n\
+         for mount in [0-9]*/root{CERTIFICATE_MOUNT}; do\n\
+         [ \"$mount\" -ef {DIRECTORY} ] || ! grep -qs ' {CERTIFICATE_MOUNT} ' \"${{mount%%/*}}/mountinfo\" || {command} \"${{mount%%/*}}\" || :\n\
+         done\n"
+    )
+}
 
 pub(super) fn component() -> Component {
     let script = format!(
@@ -25,7 +49,10 @@ pub(super) fn component() -> Component {
          chown 101 {PRIVATE}/new\n\
          sync {PRIVATE}/new\n\
          mv {PRIVATE}/new {DIRECTORY}/{FILE}\n\
-         sync {DIRECTORY}\n"
+         sync {DIRECTORY}\n\
+         # kubelet restarts such a container with the new directory.\n\
+         {}",
+        for_stale_mounts("kill -KILL")
     );
     Component {
         files: vec![text(SCRIPT, script)],
@@ -47,6 +74,6 @@ pub(super) fn component() -> Component {
                 .map(str::to_owned)
                 .into(),
         )],
-        ..empty("ingress-certificate")
+        ..empty(NAME)
     }
 }

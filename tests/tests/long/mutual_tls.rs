@@ -120,11 +120,13 @@ fn forwarded_headers_count_from_routers_only(site: &Site, person: &Person) {
 }
 
 fn status_notices_a_lost_certificate_and_apply_replaces_it(site: &Site) {
-    on_w1(site, "rm -r /var/lib/gatehouse-ingress/tls/*");
-    let text = status(site, 1);
-    assert!(text.contains("cannot reach w1 by mutual TLS"), "{text}");
-    site.apply().unwrap();
-    site.settled().unwrap();
+    for path in ["tls/ingress.pem", ""] {
+        on_w1(site, &format!("rm -r /var/lib/gatehouse-ingress/{path}"));
+        let text = status(site, 1);
+        assert!(text.contains("cannot reach w1 by mutual TLS"), "{text}");
+        site.apply().unwrap();
+        wait::until_ok("a healthy cluster", || site.settled()).unwrap();
+    }
 }
 
 fn rotations_lose_no_request(site: &Site, person: &Person) {

@@ -236,3 +236,15 @@ fn a_cloned_host_does_not_take_the_tunnel_of_its_original() {
         "{problems:?}"
     );
 }
+
+#[test]
+fn a_host_with_a_new_key_is_named() {
+    let mut world = cluster(false);
+    let [old, new] = [12, 99].map(|it| String::from(PublicKey([it; 32])));
+    world.tamper = Box::new(move |_, facts| {
+        let report = &mut facts.commands.get_mut("wireguard").unwrap().stdout;
+        *report = report.replace(&old, &new);
+    });
+    let problems = problems_of_h12(&mut world, &file());
+    assert!(problems[0].contains("key has changed"), "{problems:?}");
+}

@@ -5,7 +5,7 @@
 use serde_json::{Value, json};
 
 use super::{IDLE_SECONDS, NAMESPACE};
-use crate::render::ingress_certificate::{DIRECTORY, FILE};
+use crate::render::ingress_certificate::{CERTIFICATE_MOUNT, DIRECTORY, FILE};
 use crate::render::manifests::{CONFIG_MAP, object};
 use crate::sha256;
 use crate::stack::Stack;
@@ -15,7 +15,6 @@ use crate::stack::mutual_tls::Stage;
 pub(super) const RELAY: &str = "127.0.0.2";
 const PORT: u16 = 8444;
 const CONFIG_MOUNT: &str = "/etc/gatehouse-routers";
-const CERTIFICATE_MOUNT: &str = "/etc/gatehouse-tls";
 
 /// For the `stream` block. Old and new pods share the ConfigMap during a rollout; in a pod without the listener this matches no file.
 pub(super) fn stream_snippet() -> String {
