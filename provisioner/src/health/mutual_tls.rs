@@ -1,17 +1,12 @@
 //! Whether the routers reach the ingress by mutual TLS, and why not.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, Result};
 
-use crate::phases::{mutual_tls, poll};
+use crate::phases::mutual_tls;
 use crate::plan::View;
 use crate::site::Site;
 use crate::stack::mutual_tls::Stage;
 use crate::state::mutual_tls::Router;
-
-/// How long kube-proxy may take to lead to an ingress pod that has just become ready.
-const GRACE: Duration = Duration::from_secs(5);
 
 /// One message for each router or route that cannot get in.
 ///
@@ -24,20 +19,8 @@ pub(crate) fn problems(site: &Site<'_>, view: &View<'_>) -> Result<Vec<String>> 
     if stage.is_announced() {
         let master = view.masters().next().context("no master is reachable")?;
         // The other workers are reported as hosts.
-        let serves = |name| {
-            view.cluster
-                .node(name)
-                .is_none_or(|it| it.ready && !it.vacated)
-        };
-        let workers: Vec<_> = view
-            .workers()
-            .map(|it| it.host)
-            .filter(|it| serves(&it.name))
-            .collect();
-        poll::until(&site.environment.cancel, GRACE, || {
-            problems = mutual_tls::unreachable(site, &master.host.name, routers, &workers)?;
-            Ok(problems.is_empty())
-        })?;
+        let workers = mutual_tls::serving(view);
+        problems = mutual_tls::still_unreachable(site, &master.host.name, routers, &workers)?;
         for (url, router) in &routers.0 {
             match router {
                 Router::TooOld => problems.push(format!(

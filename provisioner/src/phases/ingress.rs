@@ -99,6 +99,7 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             _ => Ok(()),
         },
         Change::Advance(from, to) => mutual_tls::advance(site, host, *from, to),
+        Change::Probe(workers) => mutual_tls::probe(site, host, workers),
         Change::Remove(manifest) => addons::remove(site, manifest),
     }
 }

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use config::cluster::{ClusterSpec, Host};
 use config::ports::{INGRESS_HTTP, INGRESS_HTTPS};
 use registry_client::mutual_tls::{EndpointRoute, ProbeSpec};
@@ -17,7 +17,7 @@ use crate::component::{Authority, Shared};
 use crate::edge::throttled;
 use crate::layout;
 use crate::plan::action::IngressChange;
-use crate::plan::{Action, Plan, Step, View};
+use crate::plan::{Action, Plan, Step, View, isolation};
 use crate::render::ingress_certificate::SERVER_NAME;
 use crate::render::registrar;
 use crate::site::Site;
@@ -29,6 +29,8 @@ use crate::untrusted;
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// How long requests on the old port may take to finish.
 const DRAIN: Duration = Duration::from_secs(30);
+/// How long kube-proxy may take to lead to an ingress pod that has just become ready.
+const GRACE: Duration = Duration::from_secs(5);
 
 impl Routers {
     /// Asks every router in `registry.addresses`.
@@ -81,6 +83,43 @@ pub(super) fn plan_record(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in view.masters() {
         plan.component(phase, view, seen, component.clone());
     }
+}
+
+/// The workers that should have an ingress.
+pub(crate) fn serving<'a>(view: &View<'a>) -> Vec<&'a Host> {
+    let serves = |host: &&Host| {
+        view.cluster
+            .node(&host.name)
+            .is_none_or(|it| it.ready && !it.vacated)
+    };
+    view.workers().map(|it| it.host).filter(serves).collect()
+}
+
+/// Catches a mistyped address in `routers`.
+pub(super) fn plan_probe(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+    if let Some(master) = view.masters().next()
+        && view.mutual_tls.now.stage.is_announced()
+        && !view.is_api_unknown()
+        && !isolation::removed_routers(view).is_empty()
+    {
+        let workers = serving(view).into_iter().map(|it| it.name.clone());
+        let action = Action::Ingress(IngressChange::Probe(workers.collect()));
+        let (what, reason) = (
+            "check that the routers still reach the workers",
+            "an address has left `routers`",
+        );
+        plan.steps
+            .push(Step::new(phase.name, &master.host.name, what, reason, action).alone());
+    }
+}
+
+/// Runs [`IngressChange::Probe`].
+pub(super) fn probe(site: &Site<'_>, master: &str, names: &[String]) -> Result<()> {
+    let workers =
+        workers(site.spec).filter(|it| names.contains(&it.name) && !site.is_skipped(&it.name));
+    let problems = still_unreachable(site, master, &Routers::ask(site), &Vec::from_iter(workers))?;
+    ensure!(problems.is_empty(), "{}", problems.join("; "));
+    Ok(())
 }
 
 pub(super) fn plan_advance(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
@@ -181,11 +220,26 @@ fn lagging(spec: &ClusterSpec, routers: &Routers, stage: Stage) -> Vec<String> {
     problems
 }
 
+/// Like [`unreachable()`], after a grace period.
+pub(crate) fn still_unreachable(
+    site: &Site<'_>,
+    master: &str,
+    routers: &Routers,
+    workers: &[&Host],
+) -> Result<Vec<String>> {
+    let mut problems = Vec::new();
+    poll::until(&site.environment.cancel, GRACE, || {
+        problems = unreachable(site, master, routers, workers)?;
+        Ok(problems.is_empty())
+    })?;
+    Ok(problems)
+}
+
 /// Has each router that is ready try these workers by mutual TLS. Returns one message for each failure.
 ///
 /// # Errors
 /// The cluster's CA cannot be read from the master.
-pub(crate) fn unreachable(
+fn unreachable(
     site: &Site<'_>,
     master: &str,
     routers: &Routers,
@@ -219,8 +273,8 @@ pub(crate) fn unreachable(
         problems.extend(errors.into_iter().filter_map(|(url, error)| {
             let (name, error) = (&worker.name, untrusted::line(&error?));
             Some(format!(
-                "the router at {url} cannot reach {name} by mutual TLS ({error}): run `provisioner apply`, and check that firewalls pass \
-                 TCP {INGRESS_HTTPS}"
+                "the router at {url} cannot reach {name} by mutual TLS ({error}): check that `routers` lists its address and \
+                 that firewalls pass TCP {INGRESS_HTTPS}, and run `provisioner apply`"
             ))
         }));
     }

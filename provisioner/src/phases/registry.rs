@@ -102,6 +102,7 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             ));
         }
     }
+    mutual_tls::plan_probe(phase, view, plan);
     mutual_tls::plan_advance(phase, view, plan);
 }
 

@@ -124,6 +124,8 @@ pub(crate) enum IngressChange {
     Remove(Manifest),
     /// The routers are checked at this stage of mutual TLS, and the masters record the next.
     Advance(Stage, MutualTls),
+    /// The routers must reach these workers by mutual TLS.
+    Probe(Vec<String>),
 }
 
 /// What happens to an add-on that has its own installer.

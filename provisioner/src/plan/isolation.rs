@@ -3,15 +3,17 @@
 //! Masters record a stage of WireGuard before any host gets it, and the next one only after all hosts have it. Two hosts are
 //! therefore never more than one stage apart, wherever a run stops.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use config::cluster::NetworkBackend;
 use config::guard::InboundMode;
+use config::net::IpRange;
 
 use super::{Seen, View};
 use crate::isolation::{Isolation, Stage};
 use crate::render::{flannel, nodeguard, wireguard};
-use crate::state::isolation::{guard, tunnel};
+use crate::state::isolation::{guard, peers, tunnel};
 
 /// Why a cluster has no [`Isolation`].
 pub(crate) const OLD_BINARIES: &str = "its Gatehouse binaries are too old for default deny, WireGuard and `monitoring`: \
@@ -141,6 +143,20 @@ pub(crate) fn wireguard_notice(view: &View<'_>) -> Option<String> {
     };
     (!at.wireguard)
         .then(|| format!("WireGuard is off, so traffic between nodes is not encrypted: {reason}"))
+}
+
+/// The routers' addresses that a master's guard admits, and the cluster file no longer does.
+pub(crate) fn removed_routers(view: &View<'_>) -> BTreeSet<IpRange> {
+    let is_listed = |old: &IpRange| {
+        let mut listed = view.spec.routers.iter().flat_map(|it| &it.addresses);
+        listed.any(|it| it.prefix() <= old.prefix() && it.overlaps(old))
+    };
+    let lists = view.masters().filter_map(|it| peers(it.facts));
+    let admitted = lists.flat_map(|it| it.routers).flat_map(|it| it.addresses);
+    // Without guards nothing updates the lists.
+    admitted
+        .filter(|it| view.spec.components.nodeguard && !is_listed(it))
+        .collect()
 }
 
 /// The source of this SSH connection to a host, if an enforcing guard would block it.

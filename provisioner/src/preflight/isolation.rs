@@ -17,6 +17,12 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
         })
     };
     let spec = view.spec;
+    for address in isolation::removed_routers(view) {
+        let what = format!(
+            "`routers` no longer lists {address}, so the node guards will block it: make sure that no router still uses it"
+        );
+        report("cluster.yaml", false, what);
+    }
     let Some(wanted) = view.isolation else {
         let is_needed = spec.firewall != Firewall::default()
             || spec.monitoring.is_some()

@@ -16,7 +16,7 @@ use crate::layout;
 /// Its unit.
 pub const UNIT: &str = "nodeguard.service";
 pub(crate) const CONFIG: &str = "/etc/nodeguard/nodeguard.yaml";
-const PEERS: &str = "/etc/nodeguard/peers.d/cluster.yaml";
+pub(crate) const PEERS: &str = "/etc/nodeguard/peers.d/cluster.yaml";
 /// How long a guard waits for a new SSH connection before it rolls a change back.
 pub(crate) const CONFIRM_SECONDS: u64 = 60;
 /// The isolated ports that pods may reach. Both servers authenticate their clients.

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use config::guard::InboundMode;
+use config::guard::{InboundMode, PeerFile};
 use serde::Deserialize;
 
 use crate::facts::Facts;
@@ -10,18 +10,24 @@ use crate::render::nodeguard;
 use crate::render::wireguard::{self, Keys, Report};
 
 pub(crate) const GUARD: &str = "guard";
+pub(crate) const PEERS: &str = "guard-peers";
 pub(crate) const TUNNEL: &str = "wireguard";
 pub(crate) const KEYS: &str = "wireguard-keys";
 
 /// The commands that every host runs, by name.
-pub(crate) fn queries() -> [(String, Vec<String>); 3] {
+pub(crate) fn queries() -> [(String, Vec<String>); 4] {
     let cat = |path| ["cat", path].map(str::to_owned).into();
     [
         (GUARD, nodeguard::command(&["status", "--json"])),
+        (PEERS, cat(nodeguard::PEERS)),
         (TUNNEL, cat(wireguard::REPORT)),
         (KEYS, cat(wireguard::KEYS)),
     ]
     .map(|(name, line)| (name.to_owned(), line))
+}
+
+pub(crate) fn peers(facts: &Facts) -> Option<PeerFile> {
+    PeerFile::parse(facts.answer(PEERS)?, nodeguard::PEERS.as_ref()).ok()
 }
 
 pub(crate) fn tunnel(facts: &Facts) -> Option<Report> {

@@ -248,3 +248,20 @@ fn a_host_with_a_new_key_is_named() {
     let problems = problems_of_h12(&mut world, &file());
     assert!(problems[0].contains("key has changed"), "{problems:?}");
 }
+
+#[test]
+fn a_router_address_that_will_be_blocked_is_named() {
+    let (mut world, mut spec) = (cluster(false), file());
+    for (listed, is_named) in [
+        ("10.0.0.11", false),
+        ("10.0.0.8/29", false),
+        ("10.0.0.12", true),
+    ] {
+        spec.routers[0].addresses = vec![listed.parse().unwrap()];
+        let problems = world.look(&spec, |view| preflight::problems(view, 0));
+        let found = problems
+            .iter()
+            .any(|it| it.what.contains("no longer lists 10.0.0.11"));
+        assert_eq!(found, is_named, "{listed}");
+    }
+}

@@ -75,8 +75,10 @@ impl World {
                 json!({"health": "ok", "daemon": {"refused": []}, "inbound": inbound}).to_string(),
             );
         }
-        if let Some(keys) = self.text(host, KEYS) {
-            answer(queries::KEYS, keys.clone());
+        for (query, path) in [(queries::KEYS, KEYS), (queries::PEERS, nodeguard::PEERS)] {
+            if let Some(text) = self.text(host, path) {
+                answer(query, text.clone());
+            }
         }
         if let Some(Settings { stage, peers, .. }) =
             self.tunnel(host).filter(|_| self.runs(host, UNIT))
