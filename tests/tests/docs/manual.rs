@@ -18,7 +18,7 @@ pub(crate) fn read(path: &str) -> String {
 
 /// Every page with its text.
 pub(crate) fn pages() -> Vec<(PathBuf, String)> {
-    let folders = ["", "docs", "docs/results"].map(|it| root().join(it));
+    let folders = ["", "docs", "docs/design", "docs/results"].map(|it| root().join(it));
     let files = folders.iter().flat_map(|it| fs::read_dir(it).unwrap());
     let pages = files.map(|it| it.unwrap().path());
     pages
@@ -67,7 +67,11 @@ fn every_link_leads_somewhere() {
 /// ARCHITECTURE.md leads through the house: a module's path is that within the program whose section it stands in.
 #[test]
 fn every_path_of_the_architecture_is_there() {
-    let text = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
+    let mut text = read("ARCHITECTURE.md");
+    for name in ["router", "registry", "nodeguard", "provisioner", "broker"] {
+        let page = read(&format!("docs/design/{name}.md")).replace("## ", "");
+        text += &format!("## {name}\n{page}");
+    }
     let mut program = "";
     let mut count = 0;
     for line in text.lines() {
