@@ -103,14 +103,15 @@ fn acquire_all(cluster: &mut Cluster) {
 
 /// Records a check that found these workers down for this long.
 pub(crate) fn down(cluster: &mut Cluster, workers: &[&str], duration: Millis) {
+    let since = workers
+        .iter()
+        .map(|it| ((*it).to_owned(), MONDAY - duration));
     cluster.health = Some(Health {
         checked: MONDAY,
         problems: workers.iter().map(|it| format!("{it} is down")).collect(),
         certificate_days: Some(300),
-        down: workers
-            .iter()
-            .map(|it| ((*it).to_owned(), MONDAY - duration))
-            .collect(),
+        down: since.clone().collect(),
+        failed: since.collect(),
         ..Health::default()
     });
 }

@@ -14,8 +14,8 @@ use config::broker::PlansFile;
 pub use self::report::*;
 use crate::backups;
 use crate::clock::{DAY, Millis};
-use crate::failure::FailureKind;
 use crate::health;
+use crate::limits::Breaker;
 use crate::record::{Chore, Cluster, Operation, OperationKind, Phase, Rollout, RolloutState};
 use crate::rollout;
 use crate::schedule;
@@ -37,17 +37,26 @@ impl Reporter<'_> {
     pub(crate) fn fleet(&self, snapshot: &Snapshot) -> Fleet {
         let clusters = snapshot.clusters.iter();
         let clusters: Vec<Summary> = clusters.map(|it| self.summary(&it.0, it.1)).collect();
-        let controls = self.at.controls;
+        let records = || snapshot.clusters.iter().map(|it| &*it.0);
+        let (controls, breaker) = (self.at.controls, Breaker::new(records(), self.at));
+        let mut waiting = records().filter(|it| it.health.iter().any(|it| it.needs_replacement));
         let has_gap = controls.before_gap > 0 && self.at.now < controls.steady_since + DAY;
         Fleet {
             now: seconds(self.at.now),
             store_connected: self.store_connected,
             latest_release: self.plans.latest().version,
             paused: controls.is_paused,
-            outage: snapshot.clusters.iter().any(|it| is_in_outage(&it.0)),
+            outage: waiting.any(|it| !breaker.holds(it).is_empty()),
             clock_gap: has_gap.then(|| [controls.before_gap, controls.steady_since].map(seconds)),
             problems: self.own_problems(),
-            totals: self.totals(&clusters),
+            totals: Totals {
+                outdated: records()
+                    .filter(|it| {
+                        it.phase == Phase::Running && rollout::lacks(it, self.plans.latest())
+                    })
+                    .count(),
+                ..totals(&clusters)
+            },
             upgrade: self.upgrade.as_ref().map(|it| self.progress(it, snapshot)),
             reconfiguration: self
                 .reconfiguration
@@ -141,35 +150,22 @@ impl Reporter<'_> {
         };
         chores.into_iter().map(due).collect()
     }
-
-    fn totals(&self, clusters: &[Summary]) -> Totals {
-        let (mut totals, mut tenants) = (Totals::default(), BTreeSet::new());
-        for cluster in clusters {
-            *totals.states.entry(cluster.state().to_owned()).or_default() += 1;
-            totals.hosts += cluster.hosts;
-            totals.busy += usize::from(cluster.activity.is_some());
-            totals.need_attention += usize::from(!cluster.problems.is_empty());
-            totals.outdated += usize::from(
-                cluster.phase == Phase::Running && cluster.release < self.plans.latest().version,
-            );
-            if cluster.phase != Phase::Deleted {
-                totals.clusters += 1;
-                tenants.insert(&cluster.tenant);
-            }
-        }
-        totals.tenants = tenants.len();
-        totals
-    }
 }
 
-/// Whether the circuit breaker holds back a replacement.
-fn is_in_outage(cluster: &Cluster) -> bool {
-    let failure = cluster
-        .attempts
-        .get(&Chore::Replace)
-        .and_then(|it| it.failure.as_ref());
-    failure.is_some_and(|it| it.kind == FailureKind::Outage)
-        && cluster.health.iter().any(|it| it.needs_replacement)
+fn totals(clusters: &[Summary]) -> Totals {
+    let (mut totals, mut tenants) = (Totals::default(), BTreeSet::new());
+    for cluster in clusters {
+        *totals.states.entry(cluster.state().to_owned()).or_default() += 1;
+        totals.hosts += cluster.hosts;
+        totals.busy += usize::from(cluster.activity.is_some());
+        totals.need_attention += usize::from(!cluster.problems.is_empty());
+        if cluster.phase != Phase::Deleted {
+            totals.clusters += 1;
+            tenants.insert(&cluster.tenant);
+        }
+    }
+    totals.tenants = tenants.len();
+    totals
 }
 
 fn activity(cluster: &Cluster, is_claimed: bool) -> Option<String> {

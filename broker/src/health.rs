@@ -41,6 +41,12 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         .filter(|it| it.stage != Stage::Unused)
     {
         let facts = report.facts(&slot.name);
+        let known = before.failed.get(&slot.name).copied();
+        if facts.is_up.map_or(known.is_some(), |it| !it) {
+            health
+                .failed
+                .insert(slot.name.clone(), since(known.or(before.unknown_since)));
+        }
         match facts.is_up {
             Some(true) if slot.is_member() || slot.is_departing() => {
                 slot.stage = Stage::Joined;
@@ -78,7 +84,7 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         shape: &cluster.shape,
         previous: None,
         report,
-        is_outage: false,
+        in_outage: Vec::new(),
         at: *at,
     };
     let has_work = review.has_work(cluster);

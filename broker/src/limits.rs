@@ -6,7 +6,7 @@ use config::roles::Role;
 
 use crate::clock::{DAY, Millis, after};
 use crate::failure::{Failure, FailureKind};
-use crate::record::{Cluster, Phase, Shape, Slot};
+use crate::record::{Cluster, Phase, Shape, Slot, Stage};
 use crate::situation::Situation;
 
 /// Hosts that a cluster may take in a day in place of dead or unfit ones.
@@ -20,57 +20,77 @@ pub(crate) fn is_dead(cluster: &Cluster, shape: &Shape, slot: &Slot, at: &Situat
     let Some((health, since)) = cluster.health.as_ref().zip(cluster.down_since(&slot.name)) else {
         return false;
     };
-    let down = |role| {
-        let members = cluster.members(role).take(shape.count(role));
-        members
-            .filter(|it| health.down.contains_key(&it.name))
-            .count()
-    };
-    // When most workers are down, the cause is more likely the network.
-    let is_isolated = slot.role != Role::Worker || down(Role::Worker) <= (shape.workers / 2).max(1);
     !limit.is_zero()
-        && is_isolated
+        && !(slot.role == Role::Worker && are_most_workers_down(cluster, shape))
         && health.checked >= after(since.max(at.controls.steady_since), limit)
 }
 
-/// The circuit breaker: fails if this cluster's latest host went down at about the same time as hosts of several others.
-///
-/// Another tenant counts once, however many clusters it has, because a tenant can stop its own workers.
-pub(crate) fn check_outage<'a>(
-    cluster: &Cluster,
-    fleet: impl Iterator<Item = &'a Cluster>,
-    at: &Situation<'_>,
-) -> Result<(), Failure> {
-    let failures = |cluster: &Cluster| -> Vec<Millis> {
-        let health = cluster.health.iter();
-        let times = health.flat_map(|it| it.down.values().chain(&it.unknown_since));
-        // Times from before a gap in the clock cannot be told apart.
-        let times = times.map(|it| (*it).min(at.now).max(at.controls.steady_since));
-        times.filter(|it| *it > at.controls.resumed).collect()
-    };
-    let (own, config) = (failures(cluster).into_iter().max(), &at.config.maintenance);
-    let window = after(0, config.replace_after + config.check_every);
-    let is_near = |time: &Millis| own.iter().any(|it| it.abs_diff(*time) <= window);
-    let (mut size, mut affected) = (1, BTreeSet::new());
-    for other in fleet.filter(|it| it.phase == Phase::Running && it.name != cluster.name) {
-        size += 1;
-        if failures(other).iter().any(is_near) {
-            affected.insert((
-                &other.tenant,
-                (other.tenant == cluster.tenant).then_some(&other.name),
-            ));
+/// If so, the cause is more likely the network. An extra counts only if it works.
+pub(crate) fn are_most_workers_down(cluster: &Cluster, shape: &Shape) -> bool {
+    let (workers, is_down) = (
+        || cluster.members(Role::Worker),
+        |it: &&Slot| cluster.down_since(&it.name).is_some(),
+    );
+    let extras = workers()
+        .skip(shape.workers)
+        .filter(|it| it.stage == Stage::Joined && !is_down(it));
+    workers().take(shape.workers).filter(is_down).count()
+        > ((shape.workers + extras.count()) / 2).max(1)
+}
+
+/// The circuit breaker. It holds back the replacement of hosts that failed at about the same time as those of other clusters.
+pub(crate) struct Breaker<'a> {
+    failures: Vec<(&'a Cluster, Millis)>,
+    threshold: usize,
+    at: Situation<'a>,
+}
+
+impl<'a> Breaker<'a> {
+    pub(crate) fn new(fleet: impl Iterator<Item = &'a Cluster>, at: Situation<'a>) -> Self {
+        let (mut size, mut failures) = (0, Vec::new());
+        for cluster in fleet.filter(|it| it.phase == Phase::Running) {
+            let times = cluster
+                .health
+                .iter()
+                .flat_map(|it| it.failed.values().chain(&it.unknown_since));
+            failures.extend(times.filter_map(|it| Some((cluster, counted(*it, &at)?))));
+            size += 1;
+        }
+        Self {
+            failures,
+            threshold: OUTAGE_CLUSTERS.max(size / 100),
+            at,
         }
     }
-    if affected.len() + 1 < OUTAGE_CLUSTERS.max(size / 100) {
-        return Ok(());
+
+    /// The nodes that it holds back. Another tenant counts once, however many clusters it has, since it can stop its own workers.
+    pub(crate) fn holds(&self, cluster: &Cluster) -> Vec<String> {
+        let config = &self.at.config.maintenance;
+        let window = after(0, config.replace_after + config.check_every);
+        let is_outage = |own: Millis| {
+            let near = self
+                .failures
+                .iter()
+                .filter(|(it, time)| it.name != cluster.name && own.abs_diff(*time) <= window);
+            let parties = near.map(|(it, _)| {
+                (
+                    &it.tenant,
+                    (it.tenant == cluster.tenant).then_some(&it.name),
+                )
+            });
+            BTreeSet::from_iter(parties).len() + 1 >= self.threshold
+        };
+        let failed = cluster.health.iter().flat_map(|it| &it.failed);
+        failed
+            .filter(|it| counted(*it.1, &self.at).is_some_and(is_outage))
+            .map(|it| it.0.clone())
+            .collect()
     }
-    Err(Failure::new(
-        FailureKind::Outage,
-        format!(
-            "hosts of {} or more clusters failed together, so none is replaced: fix the cause, or run `provisioner fleet resume` to replace them",
-            affected.len() + 1
-        ),
-    ))
+}
+
+/// The time of a failure that the operator has not acknowledged. Those from before a gap in the clock cannot be told apart.
+fn counted(time: Millis, at: &Situation<'_>) -> Option<Millis> {
+    Some(time.min(at.now).max(at.controls.steady_since)).filter(|it| *it > at.controls.resumed)
 }
 
 /// Fails if the cluster has had its substitutions for the day.
@@ -119,6 +139,43 @@ mod tests {
     }
 
     #[test]
+    fn a_working_spare_counts_towards_the_majority() {
+        let mut cluster = fixtures::running();
+        cluster.shape.workers = 3;
+        down(&mut cluster, &["worker-4", "worker-5"], 0);
+        for (name, expected) in [("worker-6", true), ("worker-7", false)] {
+            cluster.slots.push(Slot {
+                name: name.to_owned(),
+                ..cluster.slots[4].clone()
+            });
+            assert_eq!(are_most_workers_down(&cluster, &cluster.shape), expected);
+        }
+    }
+
+    #[test]
+    fn neither_a_silent_api_nor_a_later_failure_frees_a_host_from_the_circuit_breaker() {
+        let mut fleet = ["a", "b", "c"].map(|it| Cluster {
+            name: it.to_owned(),
+            ..fixtures::running()
+        });
+        fleet
+            .iter_mut()
+            .for_each(|it| down(it, &["worker-4"], 60 * MINUTE));
+        for workers_down in [
+            None,
+            Some(vec!["worker-4".to_owned(), "worker-5".to_owned()]),
+        ] {
+            let report = crate::driver::Report {
+                workers_down,
+                ..Default::default()
+            };
+            crate::health::record(&mut fleet[0], &report, &fixtures::at(MONDAY));
+            let breaker = Breaker::new(fleet.iter(), fixtures::at(MONDAY));
+            assert!(fleet.iter().all(|it| breaker.holds(it) == ["worker-4"]));
+        }
+    }
+
+    #[test]
     fn one_tenant_cannot_open_the_circuit_breaker_for_another() {
         let is_open = |failed: &[(&str, Millis)]| {
             let cluster = |(index, (tenant, minutes)): (usize, &(&str, Millis))| {
@@ -128,7 +185,9 @@ mod tests {
                 cluster
             };
             let fleet: Vec<Cluster> = failed.iter().enumerate().map(cluster).collect();
-            check_outage(&fleet[0], fleet.iter(), &fixtures::at(MONDAY)).is_err()
+            !Breaker::new(fleet.iter(), fixtures::at(MONDAY))
+                .holds(&fleet[0])
+                .is_empty()
         };
         assert!(is_open(&[("a", 10), ("b", 6), ("c", 14)]));
         assert!(is_open(&[("a", 10), ("a", 10), ("a", 10)]));

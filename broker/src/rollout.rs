@@ -16,8 +16,10 @@ const RETRY_CHECKS: u32 = 12;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Wait,
-    /// Queue the cluster with this name. The flag is [`Upgrade::is_proven`].
-    Admit(String, bool),
+    /// Record that a cluster has passed its check.
+    Prove,
+    /// Queue the cluster with this name.
+    Admit(String),
     Finish(RolloutState),
 }
 
@@ -37,10 +39,8 @@ pub(crate) fn new(
             .expect("a plans file has a release")
             .clone(),
         settings: (subject == Subject::Settings).then(|| at.policy.settings.clone()),
-        fallback: last.and_then(|it| match it.state {
-            RolloutState::Done => it.settings.clone(),
-            _ => it.fallback.clone(),
-        }),
+        fallback: last.and_then(last_good).cloned(),
+        is_proven: false,
         parallel: 1,
         skip: Vec::new(),
         started: at.now,
@@ -48,18 +48,18 @@ pub(crate) fn new(
     }
 }
 
-/// The settings of a new cluster: the plans file's, unless their rollout has failed.
+/// The settings of a new cluster: the plans file's once they have passed a check, and until then the last ones that did.
 pub(crate) fn settings_for_new(last: Option<&Rollout>, current: &Settings) -> Settings {
-    let failed = last.filter(|it| {
-        matches!(it.state, RolloutState::Stopped { .. }) && it.settings.as_ref() == Some(current)
-    });
     Settings {
         build: current.build.clone(),
-        shared: failed
-            .and_then(|it| it.fallback.as_ref())
-            .unwrap_or(current)
-            .shared
-            .clone(),
+        shared: last.and_then(last_good).unwrap_or(current).shared.clone(),
+    }
+}
+
+fn last_good(rollout: &Rollout) -> Option<&Settings> {
+    match (&rollout.state, rollout.is_proven) {
+        (RolloutState::Done, _) | (RolloutState::Running, true) => rollout.settings.as_ref(),
+        _ => rollout.fallback.as_ref(),
     }
 }
 
@@ -113,20 +113,23 @@ pub(crate) fn obstacle(
 
 /// Whether the cluster still needs the rollout's change.
 pub(crate) fn is_behind(rollout: &Rollout, cluster: &Cluster) -> bool {
-    let (has, wanted) = (cluster.release.version, rollout.release.version);
+    matches!(cluster.phase, Phase::Creating | Phase::Running)
+        && match rollout.subject() {
+            Subject::Release => lacks(cluster, &rollout.release),
+            Subject::Settings => cluster.settings != rollout.settings,
+        }
+}
+
+/// Whether a cluster has an older release, or its upgrade to this one is unfinished.
+pub(crate) fn lacks(cluster: &Cluster, release: &Release) -> bool {
+    let (has, wanted) = (cluster.release.version, release.version);
     let is_unfinished = |it: &Upgrade| {
         matches!(
             it.state,
             UpgradeState::Failed(_) | UpgradeState::Blocked { .. }
         )
     };
-    matches!(cluster.phase, Phase::Creating | Phase::Running)
-        && match rollout.subject() {
-            Subject::Release => {
-                has < wanted || (has == wanted && cluster.upgrade.iter().any(is_unfinished))
-            }
-            Subject::Settings => cluster.settings != rollout.settings,
-        }
+    has < wanted || (has == wanted && cluster.upgrade.iter().any(is_unfinished))
 }
 
 fn has_failed(rollout: &Rollout, cluster: &Cluster) -> bool {
@@ -161,7 +164,16 @@ pub(crate) fn next<'a>(
     if active == 0 && behind.is_empty() {
         return Step::Finish(RolloutState::Done);
     }
-    if active >= if is_proven { rollout.parallel } else { 1 } {
+    if is_proven && !rollout.is_proven {
+        return Step::Prove;
+    }
+    if active
+        >= if rollout.is_proven {
+            rollout.parallel
+        } else {
+            1
+        }
+    {
         return Step::Wait;
     }
     behind.retain(|it| obstacle(rollout, it, at).is_none());
@@ -174,10 +186,10 @@ pub(crate) fn next<'a>(
             it.usage(),
         )
     });
-    first.map_or(Step::Wait, |it| Step::Admit(it.name.clone(), is_proven))
+    first.map_or(Step::Wait, |it| Step::Admit(it.name.clone()))
 }
 
-pub(crate) fn admit(rollout: &Rollout, cluster: &mut Cluster, is_proven: bool) {
+pub(crate) fn admit(rollout: &Rollout, cluster: &mut Cluster) {
     let known_problems = cluster
         .health
         .iter()
@@ -188,7 +200,7 @@ pub(crate) fn admit(rollout: &Rollout, cluster: &mut Cluster, is_proven: bool) {
         release: rollout.release.clone(),
         settings: rollout.settings.clone(),
         known_problems,
-        is_proven,
+        is_proven: rollout.is_proven,
         state: UpgradeState::Queued,
     });
 }
@@ -242,13 +254,14 @@ mod tests {
     fn step(states: &[Option<UpgradeState>], change: fn(&mut Cluster), now: Millis) -> Step {
         let rollout = Rollout {
             parallel: 2,
+            is_proven: states.contains(&Some(UpgradeState::Done)),
             ..fixtures::rollout()
         };
         let cluster = |(index, state): (usize, &Option<UpgradeState>)| {
             let mut cluster = fixtures::running();
             cluster.name = format!("k{index}");
             if let Some(state) = state {
-                admit(&rollout, &mut cluster, false);
+                admit(&rollout, &mut cluster);
                 cluster.upgrade.as_mut().unwrap().state = state.clone();
             }
             change(&mut cluster);
@@ -269,11 +282,11 @@ mod tests {
                 SATURDAY,
             )
         };
-        assert_eq!(step(&[&None, &None]), Step::Admit("k0".to_owned(), false));
+        assert_eq!(step(&[&None, &None]), Step::Admit("k0".to_owned()));
         assert_eq!(step(&[&started, &None]), Step::Wait);
         assert_eq!(
             step(&[&done, &started, &None]),
-            Step::Admit("k2".to_owned(), true)
+            Step::Admit("k2".to_owned())
         );
         assert_eq!(step(&[&done, &started, &started, &None]), Step::Wait);
         assert!(matches!(
@@ -313,7 +326,13 @@ mod tests {
             &fixtures::at(MONDAY),
         );
         let judge = |cluster: &mut Cluster, is_proven| {
-            admit(&rollout, cluster, is_proven);
+            admit(
+                &Rollout {
+                    is_proven,
+                    ..rollout.clone()
+                },
+                cluster,
+            );
             let part = cluster.reconfiguration.as_ref().unwrap();
             verdict(cluster, part, None, &part.known_problems, MONDAY)
         };

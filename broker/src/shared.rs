@@ -9,7 +9,7 @@ use store::Store;
 use crate::database::Transaction;
 use crate::driver::{self, Driver, Target};
 use crate::key::Key;
-use crate::record::{Cluster, Settings, Subject};
+use crate::record::{Cluster, Settings, Stage, Subject};
 use crate::rollout;
 use crate::situation::Policy;
 use crate::view::View;
@@ -61,10 +61,12 @@ impl Broker {
         }
     }
 
-    /// The cluster as it should be now.
+    /// The cluster for work outside its own tasks. That must not touch an unused host, which is released without a reinstall.
     pub(crate) fn target(&self, cluster: &Cluster) -> Target {
+        let mut used = cluster.clone();
+        used.slots.retain(|it| it.stage != Stage::Unused);
         driver::target(
-            cluster,
+            &used,
             &cluster.shape,
             &cluster.release,
             self.view.policy.shared(cluster),

@@ -85,7 +85,7 @@ impl Client {
         self.call(&Request::Cancel(subject))
     }
 
-    /// Pauses or resumes the whole fleet. Resuming also closes the circuit breaker.
+    /// Pauses or resumes the whole fleet. Resuming one that is not paused closes the circuit breaker.
     pub fn set_paused(&self, is_paused: bool) -> Result<Fleet, ClientError> {
         self.call(&Request::SetPaused(is_paused))
     }

@@ -3,6 +3,7 @@
 use super::{Problem, Reporter, notices, verb};
 use crate::clock::{DAY, Millis};
 use crate::health;
+use crate::limits;
 use crate::record::{
     Cluster, OperationKind, OperationState, Phase, RolloutState, Slot, UpgradeState,
 };
@@ -60,6 +61,9 @@ impl Reporter<'_> {
             }
             let found = cluster.health.iter().flat_map(|it| &it.problems);
             problems.extend(found.map(|it| problem("health", 0, it)));
+            if limits::are_most_workers_down(cluster, &cluster.shape) {
+                problems.push(problem("replace", 0, "most workers are down, so none is replaced: revive them, or use `provisioner fleet replace`"));
+            }
             // A claim may also have appeared since a working host's replacement was requested.
             let waits = |it: &&Slot| {
                 it.request.is_some()

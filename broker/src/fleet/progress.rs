@@ -47,7 +47,12 @@ impl Reporter<'_> {
                 Some(UpgradeState::Done) => report.upgraded += 1,
                 Some(UpgradeState::Failed(_)) => report.waiting.push(Waiting {
                     cluster: name,
-                    reason: "its upgrade failed".to_owned(),
+                    reason: if rollout.settings.is_some() {
+                        "failed"
+                    } else {
+                        "its upgrade failed"
+                    }
+                    .to_owned(),
                     until: None,
                 }),
                 _ if rollout::is_active(rollout.subject(), cluster) => report.upgrading.push(name),

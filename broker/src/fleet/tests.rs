@@ -3,7 +3,7 @@ use std::sync::Arc;
 use store::Revision;
 
 use super::*;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::fixtures::{self, HOUR, MONDAY};
 use crate::record::{Attempt, Drift};
 

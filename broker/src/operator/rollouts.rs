@@ -85,7 +85,8 @@ pub(crate) async fn advance(broker: &Broker, subject: Subject) -> Result<(), Dat
             tracing::info!(?subject, ?state, "a rollout has finished");
             rollout.state = state;
         }
-        Step::Admit(name, is_proven) => {
+        Step::Prove => rollout.is_proven = true,
+        Step::Admit(name) => {
             let Some(before) = transaction.get::<Cluster>(&keys::cluster(&name)).await? else {
                 return Ok(());
             };
@@ -93,7 +94,7 @@ pub(crate) async fn advance(broker: &Broker, subject: Subject) -> Result<(), Dat
                 return Ok(());
             }
             let mut cluster = before.clone();
-            rollout::admit(&rollout, &mut cluster, is_proven);
+            rollout::admit(&rollout, &mut cluster);
             transaction.put_cluster(Some(&before), &cluster);
         }
     }

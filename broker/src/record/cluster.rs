@@ -151,6 +151,8 @@ pub struct Health {
     pub certificate_days: Option<i64>,
     /// The dedicated masters and workers that are down, and since when.
     pub down: BTreeMap<String, Millis>,
+    /// When the nodes failed that no check has found up since. Unlike `down`, it outlasts an API that does not respond.
+    pub failed: BTreeMap<String, Millis>,
     /// Since when no API server has responded.
     pub unknown_since: Option<Millis>,
     /// The tenant's own mistakes.

@@ -12,7 +12,7 @@ pub(crate) const LONGEST_GAP: Millis = 5 * 60 * 1000;
 pub struct Controls {
     /// Whether automatic changes are paused for all clusters.
     pub is_paused: bool,
-    /// The last `fleet resume`. Hosts that failed before it do not open the circuit breaker.
+    /// The last `fleet resume` outside a pause. Hosts that failed before it do not open the circuit breaker.
     pub resumed: Millis,
     /// The last heartbeat.
     pub heartbeat: Millis,
@@ -23,9 +23,9 @@ pub struct Controls {
 }
 
 impl Controls {
+    /// Ending a pause leaves the circuit breaker open: the operator may not have seen it yet.
     pub(crate) fn set_paused(&mut self, is_paused: bool) {
-        self.is_paused = is_paused;
-        if !is_paused {
+        if !std::mem::replace(&mut self.is_paused, is_paused) && !is_paused {
             self.resumed = self.heartbeat;
         }
     }

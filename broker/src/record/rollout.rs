@@ -33,8 +33,11 @@ pub struct Rollout {
     pub release: Release,
     /// The target of a rollout of settings.
     pub settings: Option<Settings>,
-    /// The last settings whose rollout was completed. New clusters get them if this one stops.
+    /// The last settings that passed a check. New clusters get them until these do.
     pub fallback: Option<Settings>,
+    /// Whether a cluster has passed its check.
+    #[serde(default)]
+    pub is_proven: bool,
     /// How many clusters are upgraded at a time, after the first.
     pub parallel: usize,
     /// The names of clusters to leave out.

@@ -83,34 +83,35 @@ impl World {
             !is_repairable || self.sites[name].applies > 0,
             "rule 2: a host is replaced before it is repaired",
         );
-        // Other tenants whose hosts were known to be down when the task began.
-        let since = record
-            .health
-            .iter()
-            .flat_map(|it| it.down.values())
-            .max()
-            .copied()
-            .unwrap_or(0);
-        let limit = after(0, self.policy.config.maintenance.replace_after);
+        // The failures that were known, and not acknowledged, when the task began.
         let known = self.controls.resumed.max(self.at().controls.steady_since) + 1..task.started;
-        let others = self
-            .records
-            .values()
-            .filter(|it| it.phase == Phase::Running && it.tenant != record.tenant);
-        let is_hit = |it: &Cluster| {
-            it.health
-                .iter()
-                .flat_map(|it| it.down.values())
-                .any(|it| known.contains(it) && it.abs_diff(since) <= limit)
+        let limit = after(0, self.policy.config.maintenance.replace_after);
+        let failed = |it: &Machine| {
+            let record = self
+                .records
+                .get(&it.cluster)
+                .filter(|it| it.phase == Phase::Running)?;
+            let time = record
+                .health
+                .as_ref()?
+                .failed
+                .get(&it.node)
+                .filter(|it| known.contains(it))?;
+            Some((&record.tenant, *time)).filter(|_| {
+                it.seen_down
+                    .is_some_and(|it| it < task.started.saturating_add_signed(-self.skew))
+            })
         };
-        let tenants: BTreeSet<&String> = others
-            .filter(|it| is_hit(it))
-            .map(|it| &it.tenant)
-            .collect();
-        self.require(
-            tenants.len() < 2 || !known.contains(&since),
-            "rule 2: a host is replaced during an outage",
-        );
+        let is_outage = |(tenant, own): (&String, u64)| {
+            let others = self
+                .machines
+                .values()
+                .filter_map(failed)
+                .filter(|it| it.0 != tenant && it.1.abs_diff(own) <= limit);
+            BTreeSet::from_iter(others.map(|it| it.0)).len() >= 2
+        };
+        let is_allowed = down().any(|it| !failed(it).is_some_and(is_outage));
+        self.require(is_allowed, "rule 2: a host is replaced during an outage");
     }
 
     /// A simulation lasts less than a day.

@@ -302,6 +302,7 @@ impl World {
             .all(|it| it.settings.as_ref() != Some(&self.policy.settings))
         {
             self.start_rollout(Subject::Settings);
+            self.advance_rollouts();
         }
     }
 
@@ -329,9 +330,10 @@ impl World {
             };
             match rollout::next(&rollout, self.records.values().map(|it| &**it), &self.at()) {
                 Step::Wait => {}
-                Step::Admit(name, is_proven) => {
+                Step::Prove => rollout.is_proven = true,
+                Step::Admit(name) => {
                     let mut cluster = (*self.records[&name]).clone();
-                    rollout::admit(&rollout, &mut cluster, is_proven);
+                    rollout::admit(&rollout, &mut cluster);
                     self.put(cluster);
                 }
                 Step::Finish(state) => {

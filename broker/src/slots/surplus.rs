@@ -18,8 +18,8 @@ pub(crate) struct Review<'a> {
     /// In an update: the shape before it.
     pub(crate) previous: Option<&'a Shape>,
     pub(crate) report: &'a Report,
-    /// Whether the circuit breaker is open.
-    pub(crate) is_outage: bool,
+    /// The nodes that the circuit breaker holds back.
+    pub(crate) in_outage: Vec<String>,
     pub(crate) at: Situation<'a>,
 }
 
@@ -189,7 +189,8 @@ impl Review<'_> {
 
     fn is_due(&self, cluster: &Cluster, slot: &Slot) -> bool {
         slot.request.is_some()
-            || (!self.is_outage && limits::is_dead(cluster, self.shape, slot, &self.at))
+            || (!self.in_outage.contains(&slot.name)
+                && limits::is_dead(cluster, self.shape, slot, &self.at))
     }
 
     fn is_up(&self, slot: &Slot) -> bool {

@@ -11,8 +11,9 @@ use std::time::UNIX_EPOCH;
 use config::broker::Release;
 
 use super::audit::{Facts, Marker};
+use crate::backups;
+use crate::clock;
 use crate::record::Backup;
-use crate::{backups, clock};
 
 const MARKERS: &str = "store-marker";
 

@@ -47,7 +47,7 @@ pub(super) fn reconcile(cluster: &mut Cluster, found: &Found, purge_at: Millis) 
         cluster.operation.fail(failure, None, 0);
     }
     if phase == Phase::Running {
-        fit_shape(cluster);
+        fit_shape(cluster, &mut notes);
     }
     (cluster.phase, cluster.is_installed) = (phase, has_hosts);
     cluster.purge_at = cluster
@@ -115,7 +115,7 @@ fn hosts(cluster: &mut Cluster, hosts: &BTreeMap<String, Host>, notes: &mut Vec<
 }
 
 /// Makes the shape fit the hosts, so that none is removed as surplus.
-fn fit_shape(cluster: &mut Cluster) {
+fn fit_shape(cluster: &mut Cluster, notes: &mut Vec<String>) {
     let active = cluster
         .slots
         .iter()
@@ -124,6 +124,10 @@ fn fit_shape(cluster: &mut Cluster) {
     let shape = &mut cluster.shape;
     let workers = count(Role::Worker).min(shape.limit(Role::Worker));
     if workers > 0 && workers != shape.workers {
+        notes.push(format!(
+            "change `workers` from {} to {workers}, which includes any spare",
+            shape.workers
+        ));
         (shape.workers, shape.parameters.workers) = (workers, Some(workers));
     }
     if count(Role::Master) > 1 {

@@ -7,7 +7,7 @@ use super::session::{Call, Session};
 use super::{Desired, hosts};
 use crate::driver::{self, Report};
 use crate::failure::{Failure, FailureKind};
-use crate::limits;
+use crate::limits::Breaker;
 use crate::record::{Chore, Cluster, Drift, Phase, SlotState, Stage, UpgradeState};
 use crate::rollout;
 use crate::schedule::{self, Task};
@@ -49,23 +49,15 @@ pub(super) fn fill(session: &Session<'_>, spare: Option<Role>) -> Result<(), Fai
     hosts::acquire(session)
 }
 
-/// Fails while the circuit breaker is open for this cluster.
-pub(super) fn check_outage(session: &Session<'_>) -> Result<(), Failure> {
-    let fleet = session.backend.fleet();
-    limits::check_outage(
-        &session.cluster(),
-        fleet.iter().map(|it| &**it),
-        &session.at(),
-    )
-}
-
 /// What may follow from a check that was just made.
 pub(super) fn review_of<'a>(session: &'a Session<'_>, report: &'a Report) -> Review<'a> {
+    let fleet = session.backend.fleet();
     Review {
         shape: &session.shape,
         previous: None,
         report,
-        is_outage: check_outage(session).is_err(),
+        in_outage: Breaker::new(fleet.iter().map(|it| &**it), session.at())
+            .holds(&session.cluster()),
         at: session.at(),
     }
 }

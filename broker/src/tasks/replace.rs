@@ -2,8 +2,10 @@
 
 use super::converge;
 use super::session::Session;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::limits;
+
+const OUTAGE: &str = "hosts of several clusters failed together, so they are not replaced: fix the cause, or run `provisioner fleet resume` to replace them";
 
 pub(super) fn run(session: &Session<'_>) -> Result<(), Failure> {
     let mut has_repaired = false;
@@ -13,7 +15,8 @@ pub(super) fn run(session: &Session<'_>) -> Result<(), Failure> {
         let Some(slot) = review.needs_spare(&cluster) else {
             return match review.has_work(&cluster) {
                 true => converge::reconcile(session, "Removing a host"),
-                false => converge::check_outage(session),
+                false if review.in_outage.is_empty() => Ok(()),
+                false => Err(Failure::new(FailureKind::Outage, OUTAGE)),
             };
         };
         if slot.request.is_none() {

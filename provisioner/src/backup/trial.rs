@@ -22,7 +22,8 @@ use crate::bundle::Bundle;
 use crate::component::Shared;
 use crate::environment::CancelToken;
 use crate::pki::Keyring;
-use crate::{stack, untrusted};
+use crate::stack;
+use crate::untrusted;
 
 /// For the whole verification.
 const TIMEOUT: Duration = Duration::from_mins(15);

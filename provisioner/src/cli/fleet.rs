@@ -73,9 +73,9 @@ enum Command {
         /// Name or instance ID of a cluster [default: the whole fleet]
         cluster: Option<String>,
     },
-    /// End a pause
+    /// End a pause, or close the circuit breaker
     ///
-    /// For the whole fleet, this also closes the circuit breaker. For one cluster, it also resets the daily limit on
+    /// If the fleet is not paused, this closes the circuit breaker. For one cluster, it also resets the daily limit on
     /// replacements and retries failed maintenance at once.
     Resume {
         /// Name or instance ID of a cluster [default: the whole fleet]
@@ -130,6 +130,9 @@ struct ReplaceArgs {
 }
 
 pub(super) fn run(args: &FleetArgs) -> Result<u8> {
+    if let Command::Run(args) = &args.command {
+        run::exit_if_help(args);
+    }
     let config = broker::service::read_config(&args.config)?;
     let client = Client::new(config.state.clone());
     match &args.command {
@@ -226,7 +229,7 @@ fn set_paused(client: &Client, cluster: Option<&str>, is_paused: bool) -> Result
             } else {
                 "Automatic changes are resumed.\n"
             };
-            resumed.to_owned() + &text::paused(&client.set_paused(is_paused)?)
+            resumed.to_owned() + &text::holds(&client.set_paused(is_paused)?)
         }
     };
     output::print(&text)?;

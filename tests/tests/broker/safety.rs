@@ -124,6 +124,25 @@ fn a_dead_master_is_replaced_once_neither_its_cluster_nor_the_fleet_is_paused() 
 }
 
 #[test]
+fn an_outage_is_shown_during_a_pause_and_needs_a_resume_of_its_own() {
+    let broker =
+        Broker::start(json!({"maintenance": {"check_every": "200ms", "replace_after": "8s"}}));
+    let names = ["a", "b", "c"].map(|id| broker.client().create(id, "clustered"));
+    prints(&broker, "pause", true, "paused");
+    names
+        .iter()
+        .for_each(|it| broker.world.state().host(it, "worker-2").is_down = true);
+    prints(&broker, "status", false, "The circuit breaker is open");
+    prints(&broker, "resume", true, "The circuit breaker is open");
+    prints(&broker, "status a", false, "failed together");
+    assert_eq!(broker.world.state().count(Verb::Acquire, ""), 9);
+    prints(&broker, "resume", true, "resumed");
+    names
+        .iter()
+        .for_each(|it| has_hosts(&broker, it, &["master-1", "worker-3", "worker-4"]));
+}
+
+#[test]
 fn mistyped_settings_are_previewed_tried_on_one_cluster_and_rolled_back() {
     let broker = watchful();
     let names = ["a", "b", "c"].map(|id| broker.client().create(id, "single"));
@@ -136,19 +155,23 @@ fn mistyped_settings_are_previewed_tried_on_one_cluster_and_rolled_back() {
     edit_plans(&broker, "192.0.2.200", "192.0.2.77");
     prints(&broker, "reconfigure --dry-run", true, r#"["192.0.2.77"]"#);
     prints(&broker, "reconfigure", false, "restart the broker");
+    prints(&broker, "pause", true, "paused");
+    broker.restart();
+    broker.client().create("early", "clustered");
+    prints(&broker, "status", true, "4 healthy");
     assert_eq!(applies(), [1; 3]);
 
-    broker.restart();
+    prints(&broker, "resume", true, "resumed");
     prints(
         &broker,
         "status",
         false,
         "The rollout of settings is stopped",
     );
-    prints(&broker, "status", false, "3 healthy");
+    prints(&broker, "status", false, "4 healthy");
     broker.restart();
     broker.client().create("d", "single");
-    prints(&broker, "status", false, "4 healthy");
+    prints(&broker, "status", false, "5 healthy");
     assert_eq!(applies().iter().filter(|it| **it == 1).count(), 2);
 
     edit_plans(
@@ -163,7 +186,7 @@ fn mistyped_settings_are_previewed_tried_on_one_cluster_and_rolled_back() {
         true,
         "would change 0 clusters",
     );
-    prints(&broker, "status", true, "4 healthy");
+    prints(&broker, "status", true, "5 healthy");
 }
 
 #[test]

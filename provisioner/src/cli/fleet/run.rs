@@ -49,6 +49,17 @@ pub(super) struct RunArgs {
     command: Vec<String>,
 }
 
+/// A command's help needs no broker.
+pub(super) fn exit_if_help(args: &RunArgs) {
+    if let Err(help) = parse(
+        &Vec::from_iter(args.command.iter().map(String::as_str)),
+        &[],
+    ) && !help.use_stderr()
+    {
+        help.exit()
+    }
+}
+
 pub(super) fn run(args: &RunArgs, config: &BrokerConfig) -> Result<u8> {
     let words = Vec::from_iter(args.command.iter().map(String::as_str));
     ensure!(

@@ -80,10 +80,7 @@ pub(super) fn fleet(fleet: &Fleet) -> String {
         "Latest release: {} ({} outdated)\n",
         fleet.latest_release, totals.outdated
     );
-    text += &paused(fleet);
-    if fleet.outage {
-        text += "The circuit breaker is open: hosts of many clusters failed together. To replace them: provisioner fleet resume\n";
-    }
+    text += &holds(fleet);
     if let Some([before, after]) = fleet.clock_gap.map(|it| it.map(time)) {
         text += &format!(
             "The clock jumped, or no broker ran, from {before} to {after}. Purges are postponed.\n"
@@ -103,7 +100,7 @@ pub(super) fn fleet(fleet: &Fleet) -> String {
             brief += "...";
         }
         if count > 1 {
-            brief += &format!(" (and {} more)", count - 1);
+            brief += &format!(" [1 of {count}: see `fleet status {}`]", it.name);
         }
         Some([&it.name, &it.tenant, it.state(), &brief].map(cell))
     };
@@ -122,8 +119,16 @@ pub(super) fn fleet(fleet: &Fleet) -> String {
     )
 }
 
-/// A line on what is paused, if anything is.
-pub(super) fn paused(fleet: &Fleet) -> String {
+/// What holds automatic changes back, if anything does.
+pub(super) fn holds(fleet: &Fleet) -> String {
+    let mut text = paused(fleet);
+    if fleet.outage {
+        text += "The circuit breaker is open: hosts of many clusters failed together. To replace them: provisioner fleet resume\n";
+    }
+    text
+}
+
+fn paused(fleet: &Fleet) -> String {
     let names: Vec<String> = fleet
         .clusters
         .iter()
@@ -216,9 +221,13 @@ pub(super) fn details(details: &Details) -> String {
 
 /// One line, without its end.
 pub(super) fn progress(upgrade: &FleetUpgrade) -> String {
-    let mut text = format!("{} upgraded", upgrade.upgraded);
+    let [done, doing] = match upgrade.subject {
+        Subject::Release => ["upgraded", "upgrading"],
+        Subject::Settings => ["changed", "changing"],
+    };
+    let mut text = format!("{} {done}", upgrade.upgraded);
     if !upgrade.upgrading.is_empty() {
-        text += &format!(", upgrading {}", upgrade.upgrading.join(" "));
+        text += &format!(", {doing} {}", upgrade.upgrading.join(" "));
     }
     let left = match upgrade.state {
         FleetUpgradeState::Running => "waiting",
@@ -247,7 +256,7 @@ pub(super) fn upgrade(upgrade: &FleetUpgrade) -> String {
         command.extend((upgrade.parallel > 1).then(|| format!(" --parallel {}", upgrade.parallel)));
         command.extend(upgrade.skipped.iter().map(|it| format!(" --skip {it}")));
         text += &format!(
-            "It failed on {name}:\n{}To try it again:        {command}\nTo continue without it: {command} --skip {name}\n",
+            "It failed on {name}:\n{}To try it again:                  {command}\nIf only this cluster is at fault: {command} --skip {name}\n",
             quote(&failure.error),
             name = failure.cluster
         );
