@@ -15,6 +15,10 @@ pub(crate) struct Setbacks {
     holds_rollout: bool,
     /// Workers that did not get it.
     held: BTreeSet<String>,
+    /// Workers that were down before this run, and may stay so for weeks. They hold a rollout, and nothing unrelated to it.
+    down: BTreeSet<String>,
+    /// A worker that is not among those holds the rollout.
+    has_broken_worker: bool,
     add_ons_failed: bool,
     /// A host that was to leave still serves.
     departure_failed: bool,
@@ -33,6 +37,11 @@ impl Setbacks {
         }
     }
 
+    /// The same, for a run that goes on around these workers.
+    pub(crate) fn with_down(self, down: BTreeSet<String>) -> Self {
+        Self { down, ..self }
+    }
+
     fn tolerates(&self, host: &str) -> bool {
         self.workers.contains(host)
     }
@@ -48,7 +57,10 @@ impl Setbacks {
             return Consequence::Stop;
         }
         let mut own = plan.steps.iter().filter(|it| it.host == step.host);
-        self.holds_rollout |= own.any(|it| is_rollout(it) || is_resumed(it));
+        if own.any(|it| is_rollout(it) || is_resumed(it)) {
+            self.holds_rollout = true;
+            self.has_broken_worker |= !self.down.contains(&step.host);
+        }
         Consequence::SkipHost
     }
 
@@ -63,7 +75,7 @@ impl Setbacks {
             self.held.insert(step.host.clone());
             return false;
         }
-        let is_troubled = self.holds_rollout || self.add_ons_failed;
+        let is_troubled = self.has_broken_worker || !self.held.is_empty() || self.add_ons_failed;
         let is_allowed = match step.phase {
             "sizes" | "departures" => !is_troubled,
             phases::CLOSING => !is_troubled && !self.departure_failed,
@@ -131,5 +143,30 @@ fn is_resumed(step: &Step) -> bool {
     match &step.action {
         Action::Component(_, change) => change.resumes,
         action => matches!(action, Action::Node(nodes::Change::Return)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_worker_that_was_down_already_holds_a_rollout_but_no_removal() {
+        let step = |phase, host, change| Step::new(phase, host, "", "", Action::Node(change));
+        let plan = Plan {
+            steps: vec![step("workers", "w1", nodes::Change::Return)],
+            ..Plan::default()
+        };
+        let removal = step("departures", "w3", nodes::Change::Drain);
+        for was_down in [false, true] {
+            let down = BTreeSet::from_iter(was_down.then(|| "w1".to_owned()));
+            let mut setbacks =
+                Setbacks::new(["w1", "w2"].map(str::to_owned).into()).with_down(down);
+            setbacks.failed(&plan, &plan.steps[0], "");
+            assert_eq!(setbacks.allows(&removal), was_down);
+            assert_eq!(setbacks.is_rest_done(), was_down);
+            assert!(!setbacks.allows(&step("workers", "w2", nodes::Change::Vacate)));
+            assert!(!setbacks.allows(&removal) && !setbacks.is_rest_done());
+        }
     }
 }

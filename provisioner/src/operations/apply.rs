@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail};
+use config::roles::Role;
 
 use super::Departures;
 use super::credentials::{Revoked, accounts};
@@ -32,7 +33,8 @@ pub struct ApplyOptions {
     pub force_lock: bool,
     /// Switch to another ingress controller even if its responses differ from the current one's.
     pub accept_response_changes: bool,
-    /// Also defragment a full etcd. If a plan is declined, propose its [harmless part](Plan::harmless_part).
+    /// Also defragment a full etcd, and add and remove hosts although a dead worker cannot be repaired. If a plan is declined,
+    /// propose its [harmless part](Plan::harmless_part).
     pub is_unattended: bool,
 }
 
@@ -224,7 +226,13 @@ impl<'a> Reconciler<'a> {
             for problem in problems.iter().filter(|it| it.fatal) {
                 site.skip(&problem.host, &problem.what);
             }
-            let setbacks = setbacks.get_or_insert_with(|| Setbacks::new(expendable));
+            let setbacks = setbacks.get_or_insert_with(|| {
+                let is_down = |name: &&String| {
+                    options.is_unattended && view.cluster.is_up(Role::Worker, name) == Some(false)
+                };
+                let down = expendable.iter().filter(is_down).cloned().collect();
+                Setbacks::new(expendable).with_down(down)
+            });
             let inventory =
                 || inventory::write(&environment.state.inventory(&view.identity), &view);
             for step in plan.steps.iter().filter(|it| site.is_skipped(&it.host)) {

@@ -26,6 +26,7 @@ fn an_ordered_cluster_survives_a_killed_broker_drift_and_a_dead_worker() {
     let service = OnDemand::start("broker", &["m1", "m2", "m3"], bundle.folder(), settings);
     let mut shop = a_killed_broker_resumes_a_creation(service.unwrap());
     drift_is_repaired(&mut shop);
+    a_claim_that_appears_during_the_drain_keeps_the_worker(&mut shop);
     scaling_in_resets_and_releases_a_host(&mut shop);
     a_resize_reaches_the_provider(&mut shop);
     a_dead_worker_is_replaced(&mut shop);
@@ -84,6 +85,67 @@ fn drift_is_repaired(shop: &mut Shop) {
         Ok(it.site.host(&host).succeed(&["sh", "-c", &look]).ok())
     });
     repaired.unwrap();
+}
+
+fn a_claim_that_appears_during_the_drain_keeps_the_worker(shop: &mut Shop) {
+    // Its finalizer holds the drain.
+    const POD: &str = "
+apiVersion: v1
+kind: Pod
+metadata: {name: slow, finalizers: [example.org/hold]}
+spec: {nodeName: worker-3, terminationGracePeriodSeconds: 1, containers: [{name: a, image: a, imagePullPolicy: Never}]}
+";
+    const VOLUME: &str = "
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: own}
+spec:
+  capacity: {storage: 1Mi}
+  accessModes: [ReadWriteOnce]
+  local: {path: /srv}
+  nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: disk, operator: Exists}]}]}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: late}
+spec: {volumeName: own, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+";
+    let Shop {
+        service,
+        tenant,
+        person,
+        ..
+    } = shop;
+    let kubectl = |line: &str, input| {
+        person
+            .kubectl_with(&Vec::from_iter(line.split(' ')), input)
+            .unwrap()
+    };
+    kubectl("label node worker-3 disk=ssd", "");
+    kubectl("apply -f -", POD);
+    let scale = Request::scale(SHOP, 1);
+    let poll = scale.last_operation(&tenant.send(&scale).unwrap()).unwrap();
+    let cordoned = service.until("the drain", |_| {
+        Ok((ready(person) == ["worker-2"]).then_some(()))
+    });
+    cordoned.unwrap();
+    kubectl("apply -f -", VOLUME);
+    kubectl(
+        "wait pvc/late --for=jsonpath={.status.phase}=Bound --timeout=100s",
+        "",
+    );
+    kubectl(
+        r#"patch pod slow --type=merge -p {"metadata":{"finalizers":null}}"#,
+        "",
+    );
+    let refusal = service
+        .follow(tenant, &poll, |_| {})
+        .unwrap_err()
+        .to_string();
+    assert!(refusal.contains("default/late"), "{refusal}");
+    assert_eq!(ready(person), ["worker-2", "worker-3"]);
+    assert_eq!(service.reimaged, []);
+    kubectl("delete -f -", VOLUME);
 }
 
 fn scaling_in_resets_and_releases_a_host(shop: &mut Shop) {
