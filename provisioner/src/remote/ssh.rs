@@ -7,7 +7,6 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use config::cluster::Host;
-use tempfile::NamedTempFile;
 
 use super::Executable;
 use crate::layout;
@@ -206,8 +205,9 @@ impl Route {
 
 /// The `User` that the SSH configuration has for a host, or root. By itself, ssh would fall back to the local user's name.
 fn configured_user(address: &str, config: Option<&Path>) -> Option<String> {
-    let wrap = || -> io::Result<NamedTempFile> {
-        let mut wrapper = NamedTempFile::new()?;
+    // It has no name, so a kill leaves nothing behind.
+    let wrap = || -> io::Result<fs::File> {
+        let mut wrapper = tempfile::tempfile()?;
         match config {
             // `Include` would insist on stricter permissions than `-F` does.
             Some(file) => wrapper.write_all(&fs::read(file)?)?,
@@ -224,7 +224,8 @@ fn configured_user(address: &str, config: Option<&Path>) -> Option<String> {
     let output = ssh
         .arg("-G")
         .arg("-F")
-        .arg(wrapper.path())
+        .arg("/dev/stdin")
+        .stdin(wrapper)
         .args(["--", address])
         .output()
         .ok()?;
