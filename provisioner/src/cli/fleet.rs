@@ -1,5 +1,6 @@
 //! `provisioner fleet`: the operator's commands for a running broker.
 
+mod owner;
 mod rollout;
 mod run;
 mod store;

@@ -112,6 +112,10 @@ impl Report {
 }
 
 /// Port 443 of a router's addresses. A range stands for what the API's name resolves to.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "each router is checked on a thread that may block"
+)]
 fn default_listeners(spec: &ClusterSpec, router: &guard::Router) -> Vec<SocketAddr> {
     let single = router
         .addresses

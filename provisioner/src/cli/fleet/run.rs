@@ -1,11 +1,10 @@
 //! `provisioner fleet run`: a command for a cluster file, run on an ordered cluster.
 
-use std::ffi::{CString, OsString};
+use std::ffi::OsString;
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use broker::admin::client::Client;
 use broker::driver::Target;
 use broker::key::Key;
@@ -13,8 +12,8 @@ use broker::record::{Binding, OperationState};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _};
 use config::broker::BrokerConfig;
-use nix::unistd::{self, Uid, User};
 
+use super::owner::become_owner;
 use crate::cli::ordered::{ORDERED, Ordered};
 use crate::cli::{Cli, execute};
 use crate::operations::credentials::Revoked;
@@ -70,7 +69,7 @@ pub(super) fn run(args: &RunArgs, config: &BrokerConfig) -> Result<u8> {
     );
     let client = Client::new(config.state.clone());
     let target = client.target(&args.cluster)?;
-    let user = become_owner(&config.state)?;
+    let user = become_owner(config)?;
     let workspace = Workspace::create(config, &target)?;
     let matches = match parse(
         &words,
@@ -105,27 +104,6 @@ pub(super) fn run(args: &RunArgs, config: &BrokerConfig) -> Result<u8> {
         }
         (result, _) => result,
     }
-}
-
-/// Makes root the broker's user, and returns its name. ssh then has that user's keys and known hosts, root runs nothing that
-/// the user can configure, and every new file stays usable for the broker.
-fn become_owner(state: &Path) -> Result<Option<String>> {
-    let owner = Uid::from_raw(
-        fs::metadata(state)
-            .with_context(|| state.display().to_string())?
-            .uid(),
-    );
-    if owner.is_root() || !unistd::geteuid().is_root() {
-        return Ok(None);
-    }
-    let switch = || {
-        let user = User::from_uid(owner)?.context("it has no account")?;
-        unistd::initgroups(&CString::new(&*user.name)?, user.gid)?;
-        unistd::setgid(user.gid)?;
-        unistd::setuid(owner)?;
-        anyhow::Ok(Some(user.name))
-    };
-    switch().with_context(|| format!("cannot become user {owner}, who owns {}", state.display()))
 }
 
 /// The options that the broker's files provide, by their long names.

@@ -1,9 +1,7 @@
 //! `provisioner fleet store`.
 
-use std::ffi::CString;
 use std::fs;
 use std::io::Write as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -13,7 +11,6 @@ use clap::Subcommand;
 use config::broker::BrokerConfig;
 use daemon::files::Replacement;
 use daemon::output;
-use nix::unistd::{self, User};
 
 use crate::cli::terminal::agreed;
 use crate::cli::{FAILED, OK};
@@ -122,16 +119,7 @@ async fn accept(config: &BrokerConfig, dry_run: bool, yes: bool) -> Result<u8> {
 
 /// Root first becomes the broker's user, who must own the new files and whose SSH keys the provider may need.
 async fn open(config: &BrokerConfig) -> Result<Recovery<'_>> {
-    let directories = [&config.state, &config.backups.directory];
-    let owner = directories.into_iter().find_map(|it| it.metadata().ok());
-    if let Some(owner) = owner.filter(|it| it.uid() != 0 && unistd::geteuid().is_root()) {
-        match User::from_uid(owner.uid().into())? {
-            Some(user) => unistd::initgroups(&CString::new(user.name)?, user.gid)?,
-            None => unistd::setgroups(&[])?,
-        }
-        unistd::setgid(owner.gid().into())?;
-        unistd::setuid(owner.uid().into())?;
-    }
+    super::owner::become_owner(config)?;
     Recovery::open(config).await
 }
 
