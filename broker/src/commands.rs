@@ -43,7 +43,10 @@ pub(crate) fn run(
     at: &Situation<'_>,
 ) -> Result<(), Rejection> {
     match command {
-        Command::Pause => cluster.is_paused = true,
+        Command::Pause => {
+            cluster.is_paused = true;
+            cluster.leave_rollout_queues();
+        }
         Command::Resume if at.controls.is_paused && !cluster.is_paused => {
             return Err(Rejection::Conflict(
                 "the whole fleet is paused: run `provisioner fleet resume` without a cluster"

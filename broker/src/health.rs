@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::clock::{Millis, after};
 use crate::driver::Report;
 use crate::record::{
-    Chore, Cluster, Consent, Health, LONGEST_GAP, Loss, ReplaceRequest, Settings, Stage,
+    Chore, Cluster, Consent, Drift, Health, LONGEST_GAP, Loss, ReplaceRequest, Settings, Stage,
 };
 use crate::situation::Situation;
 use crate::slots::Review;
@@ -78,6 +78,12 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
     {
         let (build, shared) = ("unknown".to_owned(), at.policy.shared(cluster).clone());
         cluster.settings = Some(Settings { build, shared });
+    }
+    // The backoff of a repair that is no longer needed must not delay the next one.
+    if cluster.is_settled && report.drift == Drift::None && health.problems.is_empty() {
+        cluster
+            .attempts
+            .retain(|chore, it| *chore != Chore::Repair || it.failures == 0);
     }
     (cluster.drift, cluster.health) = (report.drift, Some(health));
     let review = Review {

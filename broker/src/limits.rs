@@ -21,7 +21,7 @@ pub(crate) fn is_dead(cluster: &Cluster, shape: &Shape, slot: &Slot, at: &Situat
         return false;
     };
     !limit.is_zero()
-        && !(slot.role == Role::Worker && are_most_workers_down(cluster, shape))
+        && (slot.role != Role::Worker || !are_most_workers_down(cluster, shape))
         && health.checked >= after(since.max(at.controls.steady_since), limit)
 }
 

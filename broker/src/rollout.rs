@@ -126,7 +126,7 @@ pub(crate) fn lacks(cluster: &Cluster, release: &Release) -> bool {
     let is_unfinished = |it: &Upgrade| {
         matches!(
             it.state,
-            UpgradeState::Failed(_) | UpgradeState::Blocked { .. }
+            UpgradeState::Failed(_) | UpgradeState::Blocked { .. } | UpgradeState::Withdrawn
         )
     };
     has < wanted || (has == wanted && cluster.upgrade.iter().any(is_unfinished))
@@ -222,7 +222,11 @@ pub(crate) fn verdict(
     let unhealthy = || format!("unhealthy afterwards: {}", problems.join("; "));
     let blocked = |reason| UpgradeState::Blocked { reason, at: now };
     match failure {
-        Some(it) if !was_unhealthy && !it.is_tenants() && it.kind != FailureKind::Declined => {
+        Some(it)
+            if !was_unhealthy
+                && !it.is_tenants()
+                && !matches!(it.kind, FailureKind::Declined | FailureKind::Locked) =>
+        {
             UpgradeState::Failed(it.message.clone())
         }
         _ if is_worse && !(was_unhealthy && part.is_proven) => UpgradeState::Failed(unhealthy()),

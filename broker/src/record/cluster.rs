@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Operation, OperationKind, OperationState, Settings, Slot, SlotState, Subject, Upgrade,
+    UpgradeState,
 };
 use crate::clock::Millis;
 use crate::failure::Failure;
@@ -342,6 +343,20 @@ impl Cluster {
         self.history.insert(0, last);
         self.history.truncate(HISTORY);
         self.progress = None;
+        self.leave_rollout_queues();
+    }
+
+    /// Gives its turn to another cluster, so that no rollout waits for this one.
+    pub(crate) fn leave_rollout_queues(&mut self) {
+        for subject in Subject::ALL {
+            if let Some(part) = self
+                .part_mut(subject)
+                .as_mut()
+                .filter(|it| it.state == UpgradeState::Queued)
+            {
+                part.state = UpgradeState::Withdrawn;
+            }
+        }
     }
 
     /// Gives up an unfinished update. A repair then returns the hosts to the previous shape.

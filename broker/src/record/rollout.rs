@@ -92,6 +92,8 @@ pub struct Upgrade {
 pub enum UpgradeState {
     /// Admitted. It is withdrawn if the rollout stops or the window closes first.
     Queued,
+    /// Admitted, but not started. It has to be admitted again.
+    Withdrawn,
     /// Started. It is resumed in any case.
     Started,
     /// Upgraded, and healthy afterwards.

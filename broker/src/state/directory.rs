@@ -46,10 +46,7 @@ pub(super) fn mark(
     File::open(&markers)?.sync_all()?;
     for name in names(&markers)? {
         if parse(&name).is_some_and(|it| it != *marker && replaces(&it)) {
-            match fs::remove_file(markers.join(name)) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            backups::remove_file(&markers.join(name))?;
         }
     }
     Ok(())

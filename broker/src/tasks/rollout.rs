@@ -2,25 +2,30 @@
 
 use super::session::Session;
 use super::{Desired, attempt, cancelled, converge};
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::record::{Chore, Cluster, Drift, RolloutState, Subject, Upgrade, UpgradeState};
 use crate::rollout;
 
 /// Pods need a moment after a change.
 const CHECKS: u32 = 6;
 
-pub(super) fn run(session: &Session<'_>, subject: Subject) -> Result<(), Failure> {
+pub(super) fn run(session: &Session<'_>, chore: Chore, subject: Subject) -> Result<(), Failure> {
     let mut part = session
         .cluster()
         .part(subject)
         .cloned()
         .ok_or_else(cancelled)?;
     if part.state == UpgradeState::Queued {
-        let started = start(session, subject, part)?;
-        session.update(|it| it.part_mut(subject).clone_from(&started))?;
-        match started.filter(Upgrade::is_active) {
-            Some(started) => part = started,
-            None => return Ok(()),
+        part.state = start(session, subject, &mut part)?;
+        session.try_update(|cluster| {
+            let queued = cluster
+                .part_mut(subject)
+                .as_mut()
+                .filter(|it| it.is_active());
+            queued.map(|it| it.clone_from(&part)).ok_or_else(cancelled)
+        })?;
+        if !part.is_active() {
+            return Ok(());
         }
     }
     let may_disrupt = session.at().is_window_open(&session.cluster());
@@ -29,7 +34,16 @@ pub(super) fn run(session: &Session<'_>, subject: Subject) -> Result<(), Failure
         Subject::Settings => converge::reconcile(session, "Applying new settings"),
     });
     let failure = result.as_ref().err();
-    if failure.is_some_and(Failure::is_interruption) {
+    // On a single host, the lock may be the tenant's, so the rollout waits for it only for a while.
+    let failures = session
+        .cluster()
+        .attempts
+        .get(&chore)
+        .map_or(0, |it| it.failures);
+    let may_wait = failures + 1 < session.at().config.operations.attempts;
+    if failure.is_some_and(|it| {
+        it.kind == FailureKind::Cancelled || (it.kind == FailureKind::Locked && may_wait)
+    }) {
         return result;
     }
     let state = judge(session, &part, failure)?;
@@ -49,23 +63,23 @@ pub(super) fn run(session: &Session<'_>, subject: Subject) -> Result<(), Failure
     result
 }
 
-/// The part after a last look at the rollout and the cluster. `None` withdraws it.
+/// The part's state after a last look at the rollout and the cluster.
 fn start(
     session: &Session<'_>,
     subject: Subject,
-    mut part: Upgrade,
-) -> Result<Option<Upgrade>, Failure> {
+    part: &mut Upgrade,
+) -> Result<UpgradeState, Failure> {
     let (found, cluster) = (problems(session)?, session.cluster());
     let rollout = session.backend.rollout(subject)?;
     let is_wanted =
         rollout.is_some_and(|it| it.id == part.rollout && it.state == RolloutState::Running);
     if !is_wanted || (part.known_problems.is_empty() && !found.is_empty()) {
-        return Ok(None);
+        return Ok(UpgradeState::Withdrawn);
     }
-    (part.known_problems, part.state) = (found, UpgradeState::Started);
+    part.known_problems = found;
     if !session.at().is_window_open(&cluster) {
         let Some(settings) = &part.settings else {
-            return Ok(None);
+            return Ok(UpgradeState::Withdrawn);
         };
         let desired = Desired {
             shared: &settings.shared,
@@ -75,10 +89,10 @@ fn start(
             .backend
             .check(&desired, &session.call("Planning new settings"));
         if preview.is_ok_and(|it| matches!(it.drift, Drift::Destructive | Drift::Mixed)) {
-            part.state = UpgradeState::Deferred;
+            return Ok(UpgradeState::Deferred);
         }
     }
-    Ok(Some(part))
+    Ok(UpgradeState::Started)
 }
 
 /// The verdict, once further checks cannot improve it.

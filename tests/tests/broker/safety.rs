@@ -194,19 +194,21 @@ fn a_fleet_upgrade_skips_and_reports_a_cluster_that_its_tenant_blocks() {
     let broker = watchful();
     let blocked = broker.client().create("a", "single");
     broker.client().create("b", "clustered");
+    let locked = broker.client().create("c", "single");
     broker.offer(&["1.32.0", "1.33.0"]);
     prints(
         &broker,
         "upgrade --dry-run",
         true,
-        "to 1.33.0 would change 2 clusters",
+        "to 1.33.0 would change 3 clusters",
     );
+    let _lock = broker.world.fail(Verb::Apply, &locked, "locked");
     let _budget = broker.world.fail(Verb::Apply, &blocked, "blocked");
     prints(
         &broker,
         "upgrade --wait",
         true,
-        "is done: 1 upgraded, 1 blocked",
+        "is done: 1 upgraded, 2 blocked",
     );
     prints(&broker, "status", true, &format!("blocked: {blocked}"));
 }
