@@ -380,7 +380,7 @@ mod tests {
 
     #[test]
     fn advice_logs_in_as_the_user_of_the_ssh_configuration() {
-        let config = NamedTempFile::new().unwrap();
+        let config = tempfile::NamedTempFile::new().unwrap();
         fs::write(config.path(), "Host 10.0.0.1\nUser admin\n").unwrap();
         let mut host = host("root", 22, None);
         let line = |host: &Host| Route::new(host, Some(config.path())).typed_as_root("id");

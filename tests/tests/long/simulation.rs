@@ -1,5 +1,7 @@
 //! The broker's seeded simulation, at length.
 
+#![expect(clippy::print_stdout, reason = "it reports its figures")]
+
 use std::ops::Range;
 
 fn run(seeds: Range<u64>) {
