@@ -4,7 +4,7 @@ use config::broker::{PlansFile, Release, ServicePlan};
 use config::plans::Plan;
 use serde_json::{Value, json};
 
-use crate::parameters::Parameters;
+use crate::parameters::MAX_CLAIMS;
 use crate::parameters::access::{ROLES, expires};
 
 pub(crate) fn catalog(plans: &PlansFile) -> Value {
@@ -57,12 +57,16 @@ fn plan(plan: &ServicePlan, plans: &PlansFile) -> Value {
         "description": "Instance ID or name of a deleted cluster of yours to restore",
         "type": "string",
     });
-    let extra = Parameters::extra_schemas();
-    for (properties, extra) in [(&mut create, extra.0), (&mut update, extra.1)] {
-        for (name, schema) in extra.as_object().into_iter().flatten() {
-            properties[name] = schema.clone();
-        }
-    }
+    create["backup"] = json!({
+        "description": "With restore: the backup's date or time in UTC, such as 2026-12-24. Default: the newest",
+        "type": "string",
+    });
+    update["accept_data_loss"] = json!({
+        "description": "Claims, as NAMESPACE/NAME, whose volumes this update may delete with their worker",
+        "type": "array",
+        "items": {"type": "string"},
+        "maxItems": MAX_CLAIMS,
+    });
     let bind = json!({
         "role": {"description": "RBAC role", "type": "string", "enum": ROLES, "default": ROLES[0]},
         "namespace": {"description": "Limits the role to this namespace", "type": "string"},

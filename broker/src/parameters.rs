@@ -7,12 +7,12 @@ use config::error::quoted;
 use config::plans::Size;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 pub use self::access::Access;
 use crate::rejection::Rejection;
 
-const MAX_CLAIMS: usize = 100;
+pub(crate) const MAX_CLAIMS: usize = 100;
 /// A namespace, a slash and a name.
 const MAX_CLAIM_BYTES: usize = 63 + 1 + 253;
 const CLAIMS: &str = r#"must be a list of up to 100 claims, such as ["default/data-db-0"]"#;
@@ -74,21 +74,6 @@ impl Parameters {
             backup: field(given, "backup")?,
             accept_data_loss: claims,
         })
-    }
-
-    /// The catalog's schemas of the parameters that only a create takes, and of those that only an update takes.
-    pub(crate) fn extra_schemas() -> (Value, Value) {
-        let backup = json!({"description": "With restore: the backup's date or time in UTC, such as 2026-12-24. Default: the newest", "type": "string"});
-        let claims = json!({
-            "description": "Claims, as NAMESPACE/NAME, whose volumes this update may delete with their worker",
-            "type": "array",
-            "items": {"type": "string"},
-            "maxItems": MAX_CLAIMS,
-        });
-        (
-            json!({"backup": backup}),
-            json!({"accept_data_loss": claims}),
-        )
     }
 
     /// These parameters, with the earlier choices for those that are absent.

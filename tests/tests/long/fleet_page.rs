@@ -169,7 +169,7 @@ fn health_operations_and_a_fleet_upgrade_appear_live_and_are_readable_in_light_a
     }
     set_problem(&broker, &slow, "cluster DNS does not respond");
     drop(held);
-    let stopped = format!("stopped at {slow}: unhealthy after the upgrade");
+    let stopped = format!("stopped at {slow}: unhealthy afterwards");
     browser.wait_for_text("#stopped", &stopped).unwrap();
     browser.resize(400, 900).unwrap();
     screenshot(&mut browser, "narrow");
