@@ -7,9 +7,15 @@ use crate::random;
 use crate::record::{Cluster, Phase};
 use crate::rejection::Rejection;
 use crate::shared::Broker;
+use crate::view;
 
 /// Accepts an order, or recognises its repeat.
 pub(crate) async fn provision(broker: &Broker, order: &Order) -> Result<Cluster, Rejection> {
+    // A broker that has just started does not know yet which settings are proven.
+    view::wait_until(|| broker.view.is_following())
+        .await
+        .then_some(())
+        .ok_or(Rejection::Unavailable)?;
     loop {
         let mut transaction = broker.transaction();
         let existing = transaction

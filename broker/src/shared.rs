@@ -9,7 +9,7 @@ use store::Store;
 use crate::database::Transaction;
 use crate::driver::{self, Driver, Target};
 use crate::key::Key;
-use crate::record::{Cluster, Settings, Stage, Subject};
+use crate::record::{Cluster, RolloutState, Settings, Stage, Subject};
 use crate::rollout;
 use crate::situation::Policy;
 use crate::view::View;
@@ -76,10 +76,18 @@ impl Broker {
 
     /// The settings of a cluster that is created or restored now.
     pub(crate) fn settings_for_new(&self) -> Settings {
-        rollout::settings_for_new(
-            self.view.rollout(Subject::Settings).as_ref(),
-            &self.view.policy.settings,
-        )
+        // In an empty fleet, new settings have nothing to wait for, even before their rollout has noticed that.
+        let is_in_use = self
+            .view
+            .snapshot()
+            .clusters
+            .iter()
+            .any(|it| it.0.is_installed);
+        let last = self.view.rollout(Subject::Settings);
+        let last = last.filter(|it| {
+            is_in_use || !matches!(it.state, RolloutState::Running | RolloutState::Done)
+        });
+        rollout::settings_for_new(last.as_ref(), &self.view.policy.settings)
     }
 
     pub(crate) fn transaction(&self) -> Transaction<'_> {

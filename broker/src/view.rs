@@ -20,6 +20,8 @@ use crate::situation::{Policy, Situation};
 
 /// Waiting threads look again this often, in case the clock was set.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
+/// How long a request waits for the view to catch up with the store.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Follows the store. The cost of a change does not depend on the number of clusters.
 pub(crate) struct View {
@@ -281,6 +283,15 @@ impl View {
     pub(crate) fn rollout(&self, subject: Subject) -> Option<Rollout> {
         self.lock().rollouts[subject as usize].clone()
     }
+}
+
+/// Waits a moment for a condition on the view, and returns whether it holds.
+pub(crate) async fn wait_until(condition: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + VIEW_TIMEOUT;
+    while !condition() && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    condition()
 }
 
 impl State {

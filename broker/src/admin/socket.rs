@@ -14,7 +14,7 @@ use config::error::quoted;
 use serde::Serialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::protocol::{Request, RolloutOptions, SOCKET_FILE, TIMEOUT, with_address};
 use super::reporter;
@@ -25,10 +25,9 @@ use crate::record::{Cluster, Phase, Rollout, RolloutState, Settings, Subject};
 use crate::rejection::Rejection;
 use crate::shared::Broker;
 use crate::state::{self, Dump};
+use crate::view::wait_until;
 
 const MAX_REQUEST_BYTES: u64 = 1024 * 1024;
-/// How long a request waits for the view to catch up with the store.
-const VIEW_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Removes its file when it is dropped.
 pub(super) struct Listener {
@@ -252,13 +251,6 @@ async fn catch_up(broker: &Broker, key: &str) -> Result<(), Rejection> {
         wait_until(|| broker.view.snapshot().revision >= entry.modified).await;
     }
     Ok(())
-}
-
-async fn wait_until(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + VIEW_TIMEOUT;
-    while !condition() && Instant::now() < deadline {
-        sleep(Duration::from_millis(10)).await;
-    }
 }
 
 fn encode<T: Serialize>(response: Result<T, String>) -> Vec<u8> {

@@ -273,3 +273,15 @@ fn a_failed_restore_can_be_ordered_again_and_backups_count_against_a_quota() {
     api.provision("d", "single", json!({})).expect(422);
     api.as_tenant("other").create("d", "single");
 }
+
+#[test]
+fn the_first_order_after_a_restart_gets_the_new_settings_of_an_empty_fleet() {
+    let broker = Broker::start(json!({}));
+    prints(&broker, "reconfigure --wait", true, "is done");
+    prints(&broker, "pause", true, "paused");
+    edit_plans(&broker, "192.0.2.200", "192.0.2.201");
+    broker.restart();
+    let name = broker.client().create("a", "single");
+    let router = broker.world.state().cluster(&name).router.clone();
+    assert!(router.starts_with("192.0.2.201"), "{router}");
+}
