@@ -152,6 +152,8 @@ fn mistyped_settings_are_previewed_tried_on_one_cluster_and_rolled_back() {
             .map(|it| broker.world.state().count(Verb::Apply, it))
     };
     prints(&broker, "status", true, "3 healthy");
+    // The broker records its first settings a moment after it starts.
+    prints(&broker, "reconfigure --wait", true, "is done");
     edit_plans(&broker, "192.0.2.200", "192.0.2.77");
     prints(&broker, "reconfigure --dry-run", true, r#"["192.0.2.77"]"#);
     prints(&broker, "reconfigure", false, "restart the broker");
