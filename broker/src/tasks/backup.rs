@@ -23,7 +23,7 @@ pub(super) fn take(session: &Session<'_>, title: &str) -> Result<(), Failure> {
         it.backups.insert(0, backup.clone());
     })?;
     // The operator may have paused it to restore an old backup.
-    if at.is_paused(&cluster) {
+    if session.at().is_paused(&cluster) {
         return Ok(());
     }
     let fleet = backend.fleet();
