@@ -1,48 +1,76 @@
-# Refuses an upward `use`: awk -f tests/floors.awk CRATE/src/lib.rs CRATE/src/*.rs...
+# Rejects an upward `use`: awk -f tests/floors.awk CRATE/src/lib.rs CRATE/src/*.rs...
 #
-# In lib.rs each paragraph of `mod` lines is a floor. A module may use those of floors above it in that file, and
-# neither its neighbours nor anything further down. Tests may use everything.
+# In lib.rs, and in every module file whose comment says that its modules "stand on floors", each paragraph of `mod` lines is
+# a layer. A module may use only the earlier layers of that file. Tests may use everything.
+
+NR == 1 { root = FILENAME; sub(/lib\.rs$/, "", root) }
 
 FNR == 1 {
-    is_lib = FILENAME ~ /\/src\/lib\.rs$/
-    if (is_lib) { root = FILENAME; sub(/lib\.rs$/, "", root); floor = 1 }
     path = substr(FILENAME, length(root) + 1)
-    depth = gsub(/\//, "/", path) + 1
-    own = path
-    sub(/[\/.].*/, "", own)
-    skip = path ~ /(^|\/)tests?(\.rs|\/)/ || !is_lib && !(own in floors)
+    is_test = path ~ /(^|\/)tests?(\.rs|\/)/
+    has_layers = NR == 1
+    sub(/\.rs$/, "", path)
+    module = NR == 1 ? "crate" : "crate/" path
+    file[module] = FILENAME
 }
 
-is_lib && /^$/ { floor++ }
-is_lib && /^(pub(\([a-z]+\))? )?mod [a-z0-9_]+;/ {
+/^\/\/!.* stand on floors/ { has_layers = 1 }
+/^$/ { paragraph++ }
+has_layers && /^(pub(\([a-z]+\))? )?mod [a-z0-9_]+;/ {
     name = $0
     sub(/^.*mod /, "", name)
     sub(/;.*/, "", name)
-    floors[name] = floor
+    layer[module "/" name] = paragraph
 }
 
 # What follows a module of tests is one as well.
-before == "#[cfg(test)]" && /^(pub(\([a-z]+\))? )?mod .*\{$/ { skip = 1 }
+before == "#[cfg(test)]" && /^(pub(\([a-z]+\))? )?mod .*\{$/ { is_test = 1 }
 { before = $0 }
 
-!is_lib && !skip {
+!is_test {
     line = $0
     sub(/\/\/.*/, "", line)
-    while (match(line, /(crate::|(super::)+)[a-z0-9_{]+/)) {
-        used = substr(line, RSTART, RLENGTH)
-        line = substr(line, RSTART + RLENGTH)
-        ups = gsub(/super::/, "", used)
-        if (ups && ups != depth) continue
-        sub(/^crate::/, "", used)
-        if (used ~ /^{[a-z]/) {
-            printf "%s:%d: crate::{...} hides what is used: a line for each module\n", FILENAME, FNR
-            failed = 1
-        }
-        if (used == own || !(used in floors) || floors[used] < floors[own]) continue
-        printf "%s:%d: %s uses %s, which stands %s in %slib.rs\n", FILENAME, FNR, own, used,
-            floors[used] == floors[own] ? "on the same floor" : "on a higher floor", root
-        failed = 1
+    text = text line
+    if (text ~ /^ *(pub(\([a-z]+\))? )?use [a-z_]+::[^;]*$/) next
+    while (match(text, /(crate|super)::/)) {
+        text = substr(text, RSTART)
+        read_path(module)
+    }
+    text = ""
+}
+
+# Takes a path, or a tree such as `a::{b, c::D}`, from the start of `text`, and records each path that it names.
+function read_path(used,    word) {
+    while (match(text, /^[A-Za-z0-9_]+/)) {
+        word = substr(text, 1, RLENGTH)
+        text = substr(text, RLENGTH + 1)
+        if (word == "super") sub(/\/[^\/]*$/, "", used)
+        else used = word == "crate" ? word : used "/" word
+        if (!sub(/^::/, "", text)) break
+    }
+    if (sub(/^[{] */, "", text)) {
+        do read_path(used); while (sub(/^[^,}]*, */, "", text))
+        sub(/^[^}]*[}]/, "", text)
+    } else {
+        uses++
+        source[uses] = module; target[uses] = used; position[uses] = FILENAME ":" FNR
     }
 }
 
-END { exit failed }
+# Two modules are compared where their paths part.
+END {
+    for (use = 1; use <= uses; use++) {
+        depth = split(source[use], from, "/")
+        split(target[use], to, "/")
+        parent = "crate"
+        for (at = 2; at < depth && from[at] == to[at]; at++) parent = parent "/" from[at]
+        own = parent "/" from[at]
+        other = parent "/" to[at]
+        if (own == other || !(own in layer) || !(other in layer) || layer[other] < layer[own]) continue
+        if (reported[position[use], other]++) continue
+        printf "%s: %s uses %s, which is on %s layer in %s\n", position[use], from[at], to[at],
+            layer[other] == layer[own] ? "the same" : "a higher", file[parent]
+        failed = 1
+    }
+    exit failed
+}
