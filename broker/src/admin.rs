@@ -15,7 +15,7 @@ use anyhow::{Context as _, Result};
 use config::broker::BrokerConfig;
 
 use crate::fleet::Reporter;
-use crate::record::Subject;
+use crate::model::record::Subject;
 use crate::shared::Broker;
 
 /// The endpoints, bound but not yet served.

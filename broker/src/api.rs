@@ -1,7 +1,9 @@
 //! The Open Service Broker API, version 2.17.
 
+pub(crate) mod accounts;
 mod audited;
 mod bindings;
+mod catalog;
 mod instances;
 pub(crate) mod listener;
 mod request;
@@ -19,9 +21,8 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, put};
 use axum::{Json, Router};
 
+use self::accounts::Accounts;
 use self::response::error;
-use crate::accounts::Accounts;
-use crate::catalog;
 use crate::shared::Broker;
 use crate::state::auditor::Auditor;
 

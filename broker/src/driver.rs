@@ -9,11 +9,11 @@ use std::sync::atomic::AtomicBool;
 
 use serde::{Deserialize, Serialize};
 
-use crate::clock::Millis;
-use crate::failure::Failure;
-use crate::parameters::Access;
-use crate::provider::Host;
-use crate::record::Drift;
+use crate::model::clock::Millis;
+use crate::model::failure::Failure;
+use crate::model::parameters::Access;
+use crate::model::record::Drift;
+use crate::model::record::Host;
 
 pub(crate) use cluster_file::{in_file, target};
 
@@ -33,7 +33,7 @@ pub trait Driver: Send + Sync {
     /// Makes the hosts match the cluster file, renews certificates that are due, and frees the space of a full etcd.
     ///
     /// If a destructive plan is not approved, it runs the harmless steps that can run alone, and fails with
-    /// [`Declined`](crate::failure::FailureKind::Declined).
+    /// [`Declined`](crate::model::failure::FailureKind::Declined).
     ///
     /// # Errors
     /// Why they do not match.

@@ -6,14 +6,14 @@ use std::sync::LazyLock;
 use config::broker::{BrokerConfig, PlansFile, Release};
 use config::cluster::Version;
 
-use crate::clock::Millis;
-use crate::orders::{self, Order};
-use crate::parameters::Parameters;
-use crate::provider::Host;
-use crate::record::{Cluster, Controls, Health, Phase, Rollout, Settings, Stage, Subject};
-use crate::rollout;
-use crate::situation::{Policy, Situation};
-use crate::slots;
+use crate::decisions::orders::{self, Order};
+use crate::decisions::rollout;
+use crate::decisions::slots;
+use crate::model::clock::Millis;
+use crate::model::parameters::Parameters;
+use crate::model::record::Host;
+use crate::model::record::{Cluster, Controls, Health, Phase, Rollout, Settings, Stage, Subject};
+use crate::model::situation::{Policy, Situation};
 
 pub(crate) const MINUTE: Millis = 60_000;
 pub(crate) const HOUR: Millis = 60 * MINUTE;

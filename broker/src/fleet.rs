@@ -12,15 +12,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::broker::PlansFile;
 
 pub use self::report::*;
-use crate::backups;
-use crate::clock::{DAY, Millis};
-use crate::health;
-use crate::limits::Breaker;
-use crate::record::{Chore, Cluster, Operation, OperationKind, Phase, Rollout, RolloutState};
-use crate::rollout;
-use crate::schedule;
-use crate::situation::Situation;
-use crate::view::Snapshot;
+use crate::decisions::health;
+use crate::decisions::limits::Breaker;
+use crate::decisions::rollout;
+use crate::decisions::schedule;
+use crate::model::clock::{DAY, Millis};
+use crate::model::record::{
+    Chore, Cluster, Operation, OperationKind, Phase, Rollout, RolloutState,
+};
+use crate::model::situation::Situation;
+use crate::storage::backups;
+use crate::storage::view::Snapshot;
 
 /// What reports depend on, besides the clusters.
 pub(crate) struct Reporter<'a> {

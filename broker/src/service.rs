@@ -1,5 +1,8 @@
 //! Loads a broker's files, and runs it until a signal.
 
+mod upkeep;
+mod workers;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,19 +14,17 @@ use rustls::ServerConfig;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::accounts::Accounts;
 use crate::admin::Admin;
+use crate::api::accounts::Accounts;
 use crate::api::{self, listener};
+use crate::decisions::orders::{self, Order};
+use crate::decisions::slots;
 use crate::driver::{self, Driver};
-use crate::key::Key;
-use crate::orders::{self, Order};
-use crate::provider::Host;
+use crate::model::record::Host;
 use crate::shared::Broker;
-use crate::slots;
 use crate::state::auditor::Auditor;
 use crate::state::storage;
-use crate::upkeep;
-use crate::workers;
+use crate::storage::key::Key;
 
 /// A broker whose files have been read and checked.
 pub struct Service {

@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use config::broker::{BrokerConfig, PlansFile};
 use store::Store;
 
-use crate::database::Transaction;
+use crate::decisions::rollout;
 use crate::driver::{self, Driver, Target};
-use crate::key::Key;
-use crate::record::{Cluster, RolloutState, Settings, Stage, Subject};
-use crate::rollout;
-use crate::situation::Policy;
-use crate::view::View;
+use crate::model::record::{Cluster, RolloutState, Settings, Stage, Subject};
+use crate::model::situation::Policy;
+use crate::storage::database::Transaction;
+use crate::storage::key::Key;
+use crate::storage::view::View;
 
 /// One running broker.
 pub(crate) struct Broker {

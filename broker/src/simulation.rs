@@ -18,10 +18,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use self::world::{HOUR, MINUTE, START, World};
-use crate::clock::Millis;
-use crate::schedule;
+use crate::decisions::schedule;
+use crate::model::clock::Millis;
+use crate::storage::view::Job;
 use crate::tasks;
-use crate::view::Job;
 
 const FAULTS_FOR: Millis = 3 * HOUR;
 /// A backoff lasts up to an hour, and several can follow each other.

@@ -20,12 +20,12 @@ use store::Revision;
 pub(crate) use self::backend::{Backend, Desired};
 use self::claim::Claim;
 use self::session::Session;
-use crate::database::decode;
-use crate::failure::{Failure, FailureKind};
-use crate::record::{Binding, Cluster};
-use crate::schedule::{self, Task};
+use crate::decisions::schedule::{self, Task};
+use crate::model::failure::{Failure, FailureKind};
+use crate::model::record::{Binding, Cluster};
 use crate::shared::Broker;
-use crate::view::Job;
+use crate::storage::database::decode;
+use crate::storage::view::Job;
 
 /// Returns the last revision of the store that the job saw.
 pub(crate) fn run(broker: &Broker, job: &Job) -> Revision {

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use broker::clock::Millis;
 use broker::driver::{Context, Credentials, Driver, Report, Target};
-use broker::failure::{Failure, FailureKind};
-use broker::parameters::Access;
-use broker::record::Binding;
+use broker::model::clock::Millis;
+use broker::model::failure::{Failure, FailureKind};
+use broker::model::parameters::Access;
+use broker::model::record::Binding;
 use broker::service::Service;
 use clap::ValueEnum as _;
 use config::broker::BrokerConfig;

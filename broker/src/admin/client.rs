@@ -9,10 +9,10 @@ use serde::de::DeserializeOwned;
 
 pub use super::protocol::RolloutOptions;
 use super::protocol::{Request, SOCKET_FILE, TIMEOUT, with_address};
-use crate::commands::Command;
+use crate::decisions::commands::Command;
 use crate::driver::Target;
 use crate::fleet::{Details, Fleet, FleetUpgrade};
-use crate::record::Subject;
+use crate::model::record::Subject;
 use crate::state::Dump;
 
 /// Calls the broker that runs on this machine. Every method fails with a [`ClientError`], and takes a cluster's name or

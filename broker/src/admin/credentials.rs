@@ -1,9 +1,9 @@
 //! The credentials that a cluster should have, so that a restore in place can delete the others.
 
-use crate::database::keys;
-use crate::record::{Binding, OperationKind};
-use crate::rejection::Rejection;
+use crate::model::record::{Binding, OperationKind};
+use crate::model::rejection::Rejection;
 use crate::shared::Broker;
+use crate::storage::database::keys;
 
 /// The credentials' names of the bindings that are not being deleted.
 pub(super) async fn valid(broker: &Broker, cluster: &str) -> Result<Vec<String>, Rejection> {

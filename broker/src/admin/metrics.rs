@@ -6,7 +6,7 @@ use std::time::Duration;
 use daemon::prometheus::{Kind, Page};
 
 use crate::fleet::{Condition, FleetUpgrade, FleetUpgradeState, Summary, Totals};
-use crate::record::Phase;
+use crate::model::record::Phase;
 
 /// What the metrics are made from.
 #[derive(Default)]

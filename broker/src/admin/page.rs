@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 
 use super::metrics::{LaneLoad, Numbers};
 use super::reporter;
+use crate::decisions::schedule::Lane;
 use crate::fleet::{Fleet, Summary};
-use crate::record::Phase;
-use crate::schedule::Lane;
+use crate::model::record::Phase;
 use crate::shared::Broker;
 
 const PAGE_ROWS: usize = 50;

@@ -11,8 +11,8 @@ use std::time::Duration;
 use config::broker::{Release, Template};
 use serde::{Deserialize, Serialize};
 
-use crate::commands::Command;
-use crate::record::Subject;
+use crate::decisions::commands::Command;
+use crate::model::record::Subject;
 
 /// The socket, in the state directory.
 pub(super) const SOCKET_FILE: &str = "broker.sock";

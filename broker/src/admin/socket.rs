@@ -18,14 +18,14 @@ use tokio::time::{sleep, timeout};
 
 use super::protocol::{Request, RolloutOptions, SOCKET_FILE, TIMEOUT, with_address};
 use super::reporter;
-use crate::commands;
-use crate::database::keys;
-use crate::operator::{self, rollouts};
-use crate::record::{Cluster, Phase, Rollout, RolloutState, Settings, Subject};
-use crate::rejection::Rejection;
+use crate::decisions::commands;
+use crate::model::record::{Cluster, Phase, Rollout, RolloutState, Settings, Subject};
+use crate::model::rejection::Rejection;
 use crate::shared::Broker;
 use crate::state::{self, Dump};
-use crate::view::wait_until;
+use crate::storage::database::keys;
+use crate::storage::view::wait_until;
+use crate::transactions::operator::{self, rollouts};
 
 const MAX_REQUEST_BYTES: u64 = 1024 * 1024;
 

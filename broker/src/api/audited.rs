@@ -8,8 +8,8 @@ use axum::middleware::Next;
 use axum::response::Response;
 
 use super::request::Call;
-use crate::record::Phase;
-use crate::rejection::Rejection;
+use crate::model::record::Phase;
+use crate::model::rejection::Rejection;
 use crate::shared::Broker;
 use crate::state::auditor::Auditor;
 

@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 
 use super::request::{Body, Call};
 use super::response::{accepted, error, polled, state};
-use crate::bindings::{self, Address, UNKNOWN, Wanted};
-use crate::clock::rfc3339;
-use crate::parameters::Access;
-use crate::record::{Binding, Operation, OperationKind};
-use crate::rejection::Rejection;
+use crate::model::clock::rfc3339;
+use crate::model::parameters::Access;
+use crate::model::record::{Binding, Operation, OperationKind};
+use crate::model::rejection::Rejection;
 use crate::shared::Broker;
+use crate::transactions::bindings::{self, Address, UNKNOWN, Wanted};
 
 /// How long a request waits for its result. Cloud Foundry fails the delete of an app or an instance if an unbind responds with 202.
 fn timeout(call: &Call) -> Duration {

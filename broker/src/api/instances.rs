@@ -12,15 +12,15 @@ use serde_json::{Value, json};
 
 use super::request::{Body, Call, check_id};
 use super::response::{accepted, polled, state};
-use crate::catalog;
-use crate::clock;
+use crate::api::catalog;
+use crate::decisions::orders::{Change, Order};
 use crate::fleet::notices;
-use crate::instances::{self, UNKNOWN};
-use crate::orders::{Change, Order};
-use crate::parameters::{Parameters, invalid};
-use crate::record::{Cluster, OperationKind, OperationState, Phase};
-use crate::rejection::Rejection;
+use crate::model::clock;
+use crate::model::parameters::{Parameters, invalid};
+use crate::model::record::{Cluster, OperationKind, OperationState, Phase};
+use crate::model::rejection::Rejection;
 use crate::shared::Broker;
+use crate::transactions::instances::{self, UNKNOWN};
 
 pub(super) async fn provision(
     State(broker): State<Arc<Broker>>,

@@ -12,8 +12,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use crate::record::Operation;
-use crate::rejection::Rejection;
+use crate::model::record::Operation;
+use crate::model::rejection::Rejection;
 
 const MAX_ID_BYTES: usize = 255;
 

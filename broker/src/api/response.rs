@@ -6,8 +6,8 @@ use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use crate::record::{Operation, OperationKind, OperationState};
-use crate::rejection::Rejection;
+use crate::model::record::{Operation, OperationKind, OperationState};
+use crate::model::rejection::Rejection;
 
 /// How long a platform should wait before it polls again.
 const POLL_SECONDS: &str = "5";

@@ -5,7 +5,7 @@ use config::roles::Role;
 use serde_json::{Value, json};
 
 use super::Target;
-use crate::record::{Cluster, Shape, Slot, SlotState, Stage};
+use crate::model::record::{Cluster, Shape, Slot, SlotState, Stage};
 
 /// Settings that a running cluster cannot change, as a field and an optional subfield.
 const IMMUTABLE: [(&str, Option<&str>); 4] = [

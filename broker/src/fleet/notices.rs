@@ -2,8 +2,8 @@
 
 use config::roles::Role;
 
-use crate::clock::{DAY, Millis, rfc3339};
-use crate::record::{Chore, Cluster, Phase, Slot};
+use crate::model::clock::{DAY, Millis, rfc3339};
+use crate::model::record::{Chore, Cluster, Phase, Slot};
 
 /// How long a loss is shown.
 const LOSS_MILLIS: Millis = 30 * DAY;

@@ -1,13 +1,13 @@
 //! What needs the operator's attention. A tenant's own mistakes are [`notices`].
 
 use super::{Problem, Reporter, notices, verb};
-use crate::clock::{DAY, Millis};
-use crate::health;
-use crate::limits;
-use crate::record::{
+use crate::decisions::health;
+use crate::decisions::limits;
+use crate::decisions::schedule::{self, Task};
+use crate::model::clock::{DAY, Millis};
+use crate::model::record::{
     Cluster, OperationKind, OperationState, Phase, RolloutState, Slot, UpgradeState,
 };
-use crate::schedule::{self, Task};
 
 /// A failed update is rolled back, so it needs attention only for this long.
 const FAILED_UPDATE_MILLIS: Millis = DAY;

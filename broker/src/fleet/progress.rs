@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::{FleetUpgrade, FleetUpgradeState, Reporter, UpgradeFailure, Waiting, seconds};
-use crate::record::{Rollout, RolloutState, Settings, UpgradeState};
-use crate::rollout;
-use crate::view::Snapshot;
+use crate::decisions::rollout;
+use crate::model::record::{Rollout, RolloutState, Settings, UpgradeState};
+use crate::storage::view::Snapshot;
 
 impl Reporter<'_> {
     pub(crate) fn progress(&self, rollout: &Rollout, snapshot: &Snapshot) -> FleetUpgrade {

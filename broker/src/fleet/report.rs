@@ -8,7 +8,7 @@ use config::cluster::Version;
 use config::roles::Role;
 use serde::{Deserialize, Serialize};
 
-use crate::record::{Chore, OperationKind, OperationState, Phase, SlotState, Subject};
+use crate::model::record::{Chore, OperationKind, OperationState, Phase, SlotState, Subject};
 
 /// Seconds since 1970.
 pub type Seconds = u64;

@@ -3,9 +3,9 @@ use std::sync::Arc;
 use store::Revision;
 
 use super::*;
-use crate::failure::{Failure, FailureKind};
 use crate::fixtures::{self, HOUR, MONDAY};
-use crate::record::{Attempt, Drift};
+use crate::model::failure::{Failure, FailureKind};
+use crate::model::record::{Attempt, Drift};
 
 fn report(cluster: &Cluster, rollout: Option<Rollout>, now: Millis) -> Fleet {
     let reporter = Reporter {

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use super::Simulation;
 use super::world::{MINUTE, Machine, RACKS, State, World};
-use crate::clock::{Millis, after};
+use crate::decisions::gate::Permit;
+use crate::decisions::schedule::{Lane, Task};
 use crate::driver::{Context, Report};
-use crate::failure::{Failure, FailureKind};
-use crate::gate::Permit;
-use crate::provider::{Acquire, Host, Listed, Release, Resize};
-use crate::record::{Cluster, Rollout, Subject};
-use crate::schedule::{Lane, Task};
-use crate::situation::{Policy, Situation};
+use crate::hosts::provider::{Acquire, Host, Listed, Release, Resize};
+use crate::model::clock::{Millis, after};
+use crate::model::failure::{Failure, FailureKind};
+use crate::model::record::{Cluster, Rollout, Subject};
+use crate::model::situation::{Policy, Situation};
+use crate::storage::view::Job;
 use crate::tasks::{Backend, Desired};
-use crate::view::Job;
 
 /// Tasks that are under way at once.
 const MAX_JOBS: usize = 3;

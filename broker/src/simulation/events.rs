@@ -4,11 +4,11 @@ use config::broker::{Release, Window};
 use config::roles::Role;
 
 use super::world::{Faults, Machine, RACKS, Site, State, World, revision};
-use crate::clock::DAY;
-use crate::commands::{self, Command};
-use crate::orders::{self, Change, Order};
-use crate::record::{Cluster, Phase, RolloutState, Settings, Subject};
-use crate::rollout;
+use crate::decisions::commands::{self, Command};
+use crate::decisions::orders::{self, Change, Order};
+use crate::decisions::rollout;
+use crate::model::clock::DAY;
+use crate::model::record::{Cluster, Phase, RolloutState, Settings, Subject};
 
 const MAX_CLUSTERS: usize = 5;
 

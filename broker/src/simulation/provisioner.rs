@@ -5,8 +5,8 @@ use config::roles::Role;
 use super::backend::Simulated;
 use super::world::{Machine, State, TENANTS_FAULT, World, revision};
 use crate::driver::{self, Context, NodeFacts, Report};
-use crate::failure::{Failure, FailureKind};
-use crate::record::{Drift, Slot, SlotState};
+use crate::model::failure::{Failure, FailureKind};
+use crate::model::record::{Drift, Slot, SlotState};
 use crate::tasks::Desired;
 
 /// The longest step.

@@ -7,15 +7,15 @@ use config::roles::Role;
 
 use super::backend::Simulated;
 use super::world::{Machine, State, TENANTS_FAULT, World, revision};
-use crate::clock::after;
+use crate::decisions::schedule::Task;
 use crate::driver;
-use crate::failure::{Failure, FailureKind};
 use crate::fleet::{Condition, Fleet, Reporter, Summary};
-use crate::provider;
-use crate::record::{Chore, Cluster, Phase, RolloutState, Stage, Subject, UpgradeState};
-use crate::schedule::Task;
+use crate::hosts::provider;
+use crate::model::clock::after;
+use crate::model::failure::{Failure, FailureKind};
+use crate::model::record::{Chore, Cluster, Phase, RolloutState, Stage, Subject, UpgradeState};
+use crate::storage::view::{Job, Snapshot};
 use crate::tasks::Desired;
-use crate::view::{Job, Snapshot};
 
 impl World {
     pub(super) fn violate(&mut self, what: &str) {

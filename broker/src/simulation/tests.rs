@@ -2,9 +2,9 @@ use store::{KeyValue, Revision};
 
 use super::world::{Machine, Site, State};
 use super::*;
-use crate::database::decode;
 use crate::fixtures::release;
-use crate::record::{Cluster, OperationState, Phase};
+use crate::model::record::{Cluster, OperationState, Phase};
+use crate::storage::database::decode;
 
 #[test]
 fn the_rules_hold_under_random_faults_and_the_fleet_converges() {

@@ -8,11 +8,11 @@ use config::broker::{BrokerConfig, PlansFile, Template};
 use config::cluster::Version;
 use config::roles::Role;
 
-use crate::clock::Millis;
-use crate::record::{Cluster, Controls, Rollout, RolloutState, Settings, Subject};
-use crate::rollout::{self, Step};
-use crate::situation::{Policy, Situation};
-use crate::view::Job;
+use crate::decisions::rollout::{self, Step};
+use crate::model::clock::Millis;
+use crate::model::record::{Cluster, Controls, Rollout, RolloutState, Settings, Subject};
+use crate::model::situation::{Policy, Situation};
+use crate::storage::view::Job;
 
 pub(super) const MINUTE: Millis = 60_000;
 pub(super) const HOUR: Millis = 60 * MINUTE;

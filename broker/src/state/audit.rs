@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use config::broker::Account;
 use serde::{Deserialize, Serialize};
 
-use crate::random;
-use crate::record::{Cluster, Phase};
+use crate::model::random;
+use crate::model::record::{Cluster, Phase};
 
 /// The key of the [`Stamp`].
 pub(super) const STAMP: &str = "stamp";

@@ -14,10 +14,10 @@ use tokio::time::{sleep, timeout};
 
 use super::audit::{Facts, Marker, Mismatch, RESTORING, STAMP, Stamp, audit};
 use super::directory;
-use crate::backups;
-use crate::database::{DatabaseError, Transaction, decode, keys};
-use crate::record::{Cluster, Phase};
+use crate::model::record::{Cluster, Phase};
 use crate::shared::Broker;
+use crate::storage::backups;
+use crate::storage::database::{DatabaseError, Transaction, decode, keys};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a response waits for the marker: the backup directory may be a network file system.

@@ -11,9 +11,9 @@ use std::time::UNIX_EPOCH;
 use config::broker::Release;
 
 use super::audit::{Facts, Marker};
-use crate::backups;
-use crate::clock;
-use crate::record::Backup;
+use crate::model::clock;
+use crate::model::record::Backup;
+use crate::storage::backups;
 
 const MARKERS: &str = "store-marker";
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use store::{Committed, MOST_CHANGES, Put, Range, Store, Transaction};
 
 use super::audit::RESTORING;
-use crate::database::keys;
+use crate::storage::database::keys;
 
 const FORMAT: u32 = 1;
 

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use config::plans::Plan;
 use config::roles::Role;
 
-use crate::clock::Millis;
-use crate::failure::{Failure, FailureKind};
-use crate::provider::Host;
-use crate::record::{Backup, Cluster, Drift, Phase, Slot, SlotState, Stage};
+use crate::model::clock::Millis;
+use crate::model::failure::{Failure, FailureKind};
+use crate::model::record::Host;
+use crate::model::record::{Backup, Cluster, Drift, Phase, Slot, SlotState, Stage};
 
 /// Node numbers that are skipped. Hosts may have come and gone since the copy, and a provider's key is never used twice.
 const NUMBER_GAP: u32 = 100;
@@ -157,7 +157,7 @@ fn backups(cluster: &mut Cluster, files: &[Backup], notes: &mut Vec<String>) {
 mod tests {
     use super::*;
     use crate::fixtures::{self, MONDAY};
-    use crate::record::OperationKind;
+    use crate::model::record::OperationKind;
 
     #[test]
     fn a_record_ends_up_with_exactly_the_hosts_that_exist_and_nothing_to_destroy() {

@@ -12,10 +12,10 @@ use store::Store;
 use super::audit::{Marker, Mismatch, RESTORING, STAMP, Stamp};
 use super::reconcile::{Found, reconcile, role_of};
 use super::{Dump, directory, storage};
-use crate::clock;
-use crate::database::{DatabaseError, Transaction, decode, keys};
-use crate::provider::{Acquire, Provider};
-use crate::record::{Binding, Cluster, Controls, Phase, Subject};
+use crate::hosts::provider::{Acquire, Provider};
+use crate::model::clock;
+use crate::model::record::{Binding, Cluster, Controls, Phase, Subject};
+use crate::storage::database::{DatabaseError, Transaction, decode, keys};
 
 const CONFLICT: &str =
     "a running broker has changed the store: stop all brokers, and repeat the command";

@@ -9,8 +9,8 @@ use config::router::RegistryStore;
 use store::etcd::Etcd;
 use store::{Embedded, Store};
 
-use crate::backups;
-use crate::database::keys;
+use crate::storage::backups;
+use crate::storage::database::keys;
 
 /// The embedded store, in the state directory.
 pub(super) const STORE_FILE: &str = "broker.redb";

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use config::broker::{Release, Template};
 
+use crate::decisions::gate::Permit;
 use crate::driver::{Context, Report};
-use crate::failure::Failure;
-use crate::gate::Permit;
-use crate::provider::{self, Acquire, Host, Listed, Resize};
-use crate::record::{Cluster, Rollout, Shape, Subject};
-use crate::situation::Situation;
+use crate::hosts::provider::{self, Acquire, Host, Listed, Resize};
+use crate::model::failure::Failure;
+use crate::model::record::{Cluster, Rollout, Shape, Subject};
+use crate::model::situation::Situation;
 
 /// One job's access to the outside. `live` has the real one, and `simulation` another.
 pub(crate) trait Backend: Sync {

@@ -1,11 +1,11 @@
 //! Takes a cluster's backups, rotates them, and purges those of a deleted cluster.
 
 use super::session::Session;
-use crate::clock;
-use crate::failure::Failure;
-use crate::gate::{self, Asset};
-use crate::orders;
-use crate::record::Backup;
+use crate::decisions::gate::{self, Asset};
+use crate::decisions::orders;
+use crate::model::clock;
+use crate::model::failure::Failure;
+use crate::model::record::Backup;
 
 /// Takes and verifies a backup. Only then are older ones deleted.
 pub(super) fn take(session: &Session<'_>, title: &str) -> Result<(), Failure> {

@@ -7,12 +7,12 @@ use zeroize::Zeroizing;
 
 use super::claim::Claim;
 use super::{attempt, cancelled};
-use crate::clock::{self, Millis};
-use crate::database::keys;
+use crate::decisions::schedule;
 use crate::driver::{Context, NodeFacts};
-use crate::failure::{Failure, FailureKind};
-use crate::record::{Binding, Cluster, OperationKind, Phase};
-use crate::schedule;
+use crate::model::clock::{self, Millis};
+use crate::model::failure::{Failure, FailureKind};
+use crate::model::record::{Binding, Cluster, OperationKind, Phase};
+use crate::storage::database::keys;
 
 pub(super) fn run(claim: &Claim<'_>, binding: &Binding) -> Result<(), Failure> {
     let result = attempt(claim.job, || work(claim, binding));

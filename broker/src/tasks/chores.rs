@@ -2,9 +2,9 @@
 
 use super::session::Session;
 use super::{attempt, backup, converge, hosts, order, replace, rollout};
-use crate::clock::Millis;
-use crate::failure::{Failure, FailureKind};
-use crate::record::{Attempt, Chore, Cluster, Drift, Phase, Subject, Upgrade};
+use crate::model::clock::Millis;
+use crate::model::failure::{Failure, FailureKind};
+use crate::model::record::{Attempt, Chore, Cluster, Drift, Phase, Subject, Upgrade};
 
 pub(super) fn run(session: &Session<'_>, chore: Chore) -> Result<(), Failure> {
     let result = attempt(session.job, || match chore {

@@ -8,10 +8,10 @@ use serde::de::DeserializeOwned;
 use store::{KeyValue, Revision, StoreError};
 
 use super::cancelled;
-use crate::database::{DatabaseError, Transaction, keys};
-use crate::failure::Failure;
+use crate::model::failure::Failure;
 use crate::shared::Broker;
-use crate::view::Job;
+use crate::storage::database::{DatabaseError, Transaction, keys};
+use crate::storage::view::Job;
 
 const RETRY: Duration = Duration::from_secs(1);
 

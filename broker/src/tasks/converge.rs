@@ -5,14 +5,14 @@ use config::roles::Role;
 
 use super::session::{Call, Session};
 use super::{Desired, hosts};
+use crate::decisions::limits::Breaker;
+use crate::decisions::rollout;
+use crate::decisions::schedule::{self, Task};
+use crate::decisions::slots::{self, Review};
 use crate::driver::{self, Report};
-use crate::failure::{Failure, FailureKind};
-use crate::limits::Breaker;
-use crate::record::{Chore, Cluster, Drift, Phase, SlotState, Stage, UpgradeState};
-use crate::rollout;
-use crate::schedule::{self, Task};
-use crate::situation::Situation;
-use crate::slots::{self, Review};
+use crate::model::failure::{Failure, FailureKind};
+use crate::model::record::{Chore, Cluster, Drift, Phase, SlotState, Stage, UpgradeState};
+use crate::model::situation::Situation;
 
 /// Makes the hosts match the shape at the cluster's release. Workers that were already down are skipped.
 pub(super) fn reconcile(session: &Session<'_>, title: &str) -> Result<(), Failure> {

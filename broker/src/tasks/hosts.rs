@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::session::Session;
-use crate::clock;
-use crate::failure::{Failure, FailureKind};
-use crate::gate::{self, Asset, Refusal};
-use crate::limits;
-use crate::provider::{Acquire, Condition, Listed, Release};
-use crate::record::{Cluster, Slot, SlotState, Stage};
+use crate::decisions::gate::{self, Asset, Refusal};
+use crate::decisions::limits;
+use crate::hosts::provider::{Acquire, Condition, Listed, Release};
+use crate::model::clock;
+use crate::model::failure::{Failure, FailureKind};
+use crate::model::record::{Cluster, Slot, SlotState, Stage};
 
 /// Acquires a host for every active slot that has none. Hosts that have left are released first, so they cannot pile up.
 pub(super) fn acquire(session: &Session<'_>) -> Result<(), Failure> {

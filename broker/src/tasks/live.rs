@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use super::claim::Claim;
 use super::{Backend, Desired};
-use crate::backups;
-use crate::database::keys;
+use crate::decisions::gate::Permit;
 use crate::driver::{self, Context, Report, Target};
-use crate::failure::{Failure, FailureKind};
-use crate::gate::Permit;
-use crate::provider::{Acquire, Host, Listed, Provider, Release, Resize};
-use crate::record::{Binding, Cluster, Phase, Rollout, Subject};
-use crate::situation::Situation;
+use crate::hosts::provider::{Acquire, Host, Listed, Provider, Release, Resize};
+use crate::model::failure::{Failure, FailureKind};
+use crate::model::record::{Binding, Cluster, Phase, Rollout, Subject};
+use crate::model::situation::Situation;
+use crate::storage::backups;
+use crate::storage::database::keys;
 
 impl Backend for Claim<'_> {
     fn situation(&self) -> Situation<'_> {

@@ -2,12 +2,12 @@
 
 use super::session::Session;
 use super::{attempt, backup, converge, hosts};
-use crate::clock;
-use crate::failure::{Failure, FailureKind};
-use crate::gate::{self, Asset};
-use crate::record::{Cluster, Drift, OperationKind, Phase, SlotState, Subject};
-use crate::schedule;
-use crate::situation::Situation;
+use crate::decisions::gate::{self, Asset};
+use crate::decisions::schedule;
+use crate::model::clock;
+use crate::model::failure::{Failure, FailureKind};
+use crate::model::record::{Cluster, Drift, OperationKind, Phase, SlotState, Subject};
+use crate::model::situation::Situation;
 
 pub(super) fn run(session: &Session<'_>) -> Result<(), Failure> {
     let result = attempt(session.job, || match session.cluster().operation.kind {

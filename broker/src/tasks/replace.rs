@@ -2,8 +2,8 @@
 
 use super::converge;
 use super::session::Session;
-use crate::failure::{Failure, FailureKind};
-use crate::limits;
+use crate::decisions::limits;
+use crate::model::failure::{Failure, FailureKind};
 
 const OUTAGE: &str = "hosts of several clusters failed together, so they are not replaced: fix the cause, or run `provisioner fleet resume` to replace them";
 

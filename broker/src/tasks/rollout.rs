@@ -2,9 +2,9 @@
 
 use super::session::Session;
 use super::{Desired, attempt, cancelled, converge};
-use crate::failure::{Failure, FailureKind};
-use crate::record::{Chore, Cluster, Drift, RolloutState, Subject, Upgrade, UpgradeState};
-use crate::rollout;
+use crate::decisions::rollout;
+use crate::model::failure::{Failure, FailureKind};
+use crate::model::record::{Chore, Cluster, Drift, RolloutState, Subject, Upgrade, UpgradeState};
 
 /// Pods need a moment after a change.
 const CHECKS: u32 = 6;

@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use config::broker::Release;
 
 use super::{Backend, Desired, attempt, cancelled};
+use crate::decisions::gate::{self, Asset, Refusal};
+use crate::decisions::health;
 use crate::driver::{self, Context, NodeFacts, Report};
-use crate::failure::{Failure, FailureKind};
-use crate::gate::{self, Asset, Refusal};
-use crate::health;
-use crate::provider::Resize;
-use crate::record::{Cluster, OperationKind, Shape, Stage};
-use crate::situation::Situation;
-use crate::view::Job;
+use crate::hosts::provider::Resize;
+use crate::model::failure::{Failure, FailureKind};
+use crate::model::record::{Cluster, OperationKind, Shape, Stage};
+use crate::model::situation::Situation;
+use crate::storage::view::Job;
 
 pub(super) struct Session<'a> {
     pub(super) backend: &'a dyn Backend,

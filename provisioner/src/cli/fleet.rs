@@ -10,8 +10,8 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use broker::admin::client::Client;
-use broker::commands::Command as Change;
-use broker::record::{Phase, Subject};
+use broker::decisions::commands::Command as Change;
+use broker::model::record::{Phase, Subject};
 use clap::{Args, Subcommand};
 use daemon::colour::Tone;
 use daemon::output;

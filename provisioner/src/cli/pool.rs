@@ -4,8 +4,8 @@ use std::io;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, anyhow};
-use broker::pool::{HostStatus, Pool, PoolError, read_request};
-use broker::provider::NO_CAPACITY;
+use broker::hosts::pool::{HostStatus, Pool, PoolError, read_request};
+use broker::hosts::provider::NO_CAPACITY;
 use clap::{Args, Subcommand};
 use config::pool::{PoolFile, parse_host_key};
 use daemon::{files, output, table};

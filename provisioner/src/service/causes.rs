@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use broker::failure::{Failure, FailureKind};
+use broker::model::failure::{Failure, FailureKind};
 
 use super::advice;
 use crate::operations::{Error, Event};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use broker::driver::{Report, Target};
-use broker::record::Drift;
+use broker::model::record::Drift;
 use config::cluster::ClusterSpec;
 use config::roles::Role;
 

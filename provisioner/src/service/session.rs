@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use broker::driver::{Context, NodeFacts, Target};
-use broker::failure::Failure;
+use broker::model::failure::Failure;
 
 use super::causes::Causes;
 use super::{Provisioner, Workspace};

@@ -5,7 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use broker::provider::Host;
+use broker::hosts::provider::Host;
 
 /// Writes it into `directory`, and returns the file for `ssh -F`. Everything else comes from the operator's configuration.
 pub(super) fn write<'a>(

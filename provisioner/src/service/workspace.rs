@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use broker::driver::Target;
-use broker::failure::{Failure, FailureKind};
+use broker::model::failure::{Failure, FailureKind};
 use config::broker::BrokerConfig;
 use tempfile::TempDir;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use broker::admin::client::{Client, RolloutOptions};
 use broker::fleet::{FleetUpgrade, FleetUpgradeState};
-use broker::record::Subject;
+use broker::model::record::Subject;
 use clap::Args;
 use config::broker::{BrokerConfig, PlansFile};
 use daemon::{files, output};

@@ -7,7 +7,7 @@ use broker::fleet::{
     Details, Due, Fleet, FleetUpgrade, FleetUpgradeState, Node, OperationReport, Problem, Seconds,
     Summary,
 };
-use broker::record::{Chore, OperationState, Phase, Subject};
+use broker::model::record::{Chore, OperationState, Phase, Subject};
 use daemon::output::printable;
 use daemon::table::table;
 
@@ -383,7 +383,7 @@ fn word(value: impl Debug) -> String {
 
 /// `2026-12-26 02:00 UTC`.
 fn time(moment: Seconds) -> String {
-    let text = broker::clock::rfc3339(moment.saturating_mul(1000));
+    let text = broker::model::clock::rfc3339(moment.saturating_mul(1000));
     format!("{} UTC", text[..16].replace('T', " "))
 }
 

@@ -1,0 +1,101 @@
+//! The response to `GET /v2/catalog`.
+
+use config::broker::{PlansFile, Release, ServicePlan};
+use config::plans::Plan;
+use serde_json::{Value, json};
+
+use crate::model::parameters::MAX_CLAIMS;
+use crate::model::parameters::access::{ROLES, expires};
+
+pub(crate) fn catalog(plans: &PlansFile) -> Value {
+    let listed = plans.plans.iter().map(|it| plan(it, plans));
+    json!({"services": [{
+        "id": plans.service.id,
+        "name": plans.service.name,
+        "description": plans.service.description,
+        "tags": ["kubernetes"],
+        "bindable": true,
+        "binding_rotatable": true,
+        "plan_updateable": true,
+        "instances_retrievable": true,
+        "bindings_retrievable": true,
+        "plans": listed.collect::<Vec<_>>(),
+    }]})
+}
+
+pub(crate) fn maintenance_info(release: &Release) -> Value {
+    json!({
+        "version": release.version,
+        "description": format!("Kubernetes {}", release.kubernetes),
+    })
+}
+
+fn plan(plan: &ServicePlan, plans: &PlansFile) -> Value {
+    let mut update = json!({
+        "size": {
+            "description": "Size of the hosts that run pods",
+            "type": "string",
+            "enum": plan.sizes,
+            "default": plan.sizes.first(),
+        },
+        "maintenance_window": {
+            "description": "When upgrades and disruptive repairs may start, in UTC: Sat,Sun 22:00-04:00",
+            "type": "string",
+        },
+    });
+    if plan.topology == Plan::Clustered {
+        update["workers"] = json!({
+            "description": "Number of workers",
+            "type": "integer",
+            "minimum": 1,
+            "maximum": plan.max_workers,
+            "default": plan.workers,
+        });
+    }
+    let mut create = update.clone();
+    create["restore"] = json!({
+        "description": "Instance ID or name of a deleted cluster of yours to restore",
+        "type": "string",
+    });
+    create["backup"] = json!({
+        "description": "With restore: the backup's date or time in UTC, such as 2026-12-24. Default: the newest",
+        "type": "string",
+    });
+    update["accept_data_loss"] = json!({
+        "description": "Claims, as NAMESPACE/NAME, whose volumes this update may delete with their worker",
+        "type": "array",
+        "items": {"type": "string"},
+        "maxItems": MAX_CLAIMS,
+    });
+    let bind = json!({
+        "role": {"description": "RBAC role", "type": "string", "enum": ROLES, "default": ROLES[0]},
+        "namespace": {"description": "Limits the role to this namespace", "type": "string"},
+        "expires": {
+            "description": "Lifetime of the kubeconfig: 10m to 365d",
+            "type": "string",
+            "default": expires(plans.service.binding_lifetime.as_secs()),
+        },
+    });
+    json!({
+        "id": plan.id,
+        "name": plan.name,
+        "description": plan.description,
+        "free": plan.is_free,
+        "binding_rotatable": true,
+        "maintenance_info": maintenance_info(plans.latest()),
+        "schemas": {
+            "service_instance": {"create": schema(&create), "update": schema(&update)},
+            "service_binding": {"create": schema(&bind)},
+        },
+    })
+}
+
+/// Platforms are required to support draft 4 only.
+fn schema(properties: &Value) -> Value {
+    json!({"parameters": {
+        "$schema": "http://json-schema.org/draft-04/schema#",
+        "type": "object",
+        "properties": properties,
+        "additionalProperties": false,
+    }})
+}

@@ -1,0 +1,17 @@
+//! What happens to a cluster, as pure functions of its record.
+//!
+//! `gate` permits destruction, `limits` bounds replacements, `slots` chooses hosts, `rollout` paces changes to many clusters,
+//! and `schedule` says what is due.
+//!
+//! The modules below stand on floors; see CONTRIBUTING.md.
+
+pub(crate) mod gate;
+pub(crate) mod limits;
+pub(crate) mod orders;
+pub(crate) mod rollout;
+
+pub mod commands;
+pub(crate) mod slots;
+
+pub(crate) mod health;
+pub(crate) mod schedule;

@@ -1,0 +1,191 @@
+//! The one decision through which a host, a volume or a backup is given up. Pure.
+//!
+//! Every call that destroys something takes a [`Permit`], which only [`decide`] makes.
+
+use crate::driver::NodeFacts;
+use crate::model::clock::{Millis, after};
+use crate::model::failure::{Failure, FailureKind};
+use crate::model::record::{Cluster, Phase, Slot, SlotState, Stage};
+use crate::model::situation::Situation;
+
+/// Something of a cluster that can be given up.
+#[derive(Clone, Copy)]
+pub(crate) enum Asset<'a> {
+    /// A node with its volumes. The facts must have been observed just before.
+    Node(&'a Slot, &'a NodeFacts),
+    /// All nodes.
+    Installation,
+    /// The provider's host with this key, and its disks.
+    Host(&'a str),
+    /// An older backup, just after a new one was verified. The tenant's other clusters' backups take `other_bytes`.
+    Backup { index: usize, other_bytes: u64 },
+    /// All backups, and the record.
+    Archive,
+}
+
+/// Proof that the gate has agreed.
+pub(crate) struct Permit(());
+
+/// Why something stays.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    /// Nobody has accepted the loss of these claims' volumes.
+    Claims(Vec<String>),
+    /// It was to be removed without a drain, but is up.
+    Recovered,
+    /// It is in use, or its retention has not expired.
+    Needed,
+    /// The facts are missing.
+    Unknown,
+}
+
+pub(crate) fn decide(
+    cluster: &Cluster,
+    asset: Asset<'_>,
+    at: &Situation<'_>,
+) -> Result<Permit, Refusal> {
+    let is_unneeded = match asset {
+        Asset::Node(slot, facts) => check_node(slot, facts).map(|()| true)?,
+        // A failed cluster was never handed over, and `Deleting` follows a request and the final backup.
+        Asset::Installation => matches!(cluster.phase, Phase::Failed | Phase::Deleting),
+        Asset::Host(key) => has_left(cluster, key)?,
+        Asset::Backup { index, other_bytes } => is_superseded(cluster, index, other_bytes, at),
+        Asset::Archive => {
+            cluster.phase == Phase::Deleted && purge_at(cluster, at).is_some_and(|it| it <= at.now)
+        }
+    };
+    is_unneeded.then_some(Permit(())).ok_or(Refusal::Needed)
+}
+
+fn check_node(slot: &Slot, facts: &NodeFacts) -> Result<(), Refusal> {
+    if slot.stage == Stage::Unused {
+        return Ok(());
+    }
+    let (is_up, claims) = facts
+        .is_up
+        .zip(facts.claims.as_ref())
+        .ok_or(Refusal::Unknown)?;
+    if is_up && slot.state == SlotState::Dead {
+        return Err(Refusal::Recovered);
+    }
+    let needed: Vec<String> = claims
+        .iter()
+        .filter(|it| !slot.may_lose(it))
+        .cloned()
+        .collect();
+    match needed.is_empty() {
+        true => Ok(()),
+        false => Err(Refusal::Claims(needed)),
+    }
+}
+
+fn has_left(cluster: &Cluster, key: &str) -> Result<bool, Refusal> {
+    if let Some(slot) = cluster
+        .slots
+        .iter()
+        .find(|it| cluster.key_of(&it.name) == key)
+    {
+        return Ok(slot.state == SlotState::Releasing);
+    }
+    // An interrupted `acquire` has a number that this record gave out. Any other host is newer than the record.
+    let number = key.rsplit('-').next().and_then(|it| it.parse::<u32>().ok());
+    match number {
+        Some(number) if number <= cluster.slots_created => Ok(true),
+        _ => Err(Refusal::Unknown),
+    }
+}
+
+fn is_superseded(cluster: &Cluster, index: usize, other_bytes: u64, at: &Situation<'_>) -> bool {
+    let (config, backup) = (&at.config.backups, &cluster.backups[index]);
+    // The new key may be a mistake, so the old key's backups stay as long as a deleted cluster's.
+    let kept_until = after(
+        backup.taken.max(at.controls.steady_since),
+        config.undelete_within,
+    );
+    if index == 0 || (at.policy.lacks_key(backup) && at.now < kept_until) {
+        return false;
+    }
+    let own_bytes: u64 = cluster.backups[..=index].iter().map(|it| it.bytes).sum();
+    index >= config.keep || own_bytes + other_bytes > config.quota_bytes
+}
+
+/// When a deleted cluster's backups expire. After a gap in the clock, their retention starts again.
+pub(crate) fn purge_at(cluster: &Cluster, at: &Situation<'_>) -> Option<Millis> {
+    let earliest = after(at.controls.steady_since, at.config.backups.undelete_within);
+    cluster.purge_at.map(|it| it.max(earliest))
+}
+
+impl Refusal {
+    /// The failure of a task that needed `name` to go.
+    pub(crate) fn of(&self, name: &str) -> Failure {
+        let (kind, message) = match self {
+            Self::Claims(claims) => (
+                FailureKind::DataLoss,
+                format!(
+                    "removing {name} would delete volumes: delete their claims, or list them in the parameter accept_data_loss: {}",
+                    claims.join(", ")
+                ),
+            ),
+            Self::Recovered => (
+                FailureKind::Step,
+                format!("{name} has recovered, and is kept"),
+            ),
+            Self::Needed => (
+                FailureKind::Step,
+                format!("{name} is still needed, and is kept"),
+            ),
+            Self::Unknown => (
+                FailureKind::Unreachable,
+                format!("the state of {name} is unknown, so it is kept"),
+            ),
+        };
+        Failure::new(kind, message).on([name.to_owned()])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{self, HOUR, MONDAY};
+    use crate::model::record::Backup;
+
+    #[test]
+    fn a_listed_host_that_is_newer_than_the_record_is_kept() {
+        let mut cluster = fixtures::running();
+        cluster.slots.remove(3);
+        let decide = |key| decide(&cluster, Asset::Host(key), &fixtures::at(MONDAY)).err();
+        assert_eq!(decide("k1-worker-4"), None);
+        assert_eq!(decide("k1-worker-5"), Some(Refusal::Needed));
+        assert_eq!(decide("k1-worker-6"), Some(Refusal::Unknown));
+        assert_eq!(decide("k1-bastion"), Some(Refusal::Unknown));
+    }
+
+    #[test]
+    fn rotation_keeps_the_newest_backup_and_for_a_while_those_of_another_key() {
+        let kept = |key: &str, other_bytes, now| {
+            let mut cluster = fixtures::running();
+            let backup = Backup {
+                file: String::new(),
+                taken: MONDAY,
+                release: cluster.release.clone(),
+                bytes: 1 << 30,
+                keys: vec![key.to_owned()],
+            };
+            cluster.backups = vec![backup; 9];
+            let is_kept = |&index: &usize| {
+                decide(
+                    &cluster,
+                    Asset::Backup { index, other_bytes },
+                    &fixtures::at(now),
+                )
+                .is_err()
+            };
+            (0..9).filter(is_kept).count()
+        };
+        assert_eq!(kept("key", 0, MONDAY), 7);
+        assert_eq!(kept("key", 17 << 30, MONDAY), 3);
+        assert_eq!(kept("key", 99 << 30, MONDAY), 1);
+        assert_eq!(kept("other", 99 << 30, MONDAY), 9);
+        assert_eq!(kept("other", 0, MONDAY + 7 * 24 * HOUR), 7);
+    }
+}

@@ -1,0 +1,168 @@
+//! Records the result of a health check, and judges its age. Pure.
+
+use std::time::Duration;
+
+use crate::decisions::slots::Review;
+use crate::driver::Report;
+use crate::model::clock::{Millis, after};
+use crate::model::record::{
+    Chore, Cluster, Consent, Drift, Health, LONGEST_GAP, Loss, ReplaceRequest, Settings, Stage,
+};
+use crate::model::situation::Situation;
+
+/// The longest interval between checks of an unhealthy cluster.
+const UNHEALTHY_EVERY: Duration = Duration::from_secs(60);
+/// However short the interval, a check may take this long.
+const SHORTEST_VALIDITY: Duration = Duration::from_secs(20);
+/// A tenant can cause any number of problems, claims and losses.
+const MAX_ITEMS: usize = 20;
+/// Fits a claim's `NAMESPACE/NAME`.
+const MAX_ITEM_CHARS: usize = 320;
+const MAX_LOSSES: usize = 10;
+
+pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>) {
+    let (now, every) = (at.now, at.config.maintenance.check_every);
+    let before = cluster.health.take().unwrap_or_default();
+    let since = |before: Option<Millis>| before.map_or(now, |it| it.min(now));
+    let mut health = Health {
+        checked: now,
+        problems: bounded(&report.problems),
+        tenant_problems: bounded(&report.tenant_problems),
+        certificate_days: report.certificate_days,
+        unknown_since: report
+            .workers_down
+            .is_none()
+            .then(|| since(before.unknown_since)),
+        ..Health::default()
+    };
+    for slot in cluster
+        .slots
+        .iter_mut()
+        .filter(|it| it.stage != Stage::Unused)
+    {
+        let facts = report.facts(&slot.name);
+        let known = before.failed.get(&slot.name).copied();
+        if facts.is_up.map_or(known.is_some(), |it| !it) {
+            health
+                .failed
+                .insert(slot.name.clone(), since(known.or(before.unknown_since)));
+        }
+        match facts.is_up {
+            Some(true) if slot.is_member() || slot.is_departing() => {
+                slot.stage = Stage::Joined;
+                slot.request.take_if(|it| *it == ReplaceRequest::WhileDown);
+            }
+            Some(false) => {
+                health.down.insert(
+                    slot.name.clone(),
+                    since(before.down.get(&slot.name).copied()),
+                );
+            }
+            // Without the API nothing is known of the nodes, and their time starts again.
+            _ => {}
+        }
+        if slot.request.is_none() && !cluster.operation.is_in_progress() {
+            slot.consent = None;
+        }
+        if let Some(claims) = facts.claims.filter(|it| !it.is_empty()) {
+            health.claims.insert(slot.name.clone(), bounded(&claims));
+        }
+    }
+    cluster.check_at = match health.problems.is_empty() {
+        true => after(now, every),
+        false => after(now, every.min(UNHEALTHY_EVERY)),
+    };
+    // A record of format 1 does not say what its hosts have. Settings that created it or keep it healthy are worth rolling back to.
+    if cluster.settings.is_none()
+        && (health.problems.is_empty() || *at.policy.shared(cluster) == cluster.initial_settings)
+    {
+        let (build, shared) = ("unknown".to_owned(), at.policy.shared(cluster).clone());
+        cluster.settings = Some(Settings { build, shared });
+    }
+    // The backoff of a repair that is no longer needed must not delay the next one.
+    if cluster.is_settled && report.drift == Drift::None && health.problems.is_empty() {
+        cluster
+            .attempts
+            .retain(|chore, it| *chore != Chore::Repair || it.failures == 0);
+    }
+    (cluster.drift, cluster.health) = (report.drift, Some(health));
+    let review = Review {
+        shape: &cluster.shape,
+        previous: None,
+        report,
+        in_outage: Vec::new(),
+        at: *at,
+    };
+    let has_work = review.has_work(cluster);
+    if let Some(health) = &mut cluster.health {
+        health.needs_replacement = has_work;
+        if !has_work && health.problems.is_empty() {
+            cluster.attempts.remove(&Chore::Replace);
+        }
+    }
+}
+
+/// Records that a node goes with the volumes of these claims.
+pub(crate) fn record_loss(cluster: &mut Cluster, node: &str, claims: &[String], now: Millis) {
+    let loss = Loss {
+        at: now,
+        node: node.to_owned(),
+        claims: bounded(claims),
+        by_operator: cluster
+            .slot(node)
+            .is_some_and(|it| it.consent == Some(Consent::Operator)),
+    };
+    if !claims.is_empty() {
+        cluster
+            .losses
+            .retain(|it| it.node != node || it.claims != loss.claims);
+        cluster.losses.insert(0, loss);
+        cluster.losses.truncate(MAX_LOSSES);
+    }
+}
+
+/// Whether the last check is too old to say anything, or is from another clock.
+pub(crate) fn is_overdue(cluster: &Cluster, at: &Situation<'_>) -> bool {
+    let first_due = cluster.check_at.max(cluster.operation.started);
+    let checked = cluster.health.as_ref().map_or(first_due, |it| it.checked);
+    let validity = SHORTEST_VALIDITY.max(3 * at.config.maintenance.check_every);
+    at.now > after(checked, validity) || checked > at.now + LONGEST_GAP
+}
+
+fn bounded(items: &[String]) -> Vec<String> {
+    let cut = |text: &String| {
+        daemon::output::printable(&text.chars().take(MAX_ITEM_CHARS).collect::<String>())
+    };
+    let more = (items.len() > MAX_ITEMS).then(|| format!("and {} more", items.len() - MAX_ITEMS));
+    items.iter().take(MAX_ITEMS).map(cut).chain(more).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+
+    #[test]
+    fn a_worker_is_down_since_the_first_of_consecutive_checks() {
+        let mut cluster = fixtures::running();
+        let mut check = |now, workers_down: Option<&[&str]>| {
+            let report = Report {
+                workers_down: workers_down.map(|it| it.iter().map(|it| (*it).to_owned()).collect()),
+                ..Report::default()
+            };
+            record(&mut cluster, &report, &fixtures::at(now));
+            cluster
+                .health
+                .as_ref()
+                .unwrap()
+                .down
+                .get("worker-4")
+                .copied()
+        };
+        assert_eq!(check(1, Some(&["worker-4"])), Some(1));
+        assert_eq!(check(2, Some(&["worker-4"])), Some(1));
+        assert_eq!(check(3, None), None);
+        assert_eq!(check(4, Some(&["worker-4"])), Some(4));
+        assert_eq!(check(5, Some(&[])), None);
+    }
+}

@@ -1,0 +1,322 @@
+//! What a provision, update or deprovision request does to a cluster's record. Pure.
+
+mod restore;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use config::broker::{PlansFile, Quota, ServicePlan};
+use config::error::quoted;
+use config::plans::Plan;
+
+pub(crate) use self::restore::{restore, undelete};
+use crate::model::clock::Millis;
+use crate::model::parameters::{Parameters, invalid};
+use crate::model::record::{
+    Cluster, Consent, Drift, Operation, OperationKind, Phase, ReplaceRequest, Shape, SlotState,
+};
+use crate::model::rejection::Rejection;
+
+/// Restorable clusters for each cluster of a quota. Their backups share one disk with all tenants'.
+const MAX_DELETED_PER_CLUSTER: usize = 20;
+
+/// A request to provision.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Order {
+    pub(crate) account: String,
+    pub(crate) instance_id: String,
+    pub(crate) tenant: String,
+    pub(crate) space: String,
+    pub(crate) plan_id: String,
+    pub(crate) parameters: Parameters,
+}
+
+/// A request to update.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Change {
+    pub(crate) plan_id: Option<String>,
+    pub(crate) parameters: Parameters,
+    /// Whether it asks for the catalog's release.
+    pub(crate) upgrades: bool,
+}
+
+/// A new cluster.
+pub(crate) fn create(
+    order: &Order,
+    name: String,
+    plans: &PlansFile,
+    now: Millis,
+) -> Result<Cluster, Rejection> {
+    let parameters = order.parameters.or(&Parameters::default());
+    Ok(Cluster {
+        name,
+        account: order.account.clone(),
+        instance_id: order.instance_id.clone(),
+        tenant: order.tenant.clone(),
+        order: (order.plan_id.clone(), order.parameters.clone()),
+        space: Some(order.space.clone()),
+        former_instance_id: None,
+        restore_from: None,
+        phase: Phase::Creating,
+        shape: shape(plan(plans, &order.plan_id)?, parameters)?,
+        previous_shape: None,
+        initial_settings: plans.cluster.clone(),
+        settings: None,
+        release: plans.latest().clone(),
+        target_release: None,
+        is_installed: false,
+        is_settled: false,
+        has_skipped: false,
+        is_rolling_back: false,
+        is_paused: false,
+        substitutions: Vec::new(),
+        awaits_substitute: false,
+        losses: Vec::new(),
+        slots: Vec::new(),
+        slots_created: 0,
+        operation: Operation::new(OperationKind::Create, now),
+        history: Vec::new(),
+        progress: None,
+        health: None,
+        check_at: 0,
+        drift: Drift::None,
+        backups: Vec::new(),
+        attempts: BTreeMap::new(),
+        upgrade: None,
+        reconfiguration: None,
+        sweep_at: None,
+        purge_at: None,
+    })
+}
+
+/// Checks that an order for an ID that is in use repeats the first one.
+pub(crate) fn check_repeat(cluster: &Cluster, order: &Order) -> Result<(), Rejection> {
+    let is_same = cluster.order.0 == order.plan_id
+        && cluster.order.1 == order.parameters
+        && cluster.tenant == order.tenant
+        && cluster.space.iter().all(|it| *it == order.space);
+    match cluster.phase {
+        // A delayed repeat must not create a cluster that the platform has forgotten.
+        Phase::Deleted => Err(Rejection::Conflict(
+            "the instance with this ID was deleted: use a new ID, and the parameter `restore` to get its objects back".to_owned(),
+        )),
+        _ if !is_same => Err(Rejection::Conflict(
+            "an instance with this ID exists with another plan, organization, space or parameters".to_owned(),
+        )),
+        _ if cluster.operation.is_doing(OperationKind::Delete) => Err(Rejection::Busy),
+        _ => Ok(()),
+    }
+}
+
+/// Applies a change. An operation is in progress afterwards unless no host has to change.
+pub(crate) fn update(
+    cluster: &mut Cluster,
+    change: &Change,
+    plans: &PlansFile,
+    now: Millis,
+) -> Result<(), Rejection> {
+    if change.parameters.restore.is_some() {
+        return Err(invalid("restore", "applies only to a new instance"));
+    }
+    let plan_id = change.plan_id.as_ref().unwrap_or(&cluster.shape.plan_id);
+    let shape = match *plan_id == cluster.shape.plan_id
+        && change.parameters.or(&Parameters::default()) == Parameters::default()
+    {
+        // This works for a plan that is no longer offered.
+        true => cluster.shape.clone(),
+        false => reshape(&cluster.shape, plan(plans, plan_id)?, &change.parameters)?,
+    };
+    let (latest, claims) = (plans.latest(), &change.parameters.accept_data_loss);
+    let is_behind = cluster.release.version < latest.version
+        || (cluster.release.version == latest.version && !cluster.is_settled);
+    let target = (change.upgrades && is_behind).then(|| latest.clone());
+    if cluster.operation.is_in_progress() {
+        let is_repeat = cluster.operation.kind == OperationKind::Update
+            && shape == cluster.shape
+            && (claims.is_empty()
+                || cluster
+                    .slots
+                    .iter()
+                    .any(|it| it.consent == Some(Consent::Tenant(claims.clone()))))
+            && (cluster.target_release.is_some()
+                || !change.upgrades
+                || cluster.release.version >= latest.version);
+        return if is_repeat {
+            Ok(())
+        } else {
+            Err(Rejection::Busy)
+        };
+    }
+    if cluster.phase != Phase::Running {
+        return Err(Rejection::Unprocessable(
+            "the instance was not created: delete it".to_owned(),
+        ));
+    }
+    check_sizes(cluster, &shape)?;
+    accept_loss(cluster, &shape, claims)?;
+    let previous = std::mem::replace(&mut cluster.shape, shape);
+    if target.is_some() || !previous.has_same_hosts(&cluster.shape) {
+        cluster.previous_shape = Some(previous);
+        cluster.target_release = target;
+        cluster.begin(OperationKind::Update, now);
+    }
+    Ok(())
+}
+
+/// Records which volumes an update may delete. A held host whose claims are all named is replaced.
+fn accept_loss(cluster: &mut Cluster, shape: &Shape, claims: &[String]) -> Result<(), Rejection> {
+    let mut is_used = claims.is_empty() || shape.workers < cluster.shape.workers;
+    for index in 0..cluster.slots.len() {
+        let name = &cluster.slots[index].name;
+        let held = cluster
+            .down_since(name)
+            .map_or(&[][..], |_| cluster.claims_on(name));
+        let is_given_up = !held.is_empty() && held.iter().all(|it| claims.contains(it));
+        let slot = &mut cluster.slots[index];
+        if slot.request.is_none() || is_given_up {
+            slot.consent = (!claims.is_empty()).then(|| Consent::Tenant(claims.to_vec()));
+        }
+        if is_given_up {
+            slot.request.get_or_insert(ReplaceRequest::WhileDown);
+            (cluster.check_at, is_used) = (0, true);
+        }
+    }
+    is_used.then_some(()).ok_or_else(|| {
+        invalid("accept_data_loss", "has no effect: reduce workers in the same update, or name all claims of a worker that is down")
+    })
+}
+
+/// Starts to delete a cluster, whatever else it is doing.
+pub(crate) fn delete(cluster: &mut Cluster, now: Millis) {
+    if !cluster.operation.is_doing(OperationKind::Delete) {
+        cluster.roll_back();
+        cluster.begin(OperationKind::Delete, now);
+    }
+    if cluster.phase != Phase::Running {
+        cluster.phase = Phase::Deleting;
+    }
+}
+
+/// Checks a change of one cluster's usage. `usage` has the hosts of each of the tenant's clusters before it.
+pub(crate) fn check_quota(
+    usage: &[usize],
+    before: Option<usize>,
+    after: usize,
+    quota: Quota,
+) -> Result<(), Rejection> {
+    let exceeded = |what, used, limit| {
+        Err(Rejection::Unprocessable(format!(
+            "this order would bring you to {used} {what}, and your quota is {limit}: delete or scale down a cluster, or ask the operator"
+        )))
+    };
+    let clusters = usage.iter().filter(|it| **it > 0).count();
+    if before.is_none_or(|it| it == 0) && clusters >= quota.clusters {
+        return exceeded("clusters", clusters + 1, quota.clusters);
+    }
+    let deleted = usage.len() - clusters;
+    if before.is_none() && deleted >= quota.clusters * MAX_DELETED_PER_CLUSTER {
+        return Err(Rejection::Unprocessable(format!(
+            "you have {deleted} deleted clusters that can still be restored, which is the limit: \
+             restore one, wait until one expires, or ask the operator"
+        )));
+    }
+    let added = after.saturating_sub(before.unwrap_or(0));
+    let hosts = usage.iter().sum::<usize>() + added;
+    if added > 0 && hosts > quota.hosts {
+        return exceeded("hosts", hosts, quota.hosts);
+    }
+    Ok(())
+}
+
+/// The size of a tenant's backups.
+pub(crate) fn backup_bytes<'a>(tenant: &str, clusters: impl Iterator<Item = &'a Cluster>) -> u64 {
+    let own = clusters.filter(|it| it.tenant == tenant);
+    own.flat_map(|it| &it.backups).map(|it| it.bytes).sum()
+}
+
+fn plan<'a>(plans: &'a PlansFile, id: &str) -> Result<&'a ServicePlan, Rejection> {
+    let unknown = || {
+        Rejection::Invalid(format!(
+            "the plan {} is not in the catalog: choose one that is",
+            quoted(id)
+        ))
+    };
+    plans.plan(id).ok_or_else(unknown)
+}
+
+fn shape(plan: &ServicePlan, parameters: Parameters) -> Result<Shape, Rejection> {
+    let name = &plan.name;
+    match parameters.workers {
+        Some(_) if plan.topology == Plan::Single => {
+            return Err(invalid(
+                "workers",
+                format!("the plan {name} has a single host"),
+            ));
+        }
+        Some(workers) if !(1..=plan.max_workers).contains(&workers) => {
+            return Err(invalid(
+                "workers",
+                format!(
+                    "the plan {name} allows 1 to {}, not {workers}",
+                    plan.max_workers
+                ),
+            ));
+        }
+        _ => {}
+    }
+    let size = parameters.size.unwrap_or(plan.sizes[0]);
+    if !plan.sizes.contains(&size) {
+        let sizes: Vec<&str> = plan.sizes.iter().map(|it| it.as_str()).collect();
+        return Err(invalid(
+            "size",
+            format!("the plan {name} allows {}, not {size}", sizes.join(" or ")),
+        ));
+    }
+    Ok(Shape {
+        plan_id: plan.id.clone(),
+        topology: plan.topology,
+        masters: plan.masters,
+        workers: parameters.workers.unwrap_or(plan.workers),
+        master_size: plan.master_size,
+        size,
+        settings: plan.cluster.clone(),
+        parameters,
+    })
+}
+
+fn reshape(old: &Shape, plan: &ServicePlan, parameters: &Parameters) -> Result<Shape, Rejection> {
+    if plan.topology != old.topology {
+        return Err(Rejection::Unprocessable(format!(
+            "a {} cluster cannot move to the {} plan {}: order a new cluster",
+            old.topology, plan.topology, plan.name
+        )));
+    }
+    let mut new = shape(plan, parameters.or(&old.parameters))?;
+    // The plan's defaults may have changed since the order. Only what the tenant asks for changes the hosts.
+    if plan.id == old.plan_id {
+        new.workers = parameters.workers.unwrap_or(old.workers);
+        new.size = parameters.size.unwrap_or(old.size);
+        (new.masters, new.master_size) = (old.masters, old.master_size);
+    }
+    Ok(new)
+}
+
+/// A resize that the provider would refuse is rejected before a node is drained for it.
+fn check_sizes(cluster: &Cluster, shape: &Shape) -> Result<(), Rejection> {
+    for slot in cluster
+        .slots
+        .iter()
+        .filter(|it| it.state == SlotState::Active)
+    {
+        let size = shape.size_of(slot.role);
+        let sizes = slot.host.as_ref().and_then(|it| it.sizes.as_ref());
+        if size != cluster.shape.size_of(slot.role) && sizes.is_some_and(|it| !it.contains(&size)) {
+            return Err(Rejection::Unprocessable(format!(
+                "the host {} cannot be resized to {size}: order a new cluster",
+                slot.name
+            )));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,104 @@
+//! Who may restore a deleted cluster, and from which backup.
+
+use config::broker::PlansFile;
+
+use super::{Order, plan, reshape};
+use crate::model::clock::rfc3339;
+use crate::model::parameters::invalid;
+use crate::model::record::{Backup, Cluster, OperationKind, Phase};
+use crate::model::rejection::Rejection;
+use crate::model::situation::Situation;
+
+/// A deleted cluster, ordered again under the order's instance ID.
+pub(crate) fn restore(
+    deleted: Option<&Cluster>,
+    order: &Order,
+    plans: &PlansFile,
+    at: &Situation<'_>,
+) -> Result<Cluster, Rejection> {
+    let mut cluster = deleted
+        .filter(|it| is_owner(it, order))
+        .cloned()
+        .ok_or_else(|| {
+            invalid(
+                "restore",
+                "this space has no deleted cluster with this instance ID or name",
+            )
+        })?;
+    undelete(&mut cluster, order.parameters.backup.as_deref(), at)?;
+    cluster.shape = reshape(
+        &cluster.shape,
+        plan(plans, &order.plan_id)?,
+        &order.parameters,
+    )?;
+    let former = std::mem::replace(&mut cluster.instance_id, order.instance_id.clone());
+    cluster.former_instance_id.get_or_insert(former);
+    cluster.space = Some(order.space.clone());
+    cluster.order = (order.plan_id.clone(), order.parameters.clone());
+    Ok(cluster)
+}
+
+fn is_owner(cluster: &Cluster, order: &Order) -> bool {
+    let is_same_space = match &cluster.space {
+        Some(space) => *space == order.space,
+        // Only its own space could see the instance ID, whereas the name is in its public URLs.
+        None => order.parameters.restore.as_ref() == Some(&cluster.instance_id),
+    };
+    cluster.account == order.account && cluster.tenant == order.tenant && is_same_space
+}
+
+/// Starts to create a deleted cluster from its newest backup, or the newest whose file is `wanted` or whose time starts so.
+pub(crate) fn undelete(
+    cluster: &mut Cluster,
+    wanted: Option<&str>,
+    at: &Situation<'_>,
+) -> Result<(), Rejection> {
+    let refuse = |why: &str| {
+        Rejection::Unprocessable(format!(
+            "the cluster {} cannot be restored: {why}",
+            cluster.name
+        ))
+    };
+    if !matches!(cluster.phase, Phase::Deleted | Phase::Failed)
+        || cluster.operation.is_in_progress()
+    {
+        return Err(refuse("it is not deleted"));
+    }
+    if !cluster.slots.is_empty() {
+        return Err(refuse("its hosts are still being released"));
+    }
+    if cluster.backups.is_empty() {
+        return Err(refuse("it has no backup"));
+    }
+    let is_wanted = |backup: &&Backup| {
+        wanted.is_none_or(|it| {
+            it.ends_with(&backup.file) || rfc3339(backup.taken).starts_with(&as_rfc3339(it))
+        })
+    };
+    let backup = cluster.backups.iter().find(is_wanted).ok_or_else(|| {
+        let times: Vec<String> = cluster.backups.iter().map(|it| rfc3339(it.taken)).collect();
+        refuse(&format!(
+            "it has no such backup; choose one of {}",
+            times.join(", ")
+        ))
+    })?;
+    if at.policy.lacks_key(backup) {
+        return Err(refuse(
+            "the broker lacks the key of that backup; the operator must add it to `backups.key`",
+        ));
+    }
+    (cluster.release, cluster.restore_from) = (backup.release.clone(), Some(backup.file.clone()));
+    (cluster.phase, cluster.is_settled, cluster.purge_at) = (Phase::Creating, false, None);
+    (cluster.upgrade, cluster.reconfiguration) = (None, None);
+    cluster.attempts.clear();
+    cluster.substitutions.clear();
+    cluster.begin(OperationKind::Create, at.now);
+    Ok(())
+}
+
+/// Accepts a time as `fleet status` prints it, and one without fractions of a second.
+fn as_rfc3339(time: &str) -> String {
+    time.trim_end_matches(" UTC")
+        .trim_end_matches('Z')
+        .replace(' ', "T")
+}

@@ -1,0 +1,199 @@
+//! Chooses the hosts to replace and to remove, from a check that was made just before.
+
+use std::cmp::Reverse;
+
+use config::roles::Role;
+
+use super::{cannot_join, grow, take_out};
+use crate::decisions::gate::{self, Asset, Refusal};
+use crate::decisions::limits;
+use crate::driver::Report;
+use crate::model::failure::Failure;
+use crate::model::record::{Cluster, Shape, Slot, SlotState, Stage};
+use crate::model::situation::Situation;
+
+/// A fresh check, and what may follow from it.
+pub(crate) struct Review<'a> {
+    pub(crate) shape: &'a Shape,
+    /// In an update: the shape before it.
+    pub(crate) previous: Option<&'a Shape>,
+    pub(crate) report: &'a Report,
+    /// The nodes that the circuit breaker holds back.
+    pub(crate) in_outage: Vec<String>,
+    pub(crate) at: Situation<'a>,
+}
+
+impl Review<'_> {
+    /// Whether a host should be acquired or removed.
+    pub(crate) fn has_work(&self, cluster: &Cluster) -> bool {
+        let has_extras = cluster.slots.len() > self.shape.masters + self.shape.workers;
+        self.needs_spare(cluster).is_some()
+            || has_extras && {
+                let mut next = cluster.clone();
+                grow(&mut next, self.shape, None);
+                self.shrink(&mut next).is_ok() && next.slots != cluster.slots
+            }
+    }
+
+    /// The host to acquire a spare for. A role has one spare at most, and a worker waits for every other change of hosts.
+    pub(crate) fn needs_spare<'c>(&self, cluster: &'c Cluster) -> Option<&'c Slot> {
+        let report = self.report;
+        let has_masters = || {
+            cluster
+                .members(Role::Master)
+                .all(|it| self.is_up(it) && !report.unreachable.contains(&it.name))
+        };
+        let of_role = |role| {
+            let count = self.shape.count(role);
+            let mut due = cluster.members(role).filter(|it| self.is_due(cluster, it));
+            // Without room in the cluster file, a spare is of use only if the old host can go first.
+            let slot =
+                due.find(|it| count < self.shape.limit(role) || self.exit(cluster, it).is_ok())?;
+            let is_idle = match role {
+                Role::Worker => super::is_complete(cluster, self.shape) && has_masters(),
+                _ => !cluster
+                    .slots
+                    .iter()
+                    .any(|it| it.role == role && it.is_departing()),
+            };
+            (is_idle && cluster.members(role).count() == count).then_some(slot)
+        };
+        let can_apply = report.workers_down.is_some() && !report.is_blocked;
+        [Role::Master, Role::Worker]
+            .into_iter()
+            .find_map(of_role)
+            .filter(|_| can_apply)
+    }
+
+    /// Decides again which hosts leave.
+    ///
+    /// # Errors
+    /// If an update cannot remove as many as it asks for. The caller must then discard the changes.
+    pub(crate) fn shrink(&self, cluster: &mut Cluster) -> Result<(), Failure> {
+        for index in 0..cluster.slots.len() {
+            let slot = &cluster.slots[index];
+            let used = cluster
+                .members(slot.role)
+                .filter(|it| it.stage != Stage::Unused);
+            if slot.is_departing() && used.count() < self.shape.limit(slot.role) {
+                cluster.slots[index].state = SlotState::Active;
+            }
+        }
+        for role in Role::ALL {
+            while let Some((index, state)) = self.next_to_go(cluster, role)? {
+                take_out(cluster, self.shape, index, state, &self.at);
+            }
+        }
+        Ok(())
+    }
+
+    fn next_to_go(
+        &self,
+        cluster: &Cluster,
+        role: Role,
+    ) -> Result<Option<(usize, SlotState)>, Failure> {
+        let (count, members) = (
+            self.shape.count(role),
+            Vec::from_iter(cluster.members(role)),
+        );
+        let scales_in =
+            members.len() > count && self.previous.is_some_and(|it| it.count(role) > count);
+        let candidates = match scales_in {
+            true => self.least_valuable_first(members),
+            false => self.unwanted(cluster, &members, role),
+        };
+        let mut refusals = Vec::new();
+        for slot in candidates {
+            match self.exit(cluster, slot) {
+                Ok(state) => {
+                    let index = cluster.slots.iter().position(|it| it.name == slot.name);
+                    return Ok(index.map(|it| (it, state)));
+                }
+                Err(refusal) => refusals.push(refusal.of(&slot.name)),
+            }
+        }
+        refusals
+            .into_iter()
+            .next()
+            .filter(|_| scales_in)
+            .map_or(Ok(None), Err)
+    }
+
+    fn least_valuable_first<'c>(&self, mut members: Vec<&'c Slot>) -> Vec<&'c Slot> {
+        members.reverse();
+        members.sort_by_cached_key(|it| {
+            let claims = self.report.facts(&it.name).claims.map(|it| it.len());
+            (
+                it.stage,
+                Reverse(it.request.is_some()),
+                self.is_up(it),
+                claims,
+            )
+        });
+        members
+    }
+
+    /// The hosts that go without an update: those that cannot join, those that are replaced, and extras, newest first.
+    fn unwanted<'c>(&self, cluster: &Cluster, members: &[&'c Slot], role: Role) -> Vec<&'c Slot> {
+        let (core, extras) = members.split_at(self.shape.count(role).min(members.len()));
+        let has_room = members.len() <= self.shape.limit(role);
+        let failed = members
+            .iter()
+            .filter(|it| !self.is_up(it) && cannot_join(it));
+        let has_successor = !has_room || extras.iter().any(|it| self.is_up(it));
+        let replaced = core
+            .iter()
+            .filter(|it| has_successor && self.is_due(cluster, it));
+        let stands_in = |spare: &Slot, slot: &Slot| {
+            // A spare that has joined stays while the host is held, even if an outage restarts that host's timer.
+            let is_enabled = !self.at.config.maintenance.replace_after.is_zero();
+            self.is_due(cluster, slot)
+                || (is_enabled && spare.stage != Stage::Unused && !self.is_up(slot))
+        };
+        let keeps_spare = extras.first().is_some_and(|spare| {
+            has_room && !self.is_due(cluster, spare) && core.iter().any(|it| stands_in(spare, it))
+        });
+        let idle = extras.iter().skip(keeps_spare.into()).rev();
+        let all = failed.chain(replaced).chain(idle).copied();
+        all.filter(|it| it.stage == Stage::Unused || !self.at.is_paused(cluster))
+            .collect()
+    }
+
+    /// The state in which a host leaves, if the gate and the rest of the cluster allow it.
+    fn exit(&self, cluster: &Cluster, slot: &Slot) -> Result<SlotState, Refusal> {
+        gate::decide(
+            cluster,
+            Asset::Node(slot, &self.report.facts(&slot.name)),
+            &self.at,
+        )?;
+        if slot.stage == Stage::Unused {
+            return Ok(SlotState::Releasing);
+        }
+        let others = || {
+            cluster
+                .members(slot.role)
+                .filter(|it| it.name != slot.name && it.stage == Stage::Joined)
+        };
+        let (left, up) = (
+            others().count(),
+            others().filter(|it| self.is_up(it)).count(),
+        );
+        match self.is_up(slot) {
+            false if left > 0 => Ok(SlotState::Dead),
+            // It runs pods, but cannot be reset.
+            true if self.report.unreachable.contains(&slot.name) => Err(Refusal::Unknown),
+            true if up > 0 && (up == left || !slot.role.is_master()) => Ok(SlotState::Leaving),
+            _ => Err(Refusal::Needed),
+        }
+    }
+
+    fn is_due(&self, cluster: &Cluster, slot: &Slot) -> bool {
+        slot.request.is_some()
+            || (!self.in_outage.contains(&slot.name)
+                && limits::is_dead(cluster, self.shape, slot, &self.at))
+    }
+
+    fn is_up(&self, slot: &Slot) -> bool {
+        slot.stage != Stage::Unused && self.report.is_up(&slot.name) == Some(true)
+    }
+}

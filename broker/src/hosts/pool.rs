@@ -1,0 +1,242 @@
+//! The built-in provider: a pool of SSH hosts.
+//!
+//! Every call is a process of its own. It changes the leases under the directory's lock, and runs a hook under the host's lock
+//! alone. What a hook is about to do is recorded first, so a kill at any point leaves the host unavailable rather than dirty.
+
+mod directory;
+mod error;
+mod hook;
+mod leases;
+mod status;
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::Read;
+
+use config::broker::Program;
+use config::plans::Size;
+use config::pool::PoolFile;
+use serde::de::DeserializeOwned;
+
+use self::directory::Directory;
+pub use self::error::PoolError;
+use self::leases::{Leases, Record, State};
+pub use self::status::HostStatus;
+use crate::hosts::provider::{Acquire, Host, List, Listing, Release, Resize};
+
+const MAX_REQUEST_BYTES: u64 = 64 * 1024;
+const MAX_NAME_BYTES: usize = 253;
+
+/// The hosts of a `pool.yaml`. A process makes one call at a time, since all its children inherit the lock of a running hook.
+#[derive(Debug)]
+pub struct Pool(pub PoolFile);
+
+/// A hook that is recorded and about to run.
+struct Job<'a> {
+    hook: &'a Program,
+    host: Record,
+    lock: File,
+}
+
+/// Reads a request of the provider protocol.
+///
+/// # Errors
+/// If it is too long or not valid JSON for the verb.
+pub fn read_request<T: DeserializeOwned>(input: impl Read) -> Result<T, PoolError> {
+    let invalid =
+        |it: &dyn Display| PoolError::Rejected(format!("invalid request on standard input: {it}"));
+    let mut bytes = Vec::new();
+    let read = input.take(MAX_REQUEST_BYTES + 1).read_to_end(&mut bytes);
+    if read.map_err(|it| invalid(&it))? as u64 > MAX_REQUEST_BYTES {
+        return Err(invalid(&format!("more than {MAX_REQUEST_BYTES} bytes")));
+    }
+    serde_json::from_slice(&bytes).map_err(|it| invalid(&it))
+}
+
+impl Pool {
+    /// Leases a host, or returns the one that the key already has.
+    ///
+    /// # Errors
+    /// If no host is available, the request is invalid, or the host had to be resized and that failed.
+    pub fn acquire(&self, request: &Acquire) -> Result<Host, PoolError> {
+        let names = [&request.cluster, &request.key, &request.tenant];
+        if names.iter().any(|it| it.len() > MAX_NAME_BYTES) || request.key.is_empty() {
+            return Err(PoolError::Rejected(format!(
+                "invalid request: the key is empty, or it, the cluster or the tenant exceeds {MAX_NAME_BYTES} bytes"
+            )));
+        }
+        let can_resize = self.0.resize.is_some();
+        let (host, job) = self.update(|leases, directory| {
+            let record = leases.acquire(request, can_resize)?;
+            let job = match can_resize && record.size < Some(request.size) {
+                true => self.begin_resize(record, request.size, directory)?,
+                false => None,
+            };
+            Ok((record.host(can_resize), job))
+        })?;
+        job.map_or(Ok(()), |it| self.run_resize(&it, request.size))?;
+        Ok(host)
+    }
+
+    /// The hosts that a cluster has leased.
+    ///
+    /// # Errors
+    /// If the leases cannot be read.
+    pub fn list(&self, request: &List) -> Result<Listing, PoolError> {
+        let hosts = self.update(|leases, _| Ok(leases.list(&request.cluster)))?;
+        Ok(Listing { hosts })
+    }
+
+    /// Gives a leased host another size.
+    ///
+    /// # Errors
+    /// If the key does not have the host, the size is not available, or the hook fails.
+    pub fn resize(&self, request: &Resize) -> Result<(), PoolError> {
+        let Resize {
+            cluster, key, id, ..
+        } = request;
+        let job = self.update(|leases, directory| match leases.held(cluster, key, id) {
+            Some(record) if matches!(record.state, State::Leased(_)) => {
+                self.begin_resize(record, request.size, directory)
+            }
+            _ => Err(PoolError::Rejected(format!(
+                "the host {id:?} is not leased with the key {key:?}"
+            ))),
+        })?;
+        job.map_or(Ok(()), |it| self.run_resize(&it, request.size))
+    }
+
+    /// Ends a lease and reimages the host if it was used. One that is unfit or cannot be reimaged is quarantined, which is not an error.
+    ///
+    /// # Errors
+    /// If the leases cannot be read or written.
+    pub fn release(&self, request: &Release) -> Result<(), PoolError> {
+        let hook = self.0.reimage.as_ref();
+        let job = self.update(|leases, directory| {
+            let latest = leases.0.iter().map(|it| it.released).max().unwrap_or(0);
+            let Some(record) = leases.held(&request.cluster, &request.key, &request.id) else {
+                return Ok(None);
+            };
+            let lock = directory.lock_host(&record.name)?;
+            record.released = latest.saturating_add(1);
+            record.release_if_unused(request, lock.is_none());
+            let is_due = record.release(hook.is_some(), lock.is_none());
+            let (host, due) = (record.clone(), hook.zip(lock).filter(|_| is_due));
+            Ok(due.map(|(hook, lock)| Job { hook, host, lock }))
+        })?;
+        match job.map(|it| self.run_reimage(&it)) {
+            None | Some(Err(PoolError::Hook(_))) => Ok(()),
+            Some(result) => result,
+        }
+    }
+
+    /// Runs the reimage hook for a quarantined host, and frees it on success.
+    ///
+    /// # Errors
+    /// If the host is not quarantined, there is no hook, or the hook fails.
+    pub fn reimage(&self, name: &str) -> Result<(), PoolError> {
+        let rejected = |it: &str| PoolError::Rejected(format!("cannot reimage {name}: {it}"));
+        let hook = self.0.reimage.as_ref();
+        let hook = hook.ok_or_else(|| rejected("the pool file has no `reimage` hook"))?;
+        let job = self.update(|leases, directory| {
+            leases.check_name(name)?;
+            let record = leases.used(name);
+            let record = record.ok_or_else(|| rejected("it is not quarantined"))?;
+            record.begin_reimage()?;
+            let (host, lock) = (record.clone(), directory.lock_idle_host(name)?);
+            Ok(Job { hook, host, lock })
+        })?;
+        self.run_reimage(&job)
+    }
+
+    /// Frees a host that the operator has reinstalled, or forgets one that `pool.yaml` no longer has.
+    ///
+    /// # Errors
+    /// If the host is unknown or leased, or one of its hooks is running.
+    pub fn mark_clean(&self, name: &str, host_key: Option<String>) -> Result<(), PoolError> {
+        self.update(|leases, directory| {
+            leases.check_name(name)?;
+            leases.mark_clean(name, host_key)?;
+            directory.lock_idle_host(name).map(drop)
+        })
+    }
+
+    /// The hosts of `pool.yaml`, and the used ones that it no longer has.
+    ///
+    /// # Errors
+    /// If the leases cannot be read.
+    pub fn status(&self) -> Result<Vec<HostStatus>, PoolError> {
+        self.update(|leases, directory| {
+            let records = leases.0.iter();
+            let shown = records.filter(|it| it.is_listed || it.lease().is_some());
+            let status = |record: &Record| {
+                let is_busy = matches!(record.state, State::Reimaging { .. })
+                    && directory.lock_host(&record.name)?.is_none();
+                Ok(HostStatus::of(record, leases, is_busy))
+            };
+            shown.map(status).collect()
+        })
+    }
+
+    fn update<T>(
+        &self,
+        change: impl FnOnce(&mut Leases, &Directory<'_>) -> Result<T, PoolError>,
+    ) -> Result<T, PoolError> {
+        let directory = Directory::lock(&self.0.state)?;
+        directory.update(|leases| {
+            leases.reconcile(&self.0.hosts);
+            change(leases, &directory)
+        })
+    }
+
+    fn begin_resize(
+        &self,
+        record: &mut Record,
+        size: Size,
+        directory: &Directory<'_>,
+    ) -> Result<Option<Job<'_>>, PoolError> {
+        let hook = self.0.resize.as_ref();
+        let is_due = record.begin_resize(size, hook.is_some())?;
+        let Some(hook) = hook.filter(|_| is_due) else {
+            return Ok(None);
+        };
+        let (host, lock) = (record.clone(), directory.lock_idle_host(&record.name)?);
+        Ok(Some(Job { hook, host, lock }))
+    }
+
+    fn run_resize(&self, job: &Job<'_>, size: Size) -> Result<(), PoolError> {
+        hook::run(job.hook, &job.host, size, &job.lock)
+            .map_err(|it| PoolError::Hook(format!("cannot resize {}: {it}", job.host.name)))?;
+        self.finish(job, true, |it| it.size = Some(size))
+    }
+
+    fn run_reimage(&self, job: &Job<'_>) -> Result<(), PoolError> {
+        let output = hook::run(job.hook, &job.host, job.host.least_size(), &job.lock);
+        let result = output.map(|it| hook::host_key(&it));
+        self.finish(job, result.is_ok(), |it| it.finish_reimage(result.clone()))?;
+        result
+            .map(drop)
+            .map_err(|it| PoolError::Hook(format!("{} stays quarantined: {it}", job.host.name)))
+    }
+
+    /// Records a hook's result. It does not reconcile, since `pool.yaml` may have changed while the hook ran.
+    fn finish(
+        &self,
+        job: &Job<'_>,
+        has_succeeded: bool,
+        record: impl FnOnce(&mut Record),
+    ) -> Result<(), PoolError> {
+        Directory::lock(&self.0.state)?.update(|leases| {
+            if let Some(host) = leases.used(&job.host.name) {
+                record(host);
+            }
+            // A successful hook may leave a daemon, such as the host's QEMU. What a failed one leaves keeps the lock.
+            if has_succeeded {
+                job.lock.unlock().map_err(|it| {
+                    PoolError::Storage(format!("cannot unlock {}: {it}", job.host.name))
+                })?;
+            }
+            Ok(())
+        })
+    }
+}

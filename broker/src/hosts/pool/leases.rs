@@ -1,0 +1,374 @@
+//! The pool's state and every decision about it. Pure.
+//!
+//! A host is identified by its name and address together. If either changes in `pool.yaml`, the old host is missing and a new
+//! one has appeared, and nothing tells whether they are the same machine. So no new host is leased while a used one is missing.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use config::cluster::Ssh;
+use config::plans::Size;
+use config::pool::PoolHost;
+use serde::{Deserialize, Serialize};
+
+use super::PoolError;
+use crate::hosts::provider::{Acquire, Condition, Host, Listed, Release};
+
+const MAX_REASON_CHARS: usize = 500;
+
+/// Every host that the pool has seen.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Leases(pub(super) Vec<Record>);
+
+/// What is known of one host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Record {
+    pub(super) name: String,
+    pub(super) address: IpAddr,
+    ssh: Ssh,
+    /// `None` after a resize that did not finish.
+    pub(super) size: Option<Size>,
+    host_key: Option<String>,
+    /// The values in `pool.yaml`. Hooks override them until the operator edits them.
+    configured_size: Size,
+    configured_host_key: Option<String>,
+    pub(super) state: State,
+    /// Orders the hosts by their last release; zero if there was none.
+    #[serde(default)]
+    pub(super) released: u64,
+    /// Whether `pool.yaml` has it.
+    #[serde(skip)]
+    pub(super) is_listed: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase", deny_unknown_fields)]
+pub(super) enum State {
+    /// Unused under this name and address, but possibly a used host under others.
+    Unverified,
+    Free,
+    Leased(Lease),
+    /// Recorded before the hook starts. If no hook runs, it was interrupted and the host is quarantined.
+    Reimaging {
+        lease: Lease,
+        may_retry: bool,
+    },
+    Quarantined {
+        lease: Lease,
+        reason: String,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Lease {
+    pub(super) cluster: String,
+    pub(super) key: String,
+    pub(super) tenant: String,
+}
+
+impl Leases {
+    /// Follows the edits to `pool.yaml`.
+    pub(super) fn reconcile(&mut self, hosts: &[PoolHost]) {
+        let mut new: BTreeMap<_, _> = hosts
+            .iter()
+            .map(|it| ((it.name.clone(), it.address), it))
+            .collect();
+        for record in &mut self.0 {
+            record.follow(new.remove(&(record.name.clone(), record.address)));
+        }
+        self.0.extend(new.into_values().map(Record::new));
+        self.0
+            .sort_by(|a, b| (&a.name, a.address).cmp(&(&b.name, b.address)));
+        if self.missing().next().is_none() {
+            for record in &mut self.0 {
+                if record.is_listed && record.state == State::Unverified {
+                    record.state = State::Free;
+                }
+            }
+        }
+    }
+
+    /// The used hosts that `pool.yaml` no longer has.
+    pub(super) fn missing(&self) -> impl Iterator<Item = &Record> {
+        let unlisted = self.0.iter().filter(|it| !it.is_listed);
+        unlisted.filter(|it| it.lease().is_some())
+    }
+
+    /// The host of the request's key, or else the smallest free one that fits, or else the largest that can be resized.
+    /// Of one size, the host that was released last is chosen last: it may be why an order failed.
+    pub(super) fn acquire(
+        &mut self,
+        request: &Acquire,
+        can_resize: bool,
+    ) -> Result<&mut Record, PoolError> {
+        let has_key = |it: &Record| matches!(&it.state, State::Leased(it) if it.is(&request.cluster, &request.key));
+        if let Some(index) = self.0.iter().position(has_key) {
+            return Ok(&mut self.0[index]);
+        }
+        let free = (0..self.0.len()).filter(|it| self.0[*it].state == State::Free);
+        let size = |index: &usize| self.0[*index].least_size();
+        let fitting = free.clone().filter(|it| size(it) >= request.size);
+        let resizable = free.filter(|_| can_resize);
+        let chosen = fitting
+            .min_by_key(|it| (size(it), self.0[*it].released))
+            .or_else(|| resizable.min_by_key(|it| (Reverse(size(it)), self.0[*it].released)));
+        let Some(index) = chosen else {
+            return Err(PoolError::NoCapacity(format!(
+                "the pool has no free host of size {} or larger: see `provisioner pool status`",
+                request.size
+            )));
+        };
+        self.0[index].state = State::Leased(Lease {
+            cluster: request.cluster.clone(),
+            key: request.key.clone(),
+            tenant: request.tenant.clone(),
+        });
+        Ok(&mut self.0[index])
+    }
+
+    pub(super) fn list(&self, cluster: &str) -> Vec<Listed> {
+        let listed = |record: &Record| match &record.state {
+            State::Leased(lease) if lease.cluster == cluster => Some(Listed {
+                key: lease.key.clone(),
+                id: record.name.clone(),
+            }),
+            _ => None,
+        };
+        self.0.iter().filter_map(listed).collect()
+    }
+
+    /// The host `id`, if this key is its current or, while it is not clean, its last lease.
+    pub(super) fn held(&mut self, cluster: &str, key: &str, id: &str) -> Option<&mut Record> {
+        self.used(id)
+            .filter(|it| it.lease().is_some_and(|it| it.is(cluster, key)))
+    }
+
+    /// The host of this name that is not clean. There is at most one, since the others stay unverified.
+    pub(super) fn used(&mut self, name: &str) -> Option<&mut Record> {
+        let mut named = self.0.iter_mut().filter(|it| it.name == name);
+        named.find(|it| it.lease().is_some())
+    }
+
+    pub(super) fn check_name(&self, name: &str) -> Result<(), PoolError> {
+        let mut named = self.0.iter().filter(|it| it.name == name);
+        match named.any(|it| it.is_listed || it.lease().is_some()) {
+            true => Ok(()),
+            false => Err(PoolError::Rejected(format!(
+                "the pool has no host {name:?}: see `provisioner pool status`"
+            ))),
+        }
+    }
+
+    /// Accepts the operator's word that a host is clean, or gone if `pool.yaml` no longer has it.
+    pub(super) fn mark_clean(
+        &mut self,
+        name: &str,
+        host_key: Option<String>,
+    ) -> Result<(), PoolError> {
+        let used = self.used(name);
+        used.map_or(Ok(()), |it| it.check_released())?;
+        let listed = self.0.iter().find(|it| it.is_listed && it.name == name);
+        let address = listed.map(|it| it.address);
+        let twin = self
+            .missing()
+            .find(|it| it.name != name && Some(it.address) == address);
+        if let Some(Record { name: twin, .. }) = twin {
+            return Err(PoolError::Rejected(format!(
+                "{name} has the address of {twin}, which is not clean: mark {twin} clean first"
+            )));
+        }
+        for record in self.0.iter_mut().filter(|it| it.name == name) {
+            match record.is_listed {
+                true => record.free(host_key.clone()),
+                false => record.state = State::Unverified,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Record {
+    fn new(host: &PoolHost) -> Self {
+        Self {
+            name: host.name.clone(),
+            address: host.address,
+            ssh: host.ssh.clone(),
+            size: Some(host.size),
+            host_key: host.host_key.clone(),
+            configured_size: host.size,
+            configured_host_key: host.host_key.clone(),
+            state: State::Unverified,
+            released: 0,
+            is_listed: true,
+        }
+    }
+
+    fn follow(&mut self, host: Option<&PoolHost>) {
+        self.is_listed = host.is_some();
+        let Some(host) = host else {
+            // It may be leased under another name before it returns.
+            if self.state == State::Free {
+                self.state = State::Unverified;
+            }
+            return;
+        };
+        self.ssh = host.ssh.clone();
+        if self.configured_size != host.size {
+            (self.size, self.configured_size) = (Some(host.size), host.size);
+        }
+        if self.configured_host_key != host.host_key {
+            self.host_key.clone_from(&host.host_key);
+            self.configured_host_key.clone_from(&host.host_key);
+        }
+    }
+
+    /// Its current lease, or the last one if it has not been reimaged since.
+    pub(super) fn lease(&self) -> Option<&Lease> {
+        match &self.state {
+            State::Unverified | State::Free => None,
+            State::Leased(lease)
+            | State::Reimaging { lease, .. }
+            | State::Quarantined { lease, .. } => Some(lease),
+        }
+    }
+
+    pub(super) fn least_size(&self) -> Size {
+        self.size.unwrap_or(Size::Small)
+    }
+
+    /// The response to `acquire`.
+    pub(super) fn host(&self, can_resize: bool) -> Host {
+        let sizes = Size::ALL.into_iter();
+        let sizes = sizes.filter(|it| can_resize || *it <= self.least_size());
+        Host {
+            id: self.name.clone(),
+            address: self.address,
+            ssh: self.ssh.clone(),
+            host_key: self.host_key.clone(),
+            sizes: Some(sizes.collect()),
+        }
+    }
+
+    /// Whether the resize hook has to run. If so, the size is unknown until the caller sets it.
+    pub(super) fn begin_resize(&mut self, size: Size, can_resize: bool) -> Result<bool, PoolError> {
+        if self.size == Some(size) || (!can_resize && size <= self.least_size()) {
+            return Ok(false);
+        }
+        if !can_resize {
+            return Err(PoolError::NoCapacity(format!(
+                "{} cannot be resized to {size}: the pool file has no `resize` hook",
+                self.name
+            )));
+        }
+        self.check_listed()?;
+        self.size = None;
+        Ok(true)
+    }
+
+    /// Ends the lease if no tenant has had access to the host, which then needs no reimage.
+    pub(super) fn release_if_unused(&mut self, request: &Release, is_busy: bool) {
+        let State::Leased(lease) = &self.state else {
+            return;
+        };
+        match request.condition {
+            Condition::Unused if self.is_listed && !is_busy => self.state = State::Free,
+            Condition::Unfit => {
+                let reason = request.reason.as_deref().unwrap_or("no reason was given");
+                let reason: String = reason.chars().take(MAX_REASON_CHARS).collect();
+                self.state = State::Quarantined {
+                    lease: lease.clone(),
+                    reason: format!("unfit: {}", reason.replace(char::is_control, " ")),
+                };
+            }
+            Condition::Unused | Condition::Used => {}
+        }
+    }
+
+    /// Ends the lease, and returns whether the reimage hook has to run. `is_busy`: one of its hooks is running.
+    pub(super) fn release(&mut self, can_reimage: bool, is_busy: bool) -> bool {
+        // One retry only: a hook that outlasts the broker's timeout would otherwise fail the release forever.
+        let (lease, may_retry) = match &self.state {
+            State::Leased(lease) => (lease.clone(), true),
+            State::Reimaging { lease, may_retry } if *may_retry && !is_busy => {
+                (lease.clone(), false)
+            }
+            _ => return false,
+        };
+        let reason = if !can_reimage {
+            "the pool file has no `reimage` hook"
+        } else if !self.is_listed {
+            "it was missing from the pool file at its release"
+        } else if is_busy {
+            "the resize hook was still running at its release"
+        } else {
+            self.state = State::Reimaging { lease, may_retry };
+            return true;
+        };
+        let reason = reason.to_owned();
+        self.state = State::Quarantined { lease, reason };
+        false
+    }
+
+    /// Begins a reimage on the operator's command.
+    pub(super) fn begin_reimage(&mut self) -> Result<(), PoolError> {
+        self.check_released()?;
+        self.check_listed()?;
+        if let Some(lease) = self.lease().cloned() {
+            let may_retry = false;
+            self.state = State::Reimaging { lease, may_retry };
+        }
+        Ok(())
+    }
+
+    /// Records the hook's result: the new host key if it printed one, or why it failed.
+    pub(super) fn finish_reimage(&mut self, result: Result<Option<String>, String>) {
+        let State::Reimaging { lease, .. } = &self.state else {
+            return;
+        };
+        match result {
+            Ok(host_key) => self.free(host_key),
+            Err(reason) => {
+                let lease = lease.clone();
+                self.state = State::Quarantined { lease, reason };
+            }
+        }
+    }
+
+    fn free(&mut self, host_key: Option<String>) {
+        self.host_key = host_key.or(self.host_key.take());
+        self.state = State::Free;
+    }
+
+    fn check_released(&self) -> Result<(), PoolError> {
+        match &self.state {
+            State::Leased(lease) => Err(PoolError::Rejected(format!(
+                "{} is leased to the cluster {}: wait until the cluster releases it",
+                self.name, lease.cluster
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// No hook runs for a missing host: its name or address may belong to another machine by now.
+    fn check_listed(&self) -> Result<(), PoolError> {
+        match self.is_listed {
+            true => Ok(()),
+            false => Err(PoolError::Rejected(format!(
+                "{} ({}) is missing from the pool file: restore its entry",
+                self.name, self.address
+            ))),
+        }
+    }
+}
+
+impl Lease {
+    fn is(&self, cluster: &str, key: &str) -> bool {
+        self.cluster == cluster && self.key == key
+    }
+}
+
+#[cfg(test)]
+mod tests;

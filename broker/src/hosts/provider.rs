@@ -1,0 +1,176 @@
+//! The host provider protocol: `COMMAND VERB`, with a JSON request on standard input and a JSON response on standard output.
+
+use config::broker::Program;
+use config::plans::Size;
+use config::roles::Role;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::hosts::program;
+use crate::model::failure::{Failure, FailureKind};
+pub use crate::model::record::Host;
+
+/// The exit status with which a provider says that a retry is futile: `EX_UNAVAILABLE` of sysexits.h.
+pub const NO_CAPACITY: u8 = 69;
+
+const MAX_ID_BYTES: usize = 1024;
+
+/// The request of `acquire`. The same key always yields the same host, until it is released.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Acquire {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The cluster's name, a dash and the node's name. It is never used again after a release.
+    pub key: String,
+    /// The cluster's tenant.
+    pub tenant: String,
+    /// What the host will run.
+    pub role: Role,
+    /// The smallest acceptable size.
+    pub size: Size,
+}
+
+/// The request of `list`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct List {
+    /// The cluster's name.
+    pub cluster: String,
+}
+
+/// The response to `list`: every host of the cluster, half-created ones included.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    /// The hosts.
+    pub hosts: Vec<Listed>,
+}
+
+/// A host in a [`Listing`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Listed {
+    /// The key that it was acquired with.
+    pub key: String,
+    /// The provider's name for it.
+    pub id: String,
+}
+
+/// The request of `resize`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resize {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The key that the host was acquired with.
+    pub key: String,
+    /// The provider's name for it.
+    pub id: String,
+    /// The new size.
+    pub size: Size,
+}
+
+/// The request of `release`. It succeeds, and changes nothing, if the key no longer has a host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The key that the host was acquired with.
+    pub key: String,
+    /// The provider's name for it.
+    pub id: String,
+    /// What became of the host. A provider that ignores it must treat every host as used.
+    #[serde(default)]
+    pub condition: Condition,
+    /// Why it is unfit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+/// `condition` of a [`Release`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Condition {
+    /// The tenant may have had access to it. It must be reinstalled.
+    #[default]
+    Used,
+    /// Nothing was installed on it.
+    Unused,
+    /// It is unused, and has failed a preflight check.
+    Unfit,
+}
+
+/// Calls a provider. A call is never cancelled, since an interrupted `acquire` may leave a host behind.
+pub(crate) struct Provider<'a>(pub(crate) &'a Program);
+
+impl Provider<'_> {
+    pub(crate) fn acquire(&self, request: &Acquire) -> Result<Host, Failure> {
+        let mut host: Host = parse("acquire", &self.call("acquire", request)?)?;
+        let key = host.host_key.as_deref().map(config::pool::parse_host_key);
+        host.host_key = key
+            .transpose()
+            .map_err(|it| unusable("acquire", format!("host_key {it}")))?;
+        if !(1..=MAX_ID_BYTES).contains(&host.id.len()) {
+            return Err(unusable(
+                "acquire",
+                format!("id must have 1 to {MAX_ID_BYTES} bytes"),
+            ));
+        }
+        Ok(host)
+    }
+
+    /// Only hosts with the cluster's own keys: a provider that ignores `cluster` must not cost other clusters their hosts.
+    pub(crate) fn list(&self, cluster: &str) -> Result<Vec<Listed>, Failure> {
+        let request = List {
+            cluster: cluster.to_owned(),
+        };
+        let Listing { mut hosts } = parse("list", &self.call("list", &request)?)?;
+        hosts.retain(|it| {
+            it.key
+                .strip_prefix(cluster)
+                .is_some_and(|it| it.starts_with('-'))
+        });
+        Ok(hosts)
+    }
+
+    pub(crate) fn resize(&self, request: &Resize) -> Result<(), Failure> {
+        self.call("resize", request).map(drop)
+    }
+
+    pub(crate) fn release(&self, request: &Release) -> Result<(), Failure> {
+        self.call("release", request).map(drop)
+    }
+
+    fn call(&self, verb: &str, request: &impl Serialize) -> Result<Vec<u8>, Failure> {
+        let input = format!("{}\n", serde_json::json!(request));
+        program::run(self.0, &[verb], &[], input.as_bytes()).map_err(|error| {
+            let kind = match error.status == Some(NO_CAPACITY.into()) {
+                true => FailureKind::NoCapacity,
+                false => FailureKind::Provider,
+            };
+            Failure::new(kind, format!("provider `{verb}`: {error}"))
+        })
+    }
+}
+
+fn parse<T: DeserializeOwned>(verb: &str, output: &[u8]) -> Result<T, Failure> {
+    serde_json::from_slice(output).map_err(|error| unusable(verb, error))
+}
+
+fn unusable(verb: &str, reason: impl std::fmt::Display) -> Failure {
+    let message = format!("provider `{verb}`: invalid response on standard output: {reason}");
+    Failure::new(FailureKind::Provider, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_of_other_clusters_in_a_listing_are_ignored() {
+        let hosts = r#"{"hosts": [{"key": "k1-a", "id": "1"}, {"key": "k11-a", "id": "2"}]}"#;
+        let program = Program {
+            command: ["sh", "-c", "echo \"$0\"", hosts].map(str::to_owned).into(),
+            directory: ".".into(),
+            timeout: std::time::Duration::from_secs(60),
+        };
+        let listed = Provider(&program).list("k1").unwrap();
+        assert_eq!(listed.iter().map(|it| &*it.id).collect::<Vec<_>>(), ["1"]);
+    }
+}

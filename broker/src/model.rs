@@ -1,0 +1,14 @@
+//! The records, and the values that they are made of.
+//!
+//! The modules below stand on floors; see CONTRIBUTING.md.
+
+pub mod clock;
+pub mod failure;
+pub(crate) mod random;
+pub mod rejection;
+
+pub mod parameters;
+
+pub mod record;
+
+pub(crate) mod situation;

@@ -1,0 +1,145 @@
+//! The `parameters` of orders and bindings.
+
+pub(crate) mod access;
+
+use config::broker::Window;
+use config::error::quoted;
+use config::plans::Size;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+pub use self::access::Access;
+use crate::model::rejection::Rejection;
+
+pub(crate) const MAX_CLAIMS: usize = 100;
+/// A namespace, a slash and a name.
+const MAX_CLAIM_BYTES: usize = 63 + 1 + 253;
+const CLAIMS: &str = r#"must be a list of up to 100 claims, such as ["default/data-db-0"]"#;
+
+/// What a tenant has chosen for a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Parameters {
+    /// The number of workers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workers: Option<usize>,
+    /// The size of the hosts that run pods.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size: Option<Size>,
+    /// When upgrades and disruptive repairs may start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub maintenance_window: Option<Window>,
+    /// The instance ID or name of a deleted cluster to restore.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore: Option<String>,
+    /// With `restore`: the time of the backup, or the start of it. `None`: the newest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
+    /// The claims whose volumes this one update may delete.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accept_data_loss: Vec<String>,
+}
+
+impl Parameters {
+    pub(crate) fn parse(given: &Map<String, Value>) -> Result<Self, Rejection> {
+        only(
+            given,
+            &[
+                "workers",
+                "size",
+                "maintenance_window",
+                "restore",
+                "backup",
+                "accept_data_loss",
+            ],
+        )?;
+        let claims: Vec<String> = field(given, "accept_data_loss")
+            .map_err(|_| invalid("accept_data_loss", CLAIMS))?
+            .unwrap_or_default();
+        if claims.len() > MAX_CLAIMS
+            || claims
+                .iter()
+                .any(|it| !it.contains('/') || it.len() > MAX_CLAIM_BYTES)
+        {
+            return Err(invalid("accept_data_loss", CLAIMS));
+        }
+        if given.contains_key("backup") && !given.contains_key("restore") {
+            return Err(invalid("backup", "applies only together with restore"));
+        }
+        Ok(Self {
+            workers: field(given, "workers")?,
+            size: field(given, "size")?,
+            maintenance_window: field(given, "maintenance_window")?,
+            restore: field(given, "restore")?,
+            backup: field(given, "backup")?,
+            accept_data_loss: claims,
+        })
+    }
+
+    /// These parameters, with the earlier choices for those that are absent.
+    pub(crate) fn or(&self, earlier: &Self) -> Self {
+        Self {
+            workers: self.workers.or(earlier.workers),
+            size: self.size.or(earlier.size),
+            maintenance_window: self.maintenance_window.or(earlier.maintenance_window),
+            ..Self::default()
+        }
+    }
+}
+
+pub(crate) fn invalid(name: &str, reason: impl std::fmt::Display) -> Rejection {
+    Rejection::Invalid(format!("parameters.{name}: {reason}"))
+}
+
+fn only(given: &Map<String, Value>, known: &[&str]) -> Result<(), Rejection> {
+    match given.keys().find(|it| !known.contains(&it.as_str())) {
+        Some(name) => Err(Rejection::Invalid(format!(
+            "unknown parameter {}: use {}",
+            quoted(name),
+            known.join(", ")
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn field<T: DeserializeOwned>(
+    given: &Map<String, Value>,
+    name: &str,
+) -> Result<Option<T>, Rejection> {
+    let value = given.get(name).map(T::deserialize).transpose();
+    value.map_err(|reason| invalid(name, reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_invalid_parameter_is_named() {
+        for (given, named) in [
+            (json!({"workers": "3"}), "parameters.workers"),
+            (json!({"workers": -1}), "parameters.workers"),
+            (json!({"size": "huge"}), "parameters.size"),
+            (
+                json!({"maintenance_window": "soon"}),
+                "parameters.maintenance_window",
+            ),
+            (
+                json!({"accept_data_loss": true}),
+                "parameters.accept_data_loss",
+            ),
+            (
+                json!({"accept_data_loss": ["data"]}),
+                "parameters.accept_data_loss",
+            ),
+            (json!({"backup": "2026"}), "parameters.backup"),
+            (json!({"worker": 3}), "unknown parameter `worker`"),
+            (json!({"name": "acme"}), "unknown parameter `name`"),
+        ] {
+            let error = Parameters::parse(given.as_object().unwrap()).unwrap_err();
+            assert!(error.to_string().starts_with(named), "{error}");
+        }
+    }
+}

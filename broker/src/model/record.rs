@@ -1,0 +1,18 @@
+//! What the store holds. A change that an older broker must not overwrite needs a new format in `database`.
+
+mod binding;
+mod cluster;
+mod controls;
+mod host;
+mod operation;
+mod rollout;
+mod slot;
+
+pub use binding::Binding;
+pub use cluster::{Attempt, Backup, Chore, Cluster, Drift, Health, Loss, Phase, Shape};
+pub use controls::Controls;
+pub(crate) use controls::LONGEST_GAP;
+pub use host::Host;
+pub use operation::{Operation, OperationKind, OperationState};
+pub use rollout::{Rollout, RolloutState, Settings, Subject, Upgrade, UpgradeState};
+pub use slot::{Consent, ReplaceRequest, Slot, SlotState, Stage};

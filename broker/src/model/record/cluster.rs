@@ -1,0 +1,406 @@
+//! A service instance and its cluster.
+
+use std::collections::BTreeMap;
+
+use config::broker::{Maintenance, Release, Template};
+use config::plans::{Plan, Size};
+use config::roles::Role;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Operation, OperationKind, OperationState, Settings, Slot, SlotState, Subject, Upgrade,
+    UpgradeState,
+};
+use crate::model::clock::Millis;
+use crate::model::failure::Failure;
+use crate::model::parameters::Parameters;
+
+/// Earlier operations that a record keeps.
+const HISTORY: usize = 5;
+
+/// A cluster, from its order until its backups are purged.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cluster {
+    /// `name` in its `cluster.yaml`. Generated, so that no tenant can claim another's host names.
+    pub name: String,
+    /// The account that ordered it.
+    pub account: String,
+    /// The platform's ID for it.
+    pub instance_id: String,
+    /// Whose quota it counts against.
+    pub tenant: String,
+    /// The space that ordered it. Records of format 1 have none.
+    pub space: Option<String>,
+    /// Until a restore has succeeded: the instance ID that it was deleted with.
+    pub former_instance_id: Option<String>,
+    /// The backup to restore. `None`: the newest.
+    pub restore_from: Option<String>,
+    /// The plan's ID and the parameters of the order, to recognise a repeat.
+    pub order: (String, Parameters),
+    /// Where it is in its life.
+    pub phase: Phase,
+    /// What it should be.
+    pub shape: Shape,
+    /// During an update: the shape to return to if it fails.
+    pub previous_shape: Option<Shape>,
+    /// The shared `cluster` settings at its creation. Those that cannot change are read from here.
+    pub initial_settings: Template,
+    /// The shared settings that it was created with, or that a rollout has verified on it. Records of format 1 have none.
+    pub settings: Option<Settings>,
+    /// The newest release that any of its hosts may have.
+    pub release: Release,
+    /// During an update: the release that the tenant asked for.
+    pub target_release: Option<Release>,
+    /// Whether its hosts or the route registry may hold anything of it.
+    pub is_installed: bool,
+    /// Whether the last change of its hosts was completed.
+    pub is_settled: bool,
+    /// Whether that change skipped a worker that was down, which may therefore have an older release.
+    #[serde(default)]
+    pub has_skipped: bool,
+    /// Whether a disruptive change of settings has yet to be rolled back.
+    #[serde(default)]
+    pub is_rolling_back: bool,
+    /// Whether the operator has paused its automatic changes.
+    #[serde(default)]
+    pub is_paused: bool,
+    /// When it last took hosts in place of others.
+    #[serde(default)]
+    pub substitutions: Vec<Millis>,
+    /// Whether it has discarded a host while it was at the limit of those.
+    #[serde(default)]
+    pub awaits_substitute: bool,
+    /// The volumes that were given up, newest first.
+    #[serde(default)]
+    pub losses: Vec<Loss>,
+    /// Its hosts, oldest first.
+    pub slots: Vec<Slot>,
+    /// How many slots it has ever had. Node names are not reused.
+    pub slots_created: u32,
+    /// The platform's latest request.
+    pub operation: Operation,
+    /// Those before it, newest first.
+    pub history: Vec<Operation>,
+    /// What the running task is doing.
+    pub progress: Option<String>,
+    /// The result of the last health check.
+    pub health: Option<Health>,
+    /// When the next one is due.
+    pub check_at: Millis,
+    /// What an `apply` would do.
+    pub drift: Drift,
+    /// Its verified backups, newest first.
+    pub backups: Vec<Backup>,
+    /// The last attempt at each chore.
+    pub attempts: BTreeMap<Chore, Attempt>,
+    /// Its part in the latest fleet upgrade that reached it.
+    pub upgrade: Option<Upgrade>,
+    /// Its part in the latest rollout of settings that reached it.
+    pub reconfiguration: Option<Upgrade>,
+    /// When to ask the provider once more for hosts that an interrupted `acquire` created.
+    pub sweep_at: Option<Millis>,
+    /// When the record and the backups of a deleted cluster are removed.
+    pub purge_at: Option<Millis>,
+}
+
+/// Where a cluster is in its life.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Phase {
+    /// It is being created or restored.
+    Creating,
+    /// It has been handed to the tenant.
+    Running,
+    /// Its creation failed. Its hosts are released.
+    Failed,
+    /// It is being destroyed; the final backup, if any, is done.
+    Deleting,
+    /// Only its backups are left.
+    Deleted,
+}
+
+/// A plan with the tenant's choices applied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shape {
+    /// The plan's ID.
+    pub plan_id: String,
+    /// The tenant's choices.
+    pub parameters: Parameters,
+    /// Single or clustered.
+    pub topology: Plan,
+    /// The number of masters.
+    pub masters: usize,
+    /// The number of workers.
+    pub workers: usize,
+    /// The size of dedicated masters.
+    pub master_size: Size,
+    /// The size of the hosts that run pods.
+    pub size: Size,
+    /// The plan's own fields of `cluster.yaml`.
+    pub settings: Template,
+}
+
+/// The result of a health check.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Health {
+    /// When it was made.
+    pub checked: Millis,
+    /// Empty if the cluster is healthy.
+    pub problems: Vec<String>,
+    /// Days until the first certificate expires.
+    pub certificate_days: Option<i64>,
+    /// The dedicated masters and workers that are down, and since when.
+    pub down: BTreeMap<String, Millis>,
+    /// When the nodes failed that no check has found up since. Unlike `down`, it outlasts an API that does not respond.
+    pub failed: BTreeMap<String, Millis>,
+    /// Since when no API server has responded.
+    pub unknown_since: Option<Millis>,
+    /// The tenant's own mistakes.
+    pub tenant_problems: Vec<String>,
+    /// Some of each node's bound claims. For reports only: the gate needs fresh facts.
+    pub claims: BTreeMap<String, Vec<String>>,
+    /// Whether a replacement or a rollback can take its next step.
+    pub needs_replacement: bool,
+}
+
+/// Volumes that were given up with their host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Loss {
+    /// When.
+    pub at: Millis,
+    /// The node's name.
+    pub node: String,
+    /// Their claims.
+    pub claims: Vec<String>,
+    /// Whether the operator accepted it, or else the tenant.
+    pub by_operator: bool,
+}
+
+/// What an `apply` would do.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Drift {
+    /// Nothing.
+    #[default]
+    None,
+    /// Only steps that may run at any time, such as renewing certificates.
+    Harmless,
+    /// Steps that evict pods or remove something.
+    Destructive,
+    /// Both, and some harmless steps can run while the others wait.
+    Mixed,
+}
+
+/// A verified backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backup {
+    /// Its name in the cluster's backup directory.
+    pub file: String,
+    /// When it was taken.
+    pub taken: Millis,
+    /// The release that can restore it.
+    pub release: Release,
+    /// Its size; zero if unknown.
+    #[serde(default)]
+    pub bytes: u64,
+    /// The fingerprints of the keys that decrypt it; empty if unknown.
+    #[serde(default)]
+    pub keys: Vec<String>,
+}
+
+/// Work that the broker starts by itself, most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Chore {
+    /// Release hosts that the cluster no longer needs.
+    Release,
+    /// Replace a dead host, or remove a spare.
+    Replace,
+    /// Take part in a fleet upgrade.
+    Upgrade,
+    /// Take part in a rollout of settings.
+    Reconfigure,
+    /// Repair drift and renew certificates.
+    Repair,
+    /// Check its health.
+    Check,
+    /// Take and verify a backup.
+    Backup,
+    /// Remove a deleted cluster's record and backups.
+    Purge,
+}
+
+/// The last attempt at a [`Chore`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attempt {
+    /// When it finished.
+    pub finished: Millis,
+    /// How many attempts in a row have failed.
+    pub failures: u32,
+    /// Why it failed.
+    pub failure: Option<Failure>,
+}
+
+impl Chore {
+    /// Whether a pause stops it.
+    pub(crate) fn is_change(self) -> bool {
+        !matches!(self, Self::Check | Self::Backup)
+    }
+}
+
+impl Cluster {
+    /// The hosts of a role that stay, oldest first. Those beyond the shape's count are extras.
+    pub(crate) fn members(&self, role: Role) -> impl Iterator<Item = &Slot> {
+        self.slots
+            .iter()
+            .filter(move |it| it.role == role && it.is_member())
+    }
+
+    pub(crate) fn slot(&self, node: &str) -> Option<&Slot> {
+        self.slots.iter().find(|it| it.name == node)
+    }
+
+    pub(crate) fn slot_mut(&mut self, node: &str) -> Option<&mut Slot> {
+        self.slots.iter_mut().find(|it| it.name == node)
+    }
+
+    /// Since when checks have found a node down.
+    pub(crate) fn down_since(&self, node: &str) -> Option<Millis> {
+        self.health.as_ref()?.down.get(node).copied()
+    }
+
+    /// The claims that the last check found on a node.
+    pub(crate) fn claims_on(&self, node: &str) -> &[String] {
+        let claims = self.health.as_ref().and_then(|it| it.claims.get(node));
+        claims.map_or(&[], Vec::as_slice)
+    }
+
+    /// Its part in the latest rollout of that subject.
+    pub(crate) fn part(&self, subject: Subject) -> Option<&Upgrade> {
+        match subject {
+            Subject::Release => self.upgrade.as_ref(),
+            Subject::Settings => self.reconfiguration.as_ref(),
+        }
+    }
+
+    pub(crate) fn part_mut(&mut self, subject: Subject) -> &mut Option<Upgrade> {
+        match subject {
+            Subject::Release => &mut self.upgrade,
+            Subject::Settings => &mut self.reconfiguration,
+        }
+    }
+
+    /// Whether the last check found no problem.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.health
+            .as_ref()
+            .is_some_and(|it| it.problems.is_empty())
+    }
+
+    /// The first moment from `now` on at which its maintenance window is open.
+    #[must_use]
+    pub fn window_opens(&self, config: &Maintenance, now: Millis) -> Millis {
+        let window = self.shape.parameters.maintenance_window.or(config.window);
+        window.map_or(now, |it| it.next_open(now))
+    }
+
+    /// The hosts that count against its tenant's quota. A deleted cluster counts with none for as long as it has backups.
+    #[must_use]
+    pub fn usage(&self) -> Option<usize> {
+        let shapes = self.previous_shape.iter().chain([&self.shape]);
+        // One spare of each role is free. More remain only if a failed update's workers hold volumes.
+        let held = |role| {
+            let slots = self.slots.iter();
+            let held = slots.filter(|it| it.role == role && it.state != SlotState::Releasing);
+            self.shape.count(role).max(held.count().saturating_sub(1))
+        };
+        let held = self
+            .previous_shape
+            .is_none()
+            .then(|| Role::ALL.map(held).iter().sum());
+        let hosts = shapes.map(|it| it.masters + it.workers).chain(held).max();
+        match self.phase {
+            Phase::Deleted => (!self.backups.is_empty()).then_some(0),
+            _ => hosts,
+        }
+    }
+
+    /// The provider's key for one of its nodes.
+    #[must_use]
+    pub fn key_of(&self, node: &str) -> String {
+        format!("{}-{node}", self.name)
+    }
+
+    /// Starts an operation. One that is still in progress has thereby failed.
+    pub(crate) fn begin(&mut self, kind: OperationKind, now: Millis) {
+        let mut last = std::mem::replace(&mut self.operation, Operation::new(kind, now));
+        if last.is_in_progress() {
+            last.state = OperationState::Failed;
+            last.failure = None;
+        }
+        self.history.insert(0, last);
+        self.history.truncate(HISTORY);
+        self.progress = None;
+        self.leave_rollout_queues();
+    }
+
+    /// Gives its turn to another cluster, so that no rollout waits for this one.
+    pub(crate) fn leave_rollout_queues(&mut self) {
+        for subject in Subject::ALL {
+            if let Some(part) = self
+                .part_mut(subject)
+                .as_mut()
+                .filter(|it| it.state == UpgradeState::Queued)
+            {
+                part.state = UpgradeState::Withdrawn;
+            }
+        }
+    }
+
+    /// Gives up an unfinished update. A repair then returns the hosts to the previous shape.
+    pub(crate) fn roll_back(&mut self) {
+        self.target_release = None;
+        if let Some(shape) = self.previous_shape.take() {
+            self.is_settled &= shape.has_same_hosts(&self.shape);
+            self.shape = shape;
+        }
+    }
+}
+
+impl Shape {
+    /// How many hosts have this role.
+    #[must_use]
+    pub fn count(&self, role: Role) -> usize {
+        match (role, self.topology) {
+            (Role::Single, Plan::Single) | (Role::Master, Plan::Clustered) => self.masters,
+            (Role::Worker, _) => self.workers,
+            _ => 0,
+        }
+    }
+
+    /// How many hosts of this role a cluster file can have.
+    pub(crate) fn limit(&self, role: Role) -> usize {
+        match role {
+            Role::Worker => *self.topology.workers().end(),
+            Role::Master | Role::Single => *self.topology.masters().end(),
+        }
+    }
+
+    /// The size of the hosts that have this role.
+    #[must_use]
+    pub fn size_of(&self, role: Role) -> Size {
+        match role {
+            Role::Master => self.master_size,
+            Role::Worker | Role::Single => self.size,
+        }
+    }
+
+    /// Whether both give the same `cluster.yaml`.
+    #[must_use]
+    pub fn has_same_hosts(&self, other: &Self) -> bool {
+        let hosts = |it: &Self| Role::ALL.map(|role| (it.count(role), it.size_of(role)));
+        hosts(self) == hosts(other) && self.settings == other.settings
+    }
+}

@@ -1,0 +1,38 @@
+//! A host that the provider has supplied.
+
+use std::net::IpAddr;
+
+use config::cluster::Ssh;
+use config::plans::Size;
+use serde::{Deserialize, Serialize};
+
+/// The provider's response to `acquire`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Host {
+    /// The provider's name for it.
+    pub id: String,
+    /// The address that nodes and routers use.
+    pub address: IpAddr,
+    /// How it is reached, as in `cluster.yaml`.
+    #[serde(default)]
+    pub ssh: Ssh,
+    /// Its public SSH key. `None`: the key is in the broker's known_hosts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_key: Option<String>,
+    /// The sizes that `resize` accepts for it. `None`: all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sizes: Option<Vec<Size>>,
+}
+
+impl Host {
+    /// A host of which only the address is known.
+    pub(crate) fn at(address: IpAddr) -> Self {
+        Self {
+            id: address.to_string(),
+            address,
+            ssh: Ssh::default(),
+            host_key: None,
+            sizes: None,
+        }
+    }
+}

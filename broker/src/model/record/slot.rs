@@ -1,0 +1,117 @@
+//! A cluster's place for one host.
+
+use config::plans::Size;
+use config::roles::Role;
+use serde::{Deserialize, Serialize};
+
+use super::Host;
+
+/// A place for one host. It is recorded before the host is acquired, and removed after it is released.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Slot {
+    /// The node's name.
+    pub name: String,
+    /// What it runs.
+    pub role: Role,
+    /// The size that it is acquired with.
+    pub initial_size: Size,
+    /// Whether it stays.
+    pub state: SlotState,
+    /// The provider's response.
+    pub host: Option<Host>,
+    /// How far the host has come.
+    #[serde(default)]
+    pub stage: Stage,
+    /// The attempts to join it that have failed.
+    #[serde(default)]
+    pub join_failures: u32,
+    /// The preflight check that it failed while it was unused.
+    pub unfit: Option<String>,
+    /// Whether the operator or the tenant has asked for its replacement.
+    pub request: Option<ReplaceRequest>,
+    /// The volumes on it that may be lost. It expires with the request or the update that gave it.
+    pub consent: Option<Consent>,
+}
+
+/// The states of a [`Slot`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SlotState {
+    /// Part of the cluster.
+    Active,
+    /// To be drained and reset. Every attempt decides that again.
+    Leaving,
+    /// To be removed without being contacted. Every attempt decides that again.
+    Dead,
+    /// Never contacted again: the host may already be another tenant's.
+    Releasing,
+}
+
+/// How far a slot's host has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Stage {
+    /// Nothing is installed on it.
+    Unused,
+    /// A plan that installs it was approved.
+    Joining,
+    /// It has been a working node.
+    #[default]
+    Joined,
+}
+
+/// For how long a request to replace a host holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ReplaceRequest {
+    /// The host was down. The request is withdrawn if it recovers.
+    WhileDown,
+    /// Until the host is replaced.
+    Always,
+}
+
+/// An accepted loss of volumes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Consent {
+    /// The tenant's, for these claims.
+    Tenant(Vec<String>),
+    /// The operator's, for all claims on the host.
+    Operator,
+}
+
+impl Slot {
+    pub(crate) fn new(name: String, role: Role, initial_size: Size) -> Self {
+        Self {
+            name,
+            role,
+            initial_size,
+            state: SlotState::Active,
+            host: None,
+            stage: Stage::Unused,
+            join_failures: 0,
+            unfit: None,
+            request: None,
+            consent: None,
+        }
+    }
+
+    /// Whether the loss of this claim's volume is accepted.
+    pub(crate) fn may_lose(&self, claim: &str) -> bool {
+        match &self.consent {
+            Some(Consent::Operator) => true,
+            Some(Consent::Tenant(accepted)) => accepted.iter().any(|it| it == claim),
+            None => false,
+        }
+    }
+
+    /// Whether it has a host that stays.
+    pub(crate) fn is_member(&self) -> bool {
+        self.state == SlotState::Active && self.host.is_some()
+    }
+
+    /// Whether its host is on its way out of the cluster.
+    pub(crate) fn is_departing(&self) -> bool {
+        matches!(self.state, SlotState::Leaving | SlotState::Dead)
+    }
+}

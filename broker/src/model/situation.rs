@@ -1,0 +1,63 @@
+//! What decisions depend on, besides a cluster's record.
+
+use std::sync::Arc;
+
+use config::broker::{BrokerConfig, Release, Template};
+
+use crate::model::clock::Millis;
+use crate::model::record::{Backup, Cluster, Controls, Settings, UpgradeState};
+
+/// What a broker has read from its files.
+pub(crate) struct Policy {
+    pub(crate) config: Arc<BrokerConfig>,
+    pub(crate) releases: Vec<Release>,
+    pub(crate) settings: Settings,
+    /// The fingerprints of `backups.key`.
+    pub(crate) keys: Vec<String>,
+}
+
+/// A [`Policy`] at one moment.
+#[derive(Clone, Copy)]
+pub(crate) struct Situation<'a> {
+    pub(crate) policy: &'a Policy,
+    pub(crate) config: &'a BrokerConfig,
+    pub(crate) controls: Controls,
+    pub(crate) now: Millis,
+}
+
+impl Policy {
+    /// A jump of the clock shows in the result even before a heartbeat has recorded it.
+    pub(crate) fn at(&self, controls: Controls, now: Millis) -> Situation<'_> {
+        Situation {
+            policy: self,
+            config: &self.config,
+            controls: controls.at(now),
+            now,
+        }
+    }
+
+    /// The shared settings that a cluster's hosts should have. The plans file reaches it only through a rollout.
+    pub(crate) fn shared<'a>(&'a self, cluster: &'a Cluster) -> &'a Template {
+        let trial = cluster.reconfiguration.as_ref();
+        let trial = trial.filter(|it| it.state == UpgradeState::Started);
+        let own = trial
+            .and_then(|it| it.settings.as_ref())
+            .or(cluster.settings.as_ref());
+        &own.unwrap_or(&self.settings).shared
+    }
+
+    /// Whether a backup is known to need a key that `backups.key` lacks.
+    pub(crate) fn lacks_key(&self, backup: &Backup) -> bool {
+        !backup.keys.is_empty() && !backup.keys.iter().any(|it| self.keys.contains(it))
+    }
+}
+
+impl Situation<'_> {
+    pub(crate) fn is_paused(&self, cluster: &Cluster) -> bool {
+        self.controls.is_paused || cluster.is_paused
+    }
+
+    pub(crate) fn is_window_open(&self, cluster: &Cluster) -> bool {
+        cluster.window_opens(&self.config.maintenance, self.now) <= self.now
+    }
+}

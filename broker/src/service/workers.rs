@@ -1,0 +1,61 @@
+//! The threads that run tasks, and the timer behind timeouts, heartbeats and rollouts.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use crate::decisions::schedule::Lane;
+use crate::model::clock::{self, Millis};
+use crate::model::record::Subject;
+use crate::shared::Broker;
+use crate::tasks;
+use crate::transactions::operator::{self, rollouts};
+
+const TICK: Duration = Duration::from_millis(250);
+/// A heartbeat shows a jump of the clock, and a store that takes no writes.
+const HEARTBEAT_MILLIS: Millis = 5000;
+
+/// Starts the threads of all lanes. They exit when the view is stopped.
+pub(crate) fn start(broker: &Arc<Broker>) -> io::Result<Vec<JoinHandle<()>>> {
+    let threads = |lane: Lane| std::iter::repeat_n(lane, lane.threads(&broker.config.operations));
+    let spawn = |lane| {
+        let broker = Arc::clone(broker);
+        thread::Builder::new()
+            .name(format!("{lane:?}").to_lowercase())
+            .spawn(move || {
+                while let Some(job) = broker.view.take(lane) {
+                    let seen = tasks::run(&broker, &job);
+                    broker.view.finish(&job, seen);
+                }
+            })
+    };
+    Lane::ALL.into_iter().flat_map(threads).map(spawn).collect()
+}
+
+pub(crate) async fn tick(broker: &Broker) -> Infallible {
+    let (mut last_beat, mut has_announced) = (0, false);
+    loop {
+        broker.view.cancel_overdue();
+        if broker.view.is_following() {
+            let now = clock::now();
+            if now.abs_diff(last_beat) >= HEARTBEAT_MILLIS {
+                last_beat = now;
+                let written = operator::change_controls(broker, |_| ()).await;
+                broker.view.set_read_only(written.is_err());
+                if let Err(error) = written {
+                    tracing::error!(%error, "cannot write to the store");
+                }
+            }
+            // Once, so that brokers with different files do not take turns.
+            has_announced = has_announced || rollouts::announce_settings(broker).await.is_ok();
+            for subject in Subject::ALL {
+                if let Err(error) = rollouts::advance(broker, subject).await {
+                    tracing::warn!(?subject, %error, "cannot continue a rollout");
+                }
+            }
+        }
+        tokio::time::sleep(TICK).await;
+    }
+}

@@ -1,0 +1,9 @@
+//! Where records and backups are kept, and this broker's copy of the records.
+//!
+//! The modules below stand on floors; see CONTRIBUTING.md.
+
+pub mod backups;
+pub(crate) mod database;
+pub mod key;
+
+pub(crate) mod view;

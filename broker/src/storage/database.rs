@@ -1,0 +1,227 @@
+//! Records in the store: their keys, their format, and transactions over them.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use store::{Committed, KeyValue, LeaseId, Put, Range, Revision, Store, StoreError};
+
+use crate::model::record::Cluster;
+use crate::model::rejection::Rejection;
+
+/// The format of every record. A broker neither reads nor overwrites a record of a newer one.
+///
+/// Format 2 adds fields with defaults to format 1.
+const FORMAT: u32 = 2;
+
+/// The keys. Account and cluster names hold no slash, so the text after them needs no escaping.
+pub(crate) mod keys {
+    use crate::model::record::Subject;
+
+    pub(crate) const CLUSTERS: &str = "cluster/";
+    pub(crate) const BINDINGS: &str = "binding/";
+    /// Followed by a record's key. Its lease is that of the broker which works on the record.
+    pub(crate) const CLAIMS: &str = "claim/";
+    pub(crate) const CONTROLS: &str = "controls";
+
+    pub(crate) fn rollout(subject: Subject) -> &'static str {
+        match subject {
+            Subject::Release => "rollout",
+            Subject::Settings => "reconfiguration",
+        }
+    }
+
+    pub(crate) fn cluster(name: &str) -> String {
+        format!("{CLUSTERS}{name}")
+    }
+
+    /// Holds the cluster's name.
+    pub(crate) fn instance(account: &str, id: &str) -> String {
+        format!("instance/{account}/{id}")
+    }
+
+    pub(crate) fn binding(cluster: &str, id: &str) -> String {
+        format!("{BINDINGS}{cluster}/{id}")
+    }
+
+    /// Holds the cluster's number of hosts. Unlike the cluster's record, it rarely changes, so quota checks rarely conflict.
+    pub(crate) fn usage(tenant: &str, cluster: &str) -> String {
+        format!("usage/{tenant} {cluster}")
+    }
+
+    pub(crate) fn claim(record: &str) -> String {
+        format!("{CLAIMS}{record}")
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DatabaseError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(
+        "the record {key:?} has format {format}, and this broker supports formats up to {FORMAT}: upgrade it"
+    )]
+    Format { key: String, format: u32 },
+    #[error("the record {key:?} is corrupt: {cause}")]
+    Corrupt {
+        key: String,
+        cause: serde_json::Error,
+    },
+}
+
+impl From<DatabaseError> for Rejection {
+    fn from(error: DatabaseError) -> Self {
+        tracing::error!(%error, "cannot serve a request");
+        Self::Unavailable
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Envelope<T> {
+    format: u32,
+    record: T,
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(entry: &KeyValue) -> Result<T, DatabaseError> {
+    let key = || entry.key.clone();
+    let corrupt = |cause| DatabaseError::Corrupt { key: key(), cause };
+    let Envelope::<&RawValue> { format, record } =
+        serde_json::from_slice(&entry.value).map_err(corrupt)?;
+    if !(1..=FORMAT).contains(&format) {
+        return Err(DatabaseError::Format { key: key(), format });
+    }
+    serde_json::from_str(record.get()).map_err(corrupt)
+}
+
+/// Reads, then writes that are committed only if nothing that was read has changed.
+pub(crate) struct Transaction<'a> {
+    store: &'a Store,
+    since: Option<Revision>,
+    changes: store::Transaction,
+}
+
+impl<'a> Transaction<'a> {
+    pub(crate) fn begin(store: &'a Store) -> Self {
+        Self {
+            store,
+            since: None,
+            changes: store::Transaction::default(),
+        }
+    }
+
+    async fn read(&mut self, range: Range) -> Result<Vec<KeyValue>, DatabaseError> {
+        let listing = self.store.read(std::slice::from_ref(&range)).await?;
+        self.since.get_or_insert(listing.revision);
+        self.changes.unchanged.push(range);
+        Ok(listing.entries)
+    }
+
+    pub(crate) async fn entry(&mut self, key: &str) -> Result<Option<KeyValue>, DatabaseError> {
+        let entry = self.read(Range::key(key)).await?.pop();
+        // The store does not count a deletion as a change.
+        self.changes
+            .present
+            .extend(entry.iter().map(|it| it.key.clone()));
+        Ok(entry)
+    }
+
+    pub(crate) async fn get<T: DeserializeOwned>(
+        &mut self,
+        key: &str,
+    ) -> Result<Option<T>, DatabaseError> {
+        self.entry(key).await?.as_ref().map(decode).transpose()
+    }
+
+    pub(crate) async fn all<T: DeserializeOwned>(
+        &mut self,
+        prefix: &str,
+    ) -> Result<Vec<T>, DatabaseError> {
+        self.read(Range::prefix(prefix))
+            .await?
+            .iter()
+            .map(decode)
+            .collect()
+    }
+
+    /// The cluster that an account knows by this ID.
+    pub(crate) async fn instance(
+        &mut self,
+        account: &str,
+        id: &str,
+    ) -> Result<Option<Cluster>, DatabaseError> {
+        match self.get::<String>(&keys::instance(account, id)).await? {
+            Some(name) => self.get(&keys::cluster(&name)).await,
+            None => Ok(None),
+        }
+    }
+
+    pub(crate) fn put(&mut self, key: String, record: &impl Serialize, lease: Option<LeaseId>) {
+        let envelope = Envelope {
+            format: FORMAT,
+            record,
+        };
+        let value = serde_json::to_vec(&envelope).expect("records have text keys and UTF-8 paths");
+        self.changes.puts.push(Put {
+            key,
+            value: value.into(),
+            lease,
+        });
+    }
+
+    pub(crate) fn delete(&mut self, key: String) {
+        self.changes.deletes.push(key);
+    }
+
+    /// Writes a cluster and the keys that are derived from it.
+    pub(crate) fn put_cluster(&mut self, before: Option<&Cluster>, cluster: &Cluster) {
+        let instance = |it: &Cluster| keys::instance(&it.account, &it.instance_id);
+        if before.map(instance) != Some(instance(cluster)) {
+            self.changes.deletes.extend(before.map(instance));
+            self.put(instance(cluster), &cluster.name, None);
+        }
+        if before.and_then(Cluster::usage) != cluster.usage() {
+            let key = keys::usage(&cluster.tenant, &cluster.name);
+            match cluster.usage() {
+                Some(hosts) => self.put(key, &hosts, None),
+                None => self.delete(key),
+            }
+        }
+        self.put(keys::cluster(&cluster.name), cluster, None);
+    }
+
+    /// `None` after a conflict: read and decide again.
+    pub(crate) async fn commit(mut self) -> Result<Option<Revision>, DatabaseError> {
+        self.changes.since = self.since.unwrap_or_default();
+        if self.changes.puts.is_empty() && self.changes.deletes.is_empty() {
+            return Ok(Some(self.changes.since));
+        }
+        Ok(match self.store.commit(&self.changes).await? {
+            Committed::Done(revision) => Some(revision),
+            Committed::Conflict => None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_of_a_newer_format_is_not_read() {
+        let entry = |value: &'static str| KeyValue {
+            key: "usage/a b".to_owned(),
+            value: value.into(),
+            created: Revision(1),
+            modified: Revision(1),
+            lease: None,
+        };
+        assert_eq!(
+            decode::<usize>(&entry(r#"{"format":1,"record":3}"#)).unwrap(),
+            3
+        );
+        let newer = decode::<usize>(&entry(r#"{"format":3,"record":3}"#));
+        assert!(matches!(
+            newer,
+            Err(DatabaseError::Format { format: 3, .. })
+        ));
+    }
+}

@@ -1,0 +1,369 @@
+//! This broker's copy of the records, and the queues of due tasks that worker threads wait on.
+
+mod job;
+mod queue;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use config::broker::BrokerConfig;
+use store::{Batch, Event, KeyValue, LeaseId, Listing, Revision};
+
+pub(crate) use self::job::Job;
+use self::queue::Queue;
+use crate::decisions::schedule::{self, Lane, Task};
+use crate::model::clock::{self, Millis};
+use crate::model::record::{Binding, Cluster, Controls, Operation, Rollout, Subject};
+use crate::model::situation::{Policy, Situation};
+use crate::storage::database::{DatabaseError, decode, keys};
+
+/// Waiting threads look again this often, in case the clock was set.
+const LONGEST_WAIT: Duration = Duration::from_secs(10);
+/// How long a request waits for the view to catch up with the store.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Follows the store. The cost of a change does not depend on the number of clusters.
+pub(crate) struct View {
+    pub(crate) policy: Policy,
+    state: Mutex<State>,
+    /// One for each lane.
+    queued: [Condvar; 4],
+    advanced: Condvar,
+}
+
+/// The records at one revision.
+pub(crate) struct Snapshot {
+    pub(crate) revision: Revision,
+    /// In the order of their names, each with whether a broker is working on it.
+    pub(crate) clusters: Vec<(Arc<Cluster>, bool)>,
+}
+
+#[derive(Default)]
+struct State {
+    revision: Revision,
+    /// These three by the record's key.
+    clusters: BTreeMap<String, Arc<Cluster>>,
+    bindings: HashMap<String, Binding>,
+    claims: HashMap<String, Option<LeaseId>>,
+    /// One for each subject.
+    rollouts: [Option<Rollout>; 2],
+    controls: Controls,
+    /// The broker's own problems, by their source.
+    problems: BTreeMap<&'static str, String>,
+    /// Whether the last heartbeat could not be written.
+    is_read_only: bool,
+    /// This broker's. No job starts without one.
+    lease: Option<LeaseId>,
+    /// Whether the records have been read, and are being watched.
+    is_following: bool,
+    is_stopping: bool,
+    queues: [Queue; 4],
+    /// The time, task and tenant of each queued record.
+    due: HashMap<String, (Millis, Task, String)>,
+    jobs: HashMap<String, Job>,
+}
+
+impl View {
+    pub(crate) fn new(policy: Policy) -> Self {
+        Self {
+            policy,
+            state: Mutex::default(),
+            queued: Default::default(),
+            advanced: Condvar::new(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Replaces all records.
+    pub(crate) fn reset(&self, listing: Listing) {
+        let mut state = self.lock();
+        let clusters = state.clusters.keys().chain(state.bindings.keys()).cloned();
+        let claims = state.claims.keys().map(|it| keys::claim(it));
+        let known = clusters
+            .chain(claims)
+            .chain(Subject::ALL.map(|it| keys::rollout(it).to_owned()));
+        let mut events: Vec<Event> = known.map(Event::Delete).collect();
+        events.extend(listing.entries.into_iter().map(Event::Put));
+        self.change(&mut state, listing.revision, events);
+        state.is_following = true;
+        self.queued.iter().for_each(Condvar::notify_all);
+    }
+
+    /// The records are out of date until the next reset.
+    pub(crate) fn mark_stale(&self) {
+        self.lock().is_following = false;
+    }
+
+    /// Whether the records are current, and jobs can start.
+    pub(crate) fn is_connected(&self) -> bool {
+        let state = self.lock();
+        state.is_following && state.lease.is_some() && !state.is_read_only
+    }
+
+    pub(crate) fn is_following(&self) -> bool {
+        self.lock().is_following
+    }
+
+    pub(crate) fn set_read_only(&self, is_read_only: bool) {
+        self.lock().is_read_only = is_read_only;
+    }
+
+    /// Sets or clears a problem of the broker itself.
+    pub(crate) fn set_problem(&self, source: &'static str, problem: Option<String>) {
+        match problem {
+            Some(problem) => self.lock().problems.insert(source, problem),
+            None => self.lock().problems.remove(source),
+        };
+    }
+
+    pub(crate) fn problems(&self) -> BTreeMap<&'static str, String> {
+        self.lock().problems.clone()
+    }
+
+    pub(crate) fn situation(&self) -> Situation<'_> {
+        self.policy.at(self.lock().controls, clock::now())
+    }
+
+    /// How many of a lane's tasks are due but not started, and how many are running.
+    pub(crate) fn load(&self, lane: Lane) -> (usize, usize) {
+        let (state, now) = (self.lock(), clock::now());
+        let running = state.jobs.values().filter(|it| it.task.lane() == lane);
+        (state.queues[lane as usize].count_due(now), running.count())
+    }
+
+    pub(crate) fn apply(&self, batch: Batch) {
+        self.change(&mut self.lock(), batch.revision, batch.events);
+    }
+
+    fn change(&self, state: &mut State, revision: Revision, events: Vec<Event>) {
+        let before = state.controls;
+        for event in events {
+            let key = match event {
+                Event::Put(entry) => {
+                    if let Err(error) = state.put(&entry) {
+                        tracing::error!(%error, "ignoring a record");
+                        state.delete(&entry.key);
+                    }
+                    entry.key
+                }
+                Event::Delete(key) => {
+                    state.delete(&key);
+                    key
+                }
+            };
+            self.requeue(state, key.strip_prefix(keys::CLAIMS).unwrap_or(&key));
+        }
+        // A pause or a jump of the clock changes what is due everywhere.
+        if (Controls {
+            heartbeat: before.heartbeat,
+            ..state.controls
+        }) != before
+        {
+            let all: Vec<String> = state
+                .clusters
+                .keys()
+                .chain(state.bindings.keys())
+                .cloned()
+                .collect();
+            all.iter().for_each(|key| self.requeue(state, key));
+        }
+        state.revision = revision;
+        self.advanced.notify_all();
+    }
+
+    fn requeue(&self, state: &mut State, key: &str) {
+        if let Some((at, task, tenant)) = state.due.remove(key) {
+            state.queues[task.lane() as usize].remove(&tenant, &(at, key.to_owned()));
+        }
+        let at = self.policy.at(state.controls, clock::now());
+        if let Some((job, cluster)) = state.jobs.get(key).zip(state.clusters.get(key))
+            && job.is_superseded(cluster, &at)
+        {
+            job.cancel();
+        }
+        // A claim on this broker's own lease, without a job, is left from a commit whose response was lost.
+        if state.jobs.contains_key(key)
+            || state.claims.get(key).is_some_and(|it| *it != state.lease)
+        {
+            return;
+        }
+        let due = match state.clusters.get(key) {
+            Some(cluster) => schedule::next(cluster, &at),
+            None => {
+                let operation = state.bindings.get(key).map(|it| &it.operation);
+                operation
+                    .filter(|it| it.is_in_progress())
+                    .map(|it| (schedule::next_attempt(it, &at), Task::Binding))
+            }
+        };
+        if let Some(((at, task), (tenant, _))) = due.zip(state.owner(key)) {
+            let tenant = tenant.to_owned();
+            state.queues[task.lane() as usize].insert(&tenant, (at, key.to_owned()));
+            state.due.insert(key.to_owned(), (at, task, tenant));
+            self.queued[task.lane() as usize].notify_one();
+        }
+    }
+
+    /// Waits for a due task. `None`: the broker is stopping.
+    pub(crate) fn take(&self, lane: Lane) -> Option<Job> {
+        let mut state = self.lock();
+        while !state.is_stopping {
+            let now = clock::now();
+            let wait = match state.first(lane, &self.policy.config) {
+                Some((at, job)) if at <= now => {
+                    state.jobs.insert(job.key.clone(), job.clone());
+                    self.requeue(&mut state, &job.key);
+                    // Another thread takes over the wait for the next one.
+                    self.queued[lane as usize].notify_one();
+                    return Some(job);
+                }
+                Some((at, _)) => Duration::from_millis(at - now).min(LONGEST_WAIT),
+                None => LONGEST_WAIT,
+            };
+            let waited = self.queued[lane as usize].wait_timeout(state, wait);
+            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        }
+        None
+    }
+
+    /// Ends a job, once the view has caught up with `seen`, the last revision that the job saw.
+    pub(crate) fn finish(&self, job: &Job, seen: Revision) {
+        let limit = Duration::from_secs(1);
+        let waited = self
+            .advanced
+            .wait_timeout_while(self.lock(), limit, |it| it.revision < seen);
+        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        state.jobs.remove(&job.key);
+        self.requeue(&mut state, &job.key);
+    }
+
+    /// Sets this broker's lease. Jobs that were claimed with an earlier one are cancelled.
+    pub(crate) fn set_lease(&self, lease: Option<LeaseId>) {
+        let mut state = self.lock();
+        state.lease = lease;
+        state.jobs.values().for_each(Job::cancel);
+        self.queued.iter().for_each(Condvar::notify_all);
+    }
+
+    pub(crate) fn lease(&self) -> Option<LeaseId> {
+        self.lock().lease
+    }
+
+    /// Cancels all jobs, and starts no more.
+    pub(crate) fn stop(&self) {
+        let mut state = self.lock();
+        state.is_stopping = true;
+        state.jobs.values().for_each(Job::cancel);
+        self.queued.iter().for_each(Condvar::notify_all);
+    }
+
+    pub(crate) fn cancel_overdue(&self) {
+        let state = self.lock();
+        state
+            .jobs
+            .values()
+            .filter(|it| it.is_overdue())
+            .for_each(Job::cancel);
+    }
+
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        let state = self.lock();
+        let cluster =
+            |(key, it): (&String, &Arc<Cluster>)| (Arc::clone(it), state.claims.contains_key(key));
+        Snapshot {
+            revision: state.revision,
+            clusters: state.clusters.iter().map(cluster).collect(),
+        }
+    }
+
+    pub(crate) fn rollout(&self, subject: Subject) -> Option<Rollout> {
+        self.lock().rollouts[subject as usize].clone()
+    }
+}
+
+/// Waits a moment for a condition on the view, and returns whether it holds.
+pub(crate) async fn wait_until(condition: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + VIEW_TIMEOUT;
+    while !condition() && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    condition()
+}
+
+impl State {
+    fn put(&mut self, entry: &KeyValue) -> Result<(), DatabaseError> {
+        let key = entry.key.clone();
+        if let Some(record) = key.strip_prefix(keys::CLAIMS) {
+            self.claims.insert(record.to_owned(), entry.lease);
+        } else if key.starts_with(keys::CLUSTERS) {
+            self.clusters.insert(key, Arc::new(decode(entry)?));
+        } else if key.starts_with(keys::BINDINGS) {
+            let binding = Binding {
+                encrypted: None,
+                ..decode(entry)?
+            };
+            self.bindings.insert(key, binding);
+        } else if key == keys::CONTROLS {
+            self.controls = decode(entry)?;
+        } else if let Some(rollout) = self.rollout_mut(&key) {
+            *rollout = Some(decode(entry)?);
+        }
+        Ok(())
+    }
+
+    fn delete(&mut self, key: &str) {
+        if let Some(record) = key.strip_prefix(keys::CLAIMS) {
+            self.claims.remove(record);
+        } else if let Some(rollout) = self.rollout_mut(key) {
+            *rollout = None;
+        }
+        self.clusters.remove(key);
+        self.bindings.remove(key);
+    }
+
+    fn rollout_mut(&mut self, key: &str) -> Option<&mut Option<Rollout>> {
+        let subject = Subject::ALL
+            .into_iter()
+            .find(|it| keys::rollout(*it) == key)?;
+        Some(&mut self.rollouts[subject as usize])
+    }
+
+    /// The lane's earliest task whose tenant has less than half of the lane's threads: a tenant can stall its own clusters.
+    fn first(&self, lane: Lane, config: &BrokerConfig) -> Option<(Millis, Job)> {
+        let lease = self.lease.filter(|_| self.is_following)?;
+        let share = lane.threads(&config.operations).div_ceil(2);
+        let may_start = |tenant: &str| {
+            let held = self
+                .jobs
+                .values()
+                .filter(|it| it.task.lane() == lane && it.tenant == tenant);
+            held.count() < share
+        };
+        let ((at, key), tenant) = self.queues[lane as usize].first(may_start)?;
+        let job = Job {
+            key: key.clone(),
+            task: self.due.get(key)?.1,
+            lease,
+            cancelled: Arc::default(),
+            deadline: Instant::now() + config.operations.timeout,
+            tenant: tenant.clone(),
+            operation: self.owner(key)?.1.id.clone(),
+        };
+        Some((*at, job))
+    }
+
+    /// A record's tenant and operation.
+    fn owner(&self, key: &str) -> Option<(&str, &Operation)> {
+        match self.clusters.get(key) {
+            Some(cluster) => Some((&cluster.tenant, &cluster.operation)),
+            None => self
+                .bindings
+                .get(key)
+                .map(|it| (&*it.tenant, &it.operation)),
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Provision, update and deprovision, each as one transaction.
+
+use crate::decisions::orders::{self, Change, Order};
+use crate::model::clock;
+use crate::model::random;
+use crate::model::record::{Cluster, Phase};
+use crate::model::rejection::Rejection;
+use crate::shared::Broker;
+use crate::storage::database::{Transaction, keys};
+use crate::storage::view;
+
+/// Accepts an order, or recognises its repeat.
+pub(crate) async fn provision(broker: &Broker, order: &Order) -> Result<Cluster, Rejection> {
+    // A broker that has just started does not know yet which settings are proven.
+    view::wait_until(|| broker.view.is_following())
+        .await
+        .then_some(())
+        .ok_or(Rejection::Unavailable)?;
+    loop {
+        let mut transaction = broker.transaction();
+        let existing = transaction
+            .instance(&order.account, &order.instance_id)
+            .await?;
+        let source = order.parameters.restore.as_ref();
+        if let Some(cluster) = existing {
+            // Restoring under the old ID is deliberate, unless this very order is what was deleted.
+            let is_restored = cluster.phase == Phase::Deleted
+                && source.is_some_and(|it| [&cluster.instance_id, &cluster.name].contains(&it))
+                && cluster.order.1 != order.parameters;
+            if !is_restored {
+                return orders::check_repeat(&cluster, order).map(|()| cluster);
+            }
+        }
+        let (before, mut cluster) = match source {
+            Some(source) => {
+                let deleted = match transaction.instance(&order.account, source).await? {
+                    Some(cluster) => Some(cluster),
+                    None => {
+                        transaction
+                            .get(&keys::cluster(&name_of(broker, order, source)))
+                            .await?
+                    }
+                };
+                let cluster = orders::restore(
+                    deleted.as_ref(),
+                    order,
+                    &broker.plans,
+                    &broker.view.situation(),
+                )?;
+                (deleted, cluster)
+            }
+            None => {
+                check_backup_quota(broker, &order.tenant)?;
+                let name = random::name("k", 9);
+                if transaction.entry(&keys::cluster(&name)).await?.is_some() {
+                    continue;
+                }
+                (
+                    None,
+                    orders::create(order, name, &broker.plans, clock::now())?,
+                )
+            }
+        };
+        cluster.settings = Some(broker.settings_for_new());
+        if commit(broker, transaction, before.as_ref(), &cluster).await? {
+            return Ok(cluster);
+        }
+    }
+}
+
+/// The name of the cluster that had the instance ID `source` before a failed restore, or else `source` itself.
+fn name_of(broker: &Broker, order: &Order, source: &str) -> String {
+    let mut clusters = broker.view.snapshot().clusters.into_iter().map(|it| it.0);
+    let found = clusters.find(|it| {
+        it.account == order.account
+            && it.tenant == order.tenant
+            && it.former_instance_id.as_deref() == Some(source)
+    });
+    found.map_or_else(|| source.to_owned(), |it| it.name.clone())
+}
+
+fn check_backup_quota(broker: &Broker, tenant: &str) -> Result<(), Rejection> {
+    let (clusters, quota) = (
+        broker.view.snapshot().clusters,
+        broker.config.backups.quota_bytes,
+    );
+    match orders::backup_bytes(tenant, clusters.iter().map(|it| &*it.0)) {
+        used if used > quota => Err(Rejection::Unprocessable(format!(
+            "your clusters' backups take {} MiB, and your quota is {} MiB: wait until those of a deleted cluster expire, or ask the operator",
+            used.div_ceil(1 << 20),
+            quota >> 20
+        ))),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) async fn update(
+    broker: &Broker,
+    account: &str,
+    id: &str,
+    change: &Change,
+) -> Result<Cluster, Rejection> {
+    loop {
+        let mut transaction = broker.transaction();
+        let before = live(&mut transaction, account, id).await?;
+        let before = before.ok_or_else(|| Rejection::Invalid(UNKNOWN.to_owned()))?;
+        let mut cluster = before.clone();
+        orders::update(&mut cluster, change, &broker.plans, clock::now())?;
+        if commit(broker, transaction, Some(&before), &cluster).await? {
+            return Ok(cluster);
+        }
+    }
+}
+
+pub(crate) async fn deprovision(
+    broker: &Broker,
+    account: &str,
+    id: &str,
+) -> Result<Cluster, Rejection> {
+    loop {
+        let mut transaction = broker.transaction();
+        let before = live(&mut transaction, account, id).await?;
+        let before = before.ok_or_else(|| Rejection::Gone(UNKNOWN.to_owned()))?;
+        let mut cluster = before.clone();
+        orders::delete(&mut cluster, clock::now());
+        if commit(broker, transaction, Some(&before), &cluster).await? {
+            return Ok(cluster);
+        }
+    }
+}
+
+/// Also the response for another account's instance.
+pub(crate) const UNKNOWN: &str = "there is no service instance with this ID";
+
+/// An account's cluster, unless it is deleted.
+pub(crate) async fn live(
+    transaction: &mut Transaction<'_>,
+    account: &str,
+    id: &str,
+) -> Result<Option<Cluster>, Rejection> {
+    Ok(transaction
+        .instance(account, id)
+        .await?
+        .filter(|it| it.phase != Phase::Deleted))
+}
+
+/// Stores a cluster if its tenant's quota allows it. `false` after a conflict.
+async fn commit(
+    broker: &Broker,
+    mut transaction: Transaction<'_>,
+    before: Option<&Cluster>,
+    cluster: &Cluster,
+) -> Result<bool, Rejection> {
+    if before == Some(cluster) {
+        return Ok(true);
+    }
+    let used = before.and_then(Cluster::usage);
+    if let Some(hosts) = cluster.usage().filter(|it| Some(*it) > used) {
+        let usage = transaction.all(&keys::usage(&cluster.tenant, "")).await?;
+        orders::check_quota(&usage, used, hosts, broker.config.quota_of(&cluster.tenant))?;
+    }
+    transaction.put_cluster(before, cluster);
+    let is_committed = transaction.commit().await?.is_some();
+    if is_committed {
+        let Cluster {
+            name,
+            account,
+            tenant,
+            operation,
+            ..
+        } = cluster;
+        tracing::info!(cluster = name, account, tenant, operation = ?operation.kind, "accepted a request");
+    }
+    Ok(is_committed)
+}
