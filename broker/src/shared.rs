@@ -8,7 +8,7 @@ use store::Store;
 
 use crate::decisions::rollout;
 use crate::driver::{self, Driver, Target};
-use crate::model::record::{Cluster, RolloutState, Settings, Stage, Subject};
+use crate::model::record::{Cluster, Settings, Stage, Subject};
 use crate::model::situation::Policy;
 use crate::storage::database::Transaction;
 use crate::storage::key::Key;
@@ -76,18 +76,10 @@ impl Broker {
 
     /// The settings of a cluster that is created or restored now.
     pub(crate) fn settings_for_new(&self) -> Settings {
-        // In an empty fleet, new settings have nothing to wait for, even before their rollout has noticed that.
-        let is_in_use = self
-            .view
-            .snapshot()
-            .clusters
-            .iter()
-            .any(|it| it.0.is_installed);
-        let last = self.view.rollout(Subject::Settings);
-        let last = last.filter(|it| {
-            is_in_use || !matches!(it.state, RolloutState::Running | RolloutState::Done)
-        });
-        rollout::settings_for_new(last.as_ref(), &self.view.policy.settings)
+        let (view, last) = (&self.view, self.view.rollout(Subject::Settings));
+        view.with_clusters(|all| {
+            rollout::settings_for_new(last.as_ref(), &view.policy.settings, all)
+        })
     }
 
     pub(crate) fn transaction(&self) -> Transaction<'_> {

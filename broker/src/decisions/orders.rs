@@ -235,6 +235,14 @@ pub(crate) fn backup_bytes<'a>(tenant: &str, clusters: impl Iterator<Item = &'a 
     own.flat_map(|it| &it.backups).map(|it| it.bytes).sum()
 }
 
+/// The size of the backups of the tenant's other clusters.
+pub(crate) fn other_backup_bytes<'a>(
+    cluster: &Cluster,
+    fleet: impl Iterator<Item = &'a Cluster>,
+) -> u64 {
+    backup_bytes(&cluster.tenant, fleet.filter(|it| it.name != cluster.name))
+}
+
 fn plan<'a>(plans: &'a PlansFile, id: &str) -> Result<&'a ServicePlan, Rejection> {
     let unknown = || {
         Rejection::Invalid(format!(

@@ -49,7 +49,15 @@ pub(crate) fn new(
 }
 
 /// The settings of a new cluster: the plans file's once they have passed a check, and until then the last ones that did.
-pub(crate) fn settings_for_new(last: Option<&Rollout>, current: &Settings) -> Settings {
+pub(crate) fn settings_for_new<'a>(
+    last: Option<&Rollout>,
+    current: &Settings,
+    mut fleet: impl Iterator<Item = &'a Cluster>,
+) -> Settings {
+    // In an empty fleet, new settings have nothing to wait for, even before their rollout has noticed that.
+    let is_in_use = fleet.any(|it| it.is_installed);
+    let last = last
+        .filter(|it| is_in_use || !matches!(it.state, RolloutState::Running | RolloutState::Done));
     Settings {
         build: current.build.clone(),
         shared: last.and_then(last_good).unwrap_or(current).shared.clone(),
@@ -273,6 +281,43 @@ mod tests {
         };
         let clusters: Vec<Cluster> = states.iter().enumerate().map(cluster).collect();
         next(&rollout, clusters.iter(), &fixtures::at(now))
+    }
+
+    #[test]
+    fn an_empty_fleet_gets_new_settings_at_once_unless_their_rollout_has_failed() {
+        let settings = |name: &str| Settings {
+            build: String::new(),
+            shared: [(name.to_owned(), true.into())].into_iter().collect(),
+        };
+        let stopped = RolloutState::Stopped {
+            cluster: String::new(),
+            error: String::new(),
+        };
+        for (state, if_empty, if_in_use) in [
+            (RolloutState::Running, "current", "fallback"),
+            (RolloutState::Done, "current", "last"),
+            (RolloutState::Cancelled, "fallback", "fallback"),
+            (stopped, "fallback", "fallback"),
+        ] {
+            let last = Rollout {
+                state,
+                settings: Some(settings("last")),
+                fallback: Some(settings("fallback")),
+                ..fixtures::rollout()
+            };
+            for (installed, expected) in [
+                (None, if_empty),
+                (Some(false), if_empty),
+                (Some(true), if_in_use),
+            ] {
+                let fleet = installed.map(|is_installed| Cluster {
+                    is_installed,
+                    ..fixtures::running()
+                });
+                let chosen = settings_for_new(Some(&last), &settings("current"), fleet.iter());
+                assert_eq!(chosen, settings(expected), "{:?} {installed:?}", last.state);
+            }
+        }
     }
 
     #[test]

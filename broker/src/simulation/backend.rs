@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::Simulation;
 use super::world::{MINUTE, Machine, RACKS, State, World};
 use crate::decisions::gate::Permit;
+use crate::decisions::orders;
 use crate::decisions::schedule::{Lane, Task};
 use crate::driver::{Context, Report};
 use crate::hosts::provider::{Acquire, Host, Listed, Release, Resize};
@@ -86,6 +87,10 @@ impl Backend for Simulated<'_> {
         call: &(dyn Fn(usize) -> Result<(), Failure> + Sync),
     ) -> Result<(), Failure> {
         Vec::from_iter((0..count).map(call)).into_iter().collect()
+    }
+
+    fn other_backup_bytes(&self, cluster: &Cluster) -> u64 {
+        orders::other_backup_bytes(cluster, self.fleet().iter().map(|it| &**it))
     }
 
     fn fleet(&self) -> Vec<Arc<Cluster>> {

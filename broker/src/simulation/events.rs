@@ -382,6 +382,7 @@ impl World {
         rollout::settings_for_new(
             self.rollouts[Subject::Settings as usize].as_ref(),
             &self.policy.settings,
+            self.records.values().map(|it| &**it),
         )
     }
 

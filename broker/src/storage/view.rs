@@ -270,6 +270,14 @@ impl View {
             .for_each(Job::cancel);
     }
 
+    /// Reads the clusters without copying them. The view is locked meanwhile, so `read` must not call it.
+    pub(crate) fn with_clusters<T>(
+        &self,
+        read: impl FnOnce(&mut dyn Iterator<Item = &Cluster>) -> T,
+    ) -> T {
+        read(&mut self.lock().clusters.values().map(|it| &**it))
+    }
+
     pub(crate) fn snapshot(&self) -> Snapshot {
         let state = self.lock();
         let cluster =

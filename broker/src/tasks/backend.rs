@@ -24,6 +24,8 @@ pub(crate) trait Backend: Sync {
     ) -> Result<(), Failure>;
 
     fn fleet(&self) -> Vec<Arc<Cluster>>;
+    /// The size of the backups of the tenant's other clusters.
+    fn other_backup_bytes(&self, cluster: &Cluster) -> u64;
     fn rollout(&self, subject: Subject) -> Result<Option<Rollout>, Failure>;
     /// Changes the job's record, unless `change` fails. It may run more than once.
     fn update(

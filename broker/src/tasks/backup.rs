@@ -2,7 +2,6 @@
 
 use super::session::Session;
 use crate::decisions::gate::{self, Asset};
-use crate::decisions::orders;
 use crate::model::clock;
 use crate::model::failure::Failure;
 use crate::model::record::Backup;
@@ -26,12 +25,7 @@ pub(super) fn take(session: &Session<'_>, title: &str) -> Result<(), Failure> {
     if session.at().is_paused(&cluster) {
         return Ok(());
     }
-    let fleet = backend.fleet();
-    let others = fleet
-        .iter()
-        .map(|it| &**it)
-        .filter(|it| it.name != cluster.name);
-    let other_bytes = orders::backup_bytes(&cluster.tenant, others);
+    let other_bytes = backend.other_backup_bytes(&cluster);
     for (index, old) in cluster.backups.iter().enumerate().rev() {
         if let Ok(permit) = gate::decide(
             &cluster,

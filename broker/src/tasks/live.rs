@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::claim::Claim;
 use super::{Backend, Desired};
 use crate::decisions::gate::Permit;
+use crate::decisions::orders;
 use crate::driver::{self, Context, Report, Target};
 use crate::hosts::provider::{Acquire, Host, Listed, Provider, Release, Resize};
 use crate::model::failure::{Failure, FailureKind};
@@ -40,6 +41,12 @@ impl Backend for Claim<'_> {
                     .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
             })
         })
+    }
+
+    fn other_backup_bytes(&self, cluster: &Cluster) -> u64 {
+        self.broker
+            .view
+            .with_clusters(|all| orders::other_backup_bytes(cluster, all))
     }
 
     fn fleet(&self) -> Vec<Arc<Cluster>> {

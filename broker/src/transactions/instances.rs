@@ -70,21 +70,24 @@ pub(crate) async fn provision(broker: &Broker, order: &Order) -> Result<Cluster,
 
 /// The name of the cluster that had the instance ID `source` before a failed restore, or else `source` itself.
 fn name_of(broker: &Broker, order: &Order, source: &str) -> String {
-    let mut clusters = broker.view.snapshot().clusters.into_iter().map(|it| it.0);
-    let found = clusters.find(|it| {
+    let is_source = |it: &&Cluster| {
         it.account == order.account
             && it.tenant == order.tenant
             && it.former_instance_id.as_deref() == Some(source)
-    });
-    found.map_or_else(|| source.to_owned(), |it| it.name.clone())
+    };
+    broker.view.with_clusters(|mut all| {
+        Iterator::find(&mut all, is_source)
+            .map_or(source, |it| &it.name)
+            .to_owned()
+    })
 }
 
 fn check_backup_quota(broker: &Broker, tenant: &str) -> Result<(), Rejection> {
-    let (clusters, quota) = (
-        broker.view.snapshot().clusters,
-        broker.config.backups.quota_bytes,
-    );
-    match orders::backup_bytes(tenant, clusters.iter().map(|it| &*it.0)) {
+    let quota = broker.config.backups.quota_bytes;
+    match broker
+        .view
+        .with_clusters(|all| orders::backup_bytes(tenant, all))
+    {
         used if used > quota => Err(Rejection::Unprocessable(format!(
             "your clusters' backups take {} MiB, and your quota is {} MiB: wait until those of a deleted cluster expire, or ask the operator",
             used.div_ceil(1 << 20),
