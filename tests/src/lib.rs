@@ -15,6 +15,7 @@
 pub mod address;
 pub mod broker;
 pub mod ca;
+pub mod checks;
 pub mod clients;
 pub mod cluster;
 pub mod edge;

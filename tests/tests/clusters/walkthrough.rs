@@ -4,13 +4,15 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::images::Image;
 use harness::cluster::parts::{Parts, Release};
 use harness::cluster::provisioned::objects::{ingress, web};
-use harness::cluster::provisioned::{ClusterPlan, Person, Site};
+use harness::cluster::provisioned::{ClusterPlan, Person, Site, done};
 use harness::cluster::wait;
 use harness::guard::knock;
+use nix::sys::signal::Signal;
 
 /// Everything that people do with kubectl, through the router and with the guard on.
 fn use_kubectl(person: &Person, port: u16) {
@@ -124,6 +126,34 @@ fn the_runtime_gets_new_settings(site: &Site, runtime: &str) {
     assert_eq!(servers(), before);
 }
 
+fn breaking_the_lock_stops_its_holder(site: &Site) {
+    let lock = |command, status| site.provision(&["lock", command], status).unwrap().stdout;
+    let mut holder = site
+        .start_provisioner("holder", &["apply", "--yes"])
+        .unwrap();
+    wait::until_true("the first step", || {
+        assert!(holder.ended().is_none(), "{}", holder.log());
+        !done(&site.journal("solo")).is_empty()
+    })
+    .unwrap();
+    holder.signal(Signal::SIGSTOP);
+    let (shown, pid) = (lock("show", 1), holder.pid().to_string());
+    assert!(
+        ["m1", "apply", &pid].iter().all(|it| shown.contains(it)),
+        "{shown}"
+    );
+    let broken = lock("break", 0);
+    assert!(broken.ends_with("The locks are released.\n"), "{broken}");
+    assert_eq!(lock("show", 0), "No host is locked.\n");
+    holder.signal(Signal::SIGCONT);
+    let status = wait::until("the holder to exit", || holder.ended()).unwrap();
+    let log = holder.log();
+    assert!(
+        status.code() == Some(1) && log.contains("the lock was lost"),
+        "{log}"
+    );
+}
+
 /// All of it, with this container runtime. A log that somebody follows is silent for at least `silence`.
 pub(crate) fn run(bundle: &Bundle, runtime: &'static str, silence: Duration) {
     let site = Site::start("single", &["m1"], bundle.folder()).unwrap();
@@ -136,6 +166,8 @@ pub(crate) fn run(bundle: &Bundle, runtime: &'static str, silence: Duration) {
     };
     site.write_cluster(&plan).unwrap();
     let before = site.traces("m1").unwrap();
+    let mut checks = Checks::default();
+    checks.run(|| breaking_the_lock_stops_its_holder(&site));
     let applied = site.provision(&["apply", "--yes"], 0).unwrap();
     eprintln!("{}", applied.stderr);
 
@@ -147,9 +179,6 @@ pub(crate) fn run(bundle: &Bundle, runtime: &'static str, silence: Duration) {
 
     let packed = bundle.folder().to_string_lossy();
     site.provision(&["bundle", "verify", &packed], 0).unwrap();
-    for command in ["show", "break", "show"] {
-        site.provision(&["lock", command], 0).unwrap();
-    }
 
     let image = Image::web(&Parts::get().unwrap()).unwrap();
     site.load(&image, runtime, &["m1"]).unwrap();
@@ -173,9 +202,9 @@ pub(crate) fn run(bundle: &Bundle, runtime: &'static str, silence: Duration) {
     wait::until_true("the first line", || follow.log().contains("first")).unwrap();
     let silent_since = Instant::now();
 
-    use_kubectl(&old, 9001);
-    use_kubectl(&new, 9002);
-    give_access_to_others(&site);
+    checks.run(|| use_kubectl(&old, 9001));
+    checks.run(|| use_kubectl(&new, 9002));
+    checks.run(|| give_access_to_others(&site));
 
     // An Ingress made, changed and deleted.
     let url = "https://shop-apps-solo.k8s.example.org/";
@@ -185,13 +214,15 @@ pub(crate) fn run(bundle: &Bundle, runtime: &'static str, silence: Duration) {
             .unwrap_or_else(|error| panic!("{error:#}: {:?}", old.get(url)))
     };
     let host = "shop-apps-solo.k8s.example.org";
-    for service in ["shop", "blog"] {
-        old.kubectl_with(&["apply", "-f", "-"], &ingress(host, service))
-            .unwrap();
-        assert!(page(&format!("{service}-")).ends_with(" 200"));
-    }
-    old.kubectl(&["delete", "ingress", "web"]).unwrap();
-    page(" 404");
+    checks.run(|| {
+        for service in ["shop", "blog"] {
+            old.kubectl_with(&["apply", "-f", "-"], &ingress(host, service))
+                .unwrap();
+            assert!(page(&format!("{service}-")).ends_with(" 200"));
+        }
+        old.kubectl(&["delete", "ingress", "web"]).unwrap();
+        page(" 404");
+    });
 
     // A pod reaches a Service by its name.
     let by_name = [
@@ -204,16 +235,22 @@ pub(crate) fn run(bundle: &Bundle, runtime: &'static str, silence: Duration) {
         "-",
         "http://blog.default.svc.cluster.local/",
     ];
-    assert!(old.kubectl(&by_name).unwrap().starts_with("blog-"));
+    checks.run(|| {
+        assert!(old.kubectl(&by_name).unwrap().starts_with("blog-"));
+    });
 
-    site.provision(&["verify"], 0).unwrap();
+    checks.run(|| {
+        site.provision(&["verify"], 0).unwrap();
+    });
 
     // Strangers reach no isolated port, the router does.
     let address = site.host("m1").host().v4;
-    for port in [2379, 2380, 8443, 10250, 10256, 10257, 10259, 31380, 31390] {
-        let is_shut = knock::is_shut(&site.stranger.namespace, SocketAddr::new(address, port));
-        assert!(is_shut, "a stranger reaches {port}");
-    }
+    checks.run(|| {
+        for port in [2379, 2380, 8443, 10250, 10256, 10257, 10259, 31380, 31390] {
+            let is_shut = knock::is_shut(&site.stranger.namespace, SocketAddr::new(address, port));
+            assert!(is_shut, "a stranger reaches {port}");
+        }
+    });
 
     std::thread::sleep(silence.saturating_sub(silent_since.elapsed()));
     let last = [
@@ -228,7 +265,7 @@ pub(crate) fn run(bundle: &Bundle, runtime: &'static str, silence: Duration) {
     wait::until_true("a line after the silence", || follow.log().contains("last")).unwrap();
     follow.stop();
 
-    the_runtime_gets_new_settings(&site, runtime);
+    checks.run(|| the_runtime_gets_new_settings(&site, runtime));
     site.provision(&["destroy", "--yes"], 0).unwrap();
     site.is_as_before("m1", &before).unwrap();
 }

@@ -5,6 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::objects::ingress;
 use harness::cluster::provisioned::{ClusterPlan, Person, Site, ZONE, shop};
@@ -205,19 +206,22 @@ fn an_application_survives_what_happens_to_its_cluster() {
     site.apply().unwrap();
     let person = site.open_shop(CLUSTER, &["w1", "w2"]).unwrap();
 
+    let mut checks = Checks::default();
     // The proxy of Linkerd's double encrypts nothing, and `verify` has to notice.
-    let failed = site.failed_checks().unwrap();
-    match site.version("linkerd").unwrap().ends_with("+double") {
-        true => assert!(
-            failed.len() == 1 && failed["mesh"].contains("no client identity"),
-            "{failed:?}"
-        ),
-        false => assert!(failed.is_empty(), "{failed:?}"),
-    }
-    a_rejected_ingress_is_named(&site, &person);
-    a_drain_keeps_the_mesh_and_the_spread(&site, &person);
-    injection_fails_closed_but_not_for_dns(&site);
-    linkerd_goes_and_the_gateway_api_stays(&site, &person);
-    the_pod_network_survives_a_reboot_and_is_repaired(&mut site);
-    a_dead_worker_costs_at_most_one_request(&mut site, &person);
+    checks.run(|| {
+        let failed = site.failed_checks().unwrap();
+        match site.version("linkerd").unwrap().ends_with("+double") {
+            true => assert!(
+                failed.len() == 1 && failed["mesh"].contains("no client identity"),
+                "{failed:?}"
+            ),
+            false => assert!(failed.is_empty(), "{failed:?}"),
+        }
+    });
+    checks.run(|| a_rejected_ingress_is_named(&site, &person));
+    checks.run(|| a_drain_keeps_the_mesh_and_the_spread(&site, &person));
+    checks.run(|| injection_fails_closed_but_not_for_dns(&site));
+    checks.run(|| linkerd_goes_and_the_gateway_api_stays(&site, &person));
+    checks.run(|| the_pod_network_survives_a_reboot_and_is_repaired(&mut site));
+    checks.run(|| a_dead_worker_costs_at_most_one_request(&mut site, &person));
 }

@@ -1,5 +1,6 @@
 //! The broker looks after a real cluster while it is killed itself, a host drifts and a worker loses power. Needs root.
 
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::on_demand::{OnDemand, Reimaged, Request, Settings, Tenant};
 use harness::cluster::provisioned::{ClusterPlan, Person};
@@ -25,14 +26,15 @@ fn an_ordered_cluster_survives_a_killed_broker_drift_and_a_dead_worker() {
     // The pool decides their roles. `Site::write_cluster` needs an m1.
     let service = OnDemand::start("broker", &["m1", "m2", "m3"], bundle.folder(), settings);
     let mut shop = a_killed_broker_resumes_a_creation(service.unwrap());
-    drift_is_repaired(&mut shop);
+    let mut checks = Checks::default();
+    checks.run(|| drift_is_repaired(&mut shop));
     a_claim_that_appears_during_the_drain_keeps_the_worker(&mut shop);
     scaling_in_resets_and_releases_a_host(&mut shop);
-    a_resize_reaches_the_provider(&mut shop);
-    a_dead_worker_is_replaced(&mut shop);
-    backups_are_taken_periodically(&mut shop);
-    an_unbind_revokes_the_token(&mut shop);
-    a_delete_during_a_creation_leaves_nothing(&mut shop);
+    checks.run(|| a_resize_reaches_the_provider(&mut shop));
+    checks.run(|| a_dead_worker_is_replaced(&mut shop));
+    checks.run(|| backups_are_taken_periodically(&mut shop));
+    checks.run(|| an_unbind_revokes_the_token(&mut shop));
+    checks.run(|| a_delete_during_a_creation_leaves_nothing(&mut shop));
 }
 
 fn a_killed_broker_resumes_a_creation(mut service: OnDemand) -> Shop {

@@ -6,6 +6,7 @@ use std::fs;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::Person;
 use harness::cluster::provisioned::on_demand::{OnDemand, Request, Settings, Tenant};
@@ -70,9 +71,10 @@ fn an_ordered_cluster_keeps_its_data_through_a_dead_master_a_restore_and_a_dead_
 
     a_dead_master_is_replaced(&mut shop);
     assert_eq!(in_database(&admin, "cat /data/table"), "orders");
-    commands_for_a_cluster_file_work(&shop);
-    a_restore_revives_no_binding(&mut shop, &admin, &former);
-    a_dead_worker_with_a_claim_is_held(&mut shop);
+    let mut checks = Checks::default();
+    checks.run(|| commands_for_a_cluster_file_work(&shop));
+    checks.run(|| a_restore_revives_no_binding(&mut shop, &admin, &former));
+    checks.run(|| a_dead_worker_with_a_claim_is_held(&mut shop));
     assert_eq!(in_database(&admin, "cat /data/table"), "orders");
 }
 

@@ -1,6 +1,7 @@
 //! What a cluster's secrets rest on is replaced: the key that encrypts them, the authorities, and all certificates after they
 //! have ended. Needs root.
 
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::Release;
 use harness::cluster::provisioned::{ClusterPlan, Site};
@@ -97,29 +98,33 @@ fn secrets_get_a_new_key_and_ended_certificates_new_ones() {
         .unwrap();
     };
 
-    let raw = || site.host("m1").succeed(&["sh", "-c", RAW]).unwrap();
-    assert!(
-        raw().starts_with("k8s:enc:secretbox:v1:key-1:"),
-        "{}",
-        raw()
-    );
-    site.provision(&["certs", "rotate-encryption", "--yes"], 0)
-        .unwrap();
-    assert!(
-        raw().starts_with("k8s:enc:secretbox:v1:key-2:"),
-        "{}",
-        raw()
-    );
-    is_read();
-    let known = site
-        .host("m1")
-        .succeed(&["cat", "/etc/kubernetes/pki/encryption.yaml"]);
-    assert!(
-        !known.unwrap().contains("key-1"),
-        "the old key is forgotten"
-    );
+    let mut checks = Checks::default();
+    checks.run(|| {
+        let raw = || site.host("m1").succeed(&["sh", "-c", RAW]).unwrap();
+        assert!(
+            raw().starts_with("k8s:enc:secretbox:v1:key-1:"),
+            "{}",
+            raw()
+        );
+        site.provision(&["certs", "rotate-encryption", "--yes"], 0)
+            .unwrap();
+        assert!(
+            raw().starts_with("k8s:enc:secretbox:v1:key-2:"),
+            "{}",
+            raw()
+        );
+        is_read();
+        let known = site
+            .host("m1")
+            .succeed(&["cat", "/etc/kubernetes/pki/encryption.yaml"]);
+        assert!(
+            !known.unwrap().contains("key-1"),
+            "the old key is forgotten"
+        );
+    });
 
-    let authority = || {
+    checks.run(|| {
+let authority = || {
         site.host("m1")
             .succeed(&["cat", "/etc/kubernetes/pki/ca.crt"])
             .unwrap()
@@ -142,6 +147,7 @@ fn secrets_get_a_new_key_and_ended_certificates_new_ones() {
     });
     assert_eq!(published.unwrap().trim(), authority().trim());
     is_read();
+});
 
     let status = ["certs", "status", "--metrics", "acme-7.prom"];
     let well = site.provision(&status, 0).unwrap().stdout;

@@ -8,6 +8,7 @@
 use std::fs;
 use std::net::IpAddr;
 
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::{Kubernetes, Release};
 use harness::cluster::provisioned::objects::ledger;
@@ -114,22 +115,27 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
     site.settled().unwrap();
     is_kept(&person);
 
+    let mut checks = Checks::default();
     // The way back is what was kept before.
-    let kept = [
-        "backup",
-        "create",
-        "--pre-change",
-        "--recipients",
-        "backup.pub",
-    ];
-    let to = ["--output", "before.backup"];
-    site.provision(&[&kept[..], &to].concat(), 0).unwrap();
-    site.verify_backup("before.backup").unwrap();
+    checks.run(|| {
+        let kept = [
+            "backup",
+            "create",
+            "--pre-change",
+            "--recipients",
+            "backup.pub",
+        ];
+        let to = ["--output", "before.backup"];
+        site.provision(&[&kept[..], &to].concat(), 0).unwrap();
+        site.verify_backup("before.backup").unwrap();
+    });
     // Others are taken by the masters themselves, each beside the ones before.
-    site.start_backup("m1").unwrap();
-    site.start_backup("m1").unwrap();
-    let taken = site.verify_backups_on("m1", "/var/backups/gatehouse");
-    assert!(taken.unwrap() >= 2);
+    checks.run(|| {
+        site.start_backup("m1").unwrap();
+        site.start_backup("m1").unwrap();
+        let taken = site.verify_backups_on("m1", "/var/backups/gatehouse");
+        assert!(taken.unwrap() >= 2);
+    });
 
     // A worker of another size.
     site.edit_cluster("size: medium, ", "").unwrap();

@@ -1,5 +1,6 @@
 //! etcd survives a lost data directory and a full database, and trusts workers with flannel's subnets only. Needs root.
 
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::{ClusterPlan, Site};
 use harness::cluster::wait;
@@ -87,7 +88,8 @@ fn etcd_survives_lost_data_and_a_full_database() {
     site.provision(&["apply", "--yes"], 0).unwrap();
     site.kubectl("m1", &["create", "configmap", "kept"])
         .unwrap();
-    flannel_is_confined(&site);
-    the_founder_rejoins(&site);
-    a_full_database_is_reported_and_recovered(&site);
+    let mut checks = Checks::default();
+    checks.run(|| flannel_is_confined(&site));
+    checks.run(|| the_founder_rejoins(&site));
+    checks.run(|| a_full_database_is_reported_and_recovered(&site));
 }

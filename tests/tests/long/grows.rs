@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use harness::ca::{Ca, KeyKind};
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::images::Image;
 use harness::cluster::parts::{Parts, Release};
@@ -47,7 +48,8 @@ fn a_cluster_grows_loses_a_master_and_shrinks_while_people_use_it() {
     }
     site.write_with_medium_masters(&plan(1, 1)).unwrap();
     println!("{}", site.provision(&["apply", "--yes"], 0).unwrap().stderr);
-    a_busy_master_changes_no_plan(&site);
+    let mut checks = Checks::default();
+    checks.run(|| a_busy_master_changes_no_plan(&site));
 
     let parts = Parts::get().unwrap();
     let images = [Image::web(&parts).unwrap(), Image::webhook(&parts).unwrap()];
@@ -101,17 +103,19 @@ fn a_cluster_grows_loses_a_master_and_shrinks_while_people_use_it() {
     person
         .kubectl_with(&["apply", "-f", "-"], &ask("webhook", ca.pem()))
         .unwrap();
-    for master in ["m1", "m2", "m3"] {
-        wait::until(&format!("the webhook to be asked by {master}"), || {
-            let made = site.kubectl(master, &["create", "configmap", "x", "--namespace=asked"]);
-            made.err()
-                .filter(|it| format!("{it:#}").contains("a pod says no"))
-        })
-        .unwrap_or_else(|error| {
-            let made = site.kubectl(master, &["create", "configmap", "y", "--namespace=asked"]);
-            panic!("{error:#}: {made:?}")
-        });
-    }
+    checks.run(|| {
+        for master in ["m1", "m2", "m3"] {
+            wait::until(&format!("the webhook to be asked by {master}"), || {
+                let made = site.kubectl(master, &["create", "configmap", "x", "--namespace=asked"]);
+                made.err()
+                    .filter(|it| format!("{it:#}").contains("a pod says no"))
+            })
+            .unwrap_or_else(|error| {
+                let made = site.kubectl(master, &["create", "configmap", "y", "--namespace=asked"]);
+                panic!("{error:#}: {made:?}")
+            });
+        }
+    });
     person
         .kubectl(&["delete", "validatingwebhookconfiguration", "webhook"])
         .unwrap();

@@ -3,6 +3,7 @@
 use std::io::Read as _;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::{ClusterPlan, Person, Site, shop};
 use harness::cluster::wait;
@@ -291,14 +292,15 @@ fn a_new_cluster_admits_only_what_is_listed() {
     let person = site.open_shop("acme-7", &["w1", "w2"]).unwrap();
     site.add_node_port().unwrap();
 
-    each_party_reaches_only_its_ports(&site);
-    pods_reach_kubelets_but_neither_etcd_nor_closed_ranges(&site);
-    assert!(!are_requests_readable(&site, &person));
-    assert_eq!(site.failed_checks().unwrap(), [].into());
-    a_tenant_gets_nothing_of_the_masters(&site);
-    masters_get_no_credential_of_the_operator(&site);
-    a_lockout_is_refused_or_rolled_back(&site);
-    a_sick_worker_gets_a_new_router(&site);
+    let mut checks = Checks::default();
+    checks.run(|| each_party_reaches_only_its_ports(&site));
+    checks.run(|| pods_reach_kubelets_but_neither_etcd_nor_closed_ranges(&site));
+    checks.run(|| assert!(!are_requests_readable(&site, &person)));
+    checks.run(|| assert_eq!(site.failed_checks().unwrap(), [].into()));
+    checks.run(|| a_tenant_gets_nothing_of_the_masters(&site));
+    checks.run(|| masters_get_no_credential_of_the_operator(&site));
+    checks.run(|| a_lockout_is_refused_or_rolled_back(&site));
+    checks.run(|| a_sick_worker_gets_a_new_router(&site));
 
     site.edit_cluster("networks: {}", "networks: {wireguard: false}")
         .unwrap();
@@ -306,13 +308,13 @@ fn a_new_cluster_admits_only_what_is_listed() {
         drop(site.apply().unwrap())
     });
     assert_eq!(noticed.unwrap().unanswered, [""; 0]);
-    assert!(are_requests_readable(&site, &person));
+    checks.run(|| assert!(are_requests_readable(&site, &person)));
     site.edit_cluster("wireguard: false", "wireguard: true")
         .unwrap();
     site.apply().unwrap();
 
-    tunnels_are_repaired(&site, &person);
-    the_next_holder_of_an_address_gets_nothing(&mut site, &person);
+    checks.run(|| tunnels_are_repaired(&site, &person));
+    checks.run(|| the_next_holder_of_an_address_gets_nothing(&mut site, &person));
     run(&site, "reset w1 --yes", 0);
     site.is_as_before("w1", &before).unwrap();
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::thread;
 use std::time::Duration;
 
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::{ClusterPlan, Site, done};
 
@@ -22,8 +23,9 @@ fn whoever_is_killed_after_any_step_is_taken_up_by_the_next() {
     let kills = site.apply_with_kills("killed").unwrap();
     assert!(kills >= 20, "{kills}");
     site.settled().unwrap();
-    mends_what_drifted(&site);
-    two_at_once(&site);
+    let mut checks = Checks::default();
+    checks.run(|| mends_what_drifted(&site));
+    checks.run(|| two_at_once(&site));
 }
 
 /// What somebody changes by hand on a host is named by the plan, and mended.

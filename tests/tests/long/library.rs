@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::{ClusterPlan, Site};
 use harness::cluster::wait;
@@ -117,9 +118,10 @@ fn one_process_drives_two_clusters_and_prints_nothing() {
         operator.wanted("acme-7", "m1"),
         operator.wanted("globex", "m2"),
     );
-    the_lock_is_held_during_approval(&operator, &globex);
+    let mut checks = Checks::default();
+    checks.run(|| the_lock_is_held_during_approval(&operator, &globex));
     cancelling_one_does_not_affect_the_other(&operator, &acme, &globex);
-    a_cluster_is_restored_to_a_new_host(&operator, &acme);
+    checks.run(|| a_cluster_is_restored_to_a_new_host(&operator, &acme));
 }
 
 fn the_lock_is_held_during_approval(operator: &Operator<'_>, wanted: &Wanted) {

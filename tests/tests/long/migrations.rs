@@ -5,6 +5,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::{ClusterPlan, Person, Site, shop};
 use harness::guard::knock;
@@ -112,7 +113,8 @@ fn an_old_cluster_is_isolated_without_losing_a_request() {
         host.reboot().unwrap();
     }
     serves(&site, &person);
-    assert_eq!(site.neighbour_reaches("w1").unwrap(), [""; 0]);
+    let mut checks = Checks::default();
+    checks.run(|| assert_eq!(site.neighbour_reaches("w1").unwrap(), [""; 0]));
 
     eprintln!("scaling");
     site.write_cluster(&plan(3, "")).unwrap();
@@ -140,6 +142,6 @@ fn an_old_cluster_is_isolated_without_losing_a_request() {
     );
     run(&site, "restore a.backup --identity backup.key --yes", 0);
     serves(&site, &person);
-    assert!(!are_requests_readable(&site, &person));
-    assert_eq!(site.failed_checks().unwrap(), [].into());
+    checks.run(|| assert!(!are_requests_readable(&site, &person)));
+    checks.run(|| assert_eq!(site.failed_checks().unwrap(), [].into()));
 }

@@ -1,5 +1,6 @@
 //! A serving cluster switches to mutual TLS, and keeps it through rotations, a restore and a change of ingress controller. Needs root.
 
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::{ClusterPlan, Person, Site, ZONE, shop};
 use harness::cluster::wait;
@@ -193,7 +194,8 @@ fn only_routers_reach_the_ingress_and_no_change_loses_a_request() {
     site.apply().unwrap();
     let person = site.open_shop(CLUSTER, &["w1", "w2"]).unwrap();
     assert!(status(&site, 0).contains("mutual TLS is off"));
-    forwarded_headers_count_from_routers_only(&site, &person);
+    let mut checks = Checks::default();
+    checks.run(|| forwarded_headers_count_from_routers_only(&site, &person));
     site.make_backup_key().unwrap();
     let backup = [
         "backup",
@@ -204,11 +206,11 @@ fn only_routers_reach_the_ingress_and_no_change_loses_a_request() {
     site.provision(&backup, 0).unwrap();
 
     a_custom_route_keeps_the_plain_port_open(&site, &person);
-    each_side_verifies_the_other(&site);
-    the_ingress_certificate_is_no_identity_at_the_api_server(&site);
-    forwarded_headers_count_from_routers_only(&site, &person);
-    a_mistyped_router_address_fails_the_apply(&site);
-    status_notices_a_lost_certificate_and_apply_replaces_it(&site);
+    checks.run(|| each_side_verifies_the_other(&site));
+    checks.run(|| the_ingress_certificate_is_no_identity_at_the_api_server(&site));
+    checks.run(|| forwarded_headers_count_from_routers_only(&site, &person));
+    checks.run(|| a_mistyped_router_address_fails_the_apply(&site));
+    checks.run(|| status_notices_a_lost_certificate_and_apply_replaces_it(&site));
 
     site.edit_cluster("ingress: ingress-nginx", "ingress: f5")
         .unwrap();
@@ -218,13 +220,13 @@ fn only_routers_reach_the_ingress_and_no_change_loses_a_request() {
         "controller-switch-with-mutual-tls",
         &[&["apply"]],
     );
-    each_side_verifies_the_other(&site);
-    forwarded_headers_count_from_routers_only(&site, &person);
-    rotations_lose_no_request(&site, &person);
-    a_backup_from_before_the_switch_does_not_downgrade(&site, &person);
+    checks.run(|| each_side_verifies_the_other(&site));
+    checks.run(|| forwarded_headers_count_from_routers_only(&site, &person));
+    checks.run(|| rotations_lose_no_request(&site, &person));
+    checks.run(|| a_backup_from_before_the_switch_does_not_downgrade(&site, &person));
 
     site.edit_cluster("edge: {}", "edge: {mutual_tls: false}")
         .unwrap();
     without_loss(&site, &person, "mutual-tls-off", &[&["apply"]]);
-    forwarded_headers_count_from_routers_only(&site, &person);
+    checks.run(|| forwarded_headers_count_from_routers_only(&site, &person));
 }

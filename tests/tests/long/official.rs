@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use config::cluster::Version;
+use harness::checks::Checks;
 use harness::cluster::bundle;
 use harness::cluster::images::Image;
 use harness::cluster::makers::{Makers, Stock};
@@ -245,7 +246,8 @@ fn official_releases_become_a_current_cluster() {
     site.write_cluster(&plan).unwrap();
     let before = site.traces("m1").unwrap();
     site.provision(&["plan"], 2).unwrap();
-    damage_is_named_in_what_was_whole_before(&site);
+    let mut checks = Checks::default();
+    checks.run(|| damage_is_named_in_what_was_whole_before(&site));
     site.provision(&["apply", "--yes"], 0).unwrap();
     // The page comes through the router, and so by a NodePort.
     site.load_shop(&["m1"]).unwrap();
@@ -276,7 +278,7 @@ fn official_releases_become_a_current_cluster() {
     );
     site.provision(&["plan"], 0).unwrap();
     another_ingress_controller_takes_over(&site, &person);
-    the_mesh_reaches_whom_it_is_asked_for(&site, &person);
+    checks.run(|| the_mesh_reaches_whom_it_is_asked_for(&site, &person));
     let rules = site.host("m1").succeed(&["nft", "list", "tables"]).unwrap();
     assert!(rules.contains("kube-proxy"), "{rules}");
     site.provision(&["destroy", "--yes"], 0).unwrap();

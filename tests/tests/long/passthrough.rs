@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::Release;
 use harness::cluster::provisioned::{ClusterPlan, Person, Site};
@@ -88,19 +89,20 @@ fn kubectl_and_applications_work_through_passthrough_routes() {
         .kubectl(&[&jane[..], &["auth", "whoami"]].concat())
         .unwrap();
     assert!(whoami.contains(" jane\n"), "{whoami}");
-    assert_eq!(verify(&site), [""; 0]);
+    let mut checks = Checks::default();
+    checks.run(|| assert_eq!(verify(&site), [""; 0]));
 
     site.edit_cluster(&allow, "allow: [192.0.2.0/24]").unwrap();
     site.apply().unwrap();
     site.settled().unwrap();
     let denied = admin.try_kubectl(&["get", "nodes"], "").unwrap();
     assert!(denied.stderr.contains("access denied"), "{}", denied.stderr);
-    assert_eq!(verify(&site), ["exec", "logs"]);
+    checks.run(|| assert_eq!(verify(&site), ["exec", "logs"]));
 
     site.edit_cluster(", apps: {passthrough: true}", "")
         .unwrap();
     site.apply().unwrap();
     let status = site.provision(&["status"], 0).unwrap().stdout;
     assert!(!status.contains("mutual TLS"), "{status}");
-    assert_eq!(verify(&site), ["exec", "logs"]);
+    checks.run(|| assert_eq!(verify(&site), ["exec", "logs"]));
 }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use harness::ca::{Ca, KeyKind};
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::{ClusterPlan, Site};
 use harness::cluster::wait;
@@ -100,17 +101,25 @@ fn pods_use_the_sites_mirror_proxy_and_name_server() {
         "-type=a",
         "wiki.intranet.test.",
     ];
-    let resolved = wait::until_ok("a pod from the mirror to resolve a name", || {
-        kubectl(&lookup)
+    let mut checks = Checks::default();
+    checks.run(|| {
+        let resolved = wait::until_ok("a pod from the mirror to resolve a name", || {
+            kubectl(&lookup)
+        });
+        assert!(resolved.unwrap().contains("192.0.2.7"));
     });
-    assert!(resolved.unwrap().contains("192.0.2.7"));
-    proxy.wait_for("CONNECT elsewhere.test:443").unwrap();
-    // "user:s3cret"
-    proxy.wait_for("Basic dXNlcjpzM2NyZXQ=").unwrap();
-    let readable = [
-        "find", "/etc", "-type", "f", "-perm", "-o=r", "-exec", "grep", "-l", "s3cret", "{}", "+",
-    ];
-    assert_eq!(host.run(&readable).unwrap().stdout, "");
+    checks.run(|| {
+        proxy.wait_for("CONNECT elsewhere.test:443").unwrap();
+        // "user:s3cret"
+        proxy.wait_for("Basic dXNlcjpzM2NyZXQ=").unwrap();
+    });
+    checks.run(|| {
+        let readable = [
+            "find", "/etc", "-type", "f", "-perm", "-o=r", "-exec", "grep", "-l", "s3cret", "{}",
+            "+",
+        ];
+        assert_eq!(host.run(&readable).unwrap().stdout, "");
+    });
 
     // What is taken out of the file leaves the host.
     site.edit_cluster(&more, "").unwrap();

@@ -3,6 +3,7 @@
 
 use std::fs;
 
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::{ClusterPlan, Person, Site, shop};
 use harness::cluster::wait;
@@ -299,12 +300,13 @@ fn what_a_tenant_breaks_is_named_and_repaired() {
     let person = site.open_shop(CLUSTER, &["w1", "w2"]).unwrap();
     site.settled().unwrap();
 
-    another_clusters_file_changes_nothing(&site);
-    what_takes_over_an_ssh_port_is_named(&site);
-    readiness_needs_no_role_binding(&site);
-    tokens_are_replaced_without_losing_a_request(&site, &person);
-    what_was_deleted_comes_back(&site, &person);
-    a_drain_names_its_losses_and_keeps_a_cordon(&site, &person);
-    a_sick_worker_does_not_block_renewal(&site);
-    only_the_operator_says_which_host_is_reset(&site);
+    let mut checks = Checks::default();
+    checks.run(|| another_clusters_file_changes_nothing(&site));
+    checks.run(|| what_takes_over_an_ssh_port_is_named(&site));
+    checks.run(|| readiness_needs_no_role_binding(&site));
+    checks.run(|| tokens_are_replaced_without_losing_a_request(&site, &person));
+    checks.run(|| what_was_deleted_comes_back(&site, &person));
+    checks.run(|| a_drain_names_its_losses_and_keeps_a_cordon(&site, &person));
+    checks.run(|| a_sick_worker_does_not_block_renewal(&site));
+    checks.run(|| only_the_operator_says_which_host_is_reset(&site));
 }

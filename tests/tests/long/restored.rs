@@ -1,6 +1,7 @@
 //! A cluster comes back from a backup: onto the hosts that it is on, and onto bare ones. Needs root.
 
 use anyhow::ensure;
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::Release;
 use harness::cluster::provisioned::{ClusterPlan, Person, Site};
@@ -114,7 +115,8 @@ fn a_backup_brings_a_cluster_back_on_its_hosts_and_on_bare_ones() {
     let told = site.provision(&[&["backup", "create"], &to[..]].concat(), 0);
     println!("{}", told.unwrap().stderr);
     site.verify_backup("acme-7.backup").unwrap();
-    a_program_gets_whole_backups_only(&site);
+    let mut checks = Checks::default();
+    checks.run(|| a_program_gets_whole_backups_only(&site));
 
     person.kubectl(&["create", "configmap", "later"]).unwrap();
     person.kubectl(&["delete", "configmap", "kept"]).unwrap();

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::ensure;
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::Release;
 use harness::cluster::provisioned::{ClusterPlan, Person, Site};
@@ -119,7 +120,8 @@ fn a_cluster_of_the_first_release_is_taken_over_restored_and_destroyed() {
     wait_for_word(&jane, "old");
     wait_for_word(&admin, "old");
     assert!(run(&site, "credentials list", 0).stdout.contains("jane"));
-    assert_kept(&old_reports, &reports(&site));
+    let mut checks = Checks::default();
+    checks.run(|| assert_kept(&old_reports, &reports(&site)));
     let reserves = ["grep", "kubeReserved", "/etc/kubernetes/kubelet.yaml"];
     site.host("w1").succeed(&reserves).unwrap();
     site.start_backup("m1").unwrap();
@@ -148,5 +150,5 @@ fn a_cluster_of_the_first_release_is_taken_over_restored_and_destroyed() {
     for (host, before) in HOSTS.into_iter().zip(before) {
         site.is_as_before(host, &before).unwrap();
     }
-    assert_kept(&old_plan, &keys(&run(&site, "plan --json", 2).stdout));
+    checks.run(|| assert_kept(&old_plan, &keys(&run(&site, "plan --json", 2).stdout)));
 }

@@ -1,6 +1,7 @@
 //! `provisioner verify` fails for each fault, names its cause, and leaves nothing behind. `addons` covers its mesh check. Needs
 //! root.
 
+use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::{ClusterPlan, Site};
 
@@ -165,10 +166,11 @@ fn every_check_fails_for_its_fault() {
     })
     .unwrap();
     site.apply().unwrap();
-    it_passes_and_leaves_nothing(&site);
-    a_blocked_vxlan_port_is_named_and_can_be_changed(&site);
-    faults_of_hosts_are_named(&site);
-    faults_on_the_way_from_the_router_are_named(&site);
+    let mut checks = Checks::default();
+    checks.run(|| it_passes_and_leaves_nothing(&site));
+    checks.run(|| a_blocked_vxlan_port_is_named_and_can_be_changed(&site));
+    checks.run(|| faults_of_hosts_are_named(&site));
+    checks.run(|| faults_on_the_way_from_the_router_are_named(&site));
     site.hosts.pop().unwrap().kill().unwrap();
     fails(&site, &[("hosts", "w2 is unreachable")]);
 }
