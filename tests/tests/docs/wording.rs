@@ -1,7 +1,11 @@
 //! The manual uses the words that operators search for, and quotes the messages that they see.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+
+use harness::program;
+use harness::tool::Tool;
 
 use crate::manual::{pages, read, root};
 
@@ -53,36 +57,41 @@ fn no_page_paraphrases_a_standard_term() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
+/// A reader who searches the README for a topic finds its page.
 #[test]
-fn each_search_term_is_on_the_page_of_its_topic() {
-    for (page, terms) in [
-        ("access", &["rbac"][..]),
-        ("backups", &["disaster recovery"]),
-        ("bundles", &["air-gapped"]),
-        ("certificates", &["encryption at rest"]),
-        (
-            "high-availability",
-            &["failover", "graceful", "load balancer"],
-        ),
-        ("hosts", &["ntp", "preflight"]),
-        ("load-balancing", &["retry"]),
-        ("monitoring", &["alert"]),
-        (
-            "provisioner",
-            &["drift", "dry run", "idempotent", "reconcile"],
-        ),
-        ("requirements", &["cidr", "firewall", "requirements"]),
-        ("router", &["reverse proxy"]),
-        ("scaling", &["cordon", "poddisruptionbudget", "scale"]),
-        ("security", &["security"]),
-        ("troubleshooting", &["notready", "troubleshooting"]),
-        ("upgrades", &["rollback", "rolling"]),
-    ] {
-        let text = read(&format!("docs/{page}.md")).to_lowercase();
-        for term in terms {
-            assert!(text.contains(term), "docs/{page}.md lacks {term:?}");
-        }
-    }
+fn the_readme_links_to_every_page() {
+    let (readme, docs) = (read("README.md"), root().join("docs"));
+    let pages = pages()
+        .into_iter()
+        .map(|it| it.0)
+        .filter(|it| it.parent() == Some(&docs));
+    let links = pages.map(|it| format!("](docs/{}", it.file_name().unwrap().display()));
+    let missing = Vec::from_iter(links.filter(|it| !readme.contains(it)));
+    assert!(missing.is_empty(), "README.md lacks {missing:?}");
+}
+
+/// Running text quotes incomplete commands, so only the names of subcommands and flags are checked.
+#[test]
+fn every_command_quoted_in_running_text_exists() {
+    let pages = pages();
+    let lines = pages.iter().flat_map(|it| it.1.lines());
+    let quotes = BTreeSet::from_iter(lines.flat_map(|it| it.split('`').skip(1).step_by(2)));
+    let commands = quotes.iter().filter_map(|it| it.split_once(' '));
+    let mut commands = Vec::from_iter(
+        commands.filter(|it| ["router", "nodeguard", "provisioner"].contains(&it.0)),
+    );
+    assert!(commands.len() > 50, "{commands:?}");
+    commands.retain(|(name, arguments)| {
+        let binary = program::binary(name).unwrap();
+        // With `--help`, the arguments before it are parsed and nothing is run.
+        let words = arguments
+            .split(' ')
+            .take_while(|it| !["--", "COMMAND", "…"].contains(it));
+        let tool = Tool::new(&binary.to_string_lossy()).args(words.chain(["--help"]));
+        let error = tool.run().unwrap().stderr;
+        error.contains("unrecognized subcommand") || error.contains("unexpected argument '-")
+    });
+    assert!(commands.is_empty(), "unknown: {commands:?}");
 }
 
 /// In tables of messages and reasons, the first column quotes the source; `…` stands for a variable part.
