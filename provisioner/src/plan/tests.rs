@@ -3,12 +3,14 @@
 mod etcd;
 mod harmless;
 mod hostile;
+mod interrupted;
 mod isolation;
 mod mutual_tls;
 mod pinned;
 mod renewal;
 mod world;
 
+use config::cluster::ClusterSpec;
 use proptest::prelude::*;
 use proptest::test_runner::Config;
 
@@ -46,10 +48,13 @@ fn damage() -> impl Strategy<Value = Damage> {
 }
 
 fn settle(world: &mut World, masters: &[u8], workers: &[u8]) -> Result<(), String> {
-    let spec = spec(masters, workers);
+    converge(world, &spec(masters, workers))
+}
+
+fn converge(world: &mut World, spec: &ClusterSpec) -> Result<(), String> {
     let mut plans = Vec::new();
     for _ in 0..MOST_ROUNDS {
-        let plan = world.plan(&spec);
+        let plan = world.plan(spec);
         if plan.is_empty() || world.lost_etcd {
             return Ok(());
         }

@@ -1,5 +1,6 @@
 //! Hosts that do at once what a step does to real ones, and object to what real ones would refuse.
 
+mod registry;
 mod tunnels;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +16,7 @@ use crate::facts::{CommandFact, Facts, FileFact};
 use crate::layout;
 use crate::layout::unfinished;
 use crate::phases::{addons, etcd, nodes};
+use crate::plan::action::AddonChange;
 use crate::plan::difference;
 use crate::plan::{Action, Known, Plan, Step, View};
 use crate::planner;
@@ -24,6 +26,7 @@ use crate::sha256;
 use crate::stack::Stack;
 use crate::state::Record;
 use crate::state::etcd::Member;
+use crate::state::registry::Held;
 
 const PEERS: &str = "/etc/nodeguard/peers.d/cluster.yaml";
 
@@ -46,7 +49,10 @@ pub(super) struct World {
     api: BTreeMap<String, u16>,
     /// The one that files ask for from now on.
     pub(super) release: u16,
-    manifests: BTreeMap<String, String>,
+    pub(super) manifests: BTreeMap<String, String>,
+    pub(super) registry: Held,
+    /// The hosts that were resized.
+    pub(super) resized: BTreeSet<String>,
     items: BTreeMap<String, String>,
     last: u64,
     /// Preflight refuses the file that was planned for last, because nobody in it has etcd's data.
@@ -79,6 +85,8 @@ impl Default for World {
             nodes: BTreeMap::new(),
             api: BTreeMap::new(),
             manifests: BTreeMap::new(),
+            registry: registry::empty(),
+            resized: BTreeSet::new(),
             items: BTreeMap::new(),
             last: 0,
             lost_etcd: false,
@@ -96,6 +104,11 @@ impl Default for World {
 
 /// Hosts are called after their addresses.
 pub(crate) fn spec(masters: &[u8], workers: &[u8]) -> ClusterSpec {
+    spec_with(masters, workers, "")
+}
+
+/// `more`: further lines of the file.
+pub(super) fn spec_with(masters: &[u8], workers: &[u8], more: &str) -> ClusterSpec {
     let list = |hosts: &[u8]| {
         let hosts = hosts
             .iter()
@@ -105,7 +118,7 @@ pub(crate) fn spec(masters: &[u8], workers: &[u8]) -> ClusterSpec {
     let (masters, workers) = (list(masters), list(workers));
     let text = format!(
         "name: acme\nplan: clustered\nversion: \"1.20.2\"\nmasters: [{masters}]\nworkers: [{workers}]\n\
-         dns: {{zone: k8s.example.org}}\nrouters: [{{name: edge-1, addresses: [10.0.0.11]}}]\n"
+         dns: {{zone: k8s.example.org}}\nrouters: [{{name: edge-1, addresses: [10.0.0.11]}}]\n{more}"
     );
     ClusterSpec::parse(&text, Path::new("/cluster.yaml")).unwrap()
 }
@@ -171,6 +184,7 @@ impl World {
         let mut view = View::new(spec, &stack, &images, &facts, self.items.clone(), self.now);
         self.inventory.extend(Record::all(spec));
         view.inventory.clone_from(&self.inventory);
+        view.registry = spec.registry.as_ref().map(|_| self.registry.clone());
         view.abandoned.clone_from(&self.abandoned);
         let problems = preflight::problems(&view, 0);
         self.lost_etcd = problems
@@ -370,6 +384,7 @@ impl World {
                 match component.name {
                     "etcd" => self.start_member(host)?,
                     "kube-apiserver" => drop(self.api.insert(host.to_owned(), self.release)),
+                    "registrar" => self.start_registrar(host)?,
                     "kubelet" => {
                         if let Some(node) = self.nodes.get_mut(host) {
                             node.release = self.release;
@@ -415,12 +430,12 @@ impl World {
                 self.nodes.retain(|name, _| self.file.contains(name));
             }
             Action::Ingress(_) => ensure(self.answers_etcd(), "no API server")?,
-            Action::Addon(..) => return Err("nobody asked for a service mesh".to_owned()),
+            Action::Addon(name, change) => self.change_addon(name, change)?,
             Action::Stop(unit) => return Err(format!("nobody has switched off {unit}")),
             Action::Restart("kubelet.service") => {}
             Action::Restart(unit) => return Err(format!("{unit} is up to date")),
-            Action::Resize => return Err("no host gets another size".to_owned()),
-            Action::Registry(_) => return Err("there is no registry".to_owned()),
+            Action::Resize => self.resize(host)?,
+            Action::Registry(change) => self.change_registry(host, change)?,
             Action::Reset(_) => {
                 let is_member = self
                     .members
@@ -433,6 +448,38 @@ impl World {
                 self.empty(host);
             }
         }
+        Ok(())
+    }
+
+    fn change_addon(&mut self, name: &str, change: &AddonChange) -> Result<(), String> {
+        ensure(self.answers_etcd(), "no API server")?;
+        match change {
+            AddonChange::Install(_, sum) => {
+                let installer = format!("{}/{name}", layout::BIN);
+                let is_there = self
+                    .hosts
+                    .values()
+                    .any(|it| it.files.contains_key(&installer));
+                ensure(is_there, "no host has its installer")?;
+                ensure(
+                    self.nodes.values().any(|it| !it.vacated),
+                    "no node takes its pods",
+                )?;
+                self.manifests.insert(name.to_owned(), sum.clone());
+            }
+            AddonChange::Remove => drop(self.manifests.remove(name).ok_or("it is not installed")?),
+        }
+        Ok(())
+    }
+
+    /// The host is powered off meanwhile.
+    fn resize(&mut self, host: &str) -> Result<(), String> {
+        let (voters, well) = self.quorum();
+        match self.nodes.get(host) {
+            Some(node) => ensure(node.vacated || self.nodes.len() == 1, "it is not drained")?,
+            None => ensure(voters == well, "an etcd member is unhealthy")?,
+        }
+        self.resized.insert(host.to_owned());
         Ok(())
     }
 
