@@ -20,7 +20,7 @@ use crate::shared::Broker;
 
 /// The endpoints, bound but not yet served.
 pub(crate) struct Admin {
-    socket: socket::Listener,
+    socket: daemon::control::Listener,
     page: Option<TcpListener>,
 }
 
@@ -32,7 +32,7 @@ impl Admin {
         });
         Ok(Self {
             page: page.transpose()?,
-            socket: socket::Listener::bind(&config.state)?,
+            socket: socket::bind(&config.state)?,
         })
     }
 
@@ -48,7 +48,7 @@ impl Admin {
                 tracing::error!(%error, "cannot serve the fleet page");
             }
         };
-        tokio::join!(self.socket.serve(broker), page).0
+        tokio::join!(socket::serve(&self.socket, broker), page).0
     }
 }
 

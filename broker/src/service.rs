@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use config::broker::{BrokerConfig, PlansFile};
+use config::router::RegistryStore;
 use daemon::{files, notify};
 use rustls::ServerConfig;
 use tokio::net::TcpListener;
@@ -68,11 +69,16 @@ impl Service {
         })
     }
 
-    /// Checks that every plan can be created from the latest release.
+    /// Checks that every plan can be created from the latest release, and returns an example cluster of each.
     ///
     /// # Errors
-    /// The first plan that cannot.
-    pub fn check(&self, driver: &dyn Driver) -> Result<()> {
+    /// The first plan that cannot, or an invalid file for the connection to etcd.
+    pub fn check(&self, driver: &dyn Driver) -> Result<Vec<driver::Target>> {
+        if let RegistryStore::Etcd(etcd) = &self.config.store {
+            // It does not connect before the first request.
+            store::etcd::Etcd::open(etcd).context("store.etcd")?;
+        }
+        let mut examples = Vec::new();
         for plan in &self.plans.plans {
             let order = Order {
                 plan_id: plan.id.clone(),
@@ -94,8 +100,9 @@ impl Service {
             driver.validate(&target).with_context(|| {
                 format!("{}: the plan {}", self.config.plans.display(), plan.name)
             })?;
+            examples.push(target);
         }
-        Ok(())
+        Ok(examples)
     }
 
     /// Serves until SIGTERM or SIGINT, then cancels the running tasks and waits for them. A second signal ends the wait.

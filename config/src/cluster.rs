@@ -58,6 +58,8 @@ pub struct ClusterSpec {
     pub monitoring: Option<Monitoring>,
     /// What is installed besides Kubernetes itself.
     pub components: Components,
+    /// Add-ons by name, except Linkerd, which is in `components`. The provisioner checks the names.
+    pub addons: BTreeMap<String, bool>,
     /// The operator's keys for the ingress controllers' ConfigMaps.
     pub ingress_config: IngressConfig,
     /// How workers pull the images of tenants' pods.
@@ -248,6 +250,15 @@ pub enum IngressController {
 }
 
 impl ClusterSpec {
+    /// Whether an add-on is switched on; `None` if the file does not say.
+    #[must_use]
+    pub fn addon(&self, name: &str) -> Option<bool> {
+        match name {
+            "linkerd" => Some(self.components.linkerd),
+            _ => self.addons.get(name).copied(),
+        }
+    }
+
     /// Reads `cluster.yaml`. Pure: `file` only names the text in errors and gives the folder that
     /// relative paths are resolved against.
     ///

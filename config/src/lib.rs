@@ -58,7 +58,7 @@ pub fn fuzz_parse(text: &str) {
     }
     let _ = net::HostName::parse(text);
     let _ = net::IpRange::parse(text);
-    let _ = net::parse_duration(text);
+    let _ = net::parse_duration(text, net::SECOND..=net::DAY);
     let _ = net::parse_size(text);
     let _ = route::HostMatch::parse(text);
 }

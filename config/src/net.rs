@@ -1,11 +1,13 @@
 //! Addresses, ranges, host names and amounts, each parsed once into a type that cannot be wrong.
 
+mod address;
 mod amount;
 mod host_name;
 mod ip_range;
 pub mod kinds;
 pub mod url;
 
-pub use amount::{parse_duration, parse_size};
+pub use address::{parse_ip_address, parse_socket_address};
+pub use amount::{DAY, HOUR, MINUTE, SECOND, YEAR, parse_duration, parse_size};
 pub use host_name::HostName;
 pub use ip_range::IpRange;

@@ -10,7 +10,7 @@ use crate::cluster::{Ssh, SshDefaults};
 use crate::error::{ConfigErrors, InvalidValue};
 use crate::net::kinds::{ip_address, label};
 use crate::plans::Size;
-use crate::reader::kinds::{FilePath, list, mapping, placed, refuse_twice, text};
+use crate::reader::kinds::{PathKind, list, mapping, placed, refuse_twice, text};
 use crate::reader::{self, Fields, Mapping};
 
 /// Everything in `pool.yaml`.
@@ -77,7 +77,7 @@ impl Mapping for PoolFile {
         let state = f.defaulted(
             "state",
             "Directory for the leases.",
-            FilePath,
+            PathKind::StateDirectory,
             json!("/var/lib/gatehouse/pool"),
         );
         let reimage = f.optional(

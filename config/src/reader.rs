@@ -6,12 +6,14 @@
 
 mod fields;
 pub mod kinds;
+mod paths;
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
 pub(crate) use fields::with_nearest;
 pub use fields::{Fields, Mapping};
+use kinds::{PathKind, Placed};
 
 use crate::document::{self, Node, Position, Value};
 use crate::error::{ConfigErrors, Fault, InvalidValue};
@@ -35,6 +37,16 @@ pub struct Reader {
     folder: PathBuf,
     path: Vec<Segment>,
     faults: Vec<Fault>,
+    notes: Notes,
+}
+
+/// What a `check` command needs to know about a file, besides its errors. Defaults are not included.
+#[derive(Debug, Default)]
+pub struct Notes {
+    /// Values that are accepted, but probably not meant.
+    pub warnings: Vec<Fault>,
+    /// Every path in the file.
+    pub paths: Vec<Placed<(PathKind, PathBuf)>>,
 }
 
 #[derive(Debug)]
@@ -49,6 +61,7 @@ impl Reader {
             folder: file.parent().unwrap_or(Path::new("")).to_owned(),
             path: Vec::new(),
             faults,
+            notes: Notes::default(),
         }
     }
 
@@ -79,6 +92,35 @@ impl Reader {
             field,
             reason,
         });
+    }
+
+    pub(crate) fn warn(&mut self, position: Position, reason: InvalidValue) {
+        let field = self.field();
+        self.notes.warnings.push(Fault {
+            position,
+            field,
+            reason,
+        });
+    }
+
+    pub(crate) fn record_path(&mut self, position: Position, kind: PathKind, path: PathBuf) {
+        let (value, field) = ((kind, path), self.field());
+        self.notes.paths.push(Placed {
+            value,
+            position,
+            field,
+        });
+    }
+
+    /// Reads a node that was made by [`Node::from_json`]. Only the paths that were added to it from the file are recorded.
+    pub(crate) fn read_generated<K: Kind>(&mut self, kind: &K, node: &Node) -> Option<K::Value> {
+        let before = self.notes.paths.len();
+        let value = kind.read(node, self);
+        let added = self.notes.paths.split_off(before).into_iter();
+        self.notes
+            .paths
+            .extend(added.filter(|it| it.position != node.position));
+        value
     }
 
     /// Records a fault of another field, named in full.
@@ -139,6 +181,16 @@ pub fn read<T: Mapping>(text: &str, file: &Path) -> Result<T, ConfigErrors> {
             InvalidValue::new("was rejected without a reason; this is a bug in Gatehouse"),
         )),
     }
+}
+
+/// The warnings and paths of a file of one type, as far as it can be read.
+#[must_use]
+pub fn notes<T: Mapping>(text: &str, file: &Path) -> Notes {
+    let mut reader = Reader::new(file, Vec::new());
+    if let Some(root) = document::parse(text).root {
+        kinds::mapping::<T>().read(&root, &mut reader);
+    }
+    reader.notes
 }
 
 /// One field of a file in which anything else may be wrong: whoever is told of that wants to hear at once of the files that

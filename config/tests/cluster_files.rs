@@ -575,3 +575,19 @@ fn versions_and_sizes_may_be_written_as_kubernetes_does() {
             .contains("`20GiB`")
     );
 }
+
+#[test]
+fn linkerd_has_two_switches_that_must_not_conflict() {
+    let parse = |more: &str| {
+        let text = format!("{}{more}", include_str!("../examples/cluster-single.yaml"));
+        ClusterSpec::parse(&text, "cluster.yaml".as_ref())
+    };
+    let spec = parse("addons: {linkerd: true, other: false}").unwrap();
+    assert!(spec.components.linkerd && spec.addons.keys().eq(["other"]));
+    assert_eq!(
+        ["linkerd", "other", "absent"].map(|it| spec.addon(it)),
+        [Some(true), Some(false), None]
+    );
+    let errors = parse("addons: {linkerd: false}\ncomponents: {linkerd: true}").unwrap_err();
+    assert!(errors.to_string().contains("contradicts"), "{errors}");
+}

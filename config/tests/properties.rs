@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use config::cluster::ClusterSpec;
 use config::document::Position;
 use config::guard::{GuardConfig, PeerFile};
-use config::net::{HostName, IpRange, parse_duration, parse_size};
+use config::net::{DAY, HostName, IpRange, SECOND, parse_duration, parse_size};
 use config::registrar::RegistrarConfig;
 use config::route::{HostMatch, Route, RouteFile, owners};
 use config::router::RouterConfig;
@@ -296,7 +296,7 @@ proptest! {
     fn durations_and_sizes_are_sums_of_their_parts(h in 0..100_u64, m in 0..100_u64, s in 0..100_u64, ms in 0..2000_u64) {
         let text = format!("{h}h{m}m{s}s{ms}ms");
         let expected = ((h * 60 + m) * 60 + s) * 1000 + ms;
-        prop_assert_eq!(parse_duration(&text).unwrap().as_millis(), u128::from(expected));
+        prop_assert_eq!(parse_duration(&text, SECOND..=DAY).unwrap().as_millis(), u128::from(expected));
         prop_assert_eq!(parse_size(&format!("{h}MiB")).unwrap(), h * 1024 * 1024);
     }
 }
@@ -335,6 +335,26 @@ proptest! {
 }
 
 #[test]
+fn ordinary_spellings_of_amounts_are_accepted() {
+    for (text, millis) in [
+        ("1w", 604_800_000),
+        ("7 Days", 604_800_000),
+        ("1.5H", 5_400_000),
+        ("1 hour 30 min", 5_400_000),
+        ("0.0001s", 1),
+    ] {
+        assert_eq!(
+            parse_duration(text, SECOND..=DAY).unwrap().as_millis(),
+            millis,
+            "{text}"
+        );
+    }
+    for text in ["1.5 GiB", "1536mi", "1610612736 bytes"] {
+        assert_eq!(parse_size(text), Ok(3 << 29), "{text}");
+    }
+}
+
+#[test]
 fn what_is_no_duration_size_or_range() {
     for wrong in [
         "",
@@ -344,20 +364,22 @@ fn what_is_no_duration_size_or_range() {
         "1s1m",
         "1ms1s",
         "-1s",
-        "1.5s",
-        "1 s",
-        "1S",
+        "1,5s",
+        "1.s",
+        "1M",
+        "1 month",
+        "1h30",
         "99999999999999999999s",
         "18446744073709551615d",
     ] {
-        assert!(parse_duration(wrong).is_err(), "{wrong}");
+        assert!(parse_duration(wrong, SECOND..=DAY).is_err(), "{wrong}");
     }
     for wrong in [
         "",
         "10",
         "KiB",
         "1KB",
-        "1 KiB",
+        "1 KB",
         "-1B",
         "1KiB1B",
         "18446744073709551615GiB",

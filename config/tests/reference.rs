@@ -15,7 +15,11 @@ and `NAME` a key that you choose. Relative paths are resolved against the direct
 Commented examples are in [config/examples](../config/examples), and JSON Schemas for editors in [config/schemas](../config/schemas).
 
 A file is one YAML document of at most 1 MiB and 64 nesting levels, without tags or duplicate keys. Anchors, aliases and merge keys may copy at most
-1 MiB. Sizes use binary units: `20GiB` or `20Gi`.
+1 MiB.
+
+A duration needs a unit, from `ms` to `w` and `y` (365 days): `90s`, `1h30m`, `1.5h` or `7 days`. Sizes use binary units: `20GiB`, `20Gi` or `1.5 GiB`.
+The `check` commands and `--check` options warn about an amount that is far from its field's usual values, and open every path in the file as the
+user who runs them.
 ";
 
 /// Where files of a kind usually stand.

@@ -170,7 +170,7 @@ fn api() {
     refused(
         API,
         (last, "client_ca: t\n    bytes_per_tenant: 1KiB"),
-        "api.bytes_per_tenant: must be from 1048576B to 1073741824B",
+        "api.bytes_per_tenant: must be from 1MiB to 1GiB",
     );
     refused(
         API,
@@ -271,12 +271,12 @@ fn times() {
     refused(
         text,
         ("6h", "59s"),
-        "registry.ticket_rotation: must be from 1m to 24h",
+        "registry.ticket_rotation: must be from 1m to 1d",
     );
     refused(
         text,
         ("6h", "25h"),
-        "registry.ticket_rotation: must be from 1m to 24h",
+        "registry.ticket_rotation: must be from 1m to 1d",
     );
 }
 

@@ -122,7 +122,7 @@ surprise: true
 /etc/gatehouse/router.yaml:8:16: https.minimum_tls: expected one of `1.2`, `1.3`, found the number `1.3`; put quotes around it: \"1.3\"
 /etc/gatehouse/router.yaml:9:10: https.http2: expected `true` or `false`, found the string `yes`; write `true`, without quotes
 /etc/gatehouse/router.yaml:10:15: certificates: missing field `directory`; directory of NAME.crt (chain) and NAME.key (private key) pairs, or with one subdirectory per certificate as written by certbot, acme.sh and Kubernetes
-/etc/gatehouse/router.yaml:11:21: timeouts.connect: a duration needs a unit, found the number 3; write `3s` or `3ms`
+/etc/gatehouse/router.yaml:11:21: timeouts.connect: `3` is not a duration: a number needs a unit; write `3s` or `3m`
 /etc/gatehouse/router.yaml:12:23: limits.head_fields: must be from 1 to 256, found 257
 /etc/gatehouse/router.yaml:13:1: unknown field `surprise`; expected one of: `http`, `https`, `acme`, `certificates`, `routes`, `trusted_proxies`, `proxy_protocol`, `name_servers`, `workers`, `admin`, `readiness`, `timeouts`, `limits`, `upgrades`, `access_log`, `access_log_file`, …";
     assert_eq!(errors.to_string(), expected);
@@ -261,14 +261,14 @@ fn timeouts() {
         1,
         21,
         "timeouts.connect",
-        "must be from 1ms to 24h",
+        "must be from 1ms to 1d",
     );
     refused_as(
         "timeouts: {drain: 25h}",
         1,
         19,
         "timeouts.drain",
-        "to 24h, found 25h",
+        "to 1d, found 25h",
     );
     refused_as(
         "timeouts: {response_head: 25h}",
@@ -330,14 +330,14 @@ fn limits() {
         1,
         22,
         "limits.head_bytes",
-        "from 4096B",
+        "from 4KiB",
     );
     refused_as(
         "limits: {head_bytes: 1025KiB}",
         1,
         22,
         "limits.head_bytes",
-        "to 1048576B",
+        "to 1MiB",
     );
     refused_as(
         "limits: {head_bytes: 32768}",

@@ -3,6 +3,7 @@
 
 mod acl;
 mod folder;
+mod lint;
 mod log_file;
 mod replacement;
 
@@ -15,6 +16,7 @@ use config::ConfigErrors;
 use config::document::{self, MAX_BYTES};
 use config::error::InvalidValue;
 pub use folder::{Ignored, YamlFiles, is_nobodys, yaml_files};
+pub use lint::{Lint, check_path};
 pub use log_file::LogFile;
 pub use replacement::{Replacement, give_to_folders_owner};
 

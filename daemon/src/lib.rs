@@ -4,8 +4,9 @@
 
 #![forbid(unsafe_code)]
 
+pub mod cli;
 pub mod colour;
-pub mod documents;
+pub mod control;
 pub mod drain;
 pub mod error;
 pub mod files;
@@ -13,7 +14,10 @@ pub mod logging;
 pub mod notify;
 pub mod output;
 pub mod page;
+pub mod probe;
+pub mod process;
 pub mod prometheus;
+pub mod status_page;
 pub mod table;
 pub mod timestamp;
 pub mod watch;

@@ -43,6 +43,13 @@ pub fn complain(text: &str) {
     write_stderr(&printable(text));
 }
 
+/// Writes each warning to stderr, on a line of its own.
+pub fn warn(warnings: &[String]) {
+    for warning in warnings {
+        complain(&format!("warning: {warning}\n"));
+    }
+}
+
 fn write_stderr(text: &str) {
     let _ = io::stderr().lock().write_all(complaint(text).as_bytes());
 }

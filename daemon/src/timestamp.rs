@@ -1,56 +1,62 @@
-//! Moments as text (RFC 3339).
+//! Conversions between [`SystemTime`], Unix time and RFC 3339 text. A time before 1970 counts as the start of 1970.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// `2026-11-23T20:27:53.123456Z`.
+use time::UtcDateTime;
+
+/// `2026-11-23T20:27:53.123456Z`. The width is fixed, so the texts sort by time.
 #[must_use]
 pub fn rfc3339(time: SystemTime) -> String {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let second = since.as_secs() % 86_400;
-    format!(
-        "{}T{:02}:{:02}:{:02}.{:06}Z",
-        date(time),
-        second / 3600,
-        second / 60 % 60,
-        second % 60,
-        since.subsec_micros()
-    )
-}
-
-/// Seconds since 1970.
-#[must_use]
-pub fn unix_seconds(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs())
+    let (utc, micros) = (utc(time), since_epoch(time).subsec_micros());
+    let (date, (hour, minute, second)) = (utc.date(), utc.as_hms());
+    format!("{date}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z")
 }
 
 /// `2026-11-23`, in UTC.
 #[must_use]
 pub fn date(time: SystemTime) -> String {
-    let days = time
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs()
-        / 86_400;
-    // Days to a civil date, after Howard Hinnant, "chrono-compatible low-level date algorithms":
-    // years begin in March, so that the leap day is the last of a year.
-    let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = (month_from_march + 2) % 12 + 1;
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02}")
+    utc(time).date().to_string()
+}
+
+/// The time since 1970.
+#[must_use]
+pub fn since_epoch(time: SystemTime) -> Duration {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Seconds since 1970.
+#[must_use]
+pub fn unix_seconds(time: SystemTime) -> u64 {
+    since_epoch(time).as_secs()
+}
+
+/// Seconds since 1970, in the type of a certificate's dates.
+#[must_use]
+pub fn signed_unix_seconds(time: SystemTime) -> i64 {
+    unix_seconds(time).try_into().unwrap_or(i64::MAX)
+}
+
+/// The time that is `seconds` after 1970, or the nearest one that can be represented.
+#[must_use]
+pub fn from_unix_seconds(seconds: impl Into<i128>) -> SystemTime {
+    UNIX_EPOCH + Duration::from_secs(seconds.into().clamp(0, i64::MAX.into()) as u64)
+}
+
+/// RFC 3339 ends with the year 9999.
+fn utc(time: SystemTime) -> UtcDateTime {
+    UtcDateTime::from_unix_timestamp(signed_unix_seconds(time)).unwrap_or(UtcDateTime::MAX)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
+
+    #[test]
+    fn times_out_of_range_are_clamped() {
+        assert_eq!(date(from_unix_seconds(i64::MIN)), "1970-01-01");
+        assert_eq!(date(UNIX_EPOCH - Duration::from_secs(1)), "1970-01-01");
+        assert_eq!(date(from_unix_seconds(u64::MAX)), "9999-12-31");
+    }
 
     #[test]
     fn dates_are_civil() {

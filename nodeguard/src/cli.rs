@@ -13,8 +13,8 @@ mod verify;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory as _, Parser, Subcommand};
-use daemon::documents::{CompletionsArgs, ManPagesArgs};
+use clap::{Args, Parser, Subcommand};
+use daemon::cli::Documents;
 use daemon::output;
 
 /// Everything went well.
@@ -133,11 +133,8 @@ enum Command {
     /// This is the only way to reopen the isolated ports. Stop the daemon first. The saved policy is
     /// kept, so the boot unit enforces it again at the next boot.
     Teardown(teardown::TeardownArgs),
-    /// Print a shell completion script
-    Completions(CompletionsArgs),
-    /// Write man pages to a directory
-    #[command(hide = true)]
-    ManPages(ManPagesArgs),
+    #[command(flatten)]
+    Documents(Documents),
 }
 
 /// Which configuration.
@@ -154,8 +151,8 @@ struct ConfigArgs {
 }
 
 /// Runs the command line of this process.
-pub fn main() -> ExitCode {
-    let result = match Cli::parse().command {
+pub fn main(version: &'static str) -> ExitCode {
+    let result = match daemon::cli::parse::<Cli>(version).command {
         Command::Run(args) => run::run(&args),
         Command::Boot(args) => boot::boot(&args),
         Command::Check(args) => check::check(&args),
@@ -166,8 +163,7 @@ pub fn main() -> ExitCode {
         Command::Reload(args) => reload::reload(&args),
         Command::Confirm(args) => reload::confirm(&args),
         Command::Teardown(args) => teardown::teardown(&args),
-        Command::Completions(args) => args.print(Cli::command()).map(|()| OK).map_err(Into::into),
-        Command::ManPages(args) => args.write(Cli::command()).map(|()| OK).map_err(Into::into),
+        Command::Documents(args) => args.write::<Cli>().map(|()| OK).map_err(Into::into),
     };
     match result {
         Ok(code) => ExitCode::from(code),
@@ -201,6 +197,8 @@ impl DaemonArgs {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory as _;
+
     use super::*;
 
     #[test]

@@ -2,11 +2,11 @@
 //!
 //! Only root may connect: the socket stands in a folder of mode 0700.
 
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
-use std::os::unix::net::UnixStream;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use daemon::control::{connect, exchange};
 use serde::{Deserialize, Serialize};
 
 use crate::status::Status;
@@ -69,27 +69,11 @@ pub fn path(runtime: &Path) -> PathBuf {
 /// # Errors
 /// If there is one that does not answer as it should.
 pub fn ask(runtime: &Path, question: Question) -> io::Result<Option<Answer>> {
-    let mut stream = match UnixStream::connect(path(runtime)) {
-        Ok(stream) => stream,
-        Err(error)
-            if matches!(
-                error.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
-            ) =>
-        {
-            return Ok(None);
-        }
-        Err(error) => return Err(error),
+    let Some(stream) = connect(&path(runtime))? else {
+        return Ok(None);
     };
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
     let mut line = serde_json::to_vec(&question)?;
     line.push(b'\n');
-    stream.write_all(&line)?;
-    let mut answer = Vec::new();
-    BufReader::new(stream.take(MAX_LINE)).read_until(b'\n', &mut answer)?;
-    if answer.is_empty() {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
+    let answer = exchange(stream, &line, PATIENCE, MAX_LINE)?;
     Ok(Some(serde_json::from_slice(&answer)?))
 }

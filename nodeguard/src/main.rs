@@ -5,5 +5,5 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    nodeguard::cli::main()
+    nodeguard::cli::main(version::with_commit!())
 }

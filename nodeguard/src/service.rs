@@ -10,19 +10,17 @@
 mod announced;
 mod metrics_page;
 
-use std::fs;
-use std::io;
-use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use daemon::control::{Listener, read_request};
 use daemon::notify::{READY, STOPPING, notify};
 use daemon::page;
 use daemon::watch::{WatchOptions, Watcher};
 use http::StatusCode;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -75,8 +73,10 @@ async fn run(guard: Guard) -> anyhow::Result<()> {
     let guard = Arc::new(Mutex::new(guard));
     let mut watcher = Watcher::new(hangup, WatchOptions::default(), sources);
     let (ask, mut questions) = mpsc::channel(QUESTIONS);
-    let listener = listen(&folder)?;
-    tokio::spawn(answer_questions(listener, ask));
+    let socket = control::path(&folder);
+    let listener =
+        Listener::bind(&socket).with_context(|| format!("control socket {}", socket.display()))?;
+    let listening = tokio::spawn(answer_questions(listener, ask));
     let mut page = MetricsPage::default();
     let mut looks = interval(LOOK);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -137,7 +137,9 @@ async fn run(guard: Guard) -> anyhow::Result<()> {
     }
     notify(STOPPING);
     // Best effort: the next daemon removes it, too.
-    let _ = fs::remove_file(control::path(&folder));
+    // Removes the socket while this daemon still holds the directory.
+    listening.abort();
+    let _ = listening.await;
     tracing::info!("stopped; the rules stay in place");
     Ok(())
 }
@@ -174,45 +176,19 @@ fn show(guard: &Mutex<Guard>, request: &page::Request) -> page::Response {
     }
 }
 
-/// The control socket, in a folder that is for root alone.
-fn listen(folder: &Path) -> anyhow::Result<UnixListener> {
-    let path = control::path(folder);
-    let what = || format!("control socket {}", path.display());
-    // The folder is this daemon's alone, so whoever left one is gone.
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(error).with_context(what);
-        }
-        _ => {}
-    }
-    UnixListener::bind(&path).with_context(what)
-}
-
-async fn answer_questions(listener: UnixListener, ask: mpsc::Sender<Asked>) {
+async fn answer_questions(listener: Listener, ask: mpsc::Sender<Asked>) {
     loop {
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                let ask = ask.clone();
-                tokio::spawn(async move {
-                    if let Err(error) = converse(stream, ask).await {
-                        tracing::debug!(%error, "control socket request failed");
-                    }
-                });
+        let (stream, ask) = (listener.accept().await, ask.clone());
+        tokio::spawn(async move {
+            if let Err(error) = converse(stream, ask).await {
+                tracing::debug!(%error, "control socket request failed");
             }
-            Err(error) => {
-                // Out of descriptors, most likely: trying again at once would spin.
-                tracing::warn!(%error, "control socket: cannot accept a connection");
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-        }
+        });
     }
 }
 
-async fn converse(stream: UnixStream, ask: mpsc::Sender<Asked>) -> anyhow::Result<()> {
-    let (reader, mut writer) = stream.into_split();
-    let mut line = Vec::new();
-    let mut reader = BufReader::new(reader.take(MAX_LINE));
-    timeout(PATIENCE, reader.read_until(b'\n', &mut line)).await??;
+async fn converse(mut stream: UnixStream, ask: mpsc::Sender<Asked>) -> anyhow::Result<()> {
+    let line = timeout(PATIENCE, read_request(&mut stream, MAX_LINE)).await??;
     let answer = match serde_json::from_slice(&line) {
         Ok(question) => {
             let (reply, answer) = oneshot::channel();
@@ -225,6 +201,6 @@ async fn converse(stream: UnixStream, ask: mpsc::Sender<Asked>) -> anyhow::Resul
     };
     let mut line = serde_json::to_vec(&answer)?;
     line.push(b'\n');
-    timeout(PATIENCE, writer.write_all(&line)).await??;
+    timeout(PATIENCE, stream.write_all(&line)).await??;
     Ok(())
 }

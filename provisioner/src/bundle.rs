@@ -12,6 +12,7 @@ mod image;
 mod layers;
 mod licence;
 mod manifest;
+mod missing;
 mod place;
 mod releases;
 #[cfg(test)]

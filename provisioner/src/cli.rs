@@ -4,6 +4,7 @@ mod apply;
 mod backup;
 mod bundle;
 mod certs;
+mod check;
 mod credentials;
 mod etcd;
 mod fleet;
@@ -23,9 +24,9 @@ mod verify;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use config::cluster::ClusterSpec;
-use daemon::documents::{CompletionsArgs, ManPagesArgs};
+use daemon::cli::Documents;
 use daemon::output;
 
 use self::ordered::ORDERED;
@@ -89,7 +90,7 @@ struct Cli {
 enum Command {
     /// Write a commented cluster.yaml
     Init(init::InitArgs),
-    /// Validate cluster.yaml, without hosts or a bundle
+    /// Validate cluster.yaml without hosts, and warn about unusable files that it names
     Check(init::CheckArgs),
     /// Show the steps that would make the hosts match cluster.yaml (dry run)
     Plan(plan::PlanArgs),
@@ -146,11 +147,8 @@ enum Command {
     Pool(pool::PoolArgs),
     /// Show and upgrade the clusters of the broker that runs on this machine
     Fleet(fleet::FleetArgs),
-    /// Print a shell completion script
-    Completions(CompletionsArgs),
-    /// Write man pages to a directory
-    #[command(hide = true)]
-    ManPages(ManPagesArgs),
+    #[command(flatten)]
+    Documents(Documents),
     /// Run the agent on a host; started over SSH by the other commands
     #[command(hide = true)]
     Agent,
@@ -222,7 +220,12 @@ impl ClusterArgs {
     fn wanted(&self) -> Result<Wanted, Error> {
         match ORDERED.get() {
             Some(ordered) => service::wanted(&ordered.target).map_err(Error::invalid),
-            None => Wanted::read(&self.spec.file, self.bundle.as_deref()),
+            None => {
+                daemon::output::warn(
+                    &daemon::files::Lint::of::<ClusterSpec>(&self.spec.file).values,
+                );
+                Wanted::read(&self.spec.file, self.bundle.as_deref())
+            }
         }
     }
 }
@@ -238,8 +241,8 @@ fn exit_code<T>(result: Result<T, Error>) -> anyhow::Result<u8> {
 
 /// Runs the program.
 #[must_use]
-pub fn main() -> ExitCode {
-    let end = match Cli::parse().command {
+pub fn main(version: &'static str) -> ExitCode {
+    let end = match daemon::cli::parse::<Cli>(version).command {
         Command::Balance(args) => return crate::balance::main(&args),
         Command::Agent => return crate::agent::main(),
         command => execute(command),
@@ -263,8 +266,7 @@ fn execute(command: Command) -> anyhow::Result<u8> {
         Command::Verify(args) => verify::run(&args),
         Command::Reset(args) => reset::reset(&args),
         Command::Destroy(args) => reset::destroy(&args),
-        Command::Completions(args) => args.print(Cli::command()).map(|()| OK).map_err(Into::into),
-        Command::ManPages(args) => args.write(Cli::command()).map(|()| OK).map_err(Into::into),
+        Command::Documents(args) => args.write::<Cli>().map(|()| OK).map_err(Into::into),
         Command::Kubeconfig(args) => args.run(kubeconfig::run),
         Command::Credentials(args) => args.run(credentials::run),
         Command::Serve(args) => serve::run(&args),

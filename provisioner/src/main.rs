@@ -5,5 +5,5 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    provisioner::cli::main()
+    provisioner::cli::main(version::with_commit!())
 }

@@ -5,6 +5,7 @@
 
 mod answers;
 mod executable;
+pub(crate) mod key;
 mod lines;
 mod ssh;
 #[cfg(test)]

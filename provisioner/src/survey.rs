@@ -104,6 +104,10 @@ impl Wanted {
         let versions = bundle.items().iter();
         let versions = versions.map(|item| (item.name.clone(), item.version.clone()));
         let mut stack = Stack::choose(&spec, &versions.collect()).map_err(|reasons| {
+            if Stack::choose(&spec, &BTreeMap::new()).err().as_ref() == Some(&reasons) {
+                // The cause is in the cluster file, and no other bundle would help.
+                return anyhow::anyhow!(reasons.join("\n"));
+            }
             let place = place.display();
             anyhow::anyhow!(
                 "{place} cannot be used for this cluster:\n  {}",
@@ -133,7 +137,11 @@ impl Wanted {
         };
         let missing = wanted.missing_items(&wanted.stack);
         if !missing.is_empty() {
-            bail!("{} lacks {}", place.display(), missing.join(", "));
+            bail!(
+                "{} lacks {}",
+                place.display(),
+                wanted.bundle.describe_missing(&missing)
+            );
         }
         Ok(wanted)
     }

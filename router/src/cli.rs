@@ -12,8 +12,8 @@ mod upgrade;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory as _, Parser, Subcommand};
-use daemon::documents::{CompletionsArgs, ManPagesArgs};
+use clap::{Args, Parser, Subcommand};
+use daemon::cli::Documents;
 use daemon::error::with_causes;
 use daemon::output;
 
@@ -135,11 +135,8 @@ enum Command {
     Announce(announce::AnnounceArgs),
     /// Manage the route registry: routes, instances, tokens, zones and limits
     Registry(Box<registry::RegistryArgs>),
-    /// Print a shell completion script
-    Completions(CompletionsArgs),
-    /// Write man pages to a directory
-    #[command(hide = true)]
-    ManPages(ManPagesArgs),
+    #[command(flatten)]
+    Documents(Documents),
 }
 
 /// Which configuration.
@@ -181,10 +178,10 @@ fn without_certificate(host: &str) -> String {
 }
 
 /// Runs the command line of this process.
-pub fn main() -> ExitCode {
+pub fn main(version: &'static str) -> ExitCode {
     // Fails if there is one already; then somebody chose another on purpose.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let result = match Cli::parse().command {
+    let result = match daemon::cli::parse::<Cli>(version).command {
         Command::Run(args) => run::run(&args),
         Command::Upgrade(args) => upgrade::upgrade(&args),
         Command::Init(args) => init::init(&args),
@@ -193,8 +190,7 @@ pub fn main() -> ExitCode {
         Command::Explain(args) => explain::explain(&args),
         Command::Announce(args) => announce::announce(&args),
         Command::Registry(args) => registry::registry(&args),
-        Command::Completions(args) => args.print(Cli::command()).map(|()| OK).map_err(Into::into),
-        Command::ManPages(args) => args.write(Cli::command()).map(|()| OK).map_err(Into::into),
+        Command::Documents(args) => args.write::<Cli>().map(|()| OK).map_err(Into::into),
     };
     match result {
         Ok(code) => ExitCode::from(code),
@@ -214,6 +210,8 @@ pub fn main() -> ExitCode {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory as _;
+
     use super::*;
 
     #[test]

@@ -12,7 +12,7 @@ mod text;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use bytes::BytesMut;
 use config::net::IpRange;
@@ -22,7 +22,7 @@ use serde::Serialize;
 pub use candidates::Candidate;
 pub use question::{InvalidQuestion, Question};
 
-use daemon::timestamp::date;
+use daemon::timestamp::{date, from_unix_seconds, signed_unix_seconds};
 
 use crate::control::listing::EndpointOptions;
 use crate::forward::{Answer, Ids, allowed_upgrade, check_client, decide, passthrough_route};
@@ -216,8 +216,7 @@ impl Explanation {
                 return Outcome::HandshakeRefused { why };
             };
             self.certificate = Some(certificate(&entry, sni, now));
-            let now = now.duration_since(UNIX_EPOCH).map_or(0, |it| it.as_secs());
-            Some(entry.for_any_client(i64::try_from(now).unwrap_or(i64::MAX)))
+            Some(entry.for_any_client(signed_unix_seconds(now)))
         } else {
             None
         };
@@ -367,7 +366,7 @@ fn certificate(entry: &CertEntry, sni: Option<&str>, now: SystemTime) -> Certifi
         .certificates()
         .iter()
         .map(|it| {
-            let end = UNIX_EPOCH + Duration::from_secs(u64::try_from(it.not_after()).unwrap_or(0));
+            let end = from_unix_seconds(it.not_after());
             ShownCertificate {
                 file: it.file().to_owned(),
                 key: format!("{:?}", it.algorithm()).to_ascii_lowercase(),

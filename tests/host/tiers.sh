@@ -67,7 +67,7 @@ subject() {
         router) needs='edge keepalived:keepalived pebble:pebble' crates=router binaries=router ;;
         registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
-        provisioner) needs='edge etcd hosts parts docker-registry:docker-registry' crates='sandbox provisioner' binaries=provisioner ;;
+        provisioner) needs='edge etcd hosts parts docker-registry:docker-registry' crates='sandbox provisioner' binaries='router provisioner' ;;
         broker) needs='edge etcd' crates=broker binaries=provisioner ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;

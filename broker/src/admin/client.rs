@@ -1,14 +1,13 @@
 //! The client of the operator's socket.
 
-use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::net::Shutdown;
-use std::os::unix::net::UnixStream;
+use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
+use daemon::control;
 use serde::de::DeserializeOwned;
 
 pub use super::protocol::RolloutOptions;
-use super::protocol::{Request, SOCKET_FILE, TIMEOUT, with_address};
+use super::protocol::{Request, SOCKET_FILE, TIMEOUT};
 use crate::decisions::commands::Command;
 use crate::driver::Target;
 use crate::fleet::{Details, Fleet, FleetUpgrade};
@@ -108,27 +107,18 @@ impl Client {
 
     fn call<T: DeserializeOwned>(&self, request: &Request) -> Result<T, ClientError> {
         let path = self.state.join(SOCKET_FILE);
-        let response = self.exchange(request).map_err(|error| match error.kind() {
-            ErrorKind::NotFound | ErrorKind::ConnectionRefused => ClientError::NotRunning(path),
-            ErrorKind::PermissionDenied => ClientError::Denied(path),
-            ErrorKind::WouldBlock => ClientError::Failed(path, ErrorKind::TimedOut.into()),
-            _ => ClientError::Failed(path, error),
-        })?;
+        let failed = |error: io::Error| match error.kind() {
+            ErrorKind::PermissionDenied => ClientError::Denied(path.clone()),
+            _ => ClientError::Failed(path.clone(), error),
+        };
+        let stream = control::connect(&path).map_err(failed)?;
+        let stream = stream.ok_or_else(|| ClientError::NotRunning(path.clone()))?;
+        let request = serde_json::to_vec(request).map_err(|it| failed(it.into()))?;
+        // A backup of the store has no size limit.
+        let response =
+            control::exchange(stream, &request, 2 * TIMEOUT, u64::MAX).map_err(failed)?;
         serde_json::from_slice::<Result<T, String>>(&response)
             .map_err(ClientError::Incompatible)?
             .map_err(ClientError::Rejected)
-    }
-
-    fn exchange(&self, request: &Request) -> io::Result<Vec<u8>> {
-        let mut stream = with_address(&self.state, |it| UnixStream::connect(it))?;
-        stream.set_write_timeout(Some(TIMEOUT))?;
-        stream.set_read_timeout(Some(2 * TIMEOUT))?;
-        stream.write_all(&serde_json::to_vec(request)?)?;
-        stream.shutdown(Shutdown::Write)?;
-        let mut response = Vec::new();
-        match stream.read_to_end(&mut response)? {
-            0 => Err(ErrorKind::UnexpectedEof.into()),
-            _ => Ok(response),
-        }
     }
 }

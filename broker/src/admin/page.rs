@@ -3,9 +3,9 @@
 //! The JSON is private to the page. Clusters are searched and paged here, so its size does not grow with the fleet.
 
 use axum::extract::Query;
-use axum::http::header::{CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
-use axum::http::{HeaderValue, StatusCode};
-use daemon::page::{HTML, JSON, METRICS, Request, Response, TEXT, answer};
+use axum::http::StatusCode;
+use daemon::page::{JSON, METRICS, Request, Response, TEXT, answer};
+use daemon::status_page::{Asset, asset, with_security_headers};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -22,11 +22,13 @@ const MAX_SEARCH: usize = 300;
 /// Problems shown for one cluster.
 const SHOWN_PROBLEMS: usize = 3;
 
-const STYLE: &str = "text/css; charset=utf-8";
-const SCRIPT: &str = "text/javascript; charset=utf-8";
-/// Only this page's own files. With Trusted Types and no policy, the browser rejects every assignment of markup.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
-    base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
+const ASSETS: &[Asset] = &[
+    ("/", include_str!("assets/index.html")),
+    ("/status/style.css", include_str!("assets/style.css")),
+    ("/status/main.js", include_str!("assets/main.js")),
+    ("/status/fleet.js", include_str!("assets/fleet.js")),
+    ("/status/format.js", include_str!("assets/format.js")),
+];
 
 /// The query string.
 #[derive(Default, Deserialize)]
@@ -40,36 +42,20 @@ struct Selection {
 }
 
 pub(super) fn respond(broker: &Broker, request: &Request) -> Response {
-    let ok = |content_type, content: &'static str| answer(StatusCode::OK, content_type, content);
-    let mut response = match request.uri().path() {
-        "/" => ok(HTML, include_str!("assets/index.html")),
-        "/status/style.css" => ok(STYLE, include_str!("assets/style.css")),
-        "/status/main.js" => ok(SCRIPT, include_str!("assets/main.js")),
-        "/status/fleet.js" => ok(SCRIPT, include_str!("assets/fleet.js")),
-        "/status/format.js" => ok(SCRIPT, include_str!("assets/format.js")),
+    with_security_headers(match request.uri().path() {
         "/status/fleet" => data(broker, request),
         "/metrics" => answer(StatusCode::OK, METRICS, metrics(broker)),
-        "/healthz" if broker.view.is_connected() => ok(TEXT, "ok\n"),
+        "/healthz" if broker.view.is_connected() => answer(StatusCode::OK, TEXT, "ok\n"),
         "/healthz" => answer(
             StatusCode::SERVICE_UNAVAILABLE,
             TEXT,
             "the store is unavailable\n",
         ),
-        _ => answer(
-            StatusCode::NOT_FOUND,
-            TEXT,
-            "unknown path: use /, /metrics or /healthz\n",
-        ),
-    };
-    for (name, value) in [
-        (CONTENT_SECURITY_POLICY, POLICY),
-        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        (REFERRER_POLICY, "no-referrer"),
-    ] {
-        let value = HeaderValue::from_static(value);
-        response.headers_mut().insert(name, value);
-    }
-    response
+        path => asset(ASSETS, path).unwrap_or_else(|| {
+            let text = "unknown path: use /, /metrics or /healthz\n";
+            answer(StatusCode::NOT_FOUND, TEXT, text)
+        }),
+    })
 }
 
 fn metrics(broker: &Broker) -> String {

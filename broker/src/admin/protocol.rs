@@ -1,11 +1,6 @@
 //! The socket's protocol, which is private: one JSON request, ended by a shutdown, then one JSON `Result`.
 
-use std::fs::File;
-use std::io;
 use std::num::NonZeroU16;
-use std::os::fd::AsRawFd as _;
-use std::os::unix::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use config::broker::{Release, Template};
@@ -50,34 +45,4 @@ pub struct RolloutOptions {
     pub shared: Template,
     /// Only report what it would do.
     pub is_dry_run: bool,
-}
-
-/// Calls `action` with a path to the socket that fits a socket address, which holds 107 bytes.
-pub(super) fn with_address<T>(
-    state: &Path,
-    action: impl FnOnce(&Path) -> io::Result<T>,
-) -> io::Result<T> {
-    let path = state.join(SOCKET_FILE);
-    if SocketAddr::from_pathname(&path).is_ok() {
-        return action(&path);
-    }
-    let directory = File::open(state)?;
-    action(format!("/proc/self/fd/{}/{SOCKET_FILE}", directory.as_raw_fd()).as_ref())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::net::{UnixListener, UnixStream};
-
-    use super::*;
-
-    #[test]
-    fn the_state_directory_may_have_a_long_path() {
-        let root = tempfile::tempdir().unwrap();
-        let state = root.path().join("x".repeat(200));
-        std::fs::create_dir(&state).unwrap();
-        let _listener = with_address(&state, |it| UnixListener::bind(it)).unwrap();
-        assert!(state.join(SOCKET_FILE).exists());
-        with_address(&state, |it| UnixStream::connect(it)).unwrap();
-    }
 }

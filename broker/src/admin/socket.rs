@@ -2,21 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::fs::{self, Permissions};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use config::error::quoted;
+use daemon::control::{Listener, read_request};
 use serde::Serialize;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{UnixListener, UnixStream};
-use tokio::time::{sleep, timeout};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::UnixStream;
+use tokio::time::timeout;
 
-use super::protocol::{Request, RolloutOptions, SOCKET_FILE, TIMEOUT, with_address};
+use super::protocol::{Request, RolloutOptions, SOCKET_FILE, TIMEOUT};
 use super::reporter;
 use crate::decisions::commands;
 use crate::model::record::{Cluster, Phase, Rollout, RolloutState, Settings, Subject};
@@ -29,60 +27,21 @@ use crate::transactions::operator::{self, rollouts};
 
 const MAX_REQUEST_BYTES: u64 = 1024 * 1024;
 
-/// Removes its file when it is dropped.
-pub(super) struct Listener {
-    listener: UnixListener,
-    path: PathBuf,
+pub(super) fn bind(state: &Path) -> anyhow::Result<Listener> {
+    let path = state.join(SOCKET_FILE);
+    Listener::bind(&path).with_context(|| format!("cannot listen on {}", path.display()))
 }
 
-impl Listener {
-    pub(super) fn bind(state: &Path) -> anyhow::Result<Self> {
-        let path = state.join(SOCKET_FILE);
-        let bind = |address: &Path| {
-            match fs::remove_file(address) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
-            let listener = UnixListener::bind(address)?;
-            fs::set_permissions(address, Permissions::from_mode(0o600))?;
-            Ok(listener)
-        };
-        let listener = with_address(state, bind)
-            .with_context(|| format!("cannot listen on {}", path.display()))?;
-        Ok(Self { listener, path })
-    }
-
-    pub(super) async fn serve(&self, broker: &Arc<Broker>) -> Infallible {
-        loop {
-            match self.listener.accept().await {
-                Ok((stream, _)) => {
-                    let broker = Arc::clone(broker);
-                    // The client reports a failed exchange.
-                    tokio::spawn(async move { timeout(TIMEOUT, exchange(&broker, stream)).await });
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept an operator's connection");
-                    sleep(Duration::from_millis(200)).await;
-                }
-            }
-        }
-    }
-}
-
-impl Drop for Listener {
-    fn drop(&mut self) {
-        // If it stays, the next broker replaces it.
-        let _ = fs::remove_file(&self.path);
+pub(super) async fn serve(listener: &Listener, broker: &Arc<Broker>) -> Infallible {
+    loop {
+        let (stream, broker) = (listener.accept().await, Arc::clone(broker));
+        // The client reports a failed exchange.
+        tokio::spawn(async move { timeout(TIMEOUT, exchange(&broker, stream)).await });
     }
 }
 
 async fn exchange(broker: &Broker, mut stream: UnixStream) -> io::Result<()> {
-    // The socket had the umask's mode for a moment, and its directory may be the operator's own.
-    if ![0, nix::unistd::geteuid().as_raw()].contains(&stream.peer_cred()?.uid()) {
-        return Ok(());
-    }
-    let (mut request, mut limited) = (Vec::new(), (&mut stream).take(MAX_REQUEST_BYTES));
-    limited.read_to_end(&mut request).await?;
+    let request = read_request(&mut stream, MAX_REQUEST_BYTES).await?;
     let response = match serde_json::from_slice(&request) {
         Ok(request) => respond(broker, request).await,
         Err(error) => Err(Rejection::Invalid(format!(

@@ -2,14 +2,10 @@
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command, ExitStatus};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::process::Command;
 
 use config::broker::Program;
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
+use daemon::process::{self, Background, Outcome};
 use tempfile::tempfile;
 
 const MAX_OUTPUT_BYTES: u64 = 1024 * 1024;
@@ -48,17 +44,23 @@ pub(crate) fn run(
         } else {
             name.into()
         };
-        let child = Command::new(path)
+        let mut command = Command::new(path);
+        command
             .args(&program.command[1..])
             .args(arguments)
             .envs(environment.iter().copied())
             .current_dir(directory)
-            .process_group(0)
             .stdin(stdin)
             .stdout(stdout.try_clone()?)
-            .stderr(stderr.try_clone()?)
-            .spawn()?;
-        let status = wait(child, program.timeout, [&stdout, &stderr])?;
+            .stderr(stderr.try_clone()?);
+        // Installers log a lot; this only keeps a runaway from filling the disk.
+        let floods = |file: &File| {
+            file.metadata()
+                .is_ok_and(|it| it.len() > 64 * MAX_OUTPUT_BYTES)
+        };
+        let stop = || floods(&stdout) || floods(&stderr);
+        // A background process may be the machine that a provider has just started.
+        let status = process::run(command, Background::Keep, program.timeout, stop)?;
         Ok((
             status,
             end_of(stdout, MAX_OUTPUT_BYTES + 1)?,
@@ -73,37 +75,15 @@ pub(crate) fn run(
         _ if output.len() as u64 > MAX_OUTPUT_BYTES => {
             Err(error(None, "printed more than 1 MiB".to_owned()))
         }
-        Some(status) if status.success() => Ok(output),
-        Some(status) => Err(error(status.code(), format!("failed ({status}): {errors}"))),
-        None => Err(error(
+        Outcome::Exited(status) if status.success() => Ok(output),
+        Outcome::Exited(status) => {
+            Err(error(status.code(), format!("failed ({status}): {errors}")))
+        }
+        Outcome::TimedOut | Outcome::Stopped => Err(error(
             None,
             format!("exceeded its timeout or flooded its output, and was killed: {errors}"),
         )),
     }
-}
-
-/// `None` if the command had to be killed.
-fn wait(
-    mut child: Child,
-    timeout: Duration,
-    outputs: [&File; 2],
-) -> io::Result<Option<ExitStatus>> {
-    let started = Instant::now();
-    // Installers log a lot; this only keeps a runaway from filling the disk.
-    let floods = |file: &&File| {
-        file.metadata()
-            .is_ok_and(|it| it.len() > 64 * MAX_OUTPUT_BYTES)
-    };
-    while started.elapsed() < timeout && !outputs.iter().any(floods) {
-        if let Some(status) = child.try_wait()? {
-            return Ok(Some(status));
-        }
-        let pause = started.elapsed() / 10;
-        thread::sleep(pause.clamp(Duration::from_millis(1), Duration::from_millis(100)));
-    }
-    // The child is not reaped yet, so its ID still names its group.
-    killpg(Pid::from_raw(child.id().cast_signed()), Signal::SIGKILL)?;
-    child.wait().map(|_| None)
 }
 
 fn end_of(mut file: File, bytes: u64) -> io::Result<Vec<u8>> {
@@ -117,6 +97,8 @@ fn end_of(mut file: File, bytes: u64) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn shell(script: &str, timeout: Duration) -> Result<Vec<u8>, ProgramError> {

@@ -8,12 +8,7 @@ pub type Millis = u64;
 /// The current time.
 #[must_use]
 pub fn now() -> Millis {
-    after(
-        0,
-        SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default(),
-    )
+    after(0, daemon::timestamp::since_epoch(SystemTime::now()))
 }
 
 /// The moment that is `delay` after `moment`.

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 
 use config::broker::Release;
+use daemon::timestamp::since_epoch;
 
 use super::audit::{Facts, Marker};
 use crate::model::clock;
@@ -56,10 +56,9 @@ pub(super) fn mark(
 pub(super) fn backups(directory: &Path, release: &Release) -> io::Result<Vec<Backup>> {
     let describe = |file: String| {
         let metadata = fs::metadata(directory.join(&file))?;
-        let modified = metadata.modified()?.duration_since(UNIX_EPOCH);
         Ok(Backup {
             file,
-            taken: clock::after(0, modified.unwrap_or_default()),
+            taken: clock::after(0, since_epoch(metadata.modified()?)),
             release: release.clone(),
             bytes: metadata.len(),
             keys: Vec::new(),

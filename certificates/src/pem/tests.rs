@@ -258,12 +258,19 @@ proptest! {
 
     #[test]
     fn no_bytes_make_it_panic_or_repeat_them(
-        start in select(vec!["", "-----BEGIN ", "-----BEGIN PRIVATE KEY-----", "0\u{82}"]),
-        rest in prop::collection::vec(any::<u8>(), 0..200),
+        start in select(vec![&b""[..], b"-----BEGIN ", b"-----BEGIN PRIVATE KEY-----\n", b"0\x82"]),
+        secret in "([G-Z][0-9]){8,32}",
+        rest in prop_oneof![Just(Vec::new()), prop::collection::vec(any::<u8>(), 0..200)],
+        end in select(vec!["", "-----\n", "\n-----END PRIVATE KEY-----\n", "\n-----END X-----\n"]),
     ) {
-        let text = [start.as_bytes(), &rest].concat();
-        let _ = authorities(&text);
-        let _ = parse_key(&text);
-        let _ = revocation_lists(&text);
+        let text = [start, secret.as_bytes(), &rest, end.as_bytes()].concat();
+        let errors = [authorities(&text).err(), parse_key(&text).err(), revocation_lists(&text).err()];
+        for error in errors {
+            let error = error.expect("random bytes are neither a certificate, a key nor a CRL");
+            let message = format!("{error} {error:?}");
+            for at in 0..=secret.len() - 6 {
+                prop_assert!(!message.contains(&secret[at..at + 6]), "{}", message);
+            }
+        }
     }
 }

@@ -9,8 +9,10 @@ use super::{Account, Backups, BrokerConfig, Maintenance, Operations, Program, Qu
 use crate::document::Node;
 use crate::error::InvalidValue;
 use crate::net::kinds::{DurationKind, duration, label, size, socket_address};
+use crate::net::{DAY, HOUR, MINUTE, SECOND, YEAR};
 use crate::reader::kinds::{
-    FilePath, List, Placed, Text, integer, list, mapping, named, placed, refuse_twice, text, values,
+    FilePath, List, PathKind, Placed, Text, integer, list, mapping, named, placed, refuse_twice,
+    text, values,
 };
 use crate::reader::{Fields, Kind, Mapping, Reader};
 use crate::router::{StoreKind, StoreUser};
@@ -48,7 +50,7 @@ impl Mapping for BrokerConfig {
             "state",
             "Directory for the embedded store and the socket of `provisioner fleet`. Each \
              broker needs its own.",
-            FilePath,
+            PathKind::StateDirectory,
             json!("/var/lib/gatehouse/broker"),
         );
         let store = f.defaulted(
@@ -213,7 +215,7 @@ impl Mapping for Program {
         let timeout = f.defaulted(
             "timeout",
             "How long the command may run before it is killed.",
-            duration(),
+            duration().usually(MINUTE, DAY),
             json!("30m"),
         );
         let (command, directory) = command?;
@@ -232,10 +234,14 @@ impl Kind for InDirectory {
     type Value = (Vec<String>, PathBuf);
 
     fn read(&self, node: &Node, reader: &mut Reader) -> Option<Self::Value> {
-        Some((
-            self.0.read(node, reader)?,
-            Path::new(".").join(reader.folder()),
-        ))
+        let command = self.0.read(node, reader)?;
+        let directory = Path::new(".").join(reader.folder());
+        let executable = match command.first()? {
+            name if name.contains('/') => directory.join(name),
+            name => name.into(),
+        };
+        reader.record_path(node.position, PathKind::Executable, executable);
+        Some((command, directory))
     }
 
     fn schema(&self) -> Json {
@@ -244,8 +250,7 @@ impl Kind for InDirectory {
 }
 
 fn up_to_a_year() -> DurationKind {
-    let year = Duration::from_secs(365 * 24 * 60 * 60);
-    duration().within(Duration::from_millis(1), year).or_zero()
+    duration().within(Duration::from_millis(1), YEAR).or_zero()
 }
 
 impl Mapping for Backups {
@@ -253,7 +258,7 @@ impl Mapping for Backups {
         let directory = f.defaulted(
             "directory",
             "Directory for the backups. Several brokers must share it.",
-            FilePath,
+            PathKind::StateDirectory,
             json!("/var/lib/gatehouse/backups"),
         );
         let key = f.required(
@@ -265,7 +270,7 @@ impl Mapping for Backups {
         let every = f.defaulted(
             "every",
             "Interval between backups of a cluster; 0 for none but the final one.",
-            up_to_a_year(),
+            up_to_a_year().usually(30 * MINUTE, 31 * DAY),
             json!("24h"),
         );
         let keep = f.defaulted(
@@ -278,13 +283,13 @@ impl Mapping for Backups {
             "quota",
             "Disk space for one tenant's backups. Above it, older backups are deleted early and \
              new clusters are refused.",
-            size(1, 1 << 50),
+            size(1, 1 << 50).usually(256 << 20, 16 << 40),
             json!("20GiB"),
         );
         let undelete_within = f.defaulted(
             "undelete_within",
             "How long a deleted cluster can be restored; 0 to delete without a final backup.",
-            up_to_a_year(),
+            up_to_a_year().usually(HOUR, YEAR),
             json!("7d"),
         );
         Some(Self {
@@ -304,13 +309,13 @@ impl Mapping for Maintenance {
             "check_every",
             "Interval between health checks of a cluster. An unhealthy one is checked at least \
              once a minute.",
-            duration(),
+            duration().usually(30 * SECOND, 4 * HOUR),
             json!("5m"),
         );
         let replace_after = f.defaulted(
             "replace_after",
             "How long a worker, or one master of three, must be down before it is replaced; 0 for never.",
-            duration().or_zero(),
+            duration().usually(MINUTE, DAY).or_zero(),
             json!("10m"),
         );
         let window = f.optional(
@@ -341,7 +346,7 @@ impl Mapping for Operations {
         let timeout = f.defaulted(
             "timeout",
             "How long one attempt may run. It is then cancelled after its running steps.",
-            duration(),
+            duration().usually(10 * MINUTE, DAY),
             json!("2h"),
         );
         let attempts = f.defaulted(
@@ -353,7 +358,7 @@ impl Mapping for Operations {
         let retry_after = f.defaulted(
             "retry_after",
             "Delay before the second attempt. It doubles with each further one, up to an hour.",
-            duration(),
+            duration().usually(SECOND, HOUR),
             json!("10s"),
         );
         Some(Self {

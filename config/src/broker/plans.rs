@@ -13,7 +13,7 @@ use crate::error::{ConfigErrors, InvalidValue};
 use crate::net::kinds::{duration, label};
 use crate::plans::{Plan, Size};
 use crate::reader::kinds::{
-    Boolean, FilePath, Text, integer, list, mapping, number_choice, placed, refuse_twice, text,
+    Boolean, PathKind, Text, integer, list, mapping, number_choice, placed, refuse_twice, text,
     values,
 };
 use crate::reader::{self, Fields, Mapping};
@@ -231,7 +231,7 @@ impl Mapping for Release {
         let bundle = f.required(
             "bundle",
             "The bundle. Keep it, unchanged, while any cluster or restorable backup is on this release.",
-            FilePath,
+            PathKind::FileOrDirectory,
         );
         let version = f.optional(
             "version",

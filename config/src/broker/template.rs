@@ -74,8 +74,8 @@ impl Kind for TemplateKind {
                 None => fields.push(entry.clone()),
             }
         }
-        if mapping::<ClusterSpec>()
-            .read(&whole, reader)?
+        if reader
+            .read_generated(&mapping::<ClusterSpec>(), &whole)?
             .registry
             .is_none()
         {

@@ -6,7 +6,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{InvalidValue, quoted};
 
-const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
+const DAYS: [&str; 7] = [
+    "Monday",
+    "Tuesday",
+    "Wednesday",
+    "Thursday",
+    "Friday",
+    "Saturday",
+    "Sunday",
+];
 const EVERY_DAY: u8 = 0x7f;
 const DAY_MINUTES: u64 = 24 * 60;
 /// A shorter window could pass while the broker is busy or restarting.
@@ -23,12 +31,14 @@ pub struct Window {
 }
 
 impl Window {
-    /// Reads `[DAYS ]HH:MM-HH:MM`. Days are a list of names and ranges: `Mon-Wed,Sat`.
+    /// Reads `[DAYS ]HH:MM-HH:MM[ UTC]`. Days are a list of names and ranges: `Mon-Wed,Sat`.
     ///
     /// # Errors
     /// If the text has another form, or the window is shorter than 30 minutes.
     pub fn parse(text: &str) -> Result<Self, InvalidValue> {
         let read = || {
+            let text = text.replace('–', "-").replace(" - ", "-");
+            let text = text.trim().trim_end_matches("UTC");
             let (days, times) = match text.trim().rsplit_once(' ') {
                 Some((names, times)) => (days(names)?, times),
                 None => (EVERY_DAY, text.trim()),
@@ -70,8 +80,11 @@ impl Window {
 
 fn days(list: &str) -> Option<u8> {
     let day = |name: &str| {
-        DAYS.iter()
-            .position(|it| it.eq_ignore_ascii_case(name.trim()))
+        DAYS.iter().position(|it| {
+            [*it, &it[..3]]
+                .iter()
+                .any(|it| it.eq_ignore_ascii_case(name.trim()))
+        })
     };
     list.split(',').try_fold(0, |days, item| {
         let (first, last) = item.split_once('-').unwrap_or((item, item));
@@ -95,7 +108,9 @@ impl fmt::Display for Window {
             write!(
                 f,
                 "{} ",
-                days.map(|day| DAYS[day]).collect::<Vec<_>>().join(",")
+                days.map(|day| &DAYS[day][..3])
+                    .collect::<Vec<_>>()
+                    .join(",")
             )?;
         }
         let (start, end) = (self.start_minute, self.start_minute + self.minutes);
@@ -154,6 +169,16 @@ mod tests {
     }
 
     #[test]
+    fn ordinary_spellings_mean_the_same() {
+        for text in ["Saturday, sunday 2:00 - 6:00", "Sat–Sun 02:00–06:00 UTC"] {
+            assert_eq!(
+                Window::parse(text).unwrap().to_string(),
+                "Sat,Sun 02:00-06:00"
+            );
+        }
+    }
+
+    #[test]
     fn malformed_and_short_windows_are_rejected() {
         for text in [
             "",
@@ -163,6 +188,7 @@ mod tests {
             "02:00-02:00",
             "02:00-02:29",
             "Sa 1:00-2:00",
+            "Sat 02:00-06:00 CET",
         ] {
             assert!(Window::parse(text).is_err(), "{text}");
         }

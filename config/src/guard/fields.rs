@@ -8,7 +8,7 @@ use crate::error::{InvalidValue, quoted};
 use crate::net::kinds::{ip_address, ip_range, label, port, socket_address};
 use crate::ports::{API_SERVER, FLANNEL_VXLAN};
 use crate::reader::kinds::{
-    Boolean, Choice, FilePath, Placed, Text, choice, list, mapping, placed, refuse_twice, text,
+    Boolean, Choice, PathKind, Placed, Text, choice, list, mapping, placed, refuse_twice, text,
     values,
 };
 use crate::reader::{Fields, Mapping};
@@ -42,7 +42,7 @@ impl Mapping for GuardConfig {
         let peers = f.defaulted(
             "peers",
             "Directory of peer files.",
-            FilePath,
+            PathKind::Directory,
             json!("peers.d"),
         );
         let routers = f.defaulted(
@@ -120,13 +120,13 @@ impl Mapping for GuardConfig {
         let state = f.defaulted(
             "state",
             "Directory for the last good policy, which the boot unit loads.",
-            FilePath,
+            PathKind::StateDirectory,
             json!("/var/lib/nodeguard"),
         );
         let runtime = f.defaulted(
             "runtime",
             "Directory for the control socket and the BPF pins. It does not survive a reboot.",
-            FilePath,
+            PathKind::StateDirectory,
             json!("/run/nodeguard"),
         );
 

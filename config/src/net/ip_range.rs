@@ -53,8 +53,12 @@ impl IpRange {
             None => (text, None),
         };
         let written: IpAddr = address.parse().map_err(|_| {
-            InvalidValue::new(format!("{} is not an address or range", quoted(text)))
-                .help("write for example `10.0.0.1`, `10.0.0.0/8` or `fd00::/8`")
+            InvalidValue::new(format!("{} is not an address or range", quoted(text))).help(
+                match super::address::advice(if text.contains("://") { text } else { address }) {
+                    Some(advice) => format!("{advice}; a range is written `10.0.0.0/8`"),
+                    None => "write for example `10.0.0.1`, `10.0.0.0/8` or `fd00::/8`".to_owned(),
+                },
+            )
         })?;
         let Some(prefix) = prefix else {
             return Ok(Self::single(written));

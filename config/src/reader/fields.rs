@@ -109,7 +109,7 @@ impl<'a> Fields<'a> {
                     return None;
                 };
                 let node = Node::from_json(&default, *position);
-                reader.within(name, |reader| kind.read(&node, reader))
+                reader.within(name, |reader| reader.read_generated(&kind, &node))
             }
         }
     }

@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
 
 use serde_json::{Value as Json, json};
 
 use super::fields::with_nearest;
+pub use super::paths::{FilePath, PathKind};
 use super::{Fields, Kind, Mapping, Reader};
 use crate::document::{Node, Position, Value};
 use crate::error::{InvalidValue, quoted};
-use crate::secret;
 
 /// A value with its place, for checks that compare it with others later.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,10 +39,9 @@ impl Kind for Boolean {
                     quoted(text)
                 );
                 let reason = InvalidValue::new(expected);
-                let reason = match text.to_ascii_lowercase().as_str() {
-                    "yes" | "on" | "true" => reason.help("write `true`, without quotes"),
-                    "no" | "off" | "false" => reason.help("write `false`, without quotes"),
-                    _ => reason,
+                let reason = match boolean_meant_by(text) {
+                    Some(meant) => reason.help(format!("write `{meant}`, without quotes")),
+                    None => reason,
                 };
                 reader.refuse(node.position, reason);
                 None
@@ -57,6 +55,14 @@ impl Kind for Boolean {
 
     fn schema(&self) -> Json {
         json!({ "type": "boolean" })
+    }
+}
+
+fn boolean_meant_by(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "yes" | "on" | "true" | "enabled" => Some(true),
+        "no" | "off" | "false" | "disabled" | "none" => Some(false),
+        _ => None,
     }
 }
 
@@ -166,11 +172,15 @@ impl<T: Clone> Kind for Switch<T> {
     type Value = T;
 
     fn read(&self, node: &Node, reader: &mut Reader) -> Option<T> {
-        match node.value {
-            Value::Bool(true) => Some(self.on.clone()),
-            Value::Bool(false) => Some(self.off.clone()),
-            _ => self.words.read(node, reader),
-        }
+        let is_word = |text: &str| self.words.0.iter().any(|it| it.0 == text);
+        let is_on = match &node.value {
+            Value::Bool(value) => *value,
+            Value::Text(text) if !is_word(text) && boolean_meant_by(text).is_some() => {
+                Boolean.read(node, reader)?
+            }
+            _ => return self.words.read(node, reader),
+        };
+        Some(if is_on { &self.on } else { &self.off }.clone())
     }
 
     fn schema(&self) -> Json {
@@ -320,53 +330,6 @@ impl Kind for Scalar {
 
     fn schema(&self) -> Json {
         json!({ "type": ["string", "number", "boolean"] })
-    }
-}
-
-/// A path; a relative one is resolved against the file's directory, and `~` is the home directory.
-#[derive(Clone, Copy, Debug)]
-pub struct FilePath;
-
-impl Kind for FilePath {
-    type Value = PathBuf;
-
-    fn read(&self, node: &Node, reader: &mut Reader) -> Option<PathBuf> {
-        let text = text_of(node, reader, "a path", |_| Ok(()))?;
-        if text.is_empty() {
-            reader.refuse(
-                node.position,
-                InvalidValue::new("expected a path, found an empty string"),
-            );
-            return None;
-        }
-        if let Err(reason) = secret::check_path(text) {
-            reader.refuse(node.position, reason);
-            return None;
-        }
-        match expand_home(text, std::env::var_os("HOME")) {
-            Ok(path) => Some(reader.folder().join(path)),
-            Err(reason) => {
-                reader.refuse(node.position, reason);
-                None
-            }
-        }
-    }
-
-    fn schema(&self) -> Json {
-        json!({ "type": "string", "minLength": 1 })
-    }
-}
-
-/// Replaces a leading `~` or `~/` with `home`, as a shell does.
-fn expand_home(path: &str, home: Option<std::ffi::OsString>) -> Result<PathBuf, InvalidValue> {
-    let Ok(rest) = std::path::Path::new(path).strip_prefix("~") else {
-        return Ok(path.into());
-    };
-    match home.map(PathBuf::from).filter(|home| home.is_absolute()) {
-        Some(home) => Ok(home.join(rest)),
-        None => Err(InvalidValue::new(
-            "`~` means the home directory, but $HOME is not set: write the full path",
-        )),
     }
 }
 
@@ -585,7 +548,7 @@ fn word_for<'a>(meant: bool, words: &[&'a str]) -> Option<&'a str> {
 
 /// The text of a node; numbers and booleans are not taken for text, since `1.20` would already be
 /// `1.2`. Quotes are advised only around what would then be accepted.
-fn text_of<'a>(
+pub(super) fn text_of<'a>(
     node: &'a Node,
     reader: &mut Reader,
     expected: &str,

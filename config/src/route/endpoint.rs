@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 use crate::document::{Node, Value};
 use crate::error::{InvalidValue, quoted};
 use crate::net::HostName;
-use crate::net::kinds::parse_socket_address;
+use crate::net::parse_socket_address;
 use crate::reader::kinds::{Text, integer, mapping, text};
 use crate::reader::{Fields, Kind, Mapping, Reader};
 

@@ -17,8 +17,9 @@ use crate::limits::TenantLimits;
 use crate::net::kinds::{
     LABEL_PATTERN, check_label, duration, ip_range, port, size, socket_address,
 };
+use crate::net::{DAY, SECOND};
 use crate::reader::kinds::{
-    Boolean, FilePath, Integer, List, Placed, PlacedKind, Text, choice, integer, list, mapping,
+    Boolean, Integer, List, PathKind, Placed, PlacedKind, Text, choice, integer, list, mapping,
     named, number_choice, placed, refuse_twice, text, values,
 };
 use crate::reader::{Fields, Mapping};
@@ -59,7 +60,7 @@ impl Mapping for RouterConfig {
             "routes",
             "Route files, or directories from which every *.yaml and *.yml file is read. May be \
              empty if `registry` is set.",
-            list(placed(FilePath)),
+            list(placed(PathKind::FileOrDirectory)),
         );
         let trusted_proxies = f.defaulted(
             "trusted_proxies",
@@ -128,7 +129,7 @@ impl Mapping for RouterConfig {
             "access_log_file",
             "File for the access log, reopened on SIGUSR1 and after it is renamed. Default: standard \
              output.",
-            FilePath,
+            PathKind::LogFile,
         );
         let tracing = f.defaulted(
             "tracing",
@@ -147,7 +148,7 @@ impl Mapping for RouterConfig {
             "Directory for the last good copy of each certificate and route file, including \
              private keys. After a restart, the copy replaces a file that is invalid. Default: \
              `registry.state`, or /var/lib/gatehouse/router.",
-            FilePath,
+            PathKind::StateDirectory,
         );
 
         if let (Some(routes), Some(None)) = (&routes, &registry)
@@ -316,7 +317,7 @@ impl Mapping for Certificates {
             "directory",
             "Directory of NAME.crt (chain) and NAME.key (private key) pairs, or with one \
              subdirectory per certificate as written by certbot, acme.sh and Kubernetes.",
-            FilePath,
+            PathKind::Directory,
         );
         let default = f.optional(
             "default",
@@ -349,7 +350,7 @@ impl Mapping for Timeouts {
         let client_idle = f.defaulted(
             "client_idle",
             "How long a client connection may stay idle between requests.",
-            duration(),
+            duration().usually(SECOND, DAY),
             json!("60s"),
         );
         let client_keepalive = f.defaulted(
@@ -362,14 +363,14 @@ impl Mapping for Timeouts {
         let body_idle = f.defaulted(
             "body_idle",
             "How long a body transfer, in either direction, may make no progress.",
-            duration(),
+            duration().usually(SECOND, DAY),
             json!("60s"),
         );
         let response_head = f.defaulted(
             "response_head",
             "Timeout from the end of the request to the response headers. 0 disables it, which \
              long polling requires.",
-            duration().or_zero(),
+            duration().usually(SECOND, DAY).or_zero(),
             json!(0),
         );
         let connect = f.defaulted(
@@ -384,20 +385,20 @@ impl Mapping for Timeouts {
             "upstream_idle",
             "How long an idle upstream connection is kept. Must be below the ingress \
              controller's own timeout (75 s).",
-            duration(),
+            duration().usually(SECOND, DAY),
             json!("55s"),
         );
         let response_idle = f.defaulted(
             "response_idle",
             "How long the upstream may send nothing in a response body. The default is long \
              because watches can be silent.",
-            duration(),
+            duration().usually(10 * SECOND, DAY),
             json!("1h"),
         );
         let upgraded_idle = f.defaulted(
             "upgraded_idle",
             "Idle timeout of an upgraded connection, and of a TLS passthrough connection.",
-            duration(),
+            duration().usually(10 * SECOND, DAY),
             json!("1h"),
         );
         let ejection = f.inherited(
@@ -427,13 +428,14 @@ impl Mapping for Timeouts {
              move clients elsewhere. At most 5m.",
             duration()
                 .within(Duration::from_millis(1), LONGEST_DRAIN_DELAY)
+                .usually(SECOND, LONGEST_DRAIN_DELAY)
                 .or_zero(),
             json!(0),
         );
         let drain = f.defaulted(
             "drain",
             "Timeout for draining connections during a graceful shutdown.",
-            duration(),
+            duration().usually(SECOND, DAY),
             json!("30s"),
         );
 

@@ -2,6 +2,8 @@
 
 use clap::Args;
 use config::ConfigErrors;
+use config::guard::GuardConfig;
+use daemon::files::Lint;
 use daemon::output;
 use serde_json::json;
 
@@ -36,17 +38,16 @@ pub(super) fn check(args: &CheckArgs) -> anyhow::Result<u8> {
         _ => Vec::new(),
     };
     let is_good = loaded.is_ok() && against.is_empty();
-    let warnings = loaded.as_ref().map(told).unwrap_or_default();
+    let mut warnings = Lint::of::<GuardConfig>(&args.config.config).into_warnings();
+    warnings.extend(loaded.iter().flat_map(told));
     if args.json {
         let json = as_json(&loaded, &against, &warnings);
         output::print(&format!("{json:#}\n"))?;
     } else {
+        output::warn(&warnings);
         match &loaded {
             Err(errors) => output::complain(&errors.report()),
             Ok(loaded) => {
-                for warning in &warnings {
-                    output::complain(&format!("warning: {warning}\n"));
-                }
                 for objection in &against {
                     output::complain(&format!("rejected: {objection}\n"));
                 }

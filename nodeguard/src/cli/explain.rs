@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use clap::Args;
+use config::error::InvalidValue;
+use config::net::parse_ip_address;
 use daemon::output;
 
 use super::{ConfigArgs, DROPPED, FAILED, OK};
@@ -18,8 +20,10 @@ use crate::routes::Routes;
 #[derive(Debug, Args)]
 pub(super) struct ExplainArgs {
     /// Source IP address
+    #[arg(value_parser = address)]
     source: IpAddr,
     /// Destination IP address
+    #[arg(value_parser = address)]
     destination: IpAddr,
     /// Destination port, or ICMP type; 0 for other protocols
     port: u16,
@@ -44,6 +48,11 @@ pub(super) struct ExplainArgs {
     /// Exit with 3 if the packet is dropped
     #[arg(long)]
     exit_code: bool,
+}
+
+/// Keeps a mapped IPv4 address as it is, because a packet can have one.
+fn address(text: &str) -> Result<IpAddr, InvalidValue> {
+    text.parse().or_else(|_| parse_ip_address(text))
 }
 
 pub(super) fn explain(args: &ExplainArgs) -> anyhow::Result<u8> {

@@ -1,6 +1,6 @@
 //! What the guard tells of itself: status and metrics.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use daemon::timestamp::unix_seconds;
 
 use crate::audit::Audit;
 use crate::bpf::Counters;
@@ -51,16 +51,16 @@ impl Guard {
             daemon: Some(DaemonStatus {
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 pid: std::process::id(),
-                started: seconds(self.started),
+                started: unix_seconds(self.started),
                 repairs: self.repairs.clone(),
                 followed: self.followed.clone(),
                 network_changes: self.followed.clone(),
                 refused: self.reloads.reasons.clone(),
-                reloaded: seconds(self.reloads.at),
+                reloaded: unix_seconds(self.reloads.at),
             }),
             policy: Some(PolicyStatus {
                 origin: self.origin.as_str().to_owned(),
-                applied: seconds(self.applied),
+                applied: unix_seconds(self.applied),
                 nodes: self.policy.nodes.len(),
                 routers: self.policy.routers.len(),
                 peers: self.policy.peers(),
@@ -269,9 +269,4 @@ fn of_bpf(counters: &Counters) -> Vec<(Key, u64)> {
             (key, drops.packets)
         })
         .collect()
-}
-
-fn seconds(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs())
 }

@@ -43,6 +43,7 @@ pub(crate) enum CreateError {
 /// # Errors
 /// Releases lack a licence, two items have one name, there is nothing to pack, or a file cannot be read or written.
 pub(crate) fn create(folder: &Path, output: &Path) -> Result<Created, CreateError> {
+    check_output(output)?;
     refuse_inside(folder, output)?;
     let mut found = Found::default();
     found.components(folder)?;
@@ -96,6 +97,24 @@ fn foreign_images(sources: &[Source]) -> Vec<String> {
         .filter(|it| !it.item.is_program())
         .filter_map(foreign)
         .collect()
+}
+
+/// Rejects an output whose name promises another format, or whose directory is missing.
+pub(super) fn check_output(output: &Path) -> Result<(), CreateError> {
+    const ARCHIVES: [&str; 12] = [
+        "tar", "gz", "tgz", "xz", "txz", "zst", "zstd", "tzst", "bz2", "tbz2", "zip", "7z",
+    ];
+    let extension = output.extension().unwrap_or_default();
+    if extension != "tar" && ARCHIVES.iter().any(|it| extension.eq_ignore_ascii_case(it)) {
+        return Err(CreateError::Refused(vec![format!(
+            "{}: a bundle is an uncompressed tar archive or a directory: end the name in .tar",
+            output.display()
+        )]));
+    }
+    let directory = parent(output);
+    fs::metadata(directory)
+        .map(drop)
+        .map_err(|error| io_error(directory, error))
 }
 
 /// A bundle among the releases would be packed into the next one.

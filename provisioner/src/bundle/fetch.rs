@@ -38,6 +38,7 @@ pub(crate) struct Order {
 /// # Errors
 /// A version does not exist, a file is missing or is not what its makers published, or the bundle cannot be written.
 pub(crate) fn fetch(order: &Order, downloads: &Downloads, output: &Path) -> Result<Created> {
+    super::create::check_output(output)?;
     for version in order.versions.values() {
         check_word(version).map_err(|reason| anyhow!("the version {version:?} {reason}"))?;
     }

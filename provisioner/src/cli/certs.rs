@@ -1,6 +1,5 @@
 //! `provisioner certs`: how long certificates last, and new ones.
 
-use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -8,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
 use daemon::files::Replacement;
+use daemon::prometheus::{Kind, Page};
 use daemon::timestamp::rfc3339;
 use daemon::{output, table};
 use serde::{Serialize, Serializer};
@@ -245,22 +245,16 @@ fn shown(held: &[Held]) -> String {
     table::table(["HOST", "CERTIFICATE", "EXPIRES", "STATE"], rows)
 }
 
-/// Names of hosts and clusters hold nothing that would have to be escaped.
 fn metrics(cluster: &str, held: &[Held]) -> String {
-    let mut text = String::new();
+    let mut page = Page::default();
     for (name, help) in METRICS {
-        // Writing to a String cannot fail.
-        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} gauge");
-        for certificate in held {
-            let (host, path) = (&certificate.host, &certificate.path);
-            let expires = certificate.ends.unwrap_or_default();
-            let _ = writeln!(
-                text,
-                "{name}{{cluster=\"{cluster}\",host=\"{host}\",path=\"{path}\"}} {expires}"
-            );
+        page.family(name, Kind::Gauge, help);
+        for it in held {
+            let labels = [("cluster", cluster), ("host", &it.host), ("path", &it.path)];
+            page.sample(&labels, it.ends.unwrap_or(0).try_into().unwrap_or(0));
         }
     }
-    text
+    page.finish()
 }
 
 /// `ends` is the key of earlier releases.

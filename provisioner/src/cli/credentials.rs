@@ -166,7 +166,8 @@ pub(super) fn own_name() -> anyhow::Result<String> {
 
 /// How long a credential may last.
 pub(super) fn expiry(text: &str) -> Result<Duration, String> {
-    let expires = net::parse_duration(text).map_err(|error| error.to_string())?;
+    let expires = net::parse_duration(text, 10 * net::MINUTE..=net::YEAR)
+        .map_err(|error| error.to_string())?;
     check_lifetime(expires).map(|()| expires)
 }
 

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
 use config::cluster::ClusterSpec;
+use config::net::parse_ip_address;
 use daemon::output;
 
 use super::OK;
@@ -41,13 +42,13 @@ pub(super) struct InitArgs {
     #[arg(long)]
     zone: String,
     /// Address of a master. May be repeated
-    #[arg(long = "master", value_name = "ADDRESS", required = true)]
+    #[arg(long = "master", value_name = "ADDRESS", required = true, value_parser = parse_ip_address)]
     masters: Vec<IpAddr>,
     /// Address of a worker. May be repeated; without any, the master runs the pods too
-    #[arg(long = "worker", value_name = "ADDRESS")]
+    #[arg(long = "worker", value_name = "ADDRESS", value_parser = parse_ip_address)]
     workers: Vec<IpAddr>,
     /// Address from which a router connects to the hosts. May be repeated
-    #[arg(long = "router", value_name = "ADDRESS", required = true)]
+    #[arg(long = "router", value_name = "ADDRESS", required = true, value_parser = parse_ip_address)]
     routers: Vec<IpAddr>,
     /// Kubernetes version; the bundle must have the same
     #[arg(long, value_name = "VERSION", default_value = "1.34.3")]
@@ -94,7 +95,9 @@ pub(super) fn init(args: &InitArgs) -> Result<u8> {
 }
 
 pub(super) fn check(args: &CheckArgs) -> Result<u8> {
-    let summary = summary(&read_spec(&args.file)?)?;
+    let spec = read_spec(&args.file)?;
+    let summary = summary(&spec)?;
+    output::warn(&super::check::cluster(&args.file, &spec));
     output::print(&format!("{} is valid: {summary}", args.file.display()))?;
     Ok(OK)
 }

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, anyhow};
 use broker::hosts::pool::{HostStatus, Pool, PoolError, read_request};
 use broker::hosts::provider::NO_CAPACITY;
-use clap::{Args, Subcommand};
+use clap::{Args, FromArgMatches as _, Subcommand};
+use config::broker::Program;
 use config::pool::{PoolFile, parse_host_key};
 use daemon::{files, output, table};
 
@@ -74,6 +75,18 @@ pub(super) fn run(args: &PoolArgs) -> Result<u8> {
         Err(error) => return Err(error),
     }
     Ok(OK)
+}
+
+/// The pool file of a provider command, if that is `provisioner pool`.
+pub(super) fn file_of(provider: &Program) -> Option<Result<PathBuf, clap::Error>> {
+    let (binary, arguments) = provider.command.split_first()?;
+    if !binary.ends_with("provisioner") || arguments.first()? != "pool" {
+        return None;
+    }
+    let words = arguments.iter().map(String::as_str).chain(["list"]);
+    let matches = PoolArgs::augment_args(clap::Command::new("pool")).try_get_matches_from(words);
+    let args = matches.and_then(|it| PoolArgs::from_arg_matches(&it));
+    Some(args.map(|it| provider.directory.join(it.file)))
 }
 
 fn respond(pool: &Pool, command: &PoolCommand) -> Result<String> {

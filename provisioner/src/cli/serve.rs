@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use broker::service::Service;
 use clap::Args;
 use daemon::logging::{self, LogFormat};
@@ -21,7 +21,7 @@ pub(super) struct ServeArgs {
         default_value = "/etc/gatehouse/broker.yaml"
     )]
     config: PathBuf,
-    /// Validate the configuration, the plans and the latest bundle, then exit
+    /// Validate the configuration, the plans, the pool and every file that they name, then exit. Run it as the broker's user
     #[arg(long)]
     check: bool,
     /// Log format
@@ -35,7 +35,13 @@ pub(super) struct ServeArgs {
 pub(super) fn run(args: &ServeArgs) -> Result<u8> {
     let service = Service::load(&args.config)?;
     let driver = Provisioner::new(&service)?;
-    service.check(&driver)?;
+    let examples = service.check(&driver)?;
+    let lint = super::check::broker(&args.config, &service.config, &examples)?;
+    if args.check && !lint.files.is_empty() {
+        bail!("{}", lint.files.join("\n"));
+    }
+    // A broker that cannot create clusters must still start, to serve the existing ones.
+    output::warn(&lint.into_warnings());
     if let Err(error) = sandbox::check() {
         output::complain(&format!(
             "warning: every backup will fail its verification: {error}\n"

@@ -54,8 +54,9 @@ fn row(check: &Check) -> [String; 3] {
     [check.name, result, &check.detail].map(str::to_owned)
 }
 
-fn address(text: &str) -> Result<SocketAddr, &'static str> {
-    let without_port = |_| text.parse::<IpAddr>().map(|it| SocketAddr::new(it, 443));
-    let address = text.parse().or_else(without_port);
-    address.map_err(|_| "expected an IP address, such as 10.0.0.11 or 10.0.0.11:8443")
+fn address(text: &str) -> Result<SocketAddr, config::error::InvalidValue> {
+    match text.parse::<IpAddr>() {
+        Ok(address) => Ok(SocketAddr::new(address, 443)),
+        Err(_) => config::net::parse_socket_address(text),
+    }
 }

@@ -29,7 +29,7 @@ pub(super) struct Route {
     /// Whether ssh may use the operator's existing connection (`ControlPath`).
     pub(super) may_share: bool,
     port: Option<u16>,
-    key: Option<String>,
+    pub(super) key: Option<String>,
     bastion: Option<String>,
     config: Option<String>,
 }
@@ -104,9 +104,7 @@ impl Route {
         if let Some(config) = &self.config {
             arguments.extend(["-F".to_owned(), config.clone()]);
         }
-        if let Some(key) = &self.key {
-            arguments.extend(["-i".to_owned(), key.clone()]);
-        }
+        arguments.extend(self.identity());
         if let Some(bastion) = &self.bastion {
             arguments.push(format!("-oProxyCommand={}", self.jump(bastion)));
         }
@@ -129,6 +127,21 @@ impl Route {
         arguments
     }
 
+    /// The option for the key. `-i` cannot take a `%`: ssh first looks for the literal path, and then expands it.
+    fn identity(&self) -> Vec<String> {
+        match &self.key {
+            Some(key) if key.contains('%') => {
+                let escaped = key
+                    .replace('%', "%%")
+                    .replace('\\', r"\\")
+                    .replace('"', "\\\"");
+                vec![format!("-oIdentityFile=\"{escaped}\"")]
+            }
+            Some(key) => vec!["-i".to_owned(), key.clone()],
+            None => Vec::new(),
+        }
+    }
+
     /// What `-J` does. But that would have the bastion's unknown key or passphrase asked for on a terminal which nobody
     /// reads: options are not passed on.
     fn jump(&self, bastions: &str) -> String {
@@ -139,12 +152,8 @@ impl Route {
         let mut words = vec!["ssh".to_owned()];
         words.extend(strict());
         words.extend(earlier.map(|it| format!("-oProxyCommand={}", self.jump(it))));
-        let options = [
-            ("-F", self.config.as_deref()),
-            ("-i", self.key.as_deref()),
-            ("-l", user),
-            ("-p", port),
-        ];
+        words.extend(self.identity());
+        let options = [("-F", self.config.as_deref()), ("-l", user), ("-p", port)];
         for (option, value) in options {
             if let Some(value) = value {
                 words.extend([option.to_owned(), value.to_owned()]);
@@ -180,12 +189,11 @@ impl Route {
     pub(super) fn typed(&self) -> String {
         let mut words = vec!["ssh".to_owned()];
         let port = self.port.map(|it| it.to_string());
-        let options = [
-            ("-F", self.config.as_ref()),
-            ("-i", self.key.as_ref()),
-            ("-J", self.bastion.as_ref()),
-            ("-p", port.as_ref()),
-        ];
+        if let Some(config) = &self.config {
+            words.extend(["-F".to_owned(), config.clone()]);
+        }
+        words.extend(self.identity());
+        let options = [("-J", self.bastion.as_ref()), ("-p", port.as_ref())];
         for (option, value) in options {
             if let Some(value) = value {
                 words.extend([option.to_owned(), value.clone()]);

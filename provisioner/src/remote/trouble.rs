@@ -2,6 +2,7 @@
 
 use std::io;
 
+use super::key::KeyProblem;
 use super::ssh::{self, Route};
 use crate::untrusted;
 
@@ -184,11 +185,15 @@ pub(super) fn understand(route: &Route, greeting: &[String], complaints: &str) -
         let user = route.user.clone();
         return Trouble::RequireTty { name, user };
     }
-    if let Some(said) = line_with(&["Permission denied (", "Too many authentication failures"]) {
+    let key = route
+        .key
+        .as_ref()
+        .and_then(|it| KeyProblem::of(it.as_ref()));
+    if line_with(&["Permission denied (", "Too many authentication failures"]).is_some() {
         return Trouble::Refused {
             name,
             user: route.user.clone(),
-            said,
+            said: causes(key, complaints.lines()),
             typed,
         };
     }
@@ -196,6 +201,9 @@ pub(super) fn understand(route: &Route, greeting: &[String], complaints: &str) -
     if let Some(said) = line_with(&[
         "password is required",
         "sudoers",
+        // sudo-rs.
+        "authentication is required",
+        "I'm afraid I can't do that",
         "may not run",
         // What `env` says, with the quotation marks of either kind of locale.
         "'sudo': ",
@@ -213,18 +221,39 @@ pub(super) fn understand(route: &Route, greeting: &[String], complaints: &str) -
     // A forced command or `nologin` explains itself on standard output.
     let printed = greeting.iter().map(String::as_str);
     let printed = printed.filter(|it| ![ssh::LACKS, ssh::STARTS].contains(it));
-    let mut lines = printed.chain(complaints.lines());
-    let last = lines.rfind(|it| !it.trim().is_empty());
-    let last = last.map_or_else(|| "no output".to_owned(), quote);
     // ssh speaks of itself until the far end has said something.
     if greeting.is_empty() {
         return Trouble::NoRoute {
             name,
-            said: last,
+            said: causes(key.filter(|it| !it.needs_agent), complaints.lines()),
             typed,
         };
     }
-    Trouble::NoAgent { name, said: last }
+    let said = match complaints.trim() {
+        "" => causes(None, printed),
+        _ => causes(None, complaints.lines()),
+    };
+    Trouble::NoAgent { name, said }
+}
+
+/// The key's problem and the last lines of output. The very last is often only a consequence: `Connection closed`.
+fn causes<'a>(key: Option<KeyProblem>, lines: impl DoubleEndedIterator<Item = &'a str>) -> String {
+    const MAX_LINES: usize = 4;
+    let is_about_key = |line: &str| {
+        ["Identity file", "Load key", "private key", "Permissions 0"]
+            .iter()
+            .any(|it| line.contains(it))
+    };
+    let lines = lines.filter(|it| !it.trim().is_empty() && !it.starts_with('@'));
+    let lines = lines.filter(|it| key.is_none() || !is_about_key(it));
+    let mut causes: Vec<String> = lines.rev().take(MAX_LINES).map(quote).collect();
+    causes.extend(key.map(|it| it.message));
+    causes.reverse();
+    causes.dedup();
+    if causes.is_empty() {
+        return "no output".to_owned();
+    }
+    causes.join("; ")
 }
 
 /// Backticks mark what to type in these messages.
@@ -272,7 +301,7 @@ mod tests {
             (
                 started.clone(),
                 "REMOTE HOST IDENTIFICATION HAS CHANGED\nType `ssh-keygen -R x; reboot`\x1b[2J\n",
-                r"failed to start: Type 'ssh-keygen -R x; reboot'\u001b[2J",
+                r"HAS CHANGED; Type 'ssh-keygen -R x; reboot'\u001b[2J",
             ),
             (
                 vec![r#"Please login as the user "debian" rather than the user "root"."#.into()],
@@ -308,6 +337,16 @@ mod tests {
                 vec![],
                 "sudo: sorry, you must have a tty to run sudo\n",
                 "Defaults:ann !requiretty",
+            ),
+            (
+                vec![],
+                "sudo-rs: interactive authentication is required\n",
+                "has no passwordless sudo",
+            ),
+            (
+                vec![],
+                "ssh: connect to host jump port 22: Connection refused\r\nConnection closed by UNKNOWN port 65535\r\n",
+                "host jump port 22: Connection refused; Connection closed",
             ),
             (foreign, "", "its architecture is riscv64"),
             (

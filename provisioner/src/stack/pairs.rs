@@ -32,9 +32,8 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
         ));
     }
     if !spec.networks.pods.base().is_ipv4() || !spec.networks.services.base().is_ipv4() {
-        wrong.push(
-            "the pod and service networks must be IPv4: flannel leases IPv4 subnets here".into(),
-        );
+        wrong
+            .push("`networks.pods` and `networks.services` must be IPv4: pods have no IPv6".into());
     }
     if spec.networks.proxy == ProxyMode::Nftables && kubernetes.minor < WITH_NFTABLES {
         wrong.push(format!(

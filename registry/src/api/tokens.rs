@@ -1,10 +1,11 @@
 //! `/v1/tokens`: what proves a tenant.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use axum::Extension;
 use axum::extract::State;
+use daemon::timestamp::unix_seconds;
 use http::StatusCode;
 use registry_client::token::TokenKind;
 use registry_client::types::{NewToken, Revoked, Token, TokenSpec, Tokens};
@@ -74,8 +75,7 @@ pub(super) async fn create(
         return Err(Problem::internal());
     }
     let new = new_token(TokenKind::Tenant, &random);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now = now.map_or(0, |since| since.as_secs());
+    let now = unix_seconds(SystemTime::now());
     let expires = spec.expires_in.map(|seconds| now + u64::from(seconds));
     let mut record = new.record(&spec.tenant, &spec.note, now, expires);
     record.scope = spec.scope;

@@ -10,12 +10,13 @@ use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
+use daemon::timestamp::signed_unix_seconds;
 use http::header::{AUTHORIZATION, CACHE_CONTROL};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use listener::Source;
@@ -297,8 +298,7 @@ pub(super) fn authenticate(
 
 /// Only the handshake has looked at the certificate's end; the connection may be older.
 fn has_expired(certificate: &CertificateIdentity, now: SystemTime) -> bool {
-    let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(now.as_secs()).is_ok_and(|now| now > certificate.not_after)
+    signed_unix_seconds(now) > certificate.not_after
 }
 
 /// The token of the request's only `Authorization` (RFC 6750, section 2.1).

@@ -4,10 +4,11 @@
 //! to guess and nothing slower is needed.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};
+use daemon::timestamp::unix_seconds;
 use registry_client::hex::{from_hex, to_hex};
 use registry_client::token::{BearerToken, ID_DIGITS, TokenKind};
 
@@ -79,7 +80,7 @@ impl Tokens {
         let same = verify_slices_are_equal(&digest_of(&token.secret), &expected).is_ok();
         match role {
             Some(role) if same => {
-                if expires.is_some_and(|expires| seconds(now) >= expires) {
+                if expires.is_some_and(|expires| unix_seconds(now) >= expires) {
                     return Err(TokenRefused::Expired);
                 }
                 Ok(Caller {
@@ -193,17 +194,12 @@ fn digest_of(secret: &[u8; 32]) -> Digest {
     digest.as_ref().try_into().expect("SHA-256 gives 32 bytes")
 }
 
-fn seconds(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs())
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::HashMap;
     use std::fs;
     use std::os::unix::fs::PermissionsExt;
-    use std::time::Duration;
+    use std::time::{Duration, UNIX_EPOCH};
 
     use super::*;
 

@@ -14,9 +14,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use axum::extract::Query;
-use daemon::page::{HTML, JSON, Request, Response, TEXT, answer};
-use http::header::{CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
-use http::{HeaderValue, StatusCode};
+use daemon::page::{JSON, Request, Response, TEXT, answer};
+use daemon::status_page::{Asset, asset, with_security_headers};
+use http::StatusCode;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -25,36 +25,14 @@ use crate::snapshot::Snapshot;
 use crate::upstream::Upstream;
 use table::Selection;
 
-/// Path, content type and content.
-const FILES: [(&str, &str, &str); 6] = [
-    ("/", HTML, include_str!("assets/index.html")),
-    (
-        "/status/style.css",
-        "text/css; charset=utf-8",
-        include_str!("assets/style.css"),
-    ),
-    ("/status/main.js", SCRIPT, include_str!("assets/main.js")),
-    (
-        "/status/overview.js",
-        SCRIPT,
-        include_str!("assets/overview.js"),
-    ),
-    (
-        "/status/tables.js",
-        SCRIPT,
-        include_str!("assets/tables.js"),
-    ),
-    (
-        "/status/format.js",
-        SCRIPT,
-        include_str!("assets/format.js"),
-    ),
+const ASSETS: &[Asset] = &[
+    ("/", include_str!("assets/index.html")),
+    ("/status/style.css", include_str!("assets/style.css")),
+    ("/status/main.js", include_str!("assets/main.js")),
+    ("/status/overview.js", include_str!("assets/overview.js")),
+    ("/status/tables.js", include_str!("assets/tables.js")),
+    ("/status/format.js", include_str!("assets/format.js")),
 ];
-const SCRIPT: &str = "text/javascript; charset=utf-8";
-
-/// Only this page's own files. With Trusted Types and no policy, the browser rejects every assignment of markup.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
-    base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
 /// What one response is made from.
 struct View<'a> {
@@ -88,19 +66,9 @@ struct EndpointCounts {
 /// The response, if the path belongs to the status page.
 pub(super) fn respond(admin: &Admin, request: &Request) -> Option<Response> {
     let path = request.uri().path();
-    let mut response = match FILES.iter().find(|(known, ..)| *known == path) {
-        Some(&(_, content_type, content)) => answer(StatusCode::OK, content_type, content),
-        None => data(admin, path.strip_prefix("/status/")?, request)?,
-    };
-    for (name, value) in [
-        (CONTENT_SECURITY_POLICY, POLICY),
-        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        (REFERRER_POLICY, "no-referrer"),
-    ] {
-        let value = HeaderValue::from_static(value);
-        response.headers_mut().insert(name, value);
-    }
-    Some(response)
+    asset(ASSETS, path)
+        .or_else(|| data(admin, path.strip_prefix("/status/")?, request))
+        .map(with_security_headers)
 }
 
 fn data(admin: &Admin, name: &str, request: &Request) -> Option<Response> {

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use clap::Args;
+use config::registrar::RegistrarConfig;
+use daemon::files::Lint;
 use daemon::logging::{self, LogFormat};
 use daemon::output;
 use daemon::table::table;
@@ -69,6 +71,7 @@ fn run(args: &AnnounceArgs) -> anyhow::Result<u8> {
     }
     let runtime = ClientRuntime::new().context("cannot start the async runtime")?;
     let (ok, text) = if args.check {
+        output::warn(&Lint::of::<RegistrarConfig>(&args.config).into_warnings());
         let trial = runtime.block_on(try_out(&loaded));
         (trial.ok, written(args, &trial, found)?)
     } else {

@@ -5,7 +5,8 @@ use std::time::SystemTime;
 use clap::Args;
 use config::ConfigErrors;
 use config::error::InvalidValue;
-use daemon::files::LogFile;
+use config::router::RouterConfig;
+use daemon::files::{Lint, LogFile};
 use daemon::output;
 use daemon::timestamp::date;
 use serde_json::json;
@@ -31,6 +32,9 @@ pub(super) fn check(args: &CheckArgs) -> anyhow::Result<u8> {
         let (_, skipped) =
             fit_to_host(&built.router).map_err(|reason| ConfigErrors::whole_file(file, reason))?;
         built.warnings.extend(skipped);
+        built
+            .warnings
+            .extend(Lint::of::<RouterConfig>(file).into_warnings());
         if let Some(log) = &built.router.access_log_file {
             LogFile::check(log).map_err(|error| {
                 let reason = format!("access_log_file: cannot open {}: {error}", log.display());
@@ -58,9 +62,7 @@ pub(super) fn check(args: &CheckArgs) -> anyhow::Result<u8> {
     let code = if is_good { OK } else { FAILED };
     match (&result, args.json) {
         (Ok(built), false) => {
-            for warning in &built.warnings {
-                output::complain(&format!("warning: {warning}\n"));
-            }
+            output::warn(&built.warnings);
             match Refused::all_errors(&built.refused) {
                 None => output::print(&summary(built))?,
                 Some(errors) => {

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::SystemTime;
 
 use clap::Args;
+use config::net::parse_ip_address;
 use daemon::output;
 
 use super::{ConfigArgs, FAILED, OK, REFUSED, mention_left_out, mention_registry};
@@ -23,7 +24,7 @@ pub(super) struct ExplainArgs {
     #[arg(long, value_name = "NAME")]
     sni: Option<String>,
     /// The client's address, for allow lists and `trusted_proxies` [default: 192.0.2.1]
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_ip_address)]
     client: Option<IpAddr>,
     /// Request method
     #[arg(long, value_name = "METHOD", default_value = "GET")]

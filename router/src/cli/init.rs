@@ -12,6 +12,7 @@ use std::time::SystemTime;
 
 use anyhow::Context as _;
 use clap::Args;
+use config::net::parse_socket_address;
 use config::route::HostMatch;
 use config::router::RouterConfig;
 use daemon::files::{self, Replacement, give_to_folders_owner};
@@ -35,6 +36,7 @@ pub(super) struct InitArgs {
     #[arg(value_parser = host)]
     host: Option<HostMatch>,
     /// Address and port that serve HOST, such as 127.0.0.1:8000; only for a new configuration
+    #[arg(value_parser = parse_socket_address)]
     endpoint: Option<SocketAddr>,
     #[command(flatten)]
     config: ConfigArgs,

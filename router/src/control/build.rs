@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use certificates::CertificateError;
 use config::document::{MAX_BYTES, Position};
@@ -15,7 +15,7 @@ use config::route::RouteFile;
 use config::router::{EtcdStore, RegistryConfig, RegistryStore, RouterConfig};
 use config::{ConfigError, ConfigErrors};
 use daemon::files::read_bounded;
-use daemon::timestamp::date;
+use daemon::timestamp::{date, from_unix_seconds};
 
 use super::files::FileRules;
 use super::intern::Interner;
@@ -412,7 +412,7 @@ pub(super) fn size(snapshot: &Snapshot, files: &FileRules, interner: &Interner) 
         routes: snapshot.routes.len() as u64,
         upstreams: upstreams(files, interner) as u64,
         certificates: snapshot.certificates.len() as u64,
-        soonest_expiry: expiries.min().map(unix_time),
+        soonest_expiry: expiries.min().map(from_unix_seconds),
     }
 }
 
@@ -507,7 +507,7 @@ fn certificates(
         ));
     }
     for certificate in store.iter() {
-        let end = unix_time(certificate.not_after());
+        let end = from_unix_seconds(certificate.not_after());
         if end > now && end <= now + EXPIRY_WARNING {
             let file = certificate.file().display();
             warnings.push(format!("{file}: expires on {}", date(end)));
@@ -563,9 +563,4 @@ pub(super) fn about(file: &Path, field: &str, message: String) -> ConfigError {
         help: None,
         source_line: None,
     }
-}
-
-/// A certificate's date.
-pub(crate) fn unix_time(seconds: i64) -> SystemTime {
-    UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
 }

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::thread;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use certificates::pem::{read_chain, read_key};
 use certificates::{CertificateError, CertificateProblem};
 use config::route::HostMatch;
+use daemon::timestamp::signed_unix_seconds;
 use hashbrown::HashMap;
 use rustls::ServerConfig;
 
@@ -710,8 +711,5 @@ fn is_made_of(entry: &CertEntry, certificates: &[&Arc<ServedCertificate>]) -> bo
 
 /// Now, in seconds of Unix time.
 pub(super) fn unix_time() -> i64 {
-    let seconds = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |past| past.as_secs());
-    i64::try_from(seconds).unwrap_or(i64::MAX)
+    signed_unix_seconds(SystemTime::now())
 }

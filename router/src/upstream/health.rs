@@ -22,7 +22,7 @@ use config::route::HostMatch;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-pub(crate) use self::probe::{HEAD_BYTES, answer, check_once};
+pub(crate) use self::probe::check_once;
 use registry_client::types::Check;
 
 use self::probe::{ProbeError, probe};

@@ -6,3 +6,4 @@ mod agent;
 mod backup_verify;
 mod balance;
 mod bundle_official;
+mod check;

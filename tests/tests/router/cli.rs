@@ -298,5 +298,12 @@ fn help_and_version_are_no_errors() {
             "{command}: {output:?}"
         );
     }
-    assert!(run(&["--version"]).status.success());
+    let version = run(&["--version"]).stdout;
+    let commit = version.strip_prefix(concat!("router ", env!("CARGO_PKG_VERSION"), " ("));
+    let commit = commit.and_then(|it| it.strip_suffix(")\n")).unwrap();
+    let is_checkout = std::fs::exists(concat!(env!("CARGO_MANIFEST_DIR"), "/../.git")).unwrap();
+    assert!(
+        u64::from_str_radix(commit, 16).is_ok() || !is_checkout,
+        "{version}"
+    );
 }

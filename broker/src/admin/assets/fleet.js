@@ -1,6 +1,7 @@
 // Draws the cards and the table. The data is from page.rs.
 
-import { counted, element, find, number, setText, when } from "./format.js";
+import { when } from "./format.js";
+import { counted, element, find, number, setText } from "./text.js";
 
 /**
  * @typedef {object} Cluster

@@ -41,7 +41,8 @@ impl Access {
         let checked = namespace.as_deref().map_or(Ok(()), check_label);
         checked.map_err(|reason| invalid("namespace", reason))?;
         let lifetime = match field::<String>(given, "expires")? {
-            Some(text) => parse_duration(&text).map_err(|reason| invalid("expires", reason))?,
+            Some(text) => parse_duration(&text, Service::BINDING_LIFETIMES)
+                .map_err(|reason| invalid("expires", reason))?,
             None => default_lifetime,
         };
         if !Service::BINDING_LIFETIMES.contains(&lifetime) {

@@ -13,7 +13,7 @@ use crate::error::{InvalidValue, quoted};
 use crate::net::kinds::{MAX_DURATION, duration, size};
 use crate::net::url::https_or_loopback_url;
 use crate::reader::kinds::{
-    Choice, FilePath, MappingKind, Placed, Text, choice, integer, list, mapping, placed,
+    Choice, FilePath, MappingKind, PathKind, Placed, Text, choice, integer, list, mapping, placed,
     refuse_twice, text, values,
 };
 use crate::reader::{Fields, Kind, Mapping, Reader};
@@ -48,7 +48,7 @@ impl Mapping for ReadRegistry {
         let state = f.defaulted(
             "state",
             "Directory for persistent state: the embedded store, or the last known routes.",
-            FilePath,
+            PathKind::StateDirectory,
             json!("/var/lib/gatehouse/router"),
         );
         let batch = f.defaulted(
@@ -145,7 +145,7 @@ impl Mapping for ReadApi {
             "audit_log",
             "File for the audit log, one JSON object per line. Entries also go to the process \
              log.",
-            FilePath,
+            PathKind::LogFile,
         );
         let requests_per_second = f.defaulted(
             "requests_per_second",

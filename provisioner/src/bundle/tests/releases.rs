@@ -142,3 +142,17 @@ fn licences_are_known_by_identifier_or_by_their_words() {
         None
     );
 }
+
+#[test]
+fn the_name_of_a_compressed_archive_is_rejected() {
+    let folder = Folder::with_releases();
+    for name in ["bundle.tar.gz", "bundle.tgz", "bundle.ZIP"] {
+        let error = create(&folder.at("releases"), &folder.at(name)).unwrap_err();
+        assert!(
+            error.to_string().contains("end the name in .tar"),
+            "{error}"
+        );
+        assert!(!folder.at(name).exists());
+    }
+    create(&folder.at("releases"), &folder.at("bundle-1.34.3")).unwrap();
+}

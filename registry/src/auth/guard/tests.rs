@@ -1,6 +1,7 @@
 //! The guard before a small API, without a network.
 
 use std::sync::Mutex;
+use std::time::UNIX_EPOCH;
 
 use axum::body::{Body, to_bytes};
 use axum::routing::{delete, get, put};

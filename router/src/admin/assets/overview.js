@@ -1,6 +1,7 @@
 // The header and the cards. The data is from status/overview.rs.
 
-import { counted, duration, endpointCounts, find, latency, number, relative, setText, tone } from "./format.js";
+import { duration, endpointCounts, latency, relative, tone } from "./format.js";
+import { counted, find, number, setText } from "./text.js";
 
 /**
  * @typedef {object} Point

@@ -1,6 +1,7 @@
 // The columns of each table, and how its rows are drawn. The data is from the modules of the same names in status/.
 
-import { element, endpointCounts, find, number, relative, tone } from "./format.js";
+import { endpointCounts, relative, tone } from "./format.js";
+import { element, find, number } from "./text.js";
 
 /**
  * @typedef {{address: string, health: string, weight: number | null}} Endpoint

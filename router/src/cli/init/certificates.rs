@@ -12,12 +12,13 @@ use certificates::pem;
 use config::net::HostName;
 use config::route::HostMatch;
 use config::router::RegistryApi;
+use daemon::timestamp::from_unix_seconds;
 use rcgen::ExtendedKeyUsagePurpose;
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::{Made, parent_folder, write_own, write_owners, write_public};
-use crate::control::build::{Built, unix_time};
+use crate::control::build::Built;
 use crate::registrar::load::HOSTNAME;
 
 /// What certificates that are made here say of their authority. Only these are ever replaced.
@@ -59,7 +60,7 @@ impl LocalAuthority {
         };
         let certificates = &built.snapshot.certificates;
         for served in certificates.iter() {
-            let end = unix_time(served.not_after());
+            let end = from_unix_seconds(served.not_after());
             if end < self.now + RENEWAL && is_ours(served.file()) {
                 let names: Vec<String> = served.names().collect();
                 self.issue(served.file(), &names, made)?;

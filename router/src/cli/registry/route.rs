@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::anyhow;
 use clap::{Args, Subcommand, ValueEnum};
-use config::net::IpRange;
+use config::net::{IpRange, parse_socket_address};
 use config::route::HostMatch;
 use daemon::output;
 use daemon::table::table;
@@ -65,7 +65,7 @@ pub(super) struct AddArgs {
     /// Host name or wildcard, such as *.example.org or *-7.example.org
     host: HostMatch,
     /// Endpoint to forward requests to; may be repeated
-    #[arg(long = "endpoint", value_name = "ADDRESS:PORT", required = true, num_args = 1..)]
+    #[arg(long = "endpoint", value_name = "ADDRESS:PORT", required = true, num_args = 1.., value_parser = parse_socket_address)]
     endpoints: Vec<SocketAddr>,
     /// Tenant that owns the route; required for operators
     #[arg(long, value_name = "NAME", value_parser = name)]

@@ -1,8 +1,11 @@
 //! Asks one registry after the other until one answers.
 
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
 use anyhow::Context as _;
 use config::net::kinds::check_label;
-use config::net::parse_duration;
+use config::net::{HOUR, MINUTE, SECOND, YEAR, parse_duration};
 use daemon::output;
 use registry_client::{
     Address, Client, ClientError, ClientRuntime, Credentials, Proof, first_answer,
@@ -97,9 +100,18 @@ pub(super) fn stale(address: &Address, seconds: u64) -> String {
     )
 }
 
-/// Reads a duration of whole seconds.
+/// Reads a TTL, interval or timeout.
 pub(super) fn seconds(text: &str) -> Result<u32, String> {
-    let duration = parse_duration(text).map_err(|error| error.to_string())?;
+    whole_seconds(text, SECOND..=HOUR)
+}
+
+/// Reads the lifetime of a token.
+pub(super) fn lifetime_seconds(text: &str) -> Result<u32, String> {
+    whole_seconds(text, 10 * MINUTE..=YEAR)
+}
+
+fn whole_seconds(text: &str, usual: RangeInclusive<Duration>) -> Result<u32, String> {
+    let duration = parse_duration(text, usual).map_err(|error| error.to_string())?;
     if duration.subsec_millis() != 0 || duration.is_zero() {
         return Err("expected a whole number of seconds, such as 90s or 1h".to_owned());
     }

@@ -2,7 +2,6 @@
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
@@ -10,13 +9,13 @@ use config::net::IpRange;
 use daemon::files::Replacement;
 use daemon::output;
 use daemon::table::table;
-use daemon::timestamp::date;
+use daemon::timestamp::{date, from_unix_seconds};
 use registry_client::types::{Pattern, Scope, Token, TokenSpec};
 use serde_json::json;
 
 use super::ConnectionArgs;
 use super::operator::create_operator;
-use super::session::{Session, WrongUsage, name, seconds};
+use super::session::{Session, WrongUsage, lifetime_seconds, name};
 use crate::cli::OK;
 
 #[derive(Debug, Subcommand)]
@@ -63,7 +62,7 @@ pub(super) struct CreateArgs {
     )]
     note: String,
     /// Expire the token after this time [default: never]
-    #[arg(long, value_name = "DURATION", value_parser = seconds, conflicts_with = "operator")]
+    #[arg(long, value_name = "DURATION", value_parser = lifetime_seconds, conflicts_with = "operator")]
     expires_in: Option<u32>,
     /// Restrict the token to announcing as this instance; it cannot add routes
     #[arg(long, value_name = "NAME", value_parser = name, conflicts_with = "operator")]
@@ -204,7 +203,7 @@ fn deliver(
 }
 
 fn listed(tokens: &[Token]) -> String {
-    let day = |seconds: u64| date(UNIX_EPOCH + Duration::from_secs(seconds));
+    let day = |seconds: u64| date(from_unix_seconds(seconds));
     let row = |token: &Token| {
         [
             token.id.clone(),

@@ -2,20 +2,16 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use daemon::error::with_causes;
-use http::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
-use http::{HeaderValue, Request, StatusCode, Uri};
-use http_body_util::Empty;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use daemon::probe;
+use http::Uri;
 use registry_client::named::connect;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
 use super::CheckError;
 use crate::tls::{ClientConfigs, Trust};
-use crate::upstream::health::{HEAD_BYTES, answer};
+
+const USER_AGENT: &str = "gatehouse-registrar";
 
 /// Asks for a URL.
 ///
@@ -37,18 +33,10 @@ pub(super) async fn get(url: &str, within: Duration) -> Result<(), CheckError> {
     let tls = uri.scheme_str() == Some("https");
     let port = authority.port_u16().unwrap_or(if tls { 443 } else { 80 });
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let host_field = HeaderValue::try_from(authority.as_str()).map_err(|_| odd("has no host"))?;
-    let request = Request::get(path)
-        .header(HOST, host_field)
-        .header(USER_AGENT, "gatehouse-registrar")
-        .header(ACCEPT, "*/*")
-        .header(CONNECTION, "close")
-        .body(Empty::<Bytes>::new())
-        .map_err(|error| odd(&error.to_string()))?;
     let tcp = connect(host, port, within)
         .await
         .map_err(CheckError::Http)?;
-    let status = if tls {
+    let result = if tls {
         let tls = ClientConfigs::new()
             .for_upstream(host, Trust::InsecureAcceptAny)
             .map_err(|error| odd(&error.to_string()))?;
@@ -56,24 +44,13 @@ pub(super) async fn get(url: &str, within: Duration) -> Result<(), CheckError> {
             .connect(tls.server_name, tcp)
             .await
             .map_err(|error| odd(&format!("TLS failed: {error}")))?;
-        ask(stream, request).await
+        probe::http1(stream, authority.as_str(), path, USER_AGENT).await
     } else {
-        ask(tcp, request).await
+        probe::http1(tcp, authority.as_str(), path, USER_AGENT).await
     };
-    match status.map_err(|error| odd(&with_causes(&error)))? {
-        status if (200..400).contains(&status.as_u16()) => Ok(()),
-        status => Err(CheckError::Status(status)),
-    }
-}
-
-/// The status of the answer, whose body is not read.
-async fn ask(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    request: Request<Empty<Bytes>>,
-) -> hyper::Result<StatusCode> {
-    let (mut sender, connection) = http1::Builder::new()
-        .max_buf_size(HEAD_BYTES)
-        .handshake(TokioIo::new(stream))
-        .await?;
-    answer(sender.send_request(request), connection).await
+    result.map_err(|error| match error {
+        probe::Error::Request(error) => odd(&error.to_string()),
+        probe::Error::Http(error) => odd(&with_causes(&error)),
+        probe::Error::Status(status) => CheckError::Status(status),
+    })
 }

@@ -3,15 +3,16 @@
 //! The command connects to the abstract socket `gatehouse-router/PID`. That needs no writable directory and leaves
 //! nothing behind. Such a socket has no permissions, so each side checks the other's credentials.
 
-use std::io::{self, Read as _, Write as _};
+use std::io;
 use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr, UnixListener as StdListener, UnixStream as StdStream};
+use std::os::unix::net::{SocketAddr, UnixStream as StdStream};
 use std::time::Duration;
 
+use daemon::control::{self, Listener};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::UnixStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
 
@@ -72,11 +73,10 @@ pub fn request_upgrade(pid: Option<u32>) -> Result<Upgraded, RequestError> {
         let pids = routers.iter().map(|(pid, _)| *pid);
         return Err(RequestError::Several(pids.collect()));
     }
-    let (pid, mut stream) = routers.pop().ok_or(RequestError::NotFound)?;
-    let mut exchange = || -> io::Result<Result<Upgraded, String>> {
-        stream.set_read_timeout(Some(RESULT_TIMEOUT))?;
-        stream.write_all(REQUEST)?;
-        Ok(serde_json::from_reader((&stream).take(MAX_RESULT))?)
+    let (pid, stream) = routers.pop().ok_or(RequestError::NotFound)?;
+    let exchange = || -> io::Result<Result<Upgraded, String>> {
+        let response = control::exchange(stream, REQUEST, RESULT_TIMEOUT, MAX_RESULT)?;
+        Ok(serde_json::from_slice(&response)?)
     };
     let result = exchange().map_err(|source| RequestError::NoResult { pid, source })?;
     result.map_err(RequestError::Failed)
@@ -106,7 +106,7 @@ fn listening(table: &[u8]) -> Vec<u32> {
 /// The requests to this process.
 pub(in crate::start) struct Requests {
     signal: Signal,
-    socket: Option<UnixListener>,
+    socket: Option<Listener>,
 }
 
 /// One request.
@@ -114,11 +114,7 @@ pub(in crate::start) struct Request(Option<UnixStream>);
 
 impl Requests {
     pub(in crate::start) fn listen() -> io::Result<Self> {
-        let bind = || {
-            let socket = StdListener::bind_addr(&address(std::process::id())?)?;
-            socket.set_nonblocking(true)?;
-            UnixListener::from_std(socket)
-        };
+        let bind = || Listener::bind_address(&address(std::process::id())?);
         let socket = bind().inspect_err(|error| {
             tracing::warn!(%error, "`router upgrade` cannot reach this process; SIGUSR2 still works");
         });
@@ -135,14 +131,9 @@ impl Requests {
                 return std::future::pending().await;
             };
             loop {
-                match socket.accept().await {
-                    Ok((mut client, _)) => {
-                        if is_authorized(&client) && asks_for_upgrade(&mut client).await {
-                            return client;
-                        }
-                    }
-                    // Probably out of file descriptors.
-                    Err(_) => tokio::time::sleep(Duration::from_millis(200)).await,
+                let mut client = socket.accept().await;
+                if asks_for_upgrade(&mut client).await {
+                    return client;
                 }
             }
         };
@@ -153,16 +144,9 @@ impl Requests {
     }
 }
 
-/// The users who may also send this process a signal.
-fn is_authorized(client: &UnixStream) -> bool {
-    let own = nix::unistd::geteuid().as_raw();
-    (client.peer_cred()).is_ok_and(|peer| [0, own].contains(&peer.uid()))
-}
-
 async fn asks_for_upgrade(client: &mut UnixStream) -> bool {
-    let mut request = [0; REQUEST.len()];
-    let read = timeout(CLIENT_TIMEOUT, client.read_exact(&mut request)).await;
-    matches!(read, Ok(Ok(_))) && request == *REQUEST
+    let request = control::read_request(client, REQUEST.len() as u64);
+    matches!(timeout(CLIENT_TIMEOUT, request).await, Ok(Ok(it)) if it == REQUEST)
 }
 
 impl Request {
@@ -176,6 +160,8 @@ impl Request {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::net::UnixListener as StdListener;
+
     use super::*;
 
     #[test]

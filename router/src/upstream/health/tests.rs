@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::SystemTime;
 
 use config::route::UpstreamProtocol;
+use daemon::probe::Error as HttpError;
 use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -436,12 +437,12 @@ async fn what_counts_as_an_answer() {
         .await
         .unwrap();
     passes("HTTP/1.1 399 Odd\r\n\r\n").await.unwrap();
-    let status = |result| matches!(result, Err(ProbeError::Status(_)));
+    let status = |result| matches!(result, Err(ProbeError::Http(HttpError::Status(_))));
     assert!(status(passes("HTTP/1.1 400 Bad Request\r\n\r\n").await));
     assert!(status(
         passes("HTTP/1.1 503 Service Unavailable\r\n\r\n").await
     ));
-    let http = |result| matches!(result, Err(ProbeError::Http(_)));
+    let http = |result| matches!(result, Err(ProbeError::Http(HttpError::Http(_))));
     assert!(http(passes("SSH-2.0-OpenSSH_9.9\r\n").await));
     assert!(matches!(passes("").await, Err(ProbeError::Timeout)));
     let endless = String::leak(format!("HTTP/1.1 200 OK\r\nX: {}", "x".repeat(80 << 10)));
@@ -462,7 +463,7 @@ async fn what_counts_as_an_answer() {
     ));
     assert!(matches!(
         ask(address, host, Some("no path")).await,
-        Err(ProbeError::Request(_))
+        Err(ProbeError::Http(HttpError::Request(_)))
     ));
 }
 

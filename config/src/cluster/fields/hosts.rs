@@ -1,0 +1,93 @@
+//! `masters` and `workers`.
+
+use std::net::IpAddr;
+
+use serde_json::json;
+
+use crate::cluster::{Host, Ssh, SshDefaults};
+use crate::error::InvalidValue;
+use crate::net::kinds::{ip_address, label};
+use crate::plans::{Plan, Size};
+use crate::reader::kinds::{Placed, mapping, placed};
+use crate::reader::{Fields, Mapping};
+
+pub(super) struct ReadHost {
+    pub(super) name: Placed<String>,
+    pub(super) address: Placed<IpAddr>,
+    size: Size,
+    ssh: Ssh,
+}
+
+impl Mapping for ReadHost {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let name = f.required("name", "The name of its Kubernetes Node.", placed(label()));
+        let address = f.required(
+            "address",
+            "The IP address at which other nodes and the routers reach this host.",
+            placed(ip_address()),
+        );
+        let size = f.defaulted(
+            "size",
+            "Minimum resources: `small` is 2 CPUs and 4 GiB, `medium` 4 CPUs and 8 GiB, `large` \
+             8 CPUs and 16 GiB.",
+            Size::kind(),
+            json!("small"),
+        );
+        let ssh = f.defaulted(
+            "ssh",
+            "SSH settings for this host.",
+            mapping::<Ssh>(),
+            json!({}),
+        );
+        if let Some(address) = &address
+            && (address.value.is_loopback() || address.value.is_unspecified())
+        {
+            let message = format!("other nodes cannot reach a host at {}", address.value);
+            f.refuse_item(address, InvalidValue::new(message));
+        }
+        Some(Self {
+            name: name?,
+            address: address?,
+            size: size?,
+            ssh: ssh?,
+        })
+    }
+}
+
+impl ReadHost {
+    pub(super) fn with(self, defaults: &SshDefaults) -> Host {
+        Host {
+            name: self.name.value,
+            address: self.address.value,
+            size: self.size,
+            ssh: defaults.complete(self.ssh),
+        }
+    }
+}
+
+pub(super) fn refuse_counts(
+    f: &mut Fields<'_>,
+    plan: Plan,
+    masters: Option<&[ReadHost]>,
+    workers: Option<&[ReadHost]>,
+) {
+    for (name, hosts, allowed) in [
+        ("masters", masters, plan.masters()),
+        ("workers", workers, plan.workers()),
+    ] {
+        let Some(found) = hosts.map(<[ReadHost]>::len) else {
+            continue;
+        };
+        if allowed.contains(&found) {
+            continue;
+        }
+        let (low, high) = (allowed.start(), allowed.end());
+        let count = match (*low, *high) {
+            (0, 0) => "none".to_owned(),
+            (low, high) if low == high => format!("exactly {low}"),
+            (low, high) => format!("{low} to {high}"),
+        };
+        let message = format!("the {plan} plan requires {count}, found {found}");
+        f.refuse(name, InvalidValue::new(message));
+    }
+}

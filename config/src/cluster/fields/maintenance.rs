@@ -1,0 +1,106 @@
+//! `eviction`, `backup` and `resize`.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::cluster::{Backup, Blocked, Eviction, Resize};
+use crate::net::kinds::duration;
+use crate::net::{DAY, MINUTE, SECOND, YEAR};
+use crate::reader::kinds::{FilePath, List, Text, choice, integer, list, text};
+use crate::reader::{Fields, Mapping};
+
+impl Mapping for Eviction {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let timeout = f.defaulted(
+            "timeout",
+            "How long to keep trying to evict pods. Eviction respects PodDisruptionBudgets.",
+            duration().usually(10 * SECOND, DAY),
+            json!("2m"),
+        );
+        let blocked = f.defaulted(
+            "blocked",
+            "What to do if pods remain after the timeout. `stop` leaves them and their node \
+             unchanged, and `apply` fails and lists them. `skip` does the same, but processes \
+             the other hosts first. `force` deletes the pods.",
+            choice(&[
+                ("stop", Blocked::Stop),
+                ("skip", Blocked::Skip),
+                ("force", Blocked::Force),
+            ]),
+            json!("stop"),
+        );
+        let max_unavailable = f.defaulted(
+            "max_unavailable",
+            "How many workers may be drained at the same time during an upgrade.",
+            integer(1..=5),
+            json!(1),
+        );
+        Some(Self {
+            timeout: timeout?,
+            blocked: blocked?,
+            max_unavailable: usize::try_from(max_unavailable?).ok()?,
+        })
+    }
+}
+
+/// A program and its arguments.
+fn command() -> List<Text<String>> {
+    list(text("an argument", None, |it| Ok(it.to_owned())))
+}
+
+impl Mapping for Backup {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let recipients = f.required(
+            "recipients",
+            "File of public keys that backups are encrypted to, one per line, as printed by \
+             `provisioner backup key`.",
+            FilePath,
+        );
+        let every = f.defaulted(
+            "every",
+            "Interval between backups.",
+            duration()
+                .within(Duration::from_millis(1), YEAR)
+                .usually(30 * MINUTE, 31 * DAY),
+            json!("24h"),
+        );
+        let command = f.defaulted(
+            "command",
+            "Command and arguments to run on the masters. It receives each backup on standard \
+             input. Default: keep the last seven backups in /var/backups/gatehouse on the etcd \
+             leader.",
+            command(),
+            json!([]),
+        );
+        Some(Self {
+            recipients: recipients?,
+            every: every?,
+            command: command?,
+        })
+    }
+}
+
+impl Mapping for Resize {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let command = f.defaulted(
+            "command",
+            "Command and arguments to run on the provisioner's machine. It must resize the host \
+             GATEHOUSE_HOST at GATEHOUSE_ADDRESS to GATEHOUSE_CPUS CPUs and GATEHOUSE_MEMORY_MIB \
+             of memory (the size GATEHOUSE_SIZE), and exit once the host is powered on again. \
+             Default: `apply` waits for you to resize the host.",
+            command(),
+            json!([]),
+        );
+        let timeout = f.defaulted(
+            "timeout",
+            "How long to wait for the host to come back with the new size.",
+            duration().usually(MINUTE, DAY),
+            json!("30m"),
+        );
+        Some(Self {
+            command: command?,
+            timeout: timeout?,
+        })
+    }
+}

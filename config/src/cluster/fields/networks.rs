@@ -1,0 +1,150 @@
+//! `networks`.
+
+use std::ops::RangeInclusive;
+
+use serde_json::json;
+
+use crate::cluster::{NetworkBackend, Networks, ProxyMode};
+use crate::error::InvalidValue;
+use crate::net::IpRange;
+use crate::net::kinds::ip_range;
+use crate::ports;
+use crate::reader::kinds::{Boolean, Placed, choice, integer, placed};
+use crate::reader::{Fields, Mapping};
+use crate::roles::Role;
+
+/// Every flannel node gets a /24 of the pod network; more than the largest plan needs must fit.
+const WIDEST_POD_PREFIX: u8 = 20;
+
+/// The ports that Kubernetes assigns to Services of type NodePort.
+const NODE_PORTS: RangeInclusive<u64> = 30_000..=32_767;
+
+/// `networks:` with the places of its ranges.
+pub(super) struct ReadNetworks {
+    pods: Placed<IpRange>,
+    services: Placed<IpRange>,
+    backend: NetworkBackend,
+    pub(super) vxlan_port: u16,
+    wireguard: Option<bool>,
+    proxy: ProxyMode,
+}
+
+impl Mapping for ReadNetworks {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let pods = f.defaulted(
+            "pods",
+            "The pod CIDR. For IPv4 it must be /20 or wider, because every node gets a /24 of it.",
+            placed(ip_range()),
+            json!("10.244.0.0/16"),
+        );
+        let services = f.defaulted(
+            "services",
+            "The Service CIDR.",
+            placed(ip_range()),
+            json!("10.96.0.0/16"),
+        );
+        let backend = f.defaulted(
+            "backend",
+            "The flannel backend for pod traffic: VXLAN, or direct routes between hosts on one \
+             network segment.",
+            choice(&[
+                ("vxlan", NetworkBackend::Vxlan),
+                ("host-gw", NetworkBackend::HostGw),
+            ]),
+            json!("vxlan"),
+        );
+        let vxlan_port = f.defaulted(
+            "vxlan_port",
+            "The UDP port of VXLAN between hosts. Change it where the platform intercepts 8472, as VMware NSX does.",
+            placed(integer(1024..=65_535)),
+            json!(ports::FLANNEL_VXLAN),
+        );
+        if let Some(port) = &vxlan_port
+            && (NODE_PORTS.contains(&port.value)
+                || ports::of(Role::Single).any(|it| u64::from(it.port) == port.value))
+        {
+            let message = format!("port {} is reserved for Kubernetes", port.value);
+            let reason = InvalidValue::new(message).help("use a free port, such as 8473");
+            f.refuse_item(port, reason);
+        }
+        let wireguard = f.optional(
+            "wireguard",
+            "Encrypt all traffic between the nodes with WireGuard, on UDP 51872. Default: the cluster's current setting. It is \
+             on for a new cluster whose hosts support it.",
+            Boolean,
+        );
+        let proxy = f.defaulted(
+            "proxy",
+            "The kube-proxy mode for Services and NodePorts. `nftables` requires Kubernetes 1.31 \
+             or newer and serves NodePorts only on a node's own address.",
+            choice(&[
+                ("iptables", ProxyMode::Iptables),
+                ("nftables", ProxyMode::Nftables),
+            ]),
+            json!("iptables"),
+        );
+        if let (Some(pods), Some(services)) = (&pods, &services)
+            && pods.value.overlaps(&services.value)
+        {
+            let message = format!("{} overlaps the pod network {}", services.value, pods.value);
+            f.refuse_item(services, InvalidValue::new(message));
+        }
+        if let Some(pods) = &pods
+            && pods.value.base().is_ipv4()
+            && pods.value.prefix() > WIDEST_POD_PREFIX
+        {
+            let message = format!("{} is too narrow: every node gets a /24 of it", pods.value);
+            f.refuse_item(pods, InvalidValue::new(message).help("use a /20 or wider"));
+        }
+        if let Some(services) = &services
+            && services.value.base().is_ipv4()
+            && services.value.prefix() > 24
+        {
+            let message = format!("{} is too narrow for services", services.value);
+            f.refuse_item(
+                services,
+                InvalidValue::new(message).help("use a /24 or wider"),
+            );
+        }
+        Some(Self {
+            pods: pods?,
+            services: services?,
+            backend: backend?,
+            vxlan_port: u16::try_from(vxlan_port?.value).ok()?,
+            wireguard: wireguard?,
+            proxy: proxy?,
+        })
+    }
+}
+
+impl From<ReadNetworks> for Networks {
+    fn from(read: ReadNetworks) -> Self {
+        Self {
+            pods: read.pods.value,
+            services: read.services.value,
+            backend: read.backend,
+            vxlan_port: read.vxlan_port,
+            wireguard: read.wireguard,
+            proxy: read.proxy,
+        }
+    }
+}
+
+/// A host or router within a pod or service network could not be told from a pod or service.
+pub(super) fn refuse_addresses_inside(
+    f: &mut Fields<'_>,
+    networks: &ReadNetworks,
+    outside: Vec<Placed<IpRange>>,
+) {
+    for item in outside {
+        for (what, network) in [("pod", &networks.pods), ("service", &networks.services)] {
+            if item.value.overlaps(&network.value) {
+                let message = format!(
+                    "{} overlaps the {what} network {}",
+                    item.value, network.value
+                );
+                f.refuse_item(&item, InvalidValue::new(message));
+            }
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Opens everything that `cluster.yaml` and `broker.yaml` name, without contacting a host.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use anyhow::Result;
+use broker::driver::Target;
+use config::broker::{BrokerConfig, PlansFile};
+use config::cluster::{ClusterSpec, Ssh};
+use config::pool::PoolFile;
+use config::reader::kinds::PathKind;
+use daemon::files::{self, Lint, check_path};
+use registry_client::Credentials;
+
+use crate::input::read_as;
+use crate::operations::Wanted;
+use crate::operations::backup::Recipients;
+use crate::remote::key::KeyProblem;
+use crate::{pki, service};
+
+/// The warnings for a cluster file. They are not errors, because a file may be checked where its secrets are not.
+pub(super) fn cluster(file: &Path, spec: &ClusterSpec) -> Vec<String> {
+    let mut lint = Lint::of::<ClusterSpec>(file);
+    // Each step would repeat the problems of the one before.
+    if lint.files.is_empty() {
+        lint.files.extend(contents(spec));
+    }
+    if lint.files.is_empty() && lint.other_paths.is_empty() && spec.bundle.is_some() {
+        lint.files
+            .extend(Wanted::read(file, None).err().map(|it| it.to_string()));
+    }
+    lint.into_warnings()
+}
+
+/// Checks a broker's files, and the pool file if the pool is its provider. `examples` has a cluster of each plan.
+pub(super) fn broker(file: &Path, config: &BrokerConfig, examples: &[Target]) -> Result<Lint> {
+    let mut lint = Lint::of::<BrokerConfig>(file);
+    lint.extend(Lint::of::<PlansFile>(&config.plans));
+    let mut invalid = BTreeSet::new();
+    for target in examples {
+        invalid.extend(contents(&service::parse(&target.file, target)?));
+    }
+    let pool = super::pool::file_of(&config.provider).transpose();
+    let pool = pool.map_err(|error| lint.files.push(format!("provider.command: {error}")));
+    if let Ok(Some(file)) = pool {
+        match files::parse(&file, PoolFile::parse) {
+            Ok(pool) => invalid.extend(ssh_keys(pool.hosts.iter().map(|it| &it.ssh))),
+            Err(errors) => lint.files.push(errors.to_string()),
+        }
+        lint.extend(Lint::of::<PoolFile>(&file));
+    }
+    if lint.files.is_empty() {
+        lint.files.extend(invalid);
+    }
+    Ok(lint)
+}
+
+/// What is wrong with the content of the files that a cluster needs, apart from its bundle.
+fn contents(spec: &ClusterSpec) -> Vec<String> {
+    let mut problems = ssh_keys(spec.hosts().map(|(_, host)| &host.ssh));
+    let mut report = |field: &str, error: Option<anyhow::Error>| {
+        problems.extend(error.map(|error| format!("{field}: {error:#}")));
+    };
+    if let Some(registry) = &spec.registry {
+        let credentials = Credentials {
+            ca: registry.ca.clone(),
+            proof: registry.credentials.clone().into(),
+        };
+        report("registry", credentials.load().err().map(Into::into));
+    }
+    if let Some(file) = spec.backup.as_ref().map(|it| &it.recipients) {
+        let parse = |text: String| Ok(Recipients::parse(&text, &file.display().to_string())?);
+        let text = read_as(file, |text, _| Ok(text.to_owned()));
+        report("backup.recipients", text.and_then(parse).err());
+    }
+    if let Some(file) = &spec.image_pulls.ca {
+        report("image_pulls.ca", pki::read_ca(file).err());
+    }
+    if let Some(command) = spec.resize.command.first() {
+        let found = check_path(PathKind::Executable, command.as_ref());
+        report("resize.command", found.err().map(Into::into));
+    }
+    problems
+}
+
+fn ssh_keys<'a>(settings: impl Iterator<Item = &'a Ssh>) -> Vec<String> {
+    let files: BTreeSet<&Path> = settings.filter_map(|it| it.key.as_deref()).collect();
+    let has_agent = std::env::var_os("SSH_AUTH_SOCK").is_some();
+    let problems = files.into_iter().filter_map(KeyProblem::of);
+    problems
+        .filter(|it| !(it.needs_agent && has_agent))
+        .map(|it| it.message)
+        .collect()
+}
