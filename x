@@ -7,10 +7,11 @@ set -eu
 root=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
 PATH=${PATH:-/usr/bin:/bin}:/usr/local/sbin:/usr/sbin:/sbin
 HOME=${HOME:-/root}
-# Cargo's subcommands, as VERSION[:BUILD:SHA256] of conda-forge's package.
+# Tools, as VERSION[:BUILD:SHA256] of conda-forge's package.
 NEXTEST=0.9.132:hb17b654_0:a77214b86490ccf69d3f3fe90cdd25fb537d9b55a717b9ba86cc1b7ade0e45a1
 DENY=0.19.0:hb17b654_0:2fde7b941f0dbffabd1bbf73bd28bc7f68b122b3aa096fb8da26feca76000ce8
 FUZZ=0.13.2
+ACTIONLINT=1.7.12:h8bc977c_0:1fff5ee0d83045ef90104ca83f52b4c44feb4ab2036fc7903fe9733f50721209
 export PATH HOME
 
 # What a command needs, as PACKAGE:PROOF. A program of that name, or a file that matches, proves that it is there.
@@ -90,9 +91,10 @@ Tests and checks:
                       ./x test fresh './x test fast'
                       GATEHOUSE_MIRROR=http://... ./x test fresh    use another Debian mirror
 
-  lint            Run rustfmt, the module layering check, shellcheck, tsc on the web pages, cargo-deny (licences,
-                  bans, sources), and clippy on all targets with warnings denied. The advisory check needs access
-                  to GitHub, so run it separately: target/tools/bin/cargo-deny check advisories
+  lint            Run rustfmt, the module layering check, shellcheck, actionlint, tsc on the web pages, cargo-deny
+                  (licences, bans, sources), and clippy on all targets with warnings denied.
+
+  advisories      Check the dependencies against the RustSec advisory database. Needs access to GitHub.
 
   fuzz [TARGET [SECONDS]]
                   Run a fuzz target (default: 60 seconds), or list the targets. Uses the address sanitizer if rustup
@@ -403,12 +405,26 @@ lint() {
         docs/examples/*.sh
     stage tsc tsc --checkJs --project router/src/admin/assets/jsconfig.json
     stage 'tsc of the fleet page' tsc --checkJs --project broker/src/admin/assets/jsconfig.json
+    stage actionlint workflows
     stage cargo-deny deny
     cargo clippy --version >/dev/null 2>&1 || install_packages rust-web-clippy
     stage clippy quick_cargo clippy --locked --workspace --all-targets -- -D warnings
     # The programs themselves are for another target, and what they share with the daemon for both.
     stage 'clippy of ebpf' cargo clippy --locked --manifest-path ebpf/Cargo.toml --package gatehouse-ebpf-common \
         --target-dir "$target/ebpf" -- -D warnings
+    finish
+}
+
+workflows() {
+    if [ "$(uname -m)" != x86_64 ]; then say 'actionlint is skipped: its pinned build is for x86_64' && return; fi
+    tool actionlint "$ACTIONLINT" && actionlint .github/workflows/*.yml
+}
+
+advisories() {
+    # shellcheck disable=SC2086
+    set_up conda-forge:rust $NEEDS_BUILD $NEEDS_CONDA git:git
+    stage 'install cargo-deny' tool cargo-deny "$DENY"
+    stage advisories cargo-deny --locked check advisories
     finish
 }
 
@@ -542,6 +558,7 @@ main() {
         host-root) only_download hosts ;;
         kubernetes) only_download parts kubernetes kubernetes-previous kubernetes-docker ;;
         lint) lint ;;
+        advisories) advisories ;;
         bench) bench "$@" ;;
         fuzz) fuzz "$@" ;;
         # For ./x itself.

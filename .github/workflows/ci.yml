@@ -1,0 +1,60 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # ./x installs Debian 12 packages. The test hosts need namespaces, cgroups and BPF, and their overlay mounts
+    # cannot be on the container's own overlay.
+    container: &debian
+      image: buildpack-deps:bookworm-scm
+      options: --privileged --init --volume /tmp --volume /var/tmp
+    steps:
+      - &checkout
+        uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - &trust
+        name: Let root use the runner's checkout
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run
+
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    container: buildpack-deps:bookworm-scm
+    steps:
+      - *checkout
+      - run: ./x advisories
+
+  official-bundle:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container: *debian
+    steps:
+      - *checkout
+      - *trust
+      - name: Build the three binaries
+        run: ./x test docs references::
+      - name: Create a bundle of the upstream releases
+        run: |
+          target/debug/provisioner bundle create --kubernetes 1.34.3 --with linkerd=edge-26.8.3 --output target/official.tar
+          echo "GATEHOUSE_TEST_BUNDLE=$PWD/target/official.tar" >>"$GITHUB_ENV"
+      - run: ./x test clusters
+      - run: ./x test long addons verify restored
