@@ -436,7 +436,7 @@ check_format() {
 # Programs whose lib.rs says which module stands on which.
 floors() {
     sound=0
-    for crate in registry router nodeguard broker provisioner; do
+    for crate in registry router nodeguard broker agent provisioner; do
         # shellcheck disable=SC2046 # names without spaces
         awk -f tests/floors.awk "$crate/src/lib.rs" $(find "$crate/src" -name '*.rs' ! -path "$crate/src/lib.rs") || sound=1
     done

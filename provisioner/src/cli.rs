@@ -30,7 +30,6 @@ use daemon::cli::Documents;
 use daemon::output;
 
 use self::ordered::ORDERED;
-use crate::balance::BalanceArgs;
 use crate::input::read_as;
 use crate::operations::credentials::{Kubectl, with_kubectl};
 use crate::operations::{Error, Wanted};
@@ -149,15 +148,8 @@ enum Command {
     Fleet(fleet::FleetArgs),
     #[command(flatten)]
     Documents(Documents),
-    /// Run the agent on a host; started over SSH by the other commands
-    #[command(hide = true)]
-    Agent,
-    /// Run the load balancer through which a worker reaches the masters
-    #[command(hide = true)]
-    Balance(BalanceArgs),
-    /// Maintain the WireGuard tunnels between this host and the other nodes
-    #[command(hide = true)]
-    Wireguard,
+    #[command(flatten)]
+    Host(agent::cli::Command),
 }
 
 /// Arguments of a command that asks the cluster's API.
@@ -243,8 +235,7 @@ fn exit_code<T>(result: Result<T, Error>) -> anyhow::Result<u8> {
 #[must_use]
 pub fn main(version: &'static str) -> ExitCode {
     let end = match daemon::cli::parse::<Cli>(version).command {
-        Command::Balance(args) => return crate::balance::main(&args),
-        Command::Agent => return crate::agent::main(),
+        Command::Host(command) => return command.run(),
         command => execute(command),
     };
     match end {
@@ -278,8 +269,7 @@ fn execute(command: Command) -> anyhow::Result<u8> {
         Command::Backup(args) => backup::run(&args),
         Command::Restore(args) => restore::run(&args),
         Command::Etcd(args) => etcd::run(&args),
-        Command::Wireguard => crate::wireguard::run().map(|()| OK),
-        Command::Balance(_) | Command::Agent => unreachable!("`main` runs these itself"),
+        Command::Host(_) => unreachable!("`main` runs these itself"),
     }
 }
 

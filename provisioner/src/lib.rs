@@ -8,36 +8,29 @@
 
 #![forbid(unsafe_code)]
 
-pub mod component;
+pub use agent::{component, facts, identity, isolation, protocol};
+use agent::{layout, sha256};
+
 mod input;
-pub mod isolation;
 mod problem;
-mod sha256;
 pub mod stack;
 mod untrusted;
 
 mod bundle;
 mod error;
-mod layout;
 
-pub mod facts;
-pub mod identity;
 pub mod render;
 
 mod pki;
-pub mod protocol;
 mod state;
 mod state_home;
 
-mod agent;
 mod edge;
 mod plan;
 pub mod remote;
 
-mod balance;
 mod environment;
 mod inventory;
-mod wireguard;
 
 mod site;
 

@@ -67,12 +67,12 @@ subject() {
         router) needs='edge keepalived:keepalived pebble:pebble' crates=router binaries=router ;;
         registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
-        provisioner) needs='edge etcd hosts parts docker-registry:docker-registry' crates='sandbox provisioner' binaries='router provisioner' ;;
+        provisioner) needs='edge etcd hosts parts docker-registry:docker-registry' crates='sandbox agent provisioner' binaries='router provisioner' ;;
         broker) needs='edge etcd' crates=broker binaries=provisioner ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
         docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner' ;;
-        fast) needs=openssl:openssl crates='config daemon certificates store listener sandbox registry-client registry router nodeguard broker provisioner' binaries='' ;;
+        fast) needs=openssl:openssl crates='config daemon certificates store listener sandbox registry-client registry router nodeguard broker agent provisioner' binaries='' ;;
         *) wrong "test: unknown subject '$1'. Choose one of: $SUBJECTS fast long drills fresh" ;;
     esac
 }

@@ -6,11 +6,10 @@ use std::process::Command;
 use time::{Duration, OffsetDateTime};
 
 use super::*;
-use crate::agent::facts::certificates;
-use crate::agent::tree::Tree;
 use crate::component::{Authority, Certificate, Shared};
 use crate::facts::CertificateFact;
 use crate::layout;
+use agent::host::{Tree, certificate_facts};
 
 fn apiserver() -> Certificate {
     Certificate {
@@ -67,7 +66,7 @@ fn fact_of(keyring: &Keyring, pair: &Pair) -> Option<CertificateFact> {
     write("/pair.crt", &pair.certificate);
     write("/pair.key", &pair.key);
     let stem = "/pair".to_owned();
-    certificates::look(&Tree::new(root.path()), std::slice::from_ref(&stem))
+    certificate_facts(&Tree::new(root.path()), std::slice::from_ref(&stem))
         .unwrap()
         .remove(&stem)
 }

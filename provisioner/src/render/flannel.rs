@@ -17,7 +17,7 @@ use crate::layout;
 pub const UNIT: &str = "flanneld.service";
 
 /// Its VXLAN device.
-pub const DEVICE: &str = "flannel.1";
+pub const DEVICE: &str = layout::FLANNEL_DEVICE;
 
 /// Where flannel's network stands in etcd. It waits until somebody has written it.
 pub const NETWORK_KEY: &str = "/coreos.com/network/config";
@@ -26,7 +26,7 @@ pub const NETWORK_KEY: &str = "/coreos.com/network/config";
 pub const SUBNETS: &str = "/coreos.com/network/subnets/";
 
 /// What flannel tells of this host's subnet.
-pub const SUBNET: &str = "/run/flannel/subnet.env";
+pub const SUBNET: &str = layout::FLANNEL_SUBNET;
 /// Belongs to flanneld's user and exists while the unit runs.
 const RUNTIME: &str = "/run/flanneld";
 /// flanneld's own copy of [`SUBNET`]. Root does not trust it.

@@ -2,6 +2,7 @@
 
 use super::{Context, text};
 use crate::component::File;
+use crate::layout::RESOLV_CONFS;
 
 /// Where kubelet finds them. Its folder is the unit's own.
 pub(super) const RESOLV_CONF: &str = "/run/kubelet/resolv.conf";
@@ -9,16 +10,12 @@ pub(super) const RESOLV_CONF: &str = "/run/kubelet/resolv.conf";
 /// The program that writes the file when kubelet starts.
 pub(super) const SCRIPT: &str = "/etc/kubernetes/name-servers";
 
-/// The host's own file, then those in which local resolvers list their upstream servers.
-pub(crate) const SOURCES: [&str; 4] = [
-    "/etc/resolv.conf",
-    "/run/systemd/resolve/resolv.conf",
-    "/run/NetworkManager/no-stub-resolv.conf",
-    "/run/dnsmasq/resolv.conf",
-];
-
 pub(super) fn script(context: &Context<'_>) -> File {
-    let (sources, own, address) = (SOURCES.join(" "), SOURCES[0], context.host.address);
+    let (sources, own, address) = (
+        RESOLV_CONFS.join(" "),
+        RESOLV_CONFS[0],
+        context.host.address,
+    );
     let script = format!(
         r#"#!/bin/sh
 # Tells pods which name servers this host asks. Run by kubelet.service.

@@ -86,7 +86,7 @@ fn pods_never_get_a_name_server_on_the_loopback() {
     ] {
         let root = tempfile::tempdir().unwrap();
         let mut script = script.to_owned();
-        let files = name_servers::SOURCES
+        let files = crate::layout::RESOLV_CONFS
             .into_iter()
             .chain([name_servers::RESOLV_CONF]);
         for (index, path) in files.enumerate() {
@@ -103,7 +103,9 @@ fn pods_never_get_a_name_server_on_the_loopback() {
                 .unwrap()
                 .success()
         );
-        let output = root.path().join(name_servers::SOURCES.len().to_string());
+        let output = root
+            .path()
+            .join(crate::layout::RESOLV_CONFS.len().to_string());
         assert_eq!(std::fs::read_to_string(output).unwrap(), wanted);
     }
 }

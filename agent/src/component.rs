@@ -1,6 +1,6 @@
 //! What one part of a cluster needs on one host: files, certificates, a unit, and how to see that it works.
 //!
-//! [`render`](crate::render) makes these values out of `cluster.yaml`; the planner holds them against what is on the host.
+//! The provisioner makes these values out of `cluster.yaml`; the planner holds them against what is on the host.
 
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@ use registry_client::hex::to_hex;
 
 /// The sum of these bytes.
 #[must_use]
-pub(crate) fn of(bytes: impl AsRef<[u8]>) -> String {
+pub fn of(bytes: impl AsRef<[u8]>) -> String {
     to_hex(digest::digest(&SHA256, bytes.as_ref()).as_ref())
 }
 
@@ -15,14 +15,14 @@ pub(crate) fn of(bytes: impl AsRef<[u8]>) -> String {
 ///
 /// # Errors
 /// If it cannot be read.
-pub(crate) fn of_all(reader: impl Read) -> io::Result<String> {
+pub fn of_all(reader: impl Read) -> io::Result<String> {
     let mut sum = Sum::default();
     pieces(reader, |piece| sum.add(piece))?;
     Ok(sum.finish())
 }
 
 /// Hands over all that `reader` has, in pieces of a size that is good for sums.
-pub(crate) fn pieces(mut reader: impl Read, mut take: impl FnMut(&[u8])) -> io::Result<()> {
+pub fn pieces(mut reader: impl Read, mut take: impl FnMut(&[u8])) -> io::Result<()> {
     let mut buffer = vec![0; 256 << 10];
     loop {
         match reader.read(&mut buffer) {
@@ -35,7 +35,7 @@ pub(crate) fn pieces(mut reader: impl Read, mut take: impl FnMut(&[u8])) -> io::
 }
 
 /// Of bytes that come piece by piece.
-pub(crate) struct Sum(Context);
+pub struct Sum(Context);
 
 impl Default for Sum {
     fn default() -> Self {
@@ -44,11 +44,13 @@ impl Default for Sum {
 }
 
 impl Sum {
-    pub(crate) fn add(&mut self, bytes: &[u8]) {
+    /// Appends bytes.
+    pub fn add(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    pub(crate) fn finish(self) -> String {
+    /// The sum of all that was added.
+    pub fn finish(self) -> String {
         to_hex(self.0.finish().as_ref())
     }
 }

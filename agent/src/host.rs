@@ -4,7 +4,7 @@
 //! Everything may be asked again after it was broken off: files are there whole or not at all, and what is made is noted
 //! in a receipt before it is made.
 
-pub(crate) mod facts;
+mod facts;
 mod files;
 pub(crate) mod get;
 mod line;
@@ -19,39 +19,27 @@ mod rules;
 pub(crate) mod run;
 mod store;
 mod traces;
-pub(crate) mod tree;
+mod tree;
 mod unit;
 mod wait;
 
 use std::collections::BTreeSet;
-use std::io::{self, Read, Write};
-use std::process::ExitCode;
+use std::io::{Read, Write};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
+pub use self::facts::certificates::look as certificate_facts;
 use self::line::{Incoming, Output};
 use self::lock::Lock;
-use self::tree::Tree;
+pub use self::tree::Tree;
 use self::unit::Stale;
 use crate::protocol::{Answer, Failure, HEARTBEAT, Peer, Request, Told};
 
 /// How long an application may take to answer a question of ours.
 const ASK_PATIENCE: Duration = Duration::from_secs(5);
-
-/// The hidden subcommand: standard input and output are the connection.
-#[must_use]
-pub(crate) fn main() -> ExitCode {
-    match serve(io::stdin(), io::stdout()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            daemon::output::complain(&format!("provisioner agent: {error:#}\n"));
-            ExitCode::FAILURE
-        }
-    }
-}
 
 /// Answers requests until `input` ends.
 ///

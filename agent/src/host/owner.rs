@@ -44,7 +44,7 @@ fn cluster_name(ca: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pki::Keyring;
+    use rcgen::{CertificateParams, DnType, KeyPair};
 
     #[test]
     fn a_host_is_known_by_its_stored_identity_or_else_by_its_ca() {
@@ -70,7 +70,12 @@ mod tests {
         };
         assert_eq!(accepted(), [true; 3]);
         let ca = Shared::AuthorityCertificate(Authority::Cluster);
-        write(layout::shared(ca), Keyring::make("acme").unwrap().text(ca));
+        let mut params = CertificateParams::default();
+        params
+            .distinguished_name
+            .push(DnType::OrganizationName, "acme");
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        write(layout::shared(ca), &certificate.pem());
         assert_eq!(accepted(), [true, true, false]);
         write(&identity::path(), "{ damaged");
         assert_eq!(accepted(), [true, true, false]);

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use anyhow::Result;
 
-use crate::render::wireguard::{Keys, PORT, PublicKey, Settings};
+use crate::tunnel::{Keys, PORT, PublicKey, Settings};
 
 /// Marks the tunnel's own packets, which must not be routed into it. kube-proxy and portmap use higher bits.
 pub(super) const FWMARK: u32 = 0x20;

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use socket2::{Domain, Protocol, Socket, Type};
 
+use crate::layout;
 use crate::protocol::Reach;
-use crate::render::flannel;
 
 /// How long replies are awaited before the requests are repeated, and how often they are sent.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -59,7 +59,7 @@ pub(super) fn ping(addresses: &[Ipv4Addr]) -> Result<BTreeMap<Ipv4Addr, Reach>> 
 }
 
 fn mtu() -> Result<usize> {
-    let path = flannel::SUBNET;
+    let path = layout::FLANNEL_SUBNET;
     let text =
         fs::read_to_string(path).with_context(|| format!("flannel has not written {path}"))?;
     let mtu = text.lines().find_map(|it| it.strip_prefix("FLANNEL_MTU="));

@@ -20,8 +20,8 @@ use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_GENERIC;
 
 use super::device::{Configuration, Device, FWMARK, Handshakes, KEEPALIVE_SECONDS};
-use crate::agent::run::ip;
-use crate::render::wireguard::{DEVICE, PORT, PublicKey};
+use crate::host::run::ip;
+use crate::tunnel::{DEVICE, PORT, PublicKey};
 
 /// The device carries the host's address too, and flannel takes the first device with that address for the uplink. This index
 /// comes last, also in kernels that list devices by its lowest byte.

@@ -8,13 +8,11 @@ mod masters;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use daemon::logging::{self, LogFormat};
 use daemon::notify::{READY, notify};
 use daemon::watch::{WatchOptions, Watcher};
 use socket2::{SockRef, TcpKeepalive};
@@ -24,7 +22,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use self::masters::Masters;
-use crate::agent::get::{Trust, get};
+use crate::host::get::{Trust, get};
 
 /// How often each master is asked whether it is ready.
 const EVERY: Duration = Duration::from_secs(1);
@@ -39,7 +37,7 @@ const PROBE: Duration = Duration::from_secs(5);
 
 /// What `provisioner balance` is told.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct BalanceArgs {
+pub struct BalanceArgs {
     /// Address to listen on
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8443")]
     pub listen: SocketAddr,
@@ -53,24 +51,7 @@ pub(crate) struct BalanceArgs {
 }
 
 /// Runs until SIGTERM or SIGINT.
-#[must_use]
-pub(crate) fn main(args: &BalanceArgs) -> ExitCode {
-    let run = || -> Result<()> {
-        let logs = logging::start(LogFormat::Auto, None, None)?;
-        let result = start(args);
-        logs.finish();
-        result
-    };
-    match run() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            daemon::output::complain(&format!("provisioner balance: {error:#}\n"));
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn start(args: &BalanceArgs) -> Result<()> {
+pub(crate) fn run(args: &BalanceArgs) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

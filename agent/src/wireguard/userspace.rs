@@ -11,8 +11,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use registry_client::hex::{from_hex, to_hex};
 
 use super::device::{Configuration, Device, FWMARK, Handshakes, KEEPALIVE_SECONDS};
-use crate::agent::run::ip;
-use crate::render::wireguard::{DEVICE, PORT, PublicKey, USERSPACE};
+use crate::host::run::ip;
+use crate::tunnel::{DEVICE, PORT, PublicKey, USERSPACE};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

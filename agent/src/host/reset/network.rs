@@ -6,7 +6,7 @@ use config::net::IpRange;
 use super::super::routes;
 use super::super::run::ip;
 use crate::facts::Route;
-use crate::render::flannel;
+use crate::layout;
 
 /// Removes a device, if it is there, and before it what is plugged into it.
 pub(super) fn remove_device(name: &str) -> Result<Vec<String>> {
@@ -43,7 +43,7 @@ pub(super) fn remove_routes(into: &str, before: &[Route]) -> Result<Vec<String>>
 fn flannels<'a>(all: &'a [Route], pods: &IpRange, before: &[Route]) -> Vec<&'a Route> {
     let is_vxlan = all
         .iter()
-        .any(|it| it.device.as_deref() == Some(flannel::DEVICE));
+        .any(|it| it.device.as_deref() == Some(layout::FLANNEL_DEVICE));
     let is_own = |it: &&Route| !is_vxlan && it.looks_like_host_gw(pods) && !before.contains(it);
     all.iter().filter(is_own).collect()
 }

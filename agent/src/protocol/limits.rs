@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::Request;
 
 /// The longest line that an agent may send.
-pub(crate) const MAX_ANSWER_BYTES: usize = 32 << 20;
+pub const MAX_ANSWER_BYTES: usize = 32 << 20;
 /// Bytes of a file in one [`Request::Piece`]. Only the last piece is shorter.
-pub(crate) const PIECE_BYTES: u64 = 1 << 20;
+pub const PIECE_BYTES: u64 = 1 << 20;
 /// The largest file that is downloaded: twice the largest database that etcd recommends.
 const MAX_FILE_BYTES: u64 = 16 << 30;
 /// The slowest connection over which uploads succeed.
@@ -17,7 +17,7 @@ const BASE_SECONDS: u64 = 60;
 
 impl Request {
     /// How long it may take from its first byte to the last byte of its answer.
-    pub(crate) fn timeout(&self) -> Duration {
+    pub fn timeout(&self) -> Duration {
         let work = match self {
             Self::Run(command) => command.seconds,
             Self::Wait { seconds, .. } => *seconds,
@@ -32,12 +32,12 @@ impl Request {
 }
 
 /// How long it may take to send so many bytes.
-pub(crate) fn upload_timeout(bytes: u64) -> Duration {
+pub fn upload_timeout(bytes: u64) -> Duration {
     Duration::from_secs(BASE_SECONDS + bytes / MIN_BYTES_PER_SECOND)
 }
 
 /// Why a file may have no data at this offset. Without these rules a host could keep a download going for ever.
-pub(crate) fn refuses_data_at(offset: u64) -> Option<String> {
+pub fn refuses_data_at(offset: u64) -> Option<String> {
     if offset >= MAX_FILE_BYTES {
         return Some(format!("is larger than {} GiB", MAX_FILE_BYTES >> 30));
     }

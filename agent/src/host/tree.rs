@@ -10,7 +10,7 @@ use nix::unistd::{Gid, Group, Uid, User};
 
 /// The tree that an agent works in: `/`, or a folder in tests.
 #[derive(Clone, Debug)]
-pub(crate) struct Tree(PathBuf);
+pub struct Tree(PathBuf);
 
 /// What a file is to be like.
 #[derive(Clone, Copy, Debug)]
@@ -21,7 +21,8 @@ pub(crate) struct Nature {
 }
 
 impl Tree {
-    pub(crate) fn new(root: impl Into<PathBuf>) -> Self {
+    /// The tree below `root`.
+    pub fn new(root: impl Into<PathBuf>) -> Self {
         Self(root.into())
     }
 

@@ -17,13 +17,12 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context as _, Result, anyhow};
 use aws_lc_rs::agreement::{PrivateKey, X25519};
 use daemon::files::Replacement;
-use daemon::logging::{self, LogFormat};
 use daemon::notify::{READY, notify};
 use zeroize::Zeroizing;
 
 use self::device::{Configuration, Device};
-use crate::render::wireguard::{KEYS, Keys, PublicKey, REPORT, Report, SETTINGS, STATE, Settings};
 use crate::sha256;
+use crate::tunnel::{KEYS, Keys, PublicKey, REPORT, Report, SETTINGS, STATE, Settings};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// WireGuard's `REJECT_AFTER_TIME`. Keepalives renew a session before it.
@@ -31,13 +30,6 @@ const SESSION_LIFETIME: Duration = Duration::from_secs(180);
 
 /// Runs until it is killed or fails. systemd then removes the report and restarts it.
 pub(crate) fn run() -> Result<()> {
-    let logs = logging::start(LogFormat::Auto, None, None)?;
-    let result = maintain();
-    logs.finish();
-    result
-}
-
-fn maintain() -> Result<()> {
     let (private_key, public_key) = key_pair(&Path::new(STATE).join("private.key"))?;
     let monitor = routing::Monitor::open().context("watch the network")?;
     let mut files = Files::read(&Keys::new())?;

@@ -4,7 +4,7 @@
 //! [`Request::Put`] is followed by bytes that are no JSON, as many as it says. An empty line means that somebody is there.
 
 mod heartbeat;
-pub(crate) mod limits;
+pub mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -16,7 +16,7 @@ use crate::facts::{Facts, Query};
 use crate::identity::Identity;
 
 pub use heartbeat::HEARTBEAT;
-pub(crate) use heartbeat::{Hearing, Peer};
+pub use heartbeat::{Hearing, Peer};
 
 /// Part of the error with which an agent rejects [`Request::Lock`] while the lock has another holder.
 pub const LOCK_IS_HELD: &str = "holds the lock for";

@@ -11,9 +11,9 @@ use nix::libc;
 use serde::Deserialize;
 
 use super::device::FWMARK;
-use crate::agent::run::ip;
+use crate::host::run::ip;
 use crate::isolation::Stage;
-use crate::render::wireguard::{DEVICE, OVERHEAD_BYTES, Settings, TABLE};
+use crate::tunnel::{DEVICE, OVERHEAD_BYTES, Settings, TABLE};
 
 /// Before the source rules of hosts with several uplinks, which usually start at 100.
 const PRIORITY: u32 = 90;

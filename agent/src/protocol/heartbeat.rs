@@ -10,7 +10,7 @@ pub const HEARTBEAT: Duration = Duration::from_secs(5);
 
 /// What is known of the other side, without waiting for it.
 #[derive(Debug)]
-pub(crate) struct Peer {
+pub struct Peer {
     since: Instant,
     /// Milliseconds after `since` at which it was last heard.
     heard: AtomicU64,
@@ -18,7 +18,8 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    pub(crate) fn new() -> Arc<Self> {
+    /// A peer that was heard just now.
+    pub fn new() -> Arc<Self> {
         Arc::new(Self {
             since: Instant::now(),
             heard: AtomicU64::new(0),
@@ -27,17 +28,18 @@ impl Peer {
     }
 
     /// For how long it has said nothing.
-    pub(crate) fn silence(&self) -> Duration {
+    pub fn silence(&self) -> Duration {
         let heard = Duration::from_millis(self.heard.load(Ordering::Relaxed));
         self.since.elapsed().saturating_sub(heard)
     }
 
     /// Whether its end of the connection is closed.
-    pub(crate) fn is_gone(&self) -> bool {
+    pub fn is_gone(&self) -> bool {
         self.gone.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn leave(&self) {
+    /// Records that it has closed the connection.
+    pub fn leave(&self) {
         self.gone.store(true, Ordering::Relaxed);
     }
 
@@ -49,9 +51,11 @@ impl Peer {
 
 /// An input whose every byte is a sign of life: a large request may take longer than a heartbeat.
 #[derive(Debug)]
-pub(crate) struct Hearing<R> {
-    pub(crate) input: R,
-    pub(crate) peer: Arc<Peer>,
+pub struct Hearing<R> {
+    /// The connection.
+    pub input: R,
+    /// Its other side.
+    pub peer: Arc<Peer>,
 }
 
 impl<R: Read> Read for Hearing<R> {

@@ -80,7 +80,7 @@ fn addresses() -> Vec<IpAddr> {
     };
     let mut addresses: Vec<IpAddr> = found
         // It only mirrors the host's own.
-        .filter(|it| it.interface_name != crate::render::wireguard::DEVICE)
+        .filter(|it| it.interface_name != crate::tunnel::DEVICE)
         .filter_map(|it| {
             let address = it.address?;
             let v4 = address.as_sockaddr_in().map(|it| it.ip().into());

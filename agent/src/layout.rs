@@ -3,18 +3,31 @@
 use crate::component::{Authority, Shared};
 
 /// Items of bundles by their SHA-256.
-pub(crate) const STORE: &str = "/opt/gatehouse/store";
+pub const STORE: &str = "/opt/gatehouse/store";
 /// Links to items of the store, by their names in the bundle: `/opt/gatehouse/bin/etcd`, `/opt/gatehouse/bin/cni/bridge`.
-pub(crate) const BIN: &str = "/opt/gatehouse/bin";
+pub const BIN: &str = "/opt/gatehouse/bin";
 /// The folder of what the provisioner knows of a host: its receipt.
-pub(crate) const STATE: &str = "/var/lib/gatehouse";
+pub const STATE: &str = "/var/lib/gatehouse";
 /// What lasts until the next boot: the agent, the lock.
-pub(crate) const RUNTIME: &str = "/run/gatehouse";
+pub const RUNTIME: &str = "/run/gatehouse";
 /// Units.
-pub(crate) const UNITS: &str = "/etc/systemd/system";
+pub const UNITS: &str = "/etc/systemd/system";
+
+/// flannel's VXLAN device.
+pub const FLANNEL_DEVICE: &str = "flannel.1";
+/// The file that names the host's pod subnet.
+pub const FLANNEL_SUBNET: &str = "/run/flannel/subnet.env";
+
+/// The host's own file, then those in which local resolvers list their upstream servers.
+pub const RESOLV_CONFS: [&str; 4] = [
+    "/etc/resolv.conf",
+    "/run/systemd/resolve/resolv.conf",
+    "/run/NetworkManager/no-stub-resolv.conf",
+    "/run/dnsmasq/resolv.conf",
+];
 
 /// What serves on a master, in the order in which it stops.
-pub(crate) const MASTER_UNITS: [&str; 4] = [
+pub const MASTER_UNITS: [&str; 4] = [
     "kube-scheduler.service",
     "kube-controller-manager.service",
     "kube-apiserver.service",
@@ -23,7 +36,7 @@ pub(crate) const MASTER_UNITS: [&str; 4] = [
 
 /// Where key material that masters share lies.
 #[must_use]
-pub(crate) fn shared(shared: Shared) -> &'static str {
+pub fn shared(shared: Shared) -> &'static str {
     match shared {
         Shared::AuthorityCertificate(Authority::Cluster) => "/etc/kubernetes/pki/ca.crt",
         Shared::AuthorityKey(Authority::Cluster) => "/etc/kubernetes/pki/ca.key",
@@ -41,26 +54,26 @@ pub(crate) fn shared(shared: Shared) -> &'static str {
 
 /// Where a program of the bundle is executed from.
 #[must_use]
-pub(crate) fn program(item: &str) -> String {
+pub fn program(item: &str) -> String {
     format!("{BIN}/{item}")
 }
 
 /// Where an item of the bundle lies in a host's store.
 #[must_use]
-pub(crate) fn item(sha256: &str) -> String {
+pub fn item(sha256: &str) -> String {
     format!("{STORE}/{sha256}")
 }
 
 /// Whether a path is that of an item, and so means nothing else to a shell.
 #[must_use]
-pub(crate) fn is_item(path: &str) -> bool {
+pub fn is_item(path: &str) -> bool {
     let name = path.strip_prefix(STORE).and_then(|it| it.strip_prefix('/'));
     name.is_some_and(|it| it.len() == 64 && it.bytes().all(|it| it.is_ascii_hexdigit()))
 }
 
 /// Where it is noted that a component is being changed. What is noted there was not finished.
 #[must_use]
-pub(crate) fn unfinished(component: &str) -> String {
+pub fn unfinished(component: &str) -> String {
     format!("{STATE}/unfinished/{component}")
 }
 

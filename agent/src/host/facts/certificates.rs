@@ -17,7 +17,11 @@ use crate::component::{Authority, Shared};
 use crate::facts::CertificateFact;
 use crate::layout;
 
-pub(crate) fn look(tree: &Tree, stems: &[String]) -> Result<BTreeMap<String, CertificateFact>> {
+/// Describes each valid pair of `STEM.crt` and `STEM.key`.
+///
+/// # Errors
+/// If a stem is not a normalized absolute path.
+pub fn look(tree: &Tree, stems: &[String]) -> Result<BTreeMap<String, CertificateFact>> {
     let mut authorities = Vec::new();
     for authority in Authority::ALL {
         let path = layout::shared(Shared::AuthorityCertificate(authority));

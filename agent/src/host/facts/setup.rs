@@ -13,7 +13,8 @@ use super::super::tree::Tree;
 use super::super::{routes, run, traces};
 use crate::component::Trace;
 use crate::facts::{Place, Proxy, Setup, SetupQuery};
-use crate::render::{name_servers, wireguard};
+use crate::layout;
+use crate::tunnel;
 
 /// Where systemd looks for drop-ins. Of two files with one name, the one in the later directory counts.
 const UNIT_DIRECTORIES: [&str; 5] = [
@@ -73,7 +74,7 @@ pub(super) fn look(
         ssh_ports,
         ssh_client,
         has_wireguard: super::kernel::has_wireguard(tree)
-            || has_tun && is_installed(wireguard::USERSPACE),
+            || has_tun && is_installed(tunnel::USERSPACE),
         proxy: proxy(&environment.unwrap_or_default()),
         available_memory_bytes: super::machine::memory(
             &text(tree, "/proc/meminfo"),
@@ -136,7 +137,7 @@ fn name_servers_in(tree: &Tree, path: &str) -> Vec<IpAddr> {
 
 /// Follows the script that chooses the pods' name servers.
 fn upstream_name_servers(tree: &Tree) -> Vec<IpAddr> {
-    let mut lists = name_servers::SOURCES.into_iter().map(|path| {
+    let mut lists = layout::RESOLV_CONFS.into_iter().map(|path| {
         let mut servers = name_servers_in(tree, path);
         servers.retain(|it| !it.is_loopback() && !it.is_unspecified());
         servers
@@ -145,7 +146,7 @@ fn upstream_name_servers(tree: &Tree) -> Vec<IpAddr> {
 }
 
 fn loopback_resolver(tree: &Tree) -> Option<IpAddr> {
-    let own = name_servers_in(tree, name_servers::SOURCES[0]);
+    let own = name_servers_in(tree, layout::RESOLV_CONFS[0]);
     own.first()
         .copied()
         .filter(|_| upstream_name_servers(tree).is_empty())

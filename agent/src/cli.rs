@@ -1,0 +1,52 @@
+//! The commands that run on hosts.
+
+use std::io;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::Subcommand;
+use daemon::logging::{self, LogFormat};
+
+use crate::balance::{self, BalanceArgs};
+use crate::host;
+use crate::wireguard;
+
+/// What runs on a host. The `provisioner` binary has these commands too, because existing units name it.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Run the agent on a host; started over SSH by the provisioner
+    #[command(hide = true)]
+    Agent,
+    /// Run the load balancer through which a worker reaches the masters
+    #[command(hide = true)]
+    Balance(BalanceArgs),
+    /// Maintain the WireGuard tunnels between this host and the other nodes
+    #[command(hide = true)]
+    Wireguard,
+}
+
+impl Command {
+    /// Runs it, and prints its error.
+    #[must_use]
+    pub fn run(&self) -> ExitCode {
+        let (name, result) = match self {
+            Self::Agent => ("agent", host::serve(io::stdin(), io::stdout())),
+            Self::Balance(args) => ("balance", with_logging(|| balance::run(args))),
+            Self::Wireguard => ("wireguard", with_logging(wireguard::run)),
+        };
+        match result {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                daemon::output::complain(&format!("provisioner {name}: {error:#}\n"));
+                ExitCode::FAILURE
+            }
+        }
+    }
+}
+
+fn with_logging(run: impl FnOnce() -> Result<()>) -> Result<()> {
+    let logs = logging::start(LogFormat::Auto, None, None)?;
+    let result = run();
+    logs.finish();
+    result
+}
