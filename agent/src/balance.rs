@@ -22,7 +22,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use self::masters::Masters;
-use crate::host::get::{Trust, get};
+use crate::host::get::{self, Trust};
 
 /// How often each master is asked whether it is ready.
 const EVERY: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ pub(crate) fn run(args: &BalanceArgs) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let result = runtime.block_on(async {
+    runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         let listener = TcpListener::bind(args.listen)
@@ -66,10 +66,7 @@ pub(crate) fn run(args: &BalanceArgs) -> Result<()> {
             _ = terminate.recv() => Ok(()),
             _ = interrupt.recv() => Ok(()),
         }
-    });
-    // A check may be under way on a thread of its own.
-    runtime.shutdown_background();
-    result
+    })
 }
 
 async fn serve(listener: TcpListener, args: &BalanceArgs) -> Result<()> {
@@ -140,8 +137,7 @@ fn check(masters: &Arc<Masters>, trust: &Trust) {
         let (masters, trust) = (Arc::clone(masters), trust.clone());
         tokio::spawn(async move {
             let url = format!("https://{}/readyz", master.address);
-            let answer = tokio::task::spawn_blocking(move || get(&url, Some(&trust), ANSWER));
-            let answer = answer.await.unwrap_or_else(|panic| Err(panic.into()));
+            let answer = get::check(&url, Some(&trust), ANSWER).await;
             masters.note(&master, answer.map_err(|it| format!("{it:#}")));
         });
     }

@@ -1,19 +1,27 @@
-//! One GET to something on this host, and the status that it answers with.
+//! The HTTP probe of the agent and the load balancer: one GET on a new connection, without proxies or redirects.
 
 use std::fs;
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail, ensure};
 use certificates::pem;
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use http_body_util::{BodyExt as _, Empty};
+use hyper::body::{Bytes, Incoming};
+use hyper::client::conn::http1;
+use hyper::header::{CONNECTION, HOST, LOCATION};
+use hyper::{Request, Response, StatusCode, Uri};
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_rustls::TlsConnector;
 
-/// Bytes of an answer that are looked at.
-const MOST_ANSWER: u64 = 16 << 10;
+/// A body is not read beyond this size.
+const MAX_BODY_BYTES: usize = 16 << 10;
 
 /// How long a connection may take. An answer may take longer.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -57,97 +65,104 @@ pub(crate) fn with_ending(stem: &Path, ending: &str) -> std::path::PathBuf {
 ///
 /// # Errors
 /// Why there is no such answer, with the first line of what was said.
-pub(crate) fn get(url: &str, trust: Option<&Trust>, patience: Duration) -> Result<()> {
-    let answer = exchange(url, None, trust, patience)?;
-    let line = answer.lines().next().unwrap_or_default();
-    match line.split(' ').nth(1) {
-        Some("200") => Ok(()),
-        Some(status) => {
-            let body = answer.split_once("\r\n\r\n").map_or("", |it| it.1);
-            bail!("status {status}: {}", last_words(body))
-        }
-        None => bail!("invalid HTTP response: `{line}`"),
-    }
+pub(crate) fn get(url: &str, trust: Option<&Trust>, limit: Duration) -> Result<()> {
+    block_on(check(url, trust, limit))
+}
+
+/// As [`get`], in a runtime.
+pub(crate) async fn check(url: &str, trust: Option<&Trust>, limit: Duration) -> Result<()> {
+    let response = exchange(url, None, trust, limit).await?;
+    ensure!(
+        response.status() == StatusCode::OK,
+        "status {}: {}",
+        response.status().as_str(),
+        last_words(response.body())
+    );
+    Ok(())
 }
 
 /// Asks `http://ADDRESS:PORT/PATH` for a host of another name. Gives the status, and where it leads to: `301 https://…`.
 ///
 /// # Errors
 /// Why there is no answer.
-pub(crate) fn status(url: &str, host: &str, patience: Duration) -> Result<String> {
-    let answer = exchange(url, Some(host), None, patience)?;
-    let mut lines = answer.split("\r\n");
-    let line = lines.next().unwrap_or_default();
-    let status = line.split(' ').nth(1).context("invalid HTTP response")?;
-    let mut fields = lines.take_while(|it| !it.is_empty());
-    let place = fields.find_map(|it| {
-        let (name, value) = it.split_once(':')?;
-        name.eq_ignore_ascii_case("location")
-            .then(|| value.trim().to_owned())
-    });
-    Ok(match place {
-        Some(place) => format!("{status} {place}"),
-        None => status.to_owned(),
+pub(crate) fn status(url: &str, host: &str, limit: Duration) -> Result<String> {
+    let response = block_on(exchange(url, Some(host), None, limit))?;
+    let status = response.status().as_u16();
+    Ok(match response.headers().get(LOCATION) {
+        Some(location) => format!("{status} {}", String::from_utf8_lossy(location.as_bytes())),
+        None => status.to_string(),
     })
 }
 
-/// One request and the beginning of its answer.
-fn exchange(
+fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().build()?.block_on(future)
+}
+
+/// The response, with as much of its body as arrives in time: the status decides, and the body only explains.
+async fn exchange(
     url: &str,
     host: Option<&str>,
     trust: Option<&Trust>,
-    patience: Duration,
-) -> Result<String> {
-    let (scheme, rest) = url.split_once("://").context("no URL")?;
-    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+    limit: Duration,
+) -> Result<Response<String>> {
+    let deadline = Instant::now() + limit;
+    let response = timeout_at(deadline, request(url, host, trust)).await.ok();
+    let (head, mut body) = response
+        .context("timed out waiting for a response")??
+        .into_parts();
+    let mut bytes = Vec::new();
+    while bytes.len() < MAX_BODY_BYTES
+        && let Ok(Some(Ok(frame))) = timeout_at(deadline, body.frame()).await
+    {
+        bytes.extend(frame.into_data().unwrap_or_default());
+    }
+    Ok(Response::from_parts(
+        head,
+        String::from_utf8_lossy(&bytes).into_owned(),
+    ))
+}
+
+async fn request(
+    url: &str,
+    host: Option<&str>,
+    trust: Option<&Trust>,
+) -> Result<Response<Incoming>> {
+    let uri: Uri = url
+        .parse()
+        .with_context(|| format!("`{url}` is not a URL"))?;
+    let authority = uri.authority().map_or("", |it| it.as_str());
     let address: SocketAddr = authority
         .parse()
         .with_context(|| format!("`{authority}` is not an address with a port"))?;
-    let deadline = Instant::now() + patience;
-    let stream = TcpStream::connect_timeout(&address, patience.min(CONNECT))
+    let request = Request::get(uri.path_and_query().map_or("/", |it| it.as_str()))
+        .header(HOST, host.unwrap_or(authority))
+        .header(CONNECTION, "close")
+        .body(Empty::new())?;
+    let connected = timeout(CONNECT, TcpStream::connect(address)).await;
+    let stream = connected
+        .unwrap_or_else(|elapsed| Err(elapsed.into()))
         .with_context(|| format!("connect to {address}"))?;
-    stream.set_read_timeout(Some(patience))?;
-    stream.set_write_timeout(Some(patience))?;
-    let host = host.unwrap_or(authority);
-    let request = format!("GET /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    match (scheme, trust) {
-        ("http", _) => ask(stream, &request, deadline),
-        ("https", Some(trust)) => {
-            let name = ServerName::from(address.ip());
-            let session = ClientConnection::new(Arc::clone(&trust.0), name)?;
-            ask(StreamOwned::new(session, stream), &request, deadline)
+    match (uri.scheme_str(), trust) {
+        (Some("http"), _) => send(stream, request).await,
+        (Some("https"), Some(trust)) => {
+            let connector = TlsConnector::from(Arc::clone(&trust.0));
+            let stream = connector.connect(address.ip().into(), stream).await;
+            send(stream.context("TLS handshake")?, request).await
         }
-        ("https", None) => bail!("{url}: no CA certificate is configured"),
+        (Some("https"), None) => bail!("{url}: no CA certificate is configured"),
         _ => bail!("{url} is neither http nor https"),
     }
 }
 
-/// The whole answer, as far as it is looked at.
-fn ask(mut stream: impl Read + Write, request: &str, deadline: Instant) -> Result<String> {
-    stream.write_all(request.as_bytes()).map_err(in_words)?;
-    let mut answer = Vec::new();
-    let mut chunk = [0; 4096];
-    while (answer.len() as u64) < MOST_ANSWER {
-        match stream.read(&mut chunk) {
-            Ok(0) => break,
-            Ok(read) => answer.extend_from_slice(&chunk[..read]),
-            // Servers may close without a farewell. What is there is judged.
-            Err(_) if !answer.is_empty() => break,
-            Err(error) => return Err(in_words(error)),
-        }
-        if Instant::now() > deadline {
-            bail!("the response is incomplete");
-        }
-    }
-    Ok(String::from_utf8_lossy(&answer).into_owned())
-}
-
-/// A socket whose time is up says that a resource is unavailable.
-fn in_words(error: io::Error) -> anyhow::Error {
-    match error.kind() {
-        ErrorKind::WouldBlock | ErrorKind::TimedOut => anyhow!("timed out waiting for a response"),
-        _ => anyhow::Error::new(error).context("no response"),
-    }
+async fn send(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    request: Request<Empty<Bytes>>,
+) -> Result<Response<Incoming>> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    // It ends when the response, or the wait for it, is dropped.
+    tokio::spawn(connection);
+    sender.send_request(request).await.context("no response")
 }
 
 /// What `readyz` says of a failure stands at its end.
@@ -159,4 +174,59 @@ fn last_words(body: &str) -> String {
         lines.join("; ")
     };
     words.chars().take(400).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// The probe's error. The server sends `response`, and waits until the client closes the connection.
+    fn error_for(response: &str, limit: Duration) -> String {
+        let result = block_on(async {
+            let listener = TcpListener::bind("127.0.0.1:0").await?;
+            let url = format!("http://{}", listener.local_addr()?);
+            let server = async {
+                let (mut client, _) = listener.accept().await.unwrap();
+                client.read_u8().await.unwrap();
+                let _ = client.write_all(response.as_bytes()).await;
+                let _ = client.read_to_end(&mut Vec::new()).await;
+            };
+            tokio::join!(check(&url, None, limit), server).0
+        });
+        result.unwrap_err().to_string()
+    }
+
+    proptest! {
+        #[test]
+        fn chunks_of_any_size_are_decoded(size in 1..30_usize) {
+            let mut response = "HTTP/1.1 500 No\r\nTransfer-Encoding: chunked\r\n\r\n".to_owned();
+            for chunk in b"[+]ping ok\n[-]etcd failed\n".chunks(size).chain([&[][..]]) {
+                response += &format!("{:x}\r\n{}\r\n", chunk.len(), str::from_utf8(chunk).unwrap());
+            }
+            prop_assert_eq!(error_for(&response, Duration::from_secs(60)), "status 500: [-]etcd failed");
+        }
+    }
+
+    #[test]
+    fn a_server_that_stalls_loses_its_connection() {
+        let limit = Duration::from_secs(2);
+        assert_eq!(error_for("", limit), "timed out waiting for a response");
+        assert_eq!(
+            error_for("HTTP/1.1 503 No\r\n\r\nbusy", limit),
+            "status 503: busy"
+        );
+    }
+
+    #[test]
+    fn an_endless_body_is_cut_off() {
+        let response = format!("HTTP/1.1 503 No\r\n\r\n{}", "x".repeat(MAX_BODY_BYTES));
+        assert_eq!(
+            error_for(&response, Duration::from_secs(3600)),
+            format!("status 503: {}", "x".repeat(400))
+        );
+    }
 }
