@@ -377,7 +377,7 @@ packages() {
     set_up cargo-web:rust $NEEDS_BUILD $NEEDS_PACKAGES
     # Each is newer than those of earlier commits.
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)+$(git log -1 --format=%cd.%h --date=format:%Y%m%d%H%M%S)
-    stage build quick_cargo build --locked --release --bin router --bin nodeguard --bin provisioner
+    stage build quick_cargo build --locked --release --bin router --bin nodeguard --bin provisioner --bin provisioner-agent
     stage packages debian/build.sh "$target/release" "$version" "$target/packages/release"
     ls "$target"/packages/release/*.deb
     finish

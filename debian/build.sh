@@ -1,6 +1,6 @@
 #!/bin/sh
 # Makes Debian packages of programs that are built: debian/build.sh PROGRAMS VERSION TARGET
-# PROGRAMS is a folder with router, nodeguard and provisioner. The packages are in TARGET afterwards, alone.
+# PROGRAMS is a folder with router, nodeguard, provisioner and provisioner-agent. The packages are in TARGET afterwards, alone.
 # DEBFULLNAME and DEBEMAIL say whose packages they are.
 set -eu
 
@@ -20,6 +20,7 @@ for program in router nodeguard provisioner; do
     "$programs/$program" completions zsh >"$source/completions/_$program"
     "$programs/$program" completions fish >"$source/completions/$program.fish"
 done
+cp "$programs/provisioner-agent" "$source/bin"
 # Packages leave /usr/local to administrators.
 for unit in "$root"/router/systemd/*.service "$root"/nodeguard/systemd/*.service "$root"/provisioner/systemd/*.service; do
     sed 's,/usr/local/bin/,/usr/bin/,' "$unit" >"$source/units/${unit##*/}"

@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 const CHOICE: &str = "NODEGUARD_BPF_OBJECT";
 
 fn main() -> Result<(), Box<dyn Error>> {
+    linking::link_binaries_statically()?;
     println!("cargo::rerun-if-env-changed={CHOICE}");
     let object = match std::env::var_os(CHOICE) {
         Some(path) => PathBuf::from(path),

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 fn main() -> Result<(), Box<dyn Error>> {
+    linking::link_binaries_statically()?;
     println!("cargo::rerun-if-changed=probe/src");
     let mut rustc = Command::new(env::var("RUSTC")?);
     rustc.args([

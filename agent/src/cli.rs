@@ -4,12 +4,27 @@ use std::io;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::Subcommand;
+use clap::{Parser, Subcommand};
 use daemon::logging::{self, LogFormat};
 
 use crate::balance::{self, BalanceArgs};
+use crate::binary;
 use crate::host;
 use crate::wireguard;
+
+/// The part of the provisioner that runs on hosts. The provisioner uploads and starts it.
+#[derive(Debug, Parser)]
+#[command(name = binary::NAME, version = binary::VERSION)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+/// Runs the agent's own binary.
+#[must_use]
+pub fn main() -> ExitCode {
+    Cli::parse().command.run()
+}
 
 /// What runs on a host. The `provisioner` binary has these commands too, because existing units name it.
 #[derive(Debug, Subcommand)]

@@ -21,6 +21,7 @@ mod store;
 mod traces;
 mod tree;
 mod unit;
+mod users;
 mod wait;
 
 use std::collections::BTreeSet;

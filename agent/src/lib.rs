@@ -7,6 +7,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod binary;
 pub mod component;
 pub mod isolation;
 pub mod sha256;

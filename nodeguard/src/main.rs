@@ -5,5 +5,6 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    linking::disable_nss_modules();
     nodeguard::cli::main(version::with_commit!())
 }

@@ -1,5 +1,6 @@
 //! What is wrong with hosts before anything is changed: everything at once. Pure.
 
+pub(crate) mod binaries;
 mod blame;
 mod etcd;
 mod host;

@@ -1,5 +1,5 @@
 //! Hosts, reached by the system's own `ssh`: it honours people's configuration, agents, bastions and hardware keys, as no
-//! SSH library does. At the far end runs this very program, as the agent.
+//! SSH library does. At the far end runs the [`agent`].
 //!
 //! A tenant is root on its workers, so the far end is not trusted: whatever it sends is bounded in size and time here.
 

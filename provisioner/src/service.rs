@@ -36,16 +36,19 @@ use crate::operations::{
 pub(crate) struct Provisioner {
     config: BrokerConfig,
     executable: Arc<Executable>,
+    /// The SHA-256 of the provisioner itself, which renders the hosts' files.
+    build: String,
     /// The public keys of `backups.key`.
     recipients: String,
 }
 
 impl Provisioner {
     pub(crate) fn new(service: &Service) -> anyhow::Result<Self> {
-        let executable = Executable::own().context("cannot read the provisioner's own binary")?;
+        let own = Executable::own().context("cannot read the provisioner's own binary")?;
         Ok(Self {
             config: service.config.clone(),
-            executable: Arc::new(executable),
+            executable: Arc::new(Executable::agent().context("cannot read the agent")?),
+            build: own.sha256().to_owned(),
             recipients: service.key.recipients(),
         })
     }
@@ -69,7 +72,7 @@ impl Driver for Provisioner {
     }
 
     fn build(&self) -> String {
-        self.executable.sha256().to_owned()
+        self.build.clone()
     }
 
     fn apply(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {

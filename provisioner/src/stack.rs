@@ -93,6 +93,15 @@ impl Stack {
             .filter(move |part| part.belongs(spec, self.runtime, role))
     }
 
+    /// The item that runs the load balancers and the WireGuard daemon: the agent, or `provisioner` in a bundle without one.
+    #[must_use]
+    pub fn agent(&self) -> &'static str {
+        match self.versions.contains_key(agent::binary::NAME) {
+            true => agent::binary::NAME,
+            false => "provisioner",
+        }
+    }
+
     /// Whether kube-proxy runs `conntrack`.
     #[must_use]
     pub fn has_conntrack(&self) -> bool {
@@ -117,6 +126,10 @@ impl Stack {
     pub fn items_of(&self, part: &'static Part) -> impl Iterator<Item = &'static str> {
         let items = part.items.iter().copied();
         items
+            .map(|item| match item {
+                agent::binary::NAME => self.agent(),
+                other => other,
+            })
             .filter(|item| self.has_conntrack() || *item != "conntrack")
             .filter(|item| self.needs_etcdutl() || *item != "etcdutl")
             .filter(|item| ingress::is_wanted(&self.ingress, item))

@@ -222,6 +222,7 @@ impl Wanted {
             ingress: stack::ingress::ALL.to_vec(),
             ..self.stack.clone()
         };
+        let libraries = preflight::binaries::query(&self.bundle.linkage());
         let queries = self
             .spec
             .hosts()
@@ -229,6 +230,7 @@ impl Wanted {
             .map(|(role, host)| {
                 let mut query = planner::query(&self.context(&any, role, host), &self.items);
                 query.ports = preflight::ports(role);
+                query.commands.extend(libraries.clone());
                 (host.name.clone(), query)
             })
             .collect();
@@ -278,6 +280,8 @@ impl Wanted {
         problems.extend(preflight::members::problems(view));
         let bytes = |item: &str| self.bundle.item(item).map_or(0, |it| it.bytes);
         problems.extend(preflight::host_problems(view, &plan, &bytes));
+        let (items, linkage) = (self.bundle.items(), self.bundle.linkage());
+        problems.extend(preflight::binaries::problems(view, &plan, items, &linkage));
         problems.extend(self.damages(&plan, &found.checked));
         problems.extend(self.unusable_template(&plan));
         (plan, problems)

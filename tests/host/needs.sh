@@ -118,7 +118,8 @@ build_release() (
 build_packages_to_upgrade() {
     earlier=$target/other/programs
     mkdir -p "$earlier"
-    ln -sf "$target/debug/router" "$target/debug/provisioner" "$target/other/debug/nodeguard" "$earlier"
+    ln -sf "$target/debug/router" "$target/debug/provisioner" "$target/debug/provisioner-agent" \
+        "$target/other/debug/nodeguard" "$earlier"
     # They are installed once, on this machine.
     export DPKG_DEB_COMPRESSOR_TYPE=none
     debian/build.sh "$earlier" 0.0.1 "$target/packages/before" &&

@@ -67,9 +67,9 @@ subject() {
         router) needs='edge keepalived:keepalived pebble:pebble' crates=router binaries=router ;;
         registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
-        provisioner) needs='edge etcd hosts parts docker-registry:docker-registry' crates='sandbox agent provisioner' binaries='router provisioner' ;;
-        broker) needs='edge etcd' crates=broker binaries=provisioner ;;
-        clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner' ;;
+        provisioner) needs='edge etcd hosts parts docker-registry:docker-registry' crates='sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
+        broker) needs='edge etcd' crates=broker binaries='provisioner provisioner-agent' ;;
+        clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner provisioner-agent' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
         docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner' ;;
         fast) needs=openssl:openssl crates='config daemon certificates store listener sandbox registry-client registry router nodeguard broker agent provisioner' binaries='' ;;
@@ -82,7 +82,10 @@ one_subject() {
     subject "$which"
     filter='none()' targets=
     [ "$which" = fast ] || { require_root; filter="binary_id(=gatehouse-tests::$which)" targets="--test $which"; }
-    [ "$which" != broker ] || examples='--example simulated-broker'
+    case $which in
+        broker) examples='--example simulated-broker' ;;
+        router | registry) examples='--example dynamic-router' ;;
+    esac
     for crate in $crates; do
         # The crate tests has the subjects' own binaries too, and helper binaries with unit tests.
         if [ "$crate" = tests ]; then
@@ -179,9 +182,9 @@ drills_tier() {
             upgrade | mishaps) all="$all kubernetes-previous" ;;
         esac
     done
-    prepare "rustfmt nextest $all" --bins --test long --test drills
+    prepare "rustfmt nextest $all" --bins --examples --test long --test drills
     # Their times are those of what people get.
-    stage 'build for release' quick_cargo build --locked --release --bin router --bin nodeguard --bin provisioner
+    stage 'build for release' quick_cargo build --locked --release --bin router --bin nodeguard --bin provisioner --bin provisioner-agent
     programs=$target/release
     [ "$names" = "$known" ] || { run_tests "$(modules drills $names)" --no-fail-fast --test drills; return; }
     collect_results
@@ -218,7 +221,7 @@ nextest() {
     env PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED-1}" NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS-$((3 * $(nproc)))}" \
         GATEHOUSE_ROUTER="$programs/router" GATEHOUSE_NODEGUARD="$programs/nodeguard" \
         GATEHOUSE_PROVISIONER="$programs/provisioner" GATEHOUSE_NODEGUARD_NEXT="$target/other/debug/nodeguard" \
-        GATEHOUSE_SCHEMATHESIS="$target/tools/schemathesis/bin/schemathesis" \
+        GATEHOUSE_PROVISIONER_AGENT="$programs/provisioner-agent" GATEHOUSE_SCHEMATHESIS="$target/tools/schemathesis/bin/schemathesis" \
         GATEHOUSE_FIRST_RELEASE="$(first_release)" GATEHOUSE_UNISOLATED_RELEASE="$cache/release-$UNISOLATED_RELEASE" \
         GATEHOUSE_CHECKOV="$target/tools/checkov/bin/checkov" GATEHOUSE_PROMTOOL="$target/promtool" \
         "$target/tools/bin/cargo-nextest" nextest run --locked ${repeat:+"$repeat"} \

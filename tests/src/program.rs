@@ -4,10 +4,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
+use crate::tool::Tool;
+
 /// Names a program's binary if it is not beside the test's own: `GATEHOUSE_ROUTER`.
 #[must_use]
 pub fn variable(name: &str) -> String {
-    format!("GATEHOUSE_{}", name.to_uppercase())
+    format!("GATEHOUSE_{}", name.to_uppercase().replace('-', "_"))
 }
 
 /// The folder that cargo builds in, `target` unless somebody named another one.
@@ -52,4 +54,14 @@ pub fn binary(name: &str) -> Result<PathBuf> {
             own.display()
         )
     })
+}
+
+/// Whether a binary names neither an interpreter nor a shared library.
+///
+/// # Errors
+/// If it is not an ELF file.
+pub fn is_static(binary: &Path) -> Result<bool> {
+    let readelf = Tool::new("readelf").args(["--program-headers", "--dynamic"]);
+    let headers = readelf.args([binary]).succeed()?;
+    Ok(!headers.contains("INTERP") && !headers.contains("(NEEDED)"))
 }

@@ -14,11 +14,10 @@ use std::path::Path;
 use std::thread;
 
 use anyhow::Result;
-use nix::unistd::{Uid, User};
 
 use super::receipt::Receipt;
 use super::tree::Tree;
-use super::{lock, run, store, traces, unit};
+use super::{lock, run, store, traces, unit, users};
 use crate::facts::{CommandFact, Facts, FileFact, Query, UnitFact};
 use crate::protocol::Command;
 use crate::protocol::limits::MAX_ANSWER_BYTES;
@@ -125,14 +124,9 @@ fn file(place: &Path, sum: Option<&str>) -> Option<FileFact> {
         FileFact::File {
             sha256,
             mode: found.mode() & 0o7777,
-            owner: user(found.uid()),
+            owner: users::name(found.uid()),
         }
     })
-}
-
-fn user(number: u32) -> String {
-    let user = User::from_uid(Uid::from_raw(number)).ok().flatten();
-    user.map_or_else(|| number.to_string(), |it| it.name)
 }
 
 fn sysctls(tree: &Tree, names: &[String]) -> BTreeMap<String, String> {

@@ -11,8 +11,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::receipt::{Made, Receipt};
-use super::store;
 use super::tree::{self, Nature, Tree};
+use super::{store, users};
 use crate::layout;
 use crate::protocol::limits::PIECE_BYTES;
 use crate::protocol::{NewFile, Source};
@@ -28,7 +28,7 @@ pub(crate) fn write(tree: &Tree, files: &[NewFile]) -> Result<Vec<String>> {
     for file in files {
         let nature = Nature {
             mode: file.mode & 0o7777,
-            owner: file.owner.as_deref().map(tree::owner).transpose()?,
+            owner: file.owner.as_deref().map(users::owner).transpose()?,
         };
         let found = look(tree, &file.path)?;
         if let Source::Item(sha256) = &file.source

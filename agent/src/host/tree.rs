@@ -6,7 +6,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use nix::unistd::{Gid, Group, Uid, User};
+use nix::unistd::{Gid, Uid};
 
 /// The tree that an agent works in: `/`, or a folder in tests.
 #[derive(Clone, Debug)]
@@ -113,13 +113,6 @@ pub(crate) fn remove_file(place: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
-}
-
-/// The user of this name, and the group of the same name.
-pub(crate) fn owner(name: &str) -> Result<(Uid, Gid)> {
-    let user = User::from_name(name)?.with_context(|| format!("user `{name}` does not exist"))?;
-    let group = Group::from_name(name)?.map_or(user.gid, |it| it.gid);
-    Ok((user.uid, group))
 }
 
 fn write_aside(aside: &Path, content: &[u8], nature: Nature) -> io::Result<()> {

@@ -197,6 +197,9 @@ fn own_programs(folder: &Path) -> Result<()> {
     fs::create_dir_all(&place)?;
     fs::write(place.join("LICENSE"), env!("CARGO_PKG_LICENSE"))?;
     link(&own, &place.join("provisioner"))?;
+    if let Some(agent) = agent::binary::next_to(&own) {
+        fs::write(place.join(agent::binary::NAME), agent)?;
+    }
     for name in ["nodeguard", "router"] {
         let beside = own.with_file_name(name);
         if !beside.is_file() {

@@ -105,7 +105,7 @@ impl Place {
         Ok(ItemReader {
             file,
             offset,
-            left: bytes,
+            range: offset..offset + bytes,
         })
     }
 
@@ -135,13 +135,15 @@ impl Place {
 pub struct ItemReader {
     file: Arc<File>,
     offset: u64,
-    left: u64,
+    /// Where the item is in the file.
+    range: std::ops::Range<u64>,
 }
 
 impl Read for ItemReader {
     /// Whoever was told a size gets as many bytes or an error.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let wanted = usize::try_from(self.left).map_or(buffer.len(), |it| it.min(buffer.len()));
+        let left = self.range.end.saturating_sub(self.offset);
+        let wanted = usize::try_from(left).map_or(buffer.len(), |it| it.min(buffer.len()));
         if wanted == 0 {
             return Ok(0);
         }
@@ -151,8 +153,20 @@ impl Read for ItemReader {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, reason));
         }
         self.offset += read as u64;
-        self.left -= read as u64;
         Ok(read)
+    }
+}
+
+impl io::Seek for ItemReader {
+    fn seek(&mut self, to: io::SeekFrom) -> io::Result<u64> {
+        let offset = match to {
+            io::SeekFrom::Start(by) => self.range.start.checked_add(by),
+            io::SeekFrom::Current(by) => self.offset.checked_add_signed(by),
+            io::SeekFrom::End(by) => self.range.end.checked_add_signed(by),
+        };
+        let offset = offset.filter(|it| *it >= self.range.start);
+        self.offset = offset.ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(self.offset - self.range.start)
     }
 }
 

@@ -43,8 +43,8 @@ impl SpecArgs {
     }
 
     fn environment_with(&self, is_live: bool, cancel: CancelToken) -> Result<Environment<'static>> {
-        let executable = Executable::own()
-            .context("read the provisioner's own binary, which is uploaded to the hosts")?;
+        let executable =
+            Executable::agent().context("read the agent, which is uploaded to the hosts")?;
         let client = Client {
             executable: Arc::new(executable),
             ssh_config: self.ssh_config.clone(),

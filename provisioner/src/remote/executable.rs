@@ -1,4 +1,4 @@
-//! This program, as hosts get it.
+//! The agent, as hosts get it.
 
 use std::fs;
 use std::io;
@@ -20,6 +20,18 @@ impl std::fmt::Debug for Executable {
 }
 
 impl Executable {
+    /// The agent that was installed with this provisioner. Without it, the provisioner itself, which contains the same code and
+    /// is only larger. The bytes stay in memory, so a later upgrade of either file does not affect this process.
+    ///
+    /// # Errors
+    /// If neither can be read.
+    pub fn agent() -> io::Result<Self> {
+        match agent::binary::next_to(&std::env::current_exe()?) {
+            Some(bytes) => Ok(Self::new(bytes)),
+            None => Self::own(),
+        }
+    }
+
     /// The program that runs.
     ///
     /// # Errors
@@ -29,15 +41,18 @@ impl Executable {
         Self::read(Path::new("/proc/self/exe"))
     }
 
-    /// The `provisioner` at this path.
+    /// The `provisioner-agent` or `provisioner` at this path.
     ///
     /// # Errors
     /// If it cannot be read.
     pub fn read(path: &Path) -> io::Result<Self> {
-        let mut bytes = fs::read(path)?;
+        fs::read(path).map(Self::new)
+    }
+
+    fn new(mut bytes: Vec<u8>) -> Self {
         strip(&mut bytes);
         let sha256 = sha256::of(&bytes);
-        Ok(Self { bytes, sha256 })
+        Self { bytes, sha256 }
     }
 
     /// Its SHA-256, hexadecimal: its name in the store of every host that was connected to.

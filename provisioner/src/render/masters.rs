@@ -26,14 +26,14 @@ const OWN: &[&str] = &[
 pub(super) fn api_servers(context: &Context<'_>) -> Component {
     // As a credential, since /etc/kubernetes may be closed to other users.
     let ca = format!("LoadCredential=ca.crt:{}", authority(Authority::Cluster));
-    let command = CommandLine::new(context.stack, "provisioner")
+    let command = CommandLine::new(context.stack, context.stack.agent())
         .word("balance")
         .flag("listen", format!("127.0.0.1:{API_SERVER}"))
         .flag("masters", API_SERVERS)
         .flag("ca", "/run/credentials/gatehouse-masters.service/ca.crt");
     Component {
         files: vec![
-            item("provisioner"),
+            item(context.stack.agent()),
             file(context, API_SERVERS, API_SERVER),
             shared(Shared::AuthorityCertificate(Authority::Cluster)),
             unit_file(
@@ -55,13 +55,13 @@ pub(super) fn api_servers(context: &Context<'_>) -> Component {
 
 /// etcd, for flannel. Its members show no health to who has no certificate: they are told by connecting.
 pub(super) fn etcd(context: &Context<'_>) -> Component {
-    let command = CommandLine::new(context.stack, "provisioner")
+    let command = CommandLine::new(context.stack, context.stack.agent())
         .word("balance")
         .flag("listen", format!("127.0.0.1:{ETCD_CLIENT}"))
         .flag("masters", MEMBERS);
     Component {
         files: vec![
-            item("provisioner"),
+            item(context.stack.agent()),
             file(context, MEMBERS, ETCD_CLIENT),
             unit_file(
                 "gatehouse-masters-etcd.service",

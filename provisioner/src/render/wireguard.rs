@@ -48,7 +48,7 @@ pub(crate) fn component(context: &Context<'_>) -> Option<Component> {
         "ExecStartPre=+/bin/mkdir -p /run/wireguard",
         "ReadWritePaths=-/run/wireguard",
     ];
-    let command = CommandLine::new(context.stack, "provisioner").word(NAME);
+    let command = CommandLine::new(context.stack, context.stack.agent()).word(NAME);
     let service = unit::service(
         "WireGuard between the cluster's nodes",
         "",
@@ -57,7 +57,7 @@ pub(crate) fn component(context: &Context<'_>) -> Option<Component> {
     );
     Some(Component {
         files: vec![
-            item("provisioner"),
+            item(context.stack.agent()),
             live(SETTINGS, settings),
             unit_file(UNIT, service),
         ],

@@ -96,8 +96,8 @@ pub const TABLE: [Part; 18] = [
         ..part("kube-scheduler", Hosts::Masters, &["kube-scheduler"])
     },
     part("backup", Hosts::Masters, &["provisioner"]),
-    part("masters", Hosts::WorkersAlone, &["provisioner"]),
-    part("masters-etcd", Hosts::WorkersAlone, &["provisioner"]),
+    part("masters", Hosts::WorkersAlone, &[agent::binary::NAME]),
+    part("masters-etcd", Hosts::WorkersAlone, &[agent::binary::NAME]),
     part("flannel", Hosts::All, &["flanneld"]),
     Part {
         runtime: Some(Runtime::Containerd),

@@ -83,7 +83,8 @@ const KUBERNETES: [&str; 5] = [
 const LINKERD: &str = "edge-26.8.3+double";
 
 /// Programs of ours, doubles among them: the component and the version that each stands for.
-const OWN: [(&str, &str, &str); 5] = [
+const OWN: [(&str, &str, &str); 6] = [
+    ("gatehouse", env!("CARGO_PKG_VERSION"), "provisioner-agent"),
     ("gatehouse", env!("CARGO_PKG_VERSION"), "provisioner"),
     ("gatehouse", env!("CARGO_PKG_VERSION"), "nodeguard"),
     ("gatehouse", env!("CARGO_PKG_VERSION"), "router"),

@@ -2,7 +2,7 @@
 //!
 //! Only the wall clock moves; the monotonic one, which timers use, goes on as it is, as on a host
 //! whose clock somebody sets. Programs that ask the kernel without libc, such as Go's (etcd), are
-//! not reached.
+//! not reached. Neither are static binaries, so ours are replaced with `tests/examples/dynamic-NAME`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,6 +14,7 @@ use anyhow::{Context, Result};
 use crate::folder;
 use crate::hosts::namespace::Namespace;
 use crate::process::Process;
+use crate::program;
 use crate::tool::Tool;
 
 /// A wall clock apart from the machine's, for any number of processes.
@@ -58,6 +59,9 @@ impl Clock {
         namespace: Option<&Namespace>,
         folder: &Path,
     ) -> Result<Process> {
+        if program::is_static(command.get_program().as_ref())? {
+            command = dynamic(&command)?;
+        }
         command
             .env("LD_PRELOAD", &self.library)
             .env("FAKETIME_TIMESTAMP_FILE", &self.file)
@@ -96,6 +100,28 @@ pub fn apart(told: &str) -> Result<i64> {
     let ours = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
     let theirs: i64 = theirs.trim().parse().context("seconds")?;
     Ok(theirs - ours.as_secs().cast_signed())
+}
+
+/// The same command with the dynamically linked build of its binary.
+fn dynamic(original: &Command) -> Result<Command> {
+    let name = Path::new(original.get_program())
+        .file_name()
+        .unwrap_or_default();
+    let mut command = Command::new(program::binary(&format!(
+        "examples/dynamic-{}",
+        name.display()
+    ))?);
+    command.args(original.get_args());
+    for (key, value) in original.get_envs() {
+        match value {
+            Some(value) => command.env(key, value),
+            None => command.env_remove(key),
+        };
+    }
+    if let Some(directory) = original.get_current_dir() {
+        command.current_dir(directory);
+    }
+    Ok(command)
 }
 
 /// For programs with several threads.

@@ -5,4 +5,5 @@
 mod playground;
 mod single;
 mod tenants;
+mod unstartable;
 mod walkthrough;

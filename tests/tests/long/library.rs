@@ -109,7 +109,7 @@ impl Drop for Redirection {
 fn one_process_drives_two_clusters_and_prints_nothing() {
     let bundle = Bundle::current().unwrap();
     let site = Site::start("library", &["m1", "m2"], bundle.folder()).unwrap();
-    let executable = Executable::read(&program::binary("provisioner").unwrap()).unwrap();
+    let executable = Executable::read(&program::binary("provisioner-agent").unwrap()).unwrap();
     let operator = Operator {
         site: &site,
         executable: Arc::new(executable),

@@ -154,7 +154,7 @@ fn official_releases_become_a_current_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name);
     fs::create_dir(at("bin")).unwrap();
-    for name in ["provisioner", "nodeguard", "router"] {
+    for name in ["provisioner", "provisioner-agent", "nodeguard", "router"] {
         // Nine tenths of a debug build are for debuggers.
         let strip = Tool::new("strip").args(["-o"]);
         strip

@@ -139,7 +139,7 @@ fn the_provisioners_package_has_the_binaries_of_a_bundle_and_no_other_service() 
         .filter(|it| it.ends_with(".service"))
         .collect();
     assert_eq!(units, ["/lib/systemd/system/gatehouse-broker.service"]);
-    for name in ["router", "nodeguard"] {
+    for name in ["router", "nodeguard", "provisioner-agent"] {
         host.succeed(&[&format!("/usr/lib/gatehouse/{name}"), "--version"])
             .unwrap();
     }

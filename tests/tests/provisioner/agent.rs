@@ -10,6 +10,7 @@ use harness::folder::{self, Folder};
 use harness::hosts::namespace::{Host, Network};
 use harness::hosts::real_host::{RealHost, Root};
 use harness::program;
+use harness::tool::Tool;
 use provisioner::component::{Probe, Trace};
 use provisioner::facts::{Facts, FileFact, Query};
 use provisioner::protocol::{Answer, Command, NewFile, Request, Source, UnitAction};
@@ -27,7 +28,7 @@ impl Operator {
         let folder = Folder::new("operator").unwrap();
         let config = folder.path().join("ssh_config");
         folder::write(&config, ssh_config).unwrap();
-        let program = program::binary("provisioner").unwrap();
+        let program = program::binary("provisioner-agent").unwrap();
         let executable = Executable::read(&program).unwrap();
         Self {
             place: network.host("operator").unwrap(),
@@ -494,4 +495,51 @@ fn sha256(text: &str) -> String {
     file.write_all(text.as_bytes()).unwrap();
     let sum = harness::tool::Tool::new("sha256sum").args([file.path()]);
     sum.succeed().unwrap()[..64].to_owned()
+}
+
+/// An NSS module with one user. It crashes a static binary that loads it, as one from another glibc can.
+const NSS_MODULE: &str = r#"
+    #include <pwd.h>
+    #include <string.h>
+    #include <unistd.h>
+    static int found(int is_match, struct passwd *user) {
+        char own[256] = "";
+        readlink("/proc/self/exe", own, 255);
+        if (strstr(own, "/opt/gatehouse/")) __builtin_trap();
+        if (is_match) *user = (struct passwd){"remote", "x", 4242, 4243, "", "/", "/bin/false"};
+        return is_match;
+    }
+    int _nss_remote_getpwnam_r(char *name, struct passwd *user) { return found(!strcmp(name, "remote"), user); }
+    int _nss_remote_getpwuid_r(uid_t uid, struct passwd *user) { return found(uid == 4242, user); }
+"#;
+
+#[test]
+fn users_of_an_nss_module_are_found_without_loading_it() {
+    let mut network = Network::new().unwrap();
+    let root = Root::get().unwrap();
+    let mut host = RealHost::new(&root, network.host("worker-1").unwrap()).unwrap();
+    host.boot().unwrap();
+    let operator = Operator::new(&mut network, &host.ssh_config());
+    let module = operator.folder.path().join("module.so");
+    let cc = Tool::new("cc").args(["-shared", "-fPIC", "-xc", "-", "-o"]);
+    cc.args([&module]).input(NSS_MODULE).succeed().unwrap();
+    host.copy_in(&module, "/usr/lib/libnss_remote.so.2", 0o644)
+        .unwrap();
+    host.write("/etc/nsswitch.conf", b"passwd: files remote\n", 0o644)
+        .unwrap();
+
+    let remote = operator.connect(&spec(&host)).unwrap();
+    lock(&remote, "ann").unwrap();
+    let file = NewFile {
+        owner: Some("remote".into()),
+        ..text("/etc/app.conf", 0o600, "")
+    };
+    ask(&remote, Request::Write(vec![file]));
+    let ids = host.succeed(&["stat", "--format=%u:%g", "/etc/app.conf"]);
+    assert_eq!(ids.unwrap().trim(), "4242:4243");
+    let found = &facts(&remote, Query::default()).files["/etc/app.conf"];
+    assert!(
+        matches!(found, FileFact::File { owner, .. } if owner == "remote"),
+        "{found:?}"
+    );
 }

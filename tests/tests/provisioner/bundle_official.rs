@@ -48,9 +48,9 @@ impl Scene {
     fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("bin")).unwrap();
-        for name in ["provisioner", "nodeguard", "router"] {
+        for name in ["provisioner", "provisioner-agent", "nodeguard", "router"] {
             let place = folder.path().join("bin").join(name);
-            if name == "provisioner" {
+            if name.starts_with("provisioner") {
                 fs::copy(program::binary(name).unwrap(), place).unwrap();
             } else {
                 fs::write(place, made_up(name)).unwrap();
@@ -125,6 +125,7 @@ fn a_bundle_is_made_of_official_releases_and_again_without_them() {
     let found: Value = serde_json::from_str(&found.stdout).unwrap();
     assert_eq!(found["versions"]["kubernetes"], KUBERNETES);
     let mut items = found["items"].as_array().unwrap().iter();
+    assert!(items.clone().any(|it| it["name"] == "provisioner-agent"));
     let pause = items.find(|it| it["name"] == "images/pause.tar").unwrap();
     let image = pause["image"].as_str().unwrap();
     assert!(image.starts_with("registry.k8s.io/pause:"), "{image}");

@@ -7,3 +7,4 @@ mod backup_verify;
 mod balance;
 mod bundle_official;
 mod check;
+mod linking;

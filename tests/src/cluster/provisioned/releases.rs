@@ -25,7 +25,11 @@ impl Site {
             let target = release.join(field("name"));
             fs::create_dir_all(target.parent().unwrap_or(&release))?;
             if field("component") == "gatehouse" {
-                fs::copy(binaries.join(field("name")), target)?;
+                let binary = binaries.join(field("name"));
+                // Releases before 0.2.0 have no separate agent.
+                if binary.exists() || field("name") != "provisioner-agent" {
+                    fs::copy(binary, target)?;
+                }
             } else {
                 io::copy(
                     &mut bundle::open_item(&self.bundle, field("name"))?,

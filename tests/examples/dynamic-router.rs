@@ -1,0 +1,5 @@
+//! The router, linked dynamically so that libfaketime can shift its clock.
+
+fn main() -> std::process::ExitCode {
+    router::cli::main(env!("CARGO_PKG_VERSION"))
+}
