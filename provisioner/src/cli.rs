@@ -184,6 +184,9 @@ struct SpecArgs {
     /// SSH configuration file to use instead of your own, as with `ssh -F`
     #[arg(long, value_name = "FILE", env = "GATEHOUSE_SSH_CONFIG")]
     ssh_config: Option<PathBuf>,
+    /// Whether the only host to connect to is this machine.
+    #[arg(skip)]
+    is_here: bool,
 }
 
 /// Which cluster, and what it is made of.

@@ -1,8 +1,10 @@
-//! What an operation takes from its caller in place of process-wide state: the SSH client, the lock holder's name, the state
-//! directory, the cancel token and the callbacks.
+//! What an operation takes from its caller in place of process-wide state: the transport, the clock, the lock holder's name, the
+//! state directory, the cancel token and the callbacks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use config::cluster::Host;
@@ -10,7 +12,7 @@ use config::cluster::Host;
 use crate::error::Error;
 use crate::plan::{Plan, Step};
 use crate::problem::Problem;
-use crate::remote::Client;
+use crate::remote::Transport;
 use crate::state_home::StateDirectory;
 
 /// Receives progress. Steps on different hosts call it from different threads.
@@ -39,7 +41,9 @@ pub struct Removal<'a> {
 /// The surroundings of one operation.
 pub struct Environment<'a> {
     /// How hosts are reached.
-    pub client: Client,
+    pub transport: Box<dyn Transport + 'a>,
+    /// The time source of every wait.
+    pub clock: Box<dyn Clock + 'a>,
     /// The name under which hosts are locked.
     pub holder: String,
     /// Where the journal and the inventory are kept.
@@ -56,12 +60,13 @@ pub struct Environment<'a> {
     pub confirm_removal: Option<RemovalGate<'a>>,
 }
 
-impl Environment<'_> {
+impl<'a> Environment<'a> {
     /// An environment that discards events and approves everything.
     #[must_use]
-    pub fn new(client: Client, holder: String, state: StateDirectory) -> Self {
+    pub fn new(transport: impl Transport + 'a, holder: String, state: StateDirectory) -> Self {
         Self {
-            client,
+            transport: Box::new(transport),
+            clock: Box::new(SystemClock),
             holder,
             state,
             cancel: CancelToken::default(),
@@ -84,6 +89,27 @@ impl Environment<'_> {
         (self.approve)(proposal)?
             .then_some(())
             .ok_or(Error::Declined)
+    }
+}
+
+/// Monotonic time. Tests replace it, so that timeouts take no time.
+pub trait Clock: Send + Sync {
+    /// The current time.
+    fn now(&self) -> Instant;
+
+    /// Blocks for this long.
+    fn sleep(&self, duration: Duration);
+}
+
+struct SystemClock;
+
+impl Clock for SystemClock {
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn sleep(&self, duration: Duration) {
+        thread::sleep(duration);
     }
 }
 

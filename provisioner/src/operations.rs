@@ -21,11 +21,12 @@ pub use self::restore::{RestoreOptions, restore};
 pub use self::status::{NodeState, Status, StatusOptions, status};
 pub use crate::bundle::Bundle;
 pub use crate::environment::{
-    Approver, CancelToken, Environment, Event, EventSink, Proposal, Removal, RemovalGate, Resizer,
+    Approver, CancelToken, Clock, Environment, Event, EventSink, Proposal, Removal, RemovalGate,
+    Resizer,
 };
 pub use crate::error::Error;
 pub use crate::plan::{Plan, Step};
 pub use crate::problem::Problem;
-pub use crate::remote::{Client, Executable};
+pub use crate::remote::{Client, Connection, Executable, Transport};
 pub use crate::state_home::StateDirectory;
 pub use crate::survey::Wanted;

@@ -10,6 +10,7 @@ mod lines;
 mod ssh;
 #[cfg(test)]
 mod tests;
+mod transport;
 mod trouble;
 
 use std::io::{BufReader, Read, Write};
@@ -25,6 +26,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
 pub use self::executable::Executable;
+pub use self::transport::{Connection, Transport};
 pub use self::trouble::Trouble;
 pub use crate::protocol::Failure;
 use crate::protocol::{Answer, HEARTBEAT, Hearing, Peer, Request, Told, limits};
@@ -50,13 +52,6 @@ pub struct Client {
     pub ssh_config: Option<PathBuf>,
     /// Whether the host is this machine, to which no ssh is needed.
     pub is_here: bool,
-}
-
-impl Client {
-    /// What an operator types to run a command on a host as root.
-    pub(crate) fn ssh_line(&self, host: &Host, command: &str) -> String {
-        ssh::Route::new(host, self.ssh_config.as_deref()).typed_as_root(command)
-    }
 }
 
 /// A host with an agent on it. Dropping it ends both connection and agent.
@@ -89,7 +84,7 @@ impl Remote {
     }
 
     /// Checks that a host accepts a new connection, and not only a session on a shared one.
-    pub(crate) fn probe(host: &Host, client: &Client) -> Result<(), Trouble> {
+    fn probe(host: &Host, client: &Client) -> Result<(), Trouble> {
         let mut route = ssh::Route::new(host, client.ssh_config.as_deref());
         route.may_share = false;
         Self::connect_by(&route, client).map(drop)

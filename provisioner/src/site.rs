@@ -25,7 +25,7 @@ use crate::facts::{CommandFact, Facts, Query};
 use crate::identity::Identity;
 use crate::plan::Step;
 use crate::protocol::{Answer, Command, NewFile, Request, Told, UnitAction};
-use crate::remote::{Failure, Remote};
+use crate::remote::{Connection, Failure};
 use crate::untrusted;
 
 /// How long a command on a host may take.
@@ -55,7 +55,7 @@ pub(crate) struct Site<'a> {
 struct Connected {
     host: Host,
     /// Another one after a reboot.
-    remote: Mutex<Option<Arc<Remote>>>,
+    remote: Mutex<Option<Arc<dyn Connection>>>,
 }
 
 impl<'a> Site<'a> {
@@ -138,14 +138,14 @@ impl<'a> Site<'a> {
             .iter()
             .filter(|host| !self.hosts.contains_key(&host.name))
             .collect();
-        let ends = all(&new, |host| Remote::connect(host, &self.environment.client));
+        let ends = all(&new, |host| self.environment.transport.connect(host));
         let mut unreachable = BTreeMap::new();
         for (host, end) in new.into_iter().zip(ends) {
             match end {
                 Ok(remote) => {
                     let connected = Connected {
                         host: host.clone(),
-                        remote: Mutex::new(Some(Arc::new(remote))),
+                        remote: Mutex::new(Some(Arc::from(remote))),
                     };
                     self.hosts.insert(host.name.clone(), connected);
                 }
@@ -171,8 +171,8 @@ impl<'a> Site<'a> {
         let found = self.connected(name)?;
         // With the old connection ends its lock.
         held(&found.remote).take();
-        let remote = Remote::connect(&found.host, &self.environment.client)?;
-        *held(&found.remote) = Some(Arc::new(remote));
+        let remote = self.environment.transport.connect(&found.host)?;
+        *held(&found.remote) = Some(Arc::from(remote));
         match &self.lock {
             Some(lock) if self.locked.contains(name) => self.call(name, lock.clone()).map(drop),
             _ => Ok(()),
@@ -227,7 +227,7 @@ impl<'a> Site<'a> {
         found.with_context(|| format!("unknown host {name}"))
     }
 
-    fn remote(&self, name: &str) -> Result<Arc<Remote>> {
+    fn remote(&self, name: &str) -> Result<Arc<dyn Connection>> {
         let remote = held(&self.connected(name)?.remote).clone();
         remote.with_context(|| format!("{name} is disconnected"))
     }
@@ -435,7 +435,7 @@ impl<'a> Site<'a> {
             if lacking.contains(&item.sha256) {
                 let count = items.len();
                 self.say(host, &format!("{}/{count} {name}", index + 1));
-                let bytes = bundle.reader(item)?;
+                let bytes = &mut bundle.reader(item)?;
                 let blake3 = checked.blake3(&item.sha256);
                 remote
                     .put(&item.sha256, blake3, item.is_program(), item.bytes, bytes)
@@ -454,10 +454,10 @@ impl<'a> Site<'a> {
         host: &str,
         sha256: &str,
         bytes: u64,
-        content: impl Read,
+        mut content: impl Read,
     ) -> Result<()> {
         let remote = self.remote(host)?;
-        Ok(remote.put(sha256, None, false, bytes, content)?)
+        Ok(remote.put(sha256, None, false, bytes, &mut content)?)
     }
 }
 

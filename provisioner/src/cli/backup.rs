@@ -143,8 +143,11 @@ fn create(args: &CreateArgs) -> Result<u8> {
             "refusing to write a backup to a terminal: use --output FILE, or pipe it to a command"
         );
     }
-    let mut environment = args.cluster.interruptible(false)?;
-    environment.client.is_here = args.here.is_some();
+    let cluster = super::SpecArgs {
+        is_here: args.here.is_some(),
+        ..args.cluster.clone()
+    };
+    let environment = cluster.interruptible(false)?;
     let mut stdout = io::stdout();
     let options = BackupOptions {
         spec_text: &text,

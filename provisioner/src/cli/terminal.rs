@@ -47,8 +47,11 @@ impl SpecArgs {
             Executable::agent().context("read the agent, which is uploaded to the hosts")?;
         let client = Client {
             executable: Arc::new(executable),
-            ssh_config: self.ssh_config.clone(),
-            is_here: false,
+            ssh_config: ORDERED
+                .get()
+                .map_or(&self.ssh_config, |it| &it.ssh_config)
+                .clone(),
+            is_here: self.is_here,
         };
         let display = Display::new(is_live, &cancel);
         let mut environment = Environment {
@@ -60,10 +63,6 @@ impl SpecArgs {
             ..Environment::new(client, holder(), StateDirectory::of_user())
         };
         if let Some(ordered) = ORDERED.get() {
-            environment
-                .client
-                .ssh_config
-                .clone_from(&ordered.ssh_config);
             environment.state.clone_from(&ordered.state);
             // Plans then show a pending resize as the broker's do.
             environment.resize = Some(Box::new(|_| bail!("only the broker resizes its hosts")));

@@ -5,7 +5,6 @@ use config::guard::InboundMode;
 
 use super::{Phase, record, registry, wireguard};
 use crate::plan::{Action, Change, Plan, Seen, Step, View, difference, isolation};
-use crate::remote::Remote;
 use crate::render::nodeguard::{self, CONFIRM_SECONDS};
 use crate::site::Site;
 use crate::state::isolation::guard;
@@ -81,7 +80,7 @@ fn update(phase: &Phase, view: &View<'_>, seen: &Seen<'_>, plan: &mut Plan) {
 
 /// Runs [`Action::ConfirmGuard`].
 pub(crate) fn confirm(site: &Site<'_>, host: &str) -> Result<()> {
-    Remote::probe(site.host(host)?, &site.environment.client).with_context(|| {
+    site.environment.transport.probe(site.host(host)?).with_context(|| {
         format!(
             "a new SSH connection fails. If the firewall blocks it, the node guard rolls back within {CONFIRM_SECONDS} s; \
              then correct `firewall.ssh_from`"

@@ -15,7 +15,7 @@ use crate::protocol::{Answer, LOCK_IS_HELD, Request};
 impl<'a> Site<'a> {
     /// What an operator types to run a command on a host as root.
     pub(crate) fn ssh_line(&self, host: &Host, command: &str) -> String {
-        self.environment.client.ssh_line(host, command)
+        self.environment.transport.ssh_line(host, command)
     }
 
     /// Connects to all masters and to the workers that can be used. The others are [skipped](Site::skipped).
