@@ -118,7 +118,7 @@ impl Clock for SystemClock {
 pub struct CancelToken(Arc<AtomicBool>);
 
 impl CancelToken {
-    /// Requests cancellation. Running steps finish, but their waits for pods are cut short.
+    /// Requests cancellation. Running steps finish, but their waits for pods, etcd and the API are cut short.
     pub fn cancel(&self) {
         self.0.store(true, Ordering::Relaxed);
     }

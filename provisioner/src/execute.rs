@@ -170,10 +170,7 @@ fn act(site: &Site<'_>, keys: &KeyStore, step: &Step) -> Result<()> {
         Action::Send(items) => site.send(host, items),
         Action::Component(component, change) => install(site, keys, host, component, change),
         Action::Stop(unit) => site.stop(host, unit),
-        Action::Restart(unit) => {
-            let (name, action) = ((*unit).to_owned(), UnitAction::Restart);
-            site.call(host, Request::Unit { name, action }).map(drop)
-        }
+        Action::Restart(unit) => site.unit(host, unit, UnitAction::Restart),
         Action::ConfirmGuard => guard::confirm(site, host),
         Action::WireGuard(change) => wireguard::run(site, host, change),
         Action::Etcd(change) => etcd::run(site, keys, host, change),
@@ -236,8 +233,7 @@ fn install(
             true => UnitAction::Restart,
             false => UnitAction::Start,
         };
-        let name = unit.to_owned();
-        site.call(host, Request::Unit { name, action })?;
+        site.unit(host, unit, action)?;
     }
     if let Some(probe) = &component.ready {
         let wait = Request::Wait {

@@ -32,6 +32,8 @@ pub mod remote;
 mod environment;
 mod inventory;
 
+mod wait;
+
 mod site;
 
 mod backup;
@@ -57,3 +59,6 @@ pub mod operations;
 mod service;
 
 pub mod cli;
+
+#[cfg(test)]
+mod scripted;

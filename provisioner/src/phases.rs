@@ -11,7 +11,6 @@ pub(crate) mod ingress;
 pub(crate) mod mutual_tls;
 pub(crate) mod network;
 pub(crate) mod nodes;
-pub(crate) mod poll;
 pub(crate) mod record;
 pub(crate) mod registry;
 pub(crate) mod removal;

@@ -1,6 +1,7 @@
 //! The session: all hosts of a cluster, connected. [`Kube`], [`Etcd`] and [`KeyStore`] work through it.
 
 mod access;
+mod commands;
 mod etcd;
 mod keys;
 mod kube;
@@ -17,14 +18,13 @@ pub(crate) use self::etcd::Etcd;
 pub(crate) use self::keys::KeyStore;
 pub(crate) use self::kube::Kube;
 use crate::bundle::Bundle;
-use crate::component::Probe;
 use crate::edge::Edge;
 use crate::environment::{Environment, Event};
 use crate::error::Error;
-use crate::facts::{CommandFact, Facts, Query};
+use crate::facts::{Facts, Query};
 use crate::identity::Identity;
 use crate::plan::Step;
-use crate::protocol::{Answer, Command, NewFile, Request, Told, UnitAction};
+use crate::protocol::{Answer, NewFile, Request, Told};
 use crate::remote::{Connection, Failure};
 use crate::untrusted;
 
@@ -316,102 +316,6 @@ impl<'a> Site<'a> {
     /// As [`Site::call`].
     pub(crate) fn write(&self, host: &str, files: Vec<NewFile>) -> Result<()> {
         self.call(host, Request::Write(files)).map(drop)
-    }
-
-    /// Runs a command; gives its standard output.
-    ///
-    /// # Errors
-    /// Also if it fails, with what it said.
-    pub(crate) fn run(&self, host: &str, line: &[&str], input: &str) -> Result<String> {
-        self.run_for(host, line, input, COMMAND_SECONDS)
-    }
-
-    /// As [`Site::run`], for commands that may take this many seconds.
-    ///
-    /// # Errors
-    /// As [`Site::run`].
-    pub(crate) fn run_for(
-        &self,
-        host: &str,
-        line: &[&str],
-        input: &str,
-        seconds: u64,
-    ) -> Result<String> {
-        let program = line.first().copied().unwrap_or_default();
-        let program = program.rsplit('/').next().unwrap_or_default();
-        let line = line.iter().map(|&it| it.to_owned()).collect();
-        let end = self.try_run(host, line, input, seconds)?;
-        // What etcdctl tried before it gave up is in no form for people.
-        let said = end.stderr.lines().filter(|it| !it.starts_with('{'));
-        let said = untrusted::message(&said.collect::<Vec<_>>().join("\n"));
-        match end.status {
-            Some(0) => Ok(end.stdout),
-            Some(status) => bail!("{program} exited with status {status}: {said}"),
-            None => bail!("{program} timed out: {said}"),
-        }
-    }
-
-    /// Runs a command that may fail; gives how it ended.
-    ///
-    /// # Errors
-    /// As [`Site::call`].
-    pub(crate) fn try_run(
-        &self,
-        host: &str,
-        line: Vec<String>,
-        input: &str,
-        seconds: u64,
-    ) -> Result<CommandFact> {
-        let command = Command {
-            line,
-            input: input.to_owned(),
-            environment: BTreeMap::new(),
-            seconds,
-        };
-        match self.call(host, Request::Run(command))? {
-            Answer::Ended(end) => Ok(end),
-            _ => bail!("{host} did not report the result of a command"),
-        }
-    }
-
-    /// Waits until a command on a host succeeds.
-    ///
-    /// # Errors
-    /// With the last reason, if it does not in time.
-    pub(crate) fn wait(
-        &self,
-        host: &str,
-        what: &str,
-        line: Vec<String>,
-        seconds: u64,
-    ) -> Result<()> {
-        let wait = Request::Wait {
-            what: what.to_owned(),
-            probe: Probe::Command(line),
-            unit: None,
-            seconds,
-        };
-        self.call(host, wait).map(drop)
-    }
-
-    /// Starts a unit, unless it runs.
-    ///
-    /// # Errors
-    /// If it does not start.
-    pub(crate) fn start(&self, host: &str, unit: &str) -> Result<()> {
-        let name = unit.to_owned();
-        let action = UnitAction::Start;
-        self.call(host, Request::Unit { name, action }).map(drop)
-    }
-
-    /// Stops a unit; fine if there is none.
-    ///
-    /// # Errors
-    /// If it does not stop.
-    pub(crate) fn stop(&self, host: &str, unit: &str) -> Result<()> {
-        let name = unit.to_owned();
-        let action = UnitAction::Stop;
-        self.call(host, Request::Unit { name, action }).map(drop)
     }
 
     /// Sends items of the bundle to a host's store, after removing old ones from it.

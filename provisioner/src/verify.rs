@@ -11,10 +11,9 @@ pub(crate) mod reach;
 mod router;
 
 use std::collections::BTreeMap;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use config::cluster::EdgeRoute;
 use serde::Serialize;
 
@@ -138,22 +137,12 @@ fn of_application(fixture: &Fixture<'_>, router: &Router) -> Vec<Check> {
             result: Outcome::Skipped,
             detail: reason.to_owned(),
         },
-        None => Check::of(name, settled(fixture, check)),
-    })
-}
-
-fn settled(
-    fixture: &Fixture<'_>,
-    check: impl Fn(&Fixture<'_>) -> Result<String>,
-) -> Result<String> {
-    let began = Instant::now();
-    loop {
-        match check(fixture) {
-            Err(_) if fixture.site.environment.cancel.is_cancelled() => bail!("interrupted"),
-            Err(_) if began.elapsed() < SETTLE => thread::sleep(Duration::from_secs(1)),
-            result => return result,
+        None => {
+            let what = format!("the check {name} to pass");
+            let wait = fixture.site.poll(&spec.name, &what, SETTLE);
+            Check::of(name, wait.retry(|| check(fixture)).flatten())
         }
-    }
+    })
 }
 
 fn hosts(site: &Site<'_>, unreachable: &BTreeMap<String, String>) -> Result<String> {

@@ -8,7 +8,6 @@ use anyhow::{Result, bail, ensure};
 use config::cluster::{ClusterSpec, NetworkBackend};
 use config::net::IpRange;
 
-use crate::phases::poll;
 use crate::protocol::{Answer, Reach, Request};
 use crate::render::{ingress, wireguard};
 use crate::site::Site;
@@ -84,12 +83,14 @@ pub(crate) fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
 /// # Errors
 /// With the likely cause, if it does not work in time.
 pub(crate) fn wait(site: &Site<'_>) -> Result<()> {
-    let mut last = Vec::new();
-    let works = poll::until(&site.environment.cancel, SETTLE, || {
-        last = problems(site, &site.kube().master()?)?;
-        Ok(last.is_empty())
-    })?;
-    ensure!(works, "the pod network is broken: {}", last.join("; "));
+    let last = site
+        .poll(&site.spec.name, "the pod network", SETTLE)
+        .remaining(|| problems(site, &site.kube().master()?))?;
+    ensure!(
+        last.is_empty(),
+        "the pod network is broken: {}",
+        last.join("; ")
+    );
     Ok(())
 }
 

@@ -7,9 +7,9 @@ use config::cluster::{ClusterSpec, Ingress};
 use registry_client::types::{Instance, Route};
 
 use crate::edge::Edge;
-use crate::environment::CancelToken;
-use crate::phases::{poll, registry};
+use crate::phases::registry;
 use crate::render::registrar;
+use crate::site::Site;
 
 /// How long a registrar that has just started may take to check its endpoint and announce it.
 const GRACE: Duration = Duration::from_secs(12);
@@ -18,19 +18,15 @@ const GRACE: Duration = Duration::from_secs(12);
 ///
 /// # Errors
 /// If the registry does not answer.
-pub(crate) fn problems(
-    cancel: &CancelToken,
-    edge: &Edge,
-    spec: &ClusterSpec,
-) -> Result<Vec<String>> {
-    let mut problems = Vec::new();
-    poll::until(cancel, GRACE, || {
-        problems = missing(spec, &registry::instances(edge, &spec.name)?);
-        let routes = edge.ask(async |client| client.routes(Some(&spec.name)).await)?;
-        problems.extend(outdated(spec, &routes));
-        Ok(problems.is_empty())
-    })?;
-    Ok(problems)
+pub(crate) fn problems(site: &Site<'_>, edge: &Edge) -> Result<Vec<String>> {
+    let spec = site.spec;
+    site.poll(&spec.name, "the hosts to announce their routes", GRACE)
+        .remaining(|| {
+            let mut problems = missing(spec, &registry::instances(edge, &spec.name)?);
+            let routes = edge.ask(async |client| client.routes(Some(&spec.name)).await)?;
+            problems.extend(outdated(spec, &routes));
+            Ok(problems)
+        })
 }
 
 fn missing(spec: &ClusterSpec, instances: &[Instance]) -> Vec<String> {

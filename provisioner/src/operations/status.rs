@@ -211,11 +211,7 @@ pub fn status(
         .as_ref()
         .filter(|_| view.spec.components.registrar);
     let mut routes = edge.map(|edge| Checked {
-        problems: health::or_unchecked(health::routes::problems(
-            &environment.cancel,
-            edge,
-            view.spec,
-        )),
+        problems: health::or_unchecked(health::routes::problems(&site, edge)),
     });
     let has_broken_ingress = health::addons::has_tenant_broken_ingress(&view);
     if let Some(routes) = &mut routes {
@@ -248,7 +244,7 @@ pub fn status(
         tenant_problems: Vec::new(),
         unreachable: unreachable.into_keys().collect(),
         cluster: view.cluster.clone(),
-        routers: reach::Report::of(view.spec, options.router_ca.as_deref(), &environment.cancel),
+        routers: reach::Report::of(view.spec, options.router_ca.as_deref(), environment),
         etcd,
         backups,
         hosts,

@@ -23,7 +23,7 @@ use crate::state::Record;
 use crate::state::etcd::{Alarm, Member};
 
 pub(crate) use conflicts::conflict;
-pub(crate) use membership::{run, wait_for_member};
+pub(crate) use membership::run;
 pub(crate) use snapshot::plan_snapshot;
 
 /// Which accounts: [`access`](crate::render::etcd::access) by number. Other ones get another.

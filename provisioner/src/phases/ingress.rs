@@ -1,8 +1,7 @@
 //! Another ingress controller takes over: it runs beside the first one until both answer alike, then the NodePorts lead to it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use config::cluster::{Ingress, IngressController};
@@ -115,8 +114,8 @@ fn compare(
         .run(&["get", "ingresses", "--all-namespaces", "-o", "json"], "")?;
     let list: Value = serde_json::from_str(&list).context("read the Ingress objects")?;
     let asked = asked(&list);
-    let began = Instant::now();
-    loop {
+    let wait = site.poll(host, "both controllers to respond alike", PATIENCE);
+    let mut differences = wait.remaining(|| {
         let (first, second) = (pod(site, from)?, pod(site, to)?);
         let mut differences = Vec::new();
         for (name, path) in asked.iter().take(MOST_PATHS) {
@@ -127,24 +126,22 @@ fn compare(
                 differences.push(format!("{name}{path}: was {old}, now {new}"));
             }
         }
-        if differences.is_empty() {
-            return Ok(());
-        }
-        if began.elapsed() > PATIENCE {
-            let count = differences.len();
-            differences.truncate(20);
-            bail!(
-                "{} responds differently from {} to {count} requests, so traffic was not \
+        Ok(differences)
+    })?;
+    if !differences.is_empty() {
+        let count = differences.len();
+        differences.truncate(20);
+        bail!(
+            "{} responds differently from {} to {count} requests, so traffic was not \
                  switched:\n    {}\n  The controllers ignore each other's annotations. Update \
                  the Ingress objects, or accept the differences: provisioner apply \
                  --accept-response-changes",
-                name(to),
-                name(from),
-                differences.join("\n    ")
-            );
-        }
-        thread::sleep(Duration::from_secs(1));
+            name(to),
+            name(from),
+            differences.join("\n    ")
+        );
     }
+    Ok(())
 }
 
 /// Names and paths of everything that controllers serve. What is no plain path, such as a regular expression, is left out.

@@ -12,7 +12,7 @@ use registry_client::types::{Tls, Trust};
 use registry_client::{Client, ClientError};
 use serde_json::json;
 
-use super::{Phase, poll, record};
+use super::{Phase, record};
 use crate::component::{Authority, Shared};
 use crate::edge::throttled;
 use crate::layout;
@@ -168,21 +168,18 @@ pub(super) fn advance(site: &Site<'_>, master: &str, from: Stage, to: &MutualTls
     if let Some(worker) = workers.iter().find(|it| site.is_skipped(&it.name)) {
         bail!("{} was skipped, so the route stays as it is", worker.name);
     }
-    let mut problems = Vec::new();
-    let is_ready = poll::until(&site.environment.cancel, TIMEOUT, || {
+    let problems = site.poll(master, "the routers", TIMEOUT).remaining(|| {
         let routers = Routers::ask(site);
-        problems = match to.stage {
+        let mut problems = match to.stage {
             Stage::Announced => unreachable(site, master, &routers, &workers)?,
             _ => lagging(site.spec, &routers, from),
         };
         if to.stage > from {
             problems.extend(routers.doubt(site.spec));
         }
-        Ok(problems.is_empty())
+        Ok(problems)
     })?;
-    if !is_ready {
-        bail!("{}", problems.join("; "));
-    }
+    ensure!(problems.is_empty(), "{}", problems.join("; "));
     if to.stage != Stage::Announced {
         drain(
             site,
@@ -227,12 +224,8 @@ pub(crate) fn still_unreachable(
     routers: &Routers,
     workers: &[&Host],
 ) -> Result<Vec<String>> {
-    let mut problems = Vec::new();
-    poll::until(&site.environment.cancel, GRACE, || {
-        problems = unreachable(site, master, routers, workers)?;
-        Ok(problems.is_empty())
-    })?;
-    Ok(problems)
+    site.poll(master, "the routers to reach the workers", GRACE)
+        .remaining(|| unreachable(site, master, routers, workers))
 }
 
 /// Has each router that is ready try these workers by mutual TLS. Returns one message for each failure.
@@ -289,8 +282,8 @@ fn drain(site: &Site<'_>, workers: &[&Host], port: u16) -> Result<()> {
         site.try_run(&worker.name, line.to_vec(), "", 10)
             .is_ok_and(|it| it.status == Some(1))
     };
-    poll::until(&site.environment.cancel, DRAIN, || {
-        Ok(workers.iter().all(is_idle))
-    })
-    .map(drop)
+    let what = format!("the connections to port {port} to close");
+    site.poll(&site.spec.name, &what, DRAIN)
+        .until(|| Ok(workers.iter().all(is_idle)))
+        .map(drop)
 }

@@ -5,7 +5,6 @@ mod drain;
 mod losses;
 mod replacements;
 
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -13,7 +12,7 @@ use config::cluster::{ClusterSpec, Ingress};
 use config::roles::Role;
 
 use self::drain::vacate;
-use super::{Phase, etcd, poll, removal, workers};
+use super::{Phase, etcd, removal, workers};
 pub(crate) use crate::plan::action::NodeChange as Change;
 use crate::plan::{Action, Plan, Seen, Step, View};
 use crate::render::admin::kubectl;
@@ -239,9 +238,10 @@ fn hear(site: &Site<'_>, host: &str) -> Result<()> {
     const HEARD: &str = r#"jsonpath={.status.conditions[?(@.type=="Ready")].lastHeartbeatTime}"#;
     let began = site.run(host, &["sh", "-c", BEGAN], "")?;
     let heard = || site.kube().run(&["get", "node", host, "-o", HEARD], "");
-    if !poll::until(&site.environment.cancel, SETTLE, || {
-        Ok(heard()?.trim() >= began.trim())
-    })? {
+    if !site
+        .poll(host, "kubelet's heartbeat", SETTLE)
+        .until(|| Ok(heard()?.trim() >= began.trim()))?
+    {
         site.say(
             host,
             "continuing, although kubelet has not sent a heartbeat yet",
@@ -253,7 +253,7 @@ fn hear(site: &Site<'_>, host: &str) -> Result<()> {
 /// Some pods may never be ready, which is their owner's business: nobody waits for them for long.
 fn settle(site: &Site<'_>, host: &str) -> Result<()> {
     // What kubelet says of pods comes a moment after its first word.
-    thread::sleep(Duration::from_secs(3));
+    site.environment.clock.sleep(Duration::from_secs(3));
     let here = format!("--field-selector=spec.nodeName={host},status.phase=Running");
     let found = ["get", "pods", "--all-namespaces", &here, "-o", "name"];
     if site.kube().run(&found, "")?.trim().is_empty() {
@@ -263,6 +263,7 @@ fn settle(site: &Site<'_>, host: &str) -> Result<()> {
     let line = kubectl(&[&pods[..], &[&here, "--timeout=3s"]].concat());
     let what = format!("the pods of {host} to be ready");
     if let Err(error) = site.wait(&site.kube().master()?, &what, line, SETTLE.as_secs()) {
+        site.environment.cancel.check()?;
         site.say(host, &format!("continuing: {error:#}"));
     }
     Ok(())
@@ -277,7 +278,10 @@ pub(super) fn ingress_leaves(site: &Site<'_>, host: &str) -> Result<()> {
     let namespace = format!("--namespace={}", ingress::NAME);
     let pods = ["get", "pods", &namespace, &here, "-o", "name"];
     let have_left = || Ok(site.kube().run(&pods, "")?.trim().is_empty());
-    if !poll::until(&site.environment.cancel, SETTLE, have_left)? {
+    if !site
+        .poll(host, "its ingress pod to terminate", SETTLE)
+        .until(have_left)?
+    {
         site.say(
             host,
             "continuing, although its ingress pod has not terminated yet",
@@ -296,7 +300,10 @@ fn ingress_serves(site: &Site<'_>, host: &str) -> Result<()> {
     let here = format!("--field-selector=spec.nodeName={host}");
     let pods = ["get", "pods", "--namespace", ingress::NAME, &here, READY];
     let is_ready = || Ok(site.kube().run(&pods, "")?.lines().any(|it| it == "True"));
-    if !poll::until(&site.environment.cancel, START, is_ready)? {
+    if !site
+        .poll(host, "its ingress pod to be ready", START)
+        .until(is_ready)?
+    {
         site.say(
             host,
             "its ingress pod is not ready; routers skip it until it is",
@@ -314,9 +321,10 @@ fn replicas_return(site: &Site<'_>, host: &str) -> Result<()> {
     ];
     for selector in ours {
         let list = ["get", "deployments", "--all-namespaces", selector, COUNTS];
-        if !poll::until(&site.environment.cancel, START, || {
-            Ok(site.kube().run(&list, "")?.is_empty())
-        })? {
+        if !site
+            .poll(host, "the add-ons' replicas", START)
+            .until(|| Ok(site.kube().run(&list, "")?.is_empty()))?
+        {
             site.say(
                 host,
                 "continuing, although a DNS or Linkerd replica is not ready",
@@ -361,6 +369,6 @@ fn delete(site: &Site<'_>, host: &str) -> Result<()> {
     let delete = ["delete", "persistentvolumes", &volumes, "--wait=false"];
     site.kube().run(&delete, "")?;
     // Until kube-proxy has heard of it everywhere.
-    thread::sleep(Duration::from_secs(2));
+    site.environment.clock.sleep(Duration::from_secs(2));
     Ok(())
 }

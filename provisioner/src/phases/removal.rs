@@ -5,7 +5,6 @@ use std::time::Duration;
 use anyhow::Result;
 use config::roles::Role;
 
-use super::poll;
 use crate::environment::Removal;
 use crate::facts::Query;
 use crate::site::{self, Site};
@@ -27,7 +26,12 @@ pub(crate) fn confirm(site: &Site<'_>, role: Role, host: &str) -> Result<()> {
         is_up: None,
         claims: None,
     };
-    poll::until(&site.environment.cancel, TIMEOUT, || {
+    site.poll(
+        host,
+        "the masters to report its state and its volumes",
+        TIMEOUT,
+    )
+    .until(|| {
         let cluster = read(site);
         removal.is_up = cluster.is_up(role, host);
         removal.claims = cluster.bound_claims(role, host);

@@ -22,6 +22,7 @@ pub(crate) fn wait(site: &Site<'_>, workload: &str, namespace: &str) -> Result<(
         if result.is_ok() {
             break;
         }
+        site.environment.cancel.check()?;
         if lacks_a_worker(site, workload, namespace).unwrap_or(false) {
             let warning =
                 "runs with fewer replicas until a cordoned or tainted worker is schedulable again";

@@ -2,8 +2,6 @@
 //! it was given last.
 
 use std::process::{Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use config::cluster::Host;
@@ -11,7 +9,6 @@ use config::cluster::Host;
 use super::Phase;
 use super::nodes;
 use crate::component::{Component, Content, File};
-use crate::error::Error;
 use crate::facts::{Facts, FileFact, Query};
 use crate::layout::{self, MASTER_UNITS};
 use crate::plan::capacity::{lacks, lacks_for};
@@ -20,6 +17,7 @@ use crate::plan::{Action, Plan, Seen, Step, View};
 use crate::render::etcd::etcdctl;
 use crate::render::{self, admin::kubectl};
 use crate::site::Site;
+use crate::wait;
 
 /// How long a master's parts may take once it is back.
 const START_SECONDS: u64 = 120;
@@ -106,8 +104,12 @@ pub(crate) fn run(site: &Site<'_>, host: &str) -> Result<()> {
         &site.environment.resize,
         site.spec.resize.command.split_first(),
     ) {
-        (Some(resize), _) => resize(own)?,
-        (None, Some((program, arguments))) => ask_platform(own, program, arguments)?,
+        (Some(resize), _) => wait::reporting(site.environment, host, "the resize", || resize(own))?,
+        (None, Some((program, arguments))) => {
+            wait::reporting(site.environment, host, "`resize.command`", || {
+                ask_platform(own, program, arguments)
+            })?
+        }
         (None, None) => site.say(
             host,
             &format!("resize the host to {size} now; waiting for it"),
@@ -154,33 +156,22 @@ fn ask_platform(host: &Host, program: &str, arguments: &[String]) -> Result<()> 
 }
 
 fn wait_until_back(site: &Site<'_>, host: &str) -> Result<()> {
-    let began = Instant::now();
-    let limit = site.spec.resize.timeout;
-    loop {
-        let size = site.host(host)?.size;
-        let lacks = match site
+    let (size, limit) = (site.host(host)?.size, site.spec.resize.timeout);
+    let lacks = site.poll(host, "the resize", limit).remaining(|| {
+        let facts = site
             .reconnect(host)
-            .and_then(|()| site.facts(host, Query::default()))
-        {
+            .and_then(|()| site.facts(host, Query::default()));
+        Ok(match facts {
             Ok(Facts { machine, .. }) => lacks_for(size, machine.cpus, machine.memory_bytes),
             Err(error) => vec![format!("{error:#}")],
-        };
-        if lacks.is_empty() {
-            return Ok(());
-        }
-        let lacks = lacks.join(", and ");
-        if began.elapsed() > limit {
-            bail!(
-                "the host was not resized to {size} within {} s: {lacks}",
-                limit.as_secs()
-            );
-        }
-        if site.environment.cancel.is_cancelled() {
-            bail!(Error::Cancelled(format!(
-                "interrupted while waiting for the resize: {lacks}"
-            )));
-        }
-        site.say(host, &format!("waiting for the resize: {lacks}"));
-        thread::sleep(Duration::from_secs(2));
+        })
+    })?;
+    if !lacks.is_empty() {
+        bail!(
+            "the host was not resized to {size} within {} s: {}",
+            limit.as_secs(),
+            lacks.join(", and ")
+        );
     }
+    Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{Phase, poll};
+use super::Phase;
 use crate::isolation::{Isolation, Stage};
 use crate::layout;
 use crate::plan::action::WireGuardChange as Change;
@@ -195,14 +195,17 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
         }
         Change::Connect(peers) => {
             let mut missing = peers.clone();
-            poll::until(&site.environment.cancel, CONNECT_TIMEOUT, || {
-                let connected = report(site, host)?.connected;
-                // The next round asks both ends.
-                let agrees =
-                    |peer: &str| report(site, peer).is_ok_and(|it| it.connected.contains(host));
-                missing.retain(|it| !(site.is_skipped(it) || connected.contains(it) && agrees(it)));
-                Ok(missing.is_empty())
-            })?;
+            site.poll(host, "WireGuard handshakes", CONNECT_TIMEOUT)
+                .remaining(|| {
+                    let connected = report(site, host)?.connected;
+                    // The next round asks both ends.
+                    let agrees =
+                        |peer: &str| report(site, peer).is_ok_and(|it| it.connected.contains(host));
+                    missing.retain(|it| {
+                        !(site.is_skipped(it) || connected.contains(it) && agrees(it))
+                    });
+                    Ok(missing.clone())
+                })?;
             ensure!(
                 missing.is_empty(),
                 "no WireGuard handshake with {}: allow UDP {PORT} between the hosts in every firewall, or set \

@@ -1,7 +1,6 @@
 //! The Kubernetes API, as the cluster's administrator: `kubectl` on a master.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
@@ -61,7 +60,6 @@ impl<'a> Kube<'a> {
         if let Some(master) = self.master {
             return Ok(master.to_owned());
         }
-        let began = Instant::now();
         // Looked at once: another master may answer.
         let asked = Request::Wait {
             what: "its API server".to_owned(),
@@ -69,21 +67,21 @@ impl<'a> Kube<'a> {
             unit: None,
             seconds: 0,
         };
-        loop {
-            let mut last = None;
-            for master in self.site.masters() {
-                match self.site.call(master, asked.clone()) {
-                    Ok(_) => return Ok(master.to_owned()),
-                    Err(error) => last = Some((master, error)),
-                }
-            }
-            let (master, error) = last.context("there is no master")?;
-            if began.elapsed() > API_PATIENCE {
-                return Err(error.context(Error::Unreachable("no API server is ready".to_owned())));
-            }
+        let first = self.site.masters().next().context("there is no master")?;
+        let probe = |master: &str| {
             self.site
-                .say(master, &format!("waiting for an API server: {error:#}"));
-            thread::sleep(Duration::from_secs(1));
-        }
+                .call(master, asked.clone())
+                .map(|_| master.to_owned())
+        };
+        let any = || {
+            self.site
+                .masters()
+                .skip(1)
+                .fold(probe(first), |found, it| found.or_else(|_| probe(it)))
+        };
+        self.site
+            .poll(first, "an API server", API_PATIENCE)
+            .retry(any)?
+            .context(Error::Unreachable("no API server is ready".to_owned()))
     }
 }

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use config::cluster::Runtime;
@@ -263,32 +262,29 @@ impl<'a> Fixture<'a> {
 
     /// The addresses of the pods that became ready, by name. The others are noted as failures.
     fn wait_for_pods(&mut self) -> Result<BTreeMap<String, IpAddr>> {
-        let began = Instant::now();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        loop {
-            let list = self.kubectl(&["get", "pods", "-n", &self.namespace, "-o=json"], "")?;
-            let list: Value = serde_json::from_str(&list).context("list the test pods")?;
-            let (mut ready, mut waiting) = (BTreeMap::new(), Vec::new());
-            for pod in list["items"].as_array().into_iter().flatten() {
-                let name = text(&pod["metadata"]["name"]);
-                match address_if_ready(pod) {
-                    Some(address) => drop(ready.insert(name, address)),
-                    None => waiting.push((name, text(&pod["spec"]["nodeName"]))),
+        let (mut ready, mut waiting) = (BTreeMap::new(), Vec::new());
+        self.site
+            .poll(&self.master, "the test pods", START)
+            .until(|| {
+                let list = self.kubectl(&["get", "pods", "-n", &self.namespace, "-o=json"], "")?;
+                let list: Value = serde_json::from_str(&list).context("list the test pods")?;
+                (ready, waiting) = Default::default();
+                for pod in list["items"].as_array().into_iter().flatten() {
+                    let name = text(&pod["metadata"]["name"]);
+                    match address_if_ready(pod) {
+                        Some(address) => drop(ready.insert(name, address)),
+                        None => waiting.push((name, text(&pod["spec"]["nodeName"]))),
+                    }
                 }
-            }
-            if self.site.environment.cancel.is_cancelled() {
-                bail!("interrupted");
-            }
-            if waiting.is_empty() || began.elapsed() > START {
-                for (name, worker) in waiting {
-                    let cause = self.last_warning(&name)?;
-                    let failure = format!("pod {name} does not start on {worker}: {cause}");
-                    self.failures.insert(name, failure);
-                }
-                return Ok(ready);
-            }
-            thread::sleep(Duration::from_secs(1));
+                Ok(waiting.is_empty())
+            })?;
+        for (name, worker) in waiting {
+            let cause = self.last_warning(&name)?;
+            let failure = format!("pod {name} does not start on {worker}: {cause}");
+            self.failures.insert(name, failure);
         }
+        Ok(ready)
     }
 
     fn last_warning(&self, pod: &str) -> Result<String> {

@@ -9,10 +9,10 @@ use config::net::IpRange;
 use serde::Serialize;
 
 use super::router::{HTTPS, Response, Router};
-use crate::environment::CancelToken;
-use crate::phases::poll;
+use crate::environment::Environment;
 use crate::render::registrar::{api_name, apps_pattern};
 use crate::site;
+use crate::wait::Wait;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a failed request is repeated: a router learns of a new or a dead endpoint a moment later.
@@ -45,9 +45,11 @@ enum Verdict {
 
 impl Report {
     /// Checks all routers at once. With `ca`, their certificates for the API must be valid by that PEM or the system's CAs.
-    pub(crate) fn of(spec: &ClusterSpec, ca: Option<&str>, cancel: &CancelToken) -> Self {
+    pub(crate) fn of(spec: &ClusterSpec, ca: Option<&str>, environment: &Environment<'_>) -> Self {
         let mut all = Self::default();
-        for one in site::all(&spec.routers, |it| Self::of_router(spec, it, ca, cancel)) {
+        for one in site::all(&spec.routers, |it| {
+            Self::of_router(spec, it, ca, environment)
+        }) {
             all.problems.extend(one.problems);
             all.unreachable.extend(one.unreachable);
             all.skipped.extend(one.skipped);
@@ -59,7 +61,7 @@ impl Report {
         spec: &ClusterSpec,
         router: &guard::Router,
         ca: Option<&str>,
-        cancel: &CancelToken,
+        environment: &Environment<'_>,
     ) -> Self {
         let (name, mut report) = (&router.name, Self::default());
         let configured = spec.router_listeners.get(name);
@@ -93,7 +95,7 @@ impl Report {
         requests
             .retain(|(_, route)| *route == Route::Api || spec.components.ingress != Ingress::Off);
         let verdicts = site::all(&requests, |(address, route)| {
-            route.check(spec, *address, ca, cancel)
+            route.check(spec, *address, ca, environment)
         });
         for ((address, route), verdict) in requests.into_iter().zip(verdicts) {
             let route = route.name(spec);
@@ -148,7 +150,7 @@ impl Route {
         spec: &ClusterSpec,
         address: SocketAddr,
         ca: Option<&str>,
-        cancel: &CancelToken,
+        environment: &Environment<'_>,
     ) -> Verdict {
         let (settings, path, ca) = match self {
             Self::Api => (
@@ -163,7 +165,8 @@ impl Route {
         let is_announced = spec.registry.is_some() && spec.components.registrar;
         let mut verdict = Verdict::Served;
         // After a cancellation the last verdict stands.
-        let _ = poll::until(cancel, GRACE, || {
+        let what = format!("the router at {address} to serve {host}");
+        let _ = Wait::new(environment, &spec.name, &what, GRACE).until(|| {
             verdict = self.judge(
                 settings,
                 is_announced,
@@ -279,7 +282,11 @@ mod tests {
         );
         let spec = ClusterSpec::parse(&text, "/cluster.yaml".as_ref()).unwrap();
         assert_eq!(spec.router_listeners.len(), 2);
-        let report = Report::of(&spec, None, &CancelToken::default());
+        let report = Report::of(
+            &spec,
+            None,
+            &crate::scripted::environment(|_, _| unreachable!()),
+        );
         assert!(report.unreachable[0].starts_with(&format!("a is unreachable at {closed}")));
         assert_eq!(report.skipped, ["b has `listeners: []`"]);
         assert_eq!(report.problems, [""; 0]);

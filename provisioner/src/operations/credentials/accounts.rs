@@ -1,12 +1,13 @@
 //! ServiceAccounts of a namespace of ours, each with one token that ends by itself.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, Error, bail};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 use super::{Access, Kubectl, Revoked};
-use crate::phases::etcd;
 use crate::site::Site;
 
 /// Where the accounts of credentials are.
@@ -117,7 +118,11 @@ pub(crate) fn revoke(name: &str, kubectl: &mut Kubectl<'_>) -> anyhow::Result<bo
 /// Deletes credentials from etcd itself, so that no API server has to run and no webhook can object.
 pub(crate) fn purge(site: &Site<'_>, revoked: &Revoked) -> anyhow::Result<()> {
     let master = site.masters().next().context("there is no master")?;
-    etcd::wait_for_member(site, master)?;
+    // A cancelled restore has brought the credentials back too.
+    let wait = site
+        .poll(master, "an etcd quorum", Duration::from_secs(60))
+        .ignoring_cancellation();
+    wait.retry(|| site.etcd(master).run(&["get", "health"]))??;
     for (directory, prefix) in [
         (format!("/registry/serviceaccounts/{NAMESPACE}/"), ""),
         ("/registry/clusterrolebindings/".to_owned(), BINDING_PREFIX),

@@ -1,7 +1,7 @@
 //! How the members of etcd are changed, one at a time.
 
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use config::roles::Role;
@@ -64,7 +64,7 @@ fn write_first_start(site: &Site<'_>, host: &str, initial: &str, state: &str) ->
 }
 
 /// Waits until a host's member serves reads.
-pub(crate) fn wait_for_member(site: &Site<'_>, host: &str) -> Result<()> {
+pub(super) fn wait_for_member(site: &Site<'_>, host: &str) -> Result<()> {
     site.wait(host, "an etcd quorum", etcdctl(&READ), 60)
 }
 
@@ -156,29 +156,20 @@ fn move_member(site: &Site<'_>, host: &str, id: u64) -> Result<()> {
 
 fn promote(site: &Site<'_>, host: &str) -> Result<()> {
     let own = peer_url(site.host(host)?.address);
-    let began = Instant::now();
-    loop {
+    let wait = site.poll(
+        host,
+        "the learner to catch up with the etcd leader",
+        PROMOTION,
+    );
+    wait.require(|| {
         let (via, members) = voter(site, host)?;
         let entry = members.iter().find(|it| it.peers.contains(&own));
         let entry = entry.with_context(|| format!("{host} is not an etcd member"))?;
-        if !entry.learner {
-            return wait_for_voters(site, &via);
-        }
-        let Err(error) = ask_leader_to_promote(site, &via, &members, entry.id) else {
-            continue;
-        };
-        if began.elapsed() > PROMOTION {
-            return Err(error.context(format!(
-                "{host} has not caught up with the etcd leader within {} s",
-                PROMOTION.as_secs()
-            )));
-        }
-        site.say(
-            host,
-            &format!("waiting for the learner to catch up: {error:#}"),
-        );
-        std::thread::sleep(Duration::from_millis(500));
-    }
+        let promote = || ask_leader_to_promote(site, &via, &members, entry.id).err();
+        let error = entry.learner.then(promote).flatten();
+        Ok(Vec::from_iter(error.map(|it| format!("{it:#}"))))
+    })?;
+    wait_for_voters(site, &voter(site, host)?.0)
 }
 
 fn leave(site: &Site<'_>, name: &str, id: u64, lost: bool) -> Result<()> {
@@ -259,16 +250,9 @@ fn make_accounts(site: &Site<'_>, host: &str) -> Result<()> {
 
 /// As `Etcd::run`, for changes of the membership: etcd refuses them until all members have been connected for five seconds.
 fn ask_when_settled(site: &Site<'_>, host: &str, arguments: &[&str]) -> Result<String> {
-    let began = Instant::now();
-    loop {
-        let error = match site.etcd(host).run(arguments) {
-            Ok(answer) => return Ok(answer),
-            Err(error) => error,
-        };
-        if !format!("{error:#}").contains("unhealthy cluster") || began.elapsed() > SETTLING {
-            return Err(error);
-        }
-        site.say(host, "waiting for etcd to accept membership changes");
-        std::thread::sleep(Duration::from_secs(1));
-    }
+    site.poll(host, "etcd to accept membership changes", SETTLING)
+        .retry_if(
+            |error| error.contains("unhealthy cluster"),
+            || site.etcd(host).run(arguments),
+        )?
 }

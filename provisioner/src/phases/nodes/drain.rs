@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use config::cluster::{Blocked, Eviction};
 use serde_json::Value;
 
 use super::replacements::{self, Workloads};
 use super::{VACATED, WAS_CORDONED, announces, exists, take_back};
 use crate::error::Error;
-use crate::phases::poll;
 use crate::render::admin::kubectl;
 use crate::render::registrar;
 use crate::site::Site;
 use crate::untrusted;
+use crate::wait::listed;
 
 /// How long kubectl may take beside the time that pods have.
 const DRAIN_GRACE_SECONDS: u64 = 60;
@@ -30,7 +30,7 @@ pub(super) fn vacate(site: &Site<'_>, host: &str) -> Result<bool> {
     if !exists(site, host)? {
         return Ok(true);
     }
-    controllers_lead(site)?;
+    controllers_lead(site, host)?;
     mark(site, host)?;
     let Err(error) = drain(site, host) else {
         return Ok(true);
@@ -83,17 +83,19 @@ fn drain(site: &Site<'_>, host: &str) -> Result<()> {
     let is_forced = blocked == Blocked::Force;
     let mut before = workloads(site)?;
     if !is_forced {
-        resolved(
-            site,
-            WEBHOOK,
-            "replacements for its pods cannot be created",
-            || {
+        let obstacles = site
+            .poll(host, "the API to accept new pods", WEBHOOK)
+            .remaining(|| {
                 before = workloads(site)?;
                 let mut obstacles = before.cannot_create(host);
                 obstacles.extend(dead_webhooks(site, &before, host)?);
                 Ok(obstacles)
-            },
-        )?;
+            })?;
+        ensure!(
+            obstacles.is_empty(),
+            "replacements for its pods cannot be created{}",
+            listed(&obstacles)
+        );
     }
     if announces(site) {
         site.stop(host, registrar::UNIT)?;
@@ -132,34 +134,14 @@ fn drain(site: &Site<'_>, host: &str) -> Result<()> {
         return Ok(());
     }
     // `eviction.timeout` may be short in order to give up early on disruption budgets.
-    resolved(
-        site,
-        timeout.max(super::START),
-        "its pods were not replaced",
-        || Ok(workloads(site)?.not_replaced(&before, host)),
-    )
-}
-
-/// Waits until there are no problems, and fails with the last ones.
-fn resolved(
-    site: &Site<'_>,
-    timeout: Duration,
-    what: &str,
-    mut problems: impl FnMut() -> Result<Vec<String>>,
-) -> Result<()> {
-    let mut last = Vec::new();
-    let is_resolved = poll::until(&site.environment.cancel, timeout, || {
-        last = problems()?;
-        Ok(last.is_empty())
-    })?;
-    let last: Vec<String> = last
-        .iter()
-        .take(replacements::MOST_NAMED)
-        .map(|it| untrusted::line(it))
-        .collect();
-    is_resolved
-        .then_some(())
-        .ok_or_else(|| anyhow!("{what}: {}", last.join("; ")))
+    let wait = site.poll(host, "its pods to be replaced", timeout.max(super::START));
+    let missing = wait.remaining(|| Ok(workloads(site)?.not_replaced(&before, host)))?;
+    ensure!(
+        missing.is_empty(),
+        "its pods were not replaced{}",
+        listed(&missing)
+    );
+    Ok(())
 }
 
 fn workloads(site: &Site<'_>) -> Result<Workloads> {
@@ -191,7 +173,7 @@ fn dead_webhooks(site: &Site<'_>, workloads: &Workloads, host: &str) -> Result<V
 
 /// Until a controller manager leads, as none does for a while after a restart: nobody else tells Services that a pod has gone,
 /// and people would still be led to it.
-fn controllers_lead(site: &Site<'_>) -> Result<()> {
+fn controllers_lead(site: &Site<'_>, host: &str) -> Result<()> {
     const RENEWED: &str = "jsonpath={.spec.renewTime}";
     let namespace = "--namespace=kube-system";
     let lease = "lease/kube-controller-manager";
@@ -200,7 +182,10 @@ fn controllers_lead(site: &Site<'_>) -> Result<()> {
             .run(&["get", namespace, lease, "-o", RENEWED], "")
     };
     let first = renewed()?;
-    if !poll::until(&site.environment.cancel, LEAD, || Ok(renewed()? != first))? {
+    if !site
+        .poll(host, "kube-controller-manager to elect a leader", LEAD)
+        .until(|| Ok(renewed()? != first))?
+    {
         bail!(
             "kube-controller-manager has no leader, so a drain would leave stale Service \
              endpoints: check its journal on the masters"

@@ -11,7 +11,6 @@ use registry_client::types::{Scope, Token, TokenSpec};
 use super::Held;
 use crate::edge::Edge;
 use crate::facts::FileFact;
-use crate::phases::poll;
 use crate::pki;
 use crate::plan::{Known, Seen};
 use crate::protocol::{NewFile, Request, Source, UnitAction};
@@ -118,7 +117,10 @@ pub(super) fn switch(site: &Site<'_>, edge: &Edge, host: &str) -> Result<()> {
         let now = Held::of(edge, tenant)?;
         Ok(!old.iter().any(|it| is_in_use(&now, it)))
     };
-    if !poll::until(&site.environment.cancel, ANNOUNCEMENT, has_switched)? {
+    if !site
+        .poll(host, "the registrar to use its new token", ANNOUNCEMENT)
+        .until(has_switched)?
+    {
         bail!(
             "the registrar does not announce with its new token, so the old one stays valid: see `journalctl -u {}` on the host",
             registrar::UNIT
