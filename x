@@ -440,6 +440,7 @@ floors() {
         # shellcheck disable=SC2046 # names without spaces
         awk -f tests/floors.awk "$crate/src/lib.rs" $(find "$crate/src" -name '*.rs' ! -path "$crate/src/lib.rs") || sound=1
     done
+    if grep -rnw Site provisioner/src/cli.rs provisioner/src/cli; then echo 'x: cli must reach hosts through operations' && sound=1; fi
     return "$sound"
 }
 

@@ -31,8 +31,7 @@ use daemon::output;
 
 use self::ordered::ORDERED;
 use crate::input::read_as;
-use crate::operations::credentials::{Kubectl, with_kubectl};
-use crate::operations::{Error, Wanted};
+use crate::operations::{Environment, Error, Wanted};
 use crate::service;
 
 /// Everything went well; for `plan`: nothing has to be done.
@@ -162,16 +161,13 @@ struct WithCluster<T: Args> {
 }
 
 impl<T: Args> WithCluster<T> {
-    /// Runs the command with `kubectl` on a master that answers.
     fn run(
         &self,
-        command: fn(&T, &ClusterSpec, &mut Kubectl<'_>) -> anyhow::Result<u8>,
+        command: fn(&T, &ClusterSpec, &Environment<'_>) -> anyhow::Result<u8>,
     ) -> anyhow::Result<u8> {
         let spec = self.cluster.read()?.0;
         let environment = self.cluster.environment()?;
-        with_kubectl(&spec, &environment, |kubectl| {
-            command(&self.command, &spec, kubectl)
-        })
+        command(&self.command, &spec, &environment)
     }
 }
 

@@ -8,17 +8,25 @@ mod apply;
 pub mod backup;
 mod certificates;
 pub mod credentials;
+mod defragment;
 mod destroy;
+mod expiry;
+mod locks;
 mod plan;
 mod restore;
 pub(crate) mod status;
+mod verify;
 
 pub use self::apply::{Applied, ApplyOptions, apply};
 pub use self::certificates::{finish_ca_rotation, renew, rotate_encryption, start_ca_rotation};
+pub use self::defragment::defragment;
 pub use self::destroy::{DestroyOptions, Destroyed, clean_registry, destroy, reset};
+pub use self::expiry::{CertificateStatus, HostCertificate, certificate_status};
+pub use self::locks::{break_locks, locks};
 pub use self::plan::{Departures, Preview, plan};
 pub use self::restore::{RestoreOptions, restore};
 pub use self::status::{NodeState, Status, StatusOptions, status};
+pub use self::verify::{VerifyOptions, verify};
 pub use crate::bundle::Bundle;
 pub use crate::environment::{
     Approver, CancelToken, Clock, Environment, Event, EventSink, Proposal, Removal, RemovalGate,
@@ -30,3 +38,4 @@ pub use crate::problem::Problem;
 pub use crate::remote::{Client, Connection, Executable, Transport};
 pub use crate::state_home::StateDirectory;
 pub use crate::survey::Wanted;
+pub use crate::verify::{Check, Outcome};

@@ -29,7 +29,7 @@ const SETTLE: Duration = Duration::from_secs(15);
 
 /// The result of one check.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Check {
+pub struct Check {
     /// What was checked: `pod-network`.
     pub name: &'static str,
     /// How it went.
@@ -41,7 +41,7 @@ pub(crate) struct Check {
 /// How a check went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// It works.
     Passed,
     /// It does not work.

@@ -10,21 +10,11 @@ use daemon::files::Replacement;
 use daemon::prometheus::{Kind, Page};
 use daemon::timestamp::rfc3339;
 use daemon::{output, table};
-use serde::{Serialize, Serializer};
 
 use super::terminal::{agreed, approver};
 use super::{ClusterArgs, FAILED, OK, exit_code, ordered};
-use crate::component::{Authority, Shared};
-use crate::layout;
-use crate::operations::{self, Environment, Error, Wanted};
-use crate::pki;
-use crate::plan::{Approval, View};
-use crate::render;
-use crate::site::Site;
-
-const DAY: i64 = 24 * 60 * 60;
-/// Authorities are replaced by somebody who has to plan it.
-const AUTHORITY_SOON: i64 = 180 * DAY;
+use crate::operations::{self, Environment, Error, HostCertificate, Wanted};
+use crate::plan::Approval;
 
 /// Name and help text of the expiry metric, and of its name in earlier releases.
 const METRICS: [(&str, &str); 2] = [
@@ -95,20 +85,6 @@ struct ChangeArgs {
     yes: bool,
 }
 
-/// A certificate on a host.
-#[derive(Debug, Serialize)]
-struct Held {
-    host: String,
-    path: String,
-    common_name: Option<String>,
-    names: Vec<String>,
-    /// Seconds since 1970; absent where there is none that could be used.
-    #[serde(flatten, serialize_with = "expiry_keys")]
-    ends: Option<i64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    problem: Option<String>,
-}
-
 pub(super) fn run(args: &CertsArgs) -> Result<u8> {
     match &args.command {
         CertsCommand::Status(args) => status(args),
@@ -163,10 +139,8 @@ impl ChangeArgs {
 fn status(args: &StatusArgs) -> Result<u8> {
     let wanted = args.cluster.wanted()?;
     let environment = args.cluster.spec.environment()?;
-    let (site, mut unreachable) = Site::reach(&wanted.spec, None, &environment)?;
-    let found = wanted.look(&site)?;
-    unreachable.extend(site.skipped());
-    let held = certificates(&wanted.view(&found));
+    let status = operations::certificate_status(&wanted, &environment)?;
+    let (held, unreachable) = (status.certificates, status.unreachable);
     if let Some(file) = &args.metrics {
         write(file, &metrics(&wanted.spec.name, &held))
             .with_context(|| file.display().to_string())?;
@@ -183,52 +157,7 @@ fn status(args: &StatusArgs) -> Result<u8> {
     Ok(if well { OK } else { FAILED })
 }
 
-/// What every host should have, beside what it has.
-fn certificates(view: &View<'_>) -> Vec<Held> {
-    let now = view.known.now;
-    let mut held = Vec::new();
-    for seen in &view.hosts {
-        let host = &seen.host.name;
-        let authorities = seen.facts.authorities.iter();
-        held.extend(authorities.map(|(authority, ends)| of_authority(host, *authority, ends, now)));
-        for component in render::components(&view.context(seen)) {
-            for wanted in component.certificates {
-                let fact = seen.facts.certificates.get(&wanted.stem);
-                held.push(Held {
-                    host: host.clone(),
-                    path: format!("{}.crt", wanted.stem),
-                    common_name: fact.map(|it| it.common_name.clone()),
-                    names: fact.map(|it| it.names.clone()).unwrap_or_default(),
-                    ends: fact.map(|it| it.not_after),
-                    problem: pki::due(fact, &wanted, now),
-                });
-            }
-        }
-    }
-    held
-}
-
-fn of_authority(host: &str, authority: Authority, ends: &[i64], now: i64) -> Held {
-    let first = ends.first().copied();
-    let problem = match first {
-        _ if ends.len() > 1 => Some("is being rotated: run `provisioner certs rotate-ca --finish`"),
-        Some(end) if end <= now => Some("has expired"),
-        Some(end) if end - now <= AUTHORITY_SOON => {
-            Some("expires soon: run `provisioner certs rotate-ca`")
-        }
-        _ => None,
-    };
-    Held {
-        host: host.to_owned(),
-        path: layout::shared(Shared::AuthorityCertificate(authority)).to_owned(),
-        common_name: None,
-        names: Vec::new(),
-        ends: first,
-        problem: problem.map(str::to_owned),
-    }
-}
-
-fn shown(held: &[Held]) -> String {
+fn shown(held: &[HostCertificate]) -> String {
     let day = |seconds: i64| {
         let seconds = u64::try_from(seconds).unwrap_or_default();
         let text = rfc3339(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
@@ -245,7 +174,7 @@ fn shown(held: &[Held]) -> String {
     table::table(["HOST", "CERTIFICATE", "EXPIRES", "STATE"], rows)
 }
 
-fn metrics(cluster: &str, held: &[Held]) -> String {
+fn metrics(cluster: &str, held: &[HostCertificate]) -> String {
     let mut page = Page::default();
     for (name, help) in METRICS {
         page.family(name, Kind::Gauge, help);
@@ -255,11 +184,6 @@ fn metrics(cluster: &str, held: &[Held]) -> String {
         }
     }
     page.finish()
-}
-
-/// `ends` is the key of earlier releases.
-fn expiry_keys<S: Serializer>(seconds: &Option<i64>, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_map([("expires", seconds), ("ends", seconds)])
 }
 
 fn write(file: &Path, text: &str) -> Result<()> {
@@ -274,7 +198,12 @@ mod tests {
 
     #[test]
     fn the_expiry_is_reported_under_its_standard_and_its_old_name() {
-        let held = [of_authority("m1", Authority::Cluster, &[1234], 0)];
+        let held = [HostCertificate {
+            host: "m1".to_owned(),
+            path: "/ca.crt".to_owned(),
+            ends: Some(1234),
+            ..HostCertificate::default()
+        }];
         let json = serde_json::to_value(&held[0]).unwrap();
         assert_eq!(json["expires"], 1234);
         assert_eq!(json["ends"], 1234);

@@ -14,9 +14,10 @@ use time::OffsetDateTime;
 
 use super::kubeconfig::FileArgs;
 use super::ordered;
-use crate::operations::credentials::accounts::{list, moment, revoke, undo};
+use crate::operations::Environment;
+use crate::operations::credentials::accounts::{moment, undone};
 use crate::operations::credentials::{
-    Access, Held, Kubectl, Role, check_label, check_lifetime, check_name, issue,
+    Access, Held, Role, check_label, check_lifetime, check_name, create, list, revoke,
 };
 
 const EXAMPLES: &str = "\
@@ -71,7 +72,7 @@ struct CreateArgs {
 pub(super) fn run(
     args: &CredentialsArgs,
     cluster: &ClusterSpec,
-    kubectl: &mut Kubectl<'_>,
+    environment: &Environment<'_>,
 ) -> anyhow::Result<u8> {
     match &args.command {
         CredentialsCommand::Create(args) => {
@@ -81,14 +82,17 @@ pub(super) fn run(
                 namespace: args.namespace.clone(),
                 expires: args.expires,
             };
-            hand_out(&access, &args.file, cluster, kubectl)
+            hand_out(&access, &args.file, cluster, environment)
         }
         CredentialsCommand::List => {
-            output::print(&table(&list(kubectl)?, &moment(OffsetDateTime::now_utc())))?;
+            output::print(&table(
+                &list(cluster, environment)?,
+                &moment(OffsetDateTime::now_utc()),
+            ))?;
             Ok(0)
         }
         CredentialsCommand::Revoke { name } => {
-            if !revoke(name, kubectl)? {
+            if !revoke(cluster, name, environment)? {
                 bail!(
                     "{} has no credential {name:?}: see `credentials list`",
                     cluster.name
@@ -105,13 +109,17 @@ pub(super) fn hand_out(
     access: &Access,
     file: &FileArgs,
     cluster: &ClusterSpec,
-    kubectl: &mut Kubectl<'_>,
+    environment: &Environment<'_>,
 ) -> anyhow::Result<u8> {
-    let kubeconfig = file.prepare(cluster, kubectl)?;
-    let issued = issue(cluster, access, kubeconfig.ca.as_deref(), kubectl)?;
-    kubeconfig
-        .finish(&issued.kubeconfig)
-        .map_err(|error| undo(&access.name, error, kubectl))?;
+    let kubeconfig = file.prepare(cluster)?;
+    let issued = create(cluster, access, kubeconfig.ca.as_deref(), environment)?;
+    kubeconfig.finish(&issued.kubeconfig).map_err(|error| {
+        undone(
+            &access.name,
+            error,
+            revoke(cluster, &access.name, environment),
+        )
+    })?;
     let place = access.namespace.as_deref().map_or_else(
         || "all namespaces".to_owned(),
         |namespace| format!("namespace {namespace}"),

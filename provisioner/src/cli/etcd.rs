@@ -1,12 +1,12 @@
 //! `provisioner etcd`: maintenance of the cluster's etcd.
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::{Args, Subcommand};
 
-use super::terminal::{DEFRAGMENT, agreed};
-use super::{ClusterArgs, FAILED, OK};
-use crate::phases::etcd::defragment::Defragmentation;
-use crate::site::Site;
+use super::terminal::approver;
+use super::{ClusterArgs, exit_code};
+use crate::operations;
+use crate::plan::Approval;
 
 #[derive(Debug, Args)]
 pub(super) struct EtcdArgs {
@@ -32,20 +32,7 @@ enum EtcdCommand {
 pub(super) fn run(args: &EtcdArgs) -> Result<u8> {
     let EtcdCommand::Defragment { cluster, yes } = &args.command;
     let wanted = cluster.wanted()?;
-    let environment = cluster.spec.environment()?;
-    let mut site = Site::reach_masters(&wanted.spec, &environment)?;
-    site.lock("etcd defragment", false)?;
-    let found = wanted.look(&site)?;
-    let defragmentation = Defragmentation::plan(&wanted.view(&found))?;
-    if !yes && !agreed(DEFRAGMENT)? {
-        return Ok(FAILED);
-    }
-    let full = defragmentation.run(&site, |line| environment.notice(line))?;
-    ensure!(
-        full.is_empty(),
-        "etcd's database on {} still exceeds its quota: delete objects from the cluster or raise the quota, then run this \
-         command again",
-        full.join(", ")
-    );
-    Ok(OK)
+    let mut environment = cluster.spec.environment()?;
+    environment.approve = approver(&wanted.spec, Approval::of_harmless_steps(), *yes);
+    exit_code(operations::defragment(&wanted, &environment))
 }

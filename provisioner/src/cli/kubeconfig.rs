@@ -13,8 +13,9 @@ use daemon::files::{self, Replacement};
 use daemon::output;
 
 use super::credentials;
-use crate::operations::credentials::kubeconfig::{cluster_ca, router_ca};
-use crate::operations::credentials::{Access, Kubectl, Role};
+use crate::operations::Environment;
+use crate::operations::credentials::kubeconfig::router_ca;
+use crate::operations::credentials::{Access, Role};
 
 /// Longest file with authorities: the system's own bundles have some 250 KiB.
 const LONGEST_CA: u64 = 1024 * 1024;
@@ -59,7 +60,7 @@ pub(super) struct Kubeconfig {
 pub(super) fn run(
     args: &KubeconfigArgs,
     cluster: &ClusterSpec,
-    kubectl: &mut Kubectl<'_>,
+    environment: &Environment<'_>,
 ) -> anyhow::Result<u8> {
     let access = Access {
         name: credentials::own_name()?,
@@ -67,19 +68,15 @@ pub(super) fn run(
         namespace: None,
         expires: args.expires,
     };
-    credentials::hand_out(&access, &args.file, cluster, kubectl)
+    credentials::hand_out(&access, &args.file, cluster, environment)
 }
 
 impl FileArgs {
     /// Everything that can go wrong without a credential, so that none is made in vain.
-    pub(super) fn prepare(
-        &self,
-        cluster: &ClusterSpec,
-        kubectl: &mut Kubectl<'_>,
-    ) -> anyhow::Result<Kubeconfig> {
+    pub(super) fn prepare(&self, cluster: &ClusterSpec) -> anyhow::Result<Kubeconfig> {
         let ca = match (cluster.edge.api.passthrough, &self.ca) {
             (false, file) => file.as_deref().map(authorities).transpose()?,
-            (true, None) => Some(cluster_ca(kubectl)?),
+            (true, None) => None,
             (true, Some(_)) => bail!(
                 "--ca does not apply with `edge.api.passthrough`: omit it, and the kubeconfig trusts the cluster's CA"
             ),

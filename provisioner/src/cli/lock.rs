@@ -1,12 +1,11 @@
 //! `provisioner lock`: who is changing hosts.
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use clap::{Args, Subcommand};
 use daemon::output;
 
 use super::{FAILED, OK, SpecArgs};
-use crate::facts::Query;
-use crate::site::Site;
+use crate::operations;
 
 #[derive(Debug, Args)]
 pub(super) struct LockArgs {
@@ -31,32 +30,24 @@ pub(super) fn run(args: &LockArgs) -> Result<u8> {
     let (LockCommand::Show(cluster) | LockCommand::Break(cluster)) = &args.command;
     let spec = cluster.read()?.0;
     let environment = cluster.environment()?;
-    let mut site = Site::connect(&spec, None, &environment)?;
-    let mut hosts: Vec<String> = spec.hosts().map(|(_, host)| host.name.clone()).collect();
-    hosts.sort();
-    let facts = site.on_all(&hosts, |host| {
-        site.facts(host, Query::default()).context(host.to_owned())
-    });
-    let facts = facts.into_iter().collect::<Result<Vec<_>>>()?;
-    let mut held = false;
-    for (host, facts) in hosts.iter().zip(facts) {
-        let Some(lock) = facts.lock else { continue };
-        held = true;
+    let held = match args.command {
+        LockCommand::Show(_) => operations::locks(&spec, &environment)?,
+        LockCommand::Break(_) => operations::break_locks(&spec, &environment)?,
+    };
+    for (host, lock) in &held {
         let state = if lock.expired { ", expired" } else { "" };
         output::print(&format!(
             "{host:16} {}: {} for {} s, last heartbeat {} s ago{state}\n",
             lock.holder, lock.command, lock.age_seconds, lock.silent_seconds
         ))?;
     }
-    if !held {
+    if held.is_empty() {
         output::print("No host is locked.\n")?;
         return Ok(OK);
     }
     if matches!(args.command, LockCommand::Show(_)) {
         return Ok(FAILED);
     }
-    // Given back when the connections end, which is now.
-    site.lock("lock break", true)?;
     output::print("The locks are released.\n")?;
     Ok(OK)
 }

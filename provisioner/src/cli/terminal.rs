@@ -17,8 +17,7 @@ use crate::remote::{Client, Executable};
 use crate::state_home::StateDirectory;
 
 /// What a defragmentation interrupts.
-pub(super) const DEFRAGMENT: &str =
-    "Each etcd member pauses in turn, and so does the API server on its host.";
+const DEFRAGMENT: &str = "Each etcd member pauses in turn, and so does the API server on its host.";
 
 impl SpecArgs {
     /// For a command that a signal may kill at any moment. Progress is printed as plain lines.

@@ -9,8 +9,7 @@ use daemon::{output, table};
 use serde_json::json;
 
 use super::{ClusterArgs, FAILED, OK};
-use crate::site::Site;
-use crate::verify::{self, Check, Outcome, Router};
+use crate::operations::{self, Check, Outcome, VerifyOptions};
 
 #[derive(Debug, Args)]
 pub(super) struct VerifyArgs {
@@ -29,14 +28,15 @@ pub(super) struct VerifyArgs {
 
 pub(super) fn run(args: &VerifyArgs) -> Result<u8> {
     let wanted = args.cluster.wanted()?;
-    let router = Router::new(&wanted.spec, args.router, args.ca.as_deref())?;
-    let environment = args.cluster.spec.interruptible(false)?;
-    let (mut site, unreachable) = Site::reach(&wanted.spec, None, &environment)?;
-    site.lock("verify", false)?;
-    if !args.json {
-        environment.notice("Deploying a test application; this takes about a minute.");
+    let mut environment = args.cluster.spec.interruptible(false)?;
+    if args.json {
+        environment.events = Box::new(|_| {});
     }
-    let checks = verify::run(&site, &wanted.stack, &router, &unreachable);
+    let options = VerifyOptions {
+        router: args.router,
+        ca: args.ca.as_deref(),
+    };
+    let checks = operations::verify(&wanted, options, &environment)?;
     let passed = checks.iter().all(|it| it.result != Outcome::Failed);
     output::print(&match args.json {
         true => format!("{:#}\n", json!({"passed": passed, "checks": checks})),

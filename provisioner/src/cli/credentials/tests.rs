@@ -1,6 +1,8 @@
 use std::fs;
+use std::mem;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::sync::{Arc, Mutex};
 
 use anyhow::anyhow;
 use base64::Engine as _;
@@ -11,6 +13,9 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::cli::kubeconfig;
+use crate::facts::CommandFact;
+use crate::protocol::{Answer, Request};
+use crate::scripted;
 
 const CLUSTER: &str = "\
 name: acme-7
@@ -34,6 +39,31 @@ struct Api {
 }
 
 impl Api {
+    fn serve<T>(&mut self, command: impl FnOnce(&Environment<'_>) -> T) -> T {
+        let api = Arc::new(Mutex::new(mem::take(self)));
+        let shared = Arc::clone(&api);
+        let result = command(&scripted::environment(move |_, request| {
+            let Request::Run(command) = request else {
+                return Ok(Answer::Nothing);
+            };
+            let arguments = command.line[1..]
+                .iter()
+                .map(String::as_str)
+                .skip_while(|it| it.starts_with("--"));
+            let stdout = shared
+                .lock()
+                .unwrap()
+                .kubectl(&Vec::from_iter(arguments), &command.input)?;
+            Ok(Answer::Ended(CommandFact {
+                status: Some(0),
+                stdout,
+                stderr: String::new(),
+            }))
+        }));
+        *self = mem::take(&mut api.lock().unwrap());
+        result
+    }
+
     fn kubectl(&mut self, arguments: &[&str], input: &str) -> anyhow::Result<String> {
         let selector = arguments
             .iter()
@@ -113,11 +143,9 @@ fn credentials(line: &str, api: &mut Api) -> Result<(), String> {
     let line = Line::try_parse_from(words).map_err(|error| error.to_string())?;
     let mut cluster = ClusterSpec::parse(CLUSTER, Path::new("cluster.yaml")).unwrap();
     cluster.edge.api.passthrough = api.ca.is_some();
-    run(&line.args, &cluster, &mut |arguments, input| {
-        api.kubectl(arguments, input)
-    })
-    .map(drop)
-    .map_err(|error| format!("{error:#}"))
+    api.serve(|environment| run(&line.args, &cluster, environment))
+        .map(drop)
+        .map_err(|error| format!("{error:#}"))
 }
 
 fn create_jane(more: &str, folder: &tempfile::TempDir, api: &mut Api) -> Result<(), String> {
@@ -312,10 +340,8 @@ fn administrators_get_an_account_of_their_own_each_time() {
     for name in ["one", "other"] {
         let file = folder.path().join(name);
         let line = Line::parse_from(["kubeconfig", "--output", file.to_str().unwrap()]);
-        kubeconfig::run(&line.args, &cluster, &mut |arguments, input| {
-            api.kubectl(arguments, input)
-        })
-        .unwrap();
+        api.serve(|environment| kubeconfig::run(&line.args, &cluster, environment))
+            .unwrap();
     }
     assert_eq!(api.of("ServiceAccount").count(), 2);
     assert!(

@@ -1,5 +1,6 @@
 //! ServiceAccounts of a namespace of ours, each with one token that ends by itself.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use anyhow::{Context as _, Error, bail};
@@ -49,12 +50,12 @@ pub(super) fn create(
     }
     // What is left of a creation that was interrupted: its rights must not come with the name.
     revoke(name, kubectl)?;
-    bring_about(access, kubectl).map_err(|error| undo(name, error, kubectl))
+    bring_about(access, kubectl).map_err(|error| undone(name, error, revoke(name, kubectl)))
 }
 
-/// Takes back what nobody will use, and gives the reason for it.
-pub(crate) fn undo(name: &str, reason: Error, kubectl: &mut Kubectl<'_>) -> Error {
-    match revoke(name, kubectl) {
+/// The error to report after a credential that could not be handed out was revoked.
+pub(crate) fn undone(name: &str, reason: Error, revocation: Result<bool, impl Display>) -> Error {
+    match revocation {
         Ok(_) => reason,
         Err(error) => reason.context(format!(
             "cannot clean up the credential {name} ({error:#}): run `credentials revoke {name}`"

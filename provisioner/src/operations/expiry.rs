@@ -1,0 +1,114 @@
+//! When the certificates on the hosts expire.
+
+use std::collections::BTreeMap;
+
+use serde::{Serialize, Serializer};
+
+use crate::component::{Authority, Shared};
+use crate::environment::Environment;
+use crate::error::Error;
+use crate::layout;
+use crate::pki;
+use crate::plan::View;
+use crate::render;
+use crate::site::Site;
+use crate::survey::Wanted;
+
+const DAY: i64 = 24 * 60 * 60;
+/// Authorities are replaced by somebody who has to plan it.
+const AUTHORITY_SOON: i64 = 180 * DAY;
+
+/// The result of [`certificate_status`].
+#[derive(Debug)]
+pub struct CertificateStatus {
+    /// Every certificate that a reachable host should have.
+    pub certificates: Vec<HostCertificate>,
+    /// The other hosts, with the reasons.
+    pub unreachable: BTreeMap<String, String>,
+}
+
+/// A certificate on a host.
+#[derive(Debug, Default, Serialize)]
+pub struct HostCertificate {
+    /// The host.
+    pub host: String,
+    /// Its file.
+    pub path: String,
+    /// Its subject.
+    pub common_name: Option<String>,
+    /// Its alternative names.
+    pub names: Vec<String>,
+    /// Its expiry in seconds since 1970; `None` if it is missing or unusable.
+    #[serde(flatten, serialize_with = "expiry_keys")]
+    pub ends: Option<i64>,
+    /// Why it needs attention.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
+/// Inspects the certificates. Changes nothing and takes no lock.
+///
+/// # Errors
+/// A connected master or the route registry does not respond.
+pub fn certificate_status(
+    wanted: &Wanted,
+    environment: &Environment<'_>,
+) -> Result<CertificateStatus, Error> {
+    let (site, mut unreachable) = Site::reach(&wanted.spec, None, environment)?;
+    let found = wanted.look(&site)?;
+    unreachable.extend(site.skipped());
+    Ok(CertificateStatus {
+        certificates: certificates(&wanted.view(&found)),
+        unreachable,
+    })
+}
+
+/// What every host should have, beside what it has.
+fn certificates(view: &View<'_>) -> Vec<HostCertificate> {
+    let now = view.known.now;
+    let mut held = Vec::new();
+    for seen in &view.hosts {
+        let host = &seen.host.name;
+        let authorities = seen.facts.authorities.iter();
+        held.extend(authorities.map(|(authority, ends)| of_authority(host, *authority, ends, now)));
+        for component in render::components(&view.context(seen)) {
+            for wanted in component.certificates {
+                let fact = seen.facts.certificates.get(&wanted.stem);
+                held.push(HostCertificate {
+                    host: host.clone(),
+                    path: format!("{}.crt", wanted.stem),
+                    common_name: fact.map(|it| it.common_name.clone()),
+                    names: fact.map(|it| it.names.clone()).unwrap_or_default(),
+                    ends: fact.map(|it| it.not_after),
+                    problem: pki::due(fact, &wanted, now),
+                });
+            }
+        }
+    }
+    held
+}
+
+fn of_authority(host: &str, authority: Authority, ends: &[i64], now: i64) -> HostCertificate {
+    let first = ends.first().copied();
+    let problem = match first {
+        _ if ends.len() > 1 => Some("is being rotated: run `provisioner certs rotate-ca --finish`"),
+        Some(end) if end <= now => Some("has expired"),
+        Some(end) if end - now <= AUTHORITY_SOON => {
+            Some("expires soon: run `provisioner certs rotate-ca`")
+        }
+        _ => None,
+    };
+    HostCertificate {
+        host: host.to_owned(),
+        path: layout::shared(Shared::AuthorityCertificate(authority)).to_owned(),
+        common_name: None,
+        names: Vec::new(),
+        ends: first,
+        problem: problem.map(str::to_owned),
+    }
+}
+
+/// `ends` is the key of earlier releases.
+fn expiry_keys<S: Serializer>(seconds: &Option<i64>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map([("expires", seconds), ("ends", seconds)])
+}
