@@ -14,7 +14,6 @@ pub(crate) mod webhooks;
 use anyhow::{Context as _, Result};
 
 use crate::plan::View;
-use crate::site::Site;
 
 /// A certificate that ends sooner is told of.
 pub(crate) const SOON_DAYS: i64 = 30;
@@ -42,10 +41,4 @@ pub(crate) fn check_tenant(
 /// The problems that a check found, or the reason why it could not run.
 pub(crate) fn or_unchecked(found: Result<Vec<String>>) -> Vec<String> {
     found.unwrap_or_else(|error| vec![format!("not checked: {error:#}")])
-}
-
-/// `kubectl get` on one master, without waiting for an API server.
-pub(crate) fn get(site: &Site<'_>, master: &str, arguments: &[&str]) -> Result<String> {
-    let line = [&["get", "--request-timeout=10s"], arguments].concat();
-    site.kube().on(master).run(&line, "")
 }

@@ -21,6 +21,8 @@ mod error;
 
 pub mod render;
 
+mod kube;
+
 mod pki;
 mod state;
 mod state_home;

@@ -41,7 +41,7 @@ use config::roles::Role;
 pub use cgroups::CgroupDriver;
 pub use manifests::ingress;
 pub use manifests::volumes::NODE as VOLUMES_NODE;
-pub use manifests::{Manifest, manifests};
+pub use manifests::{MANAGED, Manifest, manifests};
 
 use crate::component::{Authority, Certificate, Component, Content, File, Probe, Shared};
 use crate::isolation::{Isolation, Stage};

@@ -16,7 +16,7 @@ use config::cluster::{ClusterSpec, Host};
 
 pub(crate) use self::etcd::Etcd;
 pub(crate) use self::keys::KeyStore;
-pub(crate) use self::kube::Kube;
+pub(crate) use self::kube::{Kube, Token};
 use crate::bundle::Bundle;
 use crate::edge::Edge;
 use crate::environment::{Environment, Event};

@@ -16,17 +16,20 @@ use std::collections::BTreeMap;
 
 use config::cluster::{Host, IngressController, Version};
 use config::roles::Role;
-use serde::Deserialize;
 use serde_json::Value;
 
 use self::etcd::EtcdState;
-use self::nodes::{Node, Pod};
+use self::nodes::Node;
 pub(crate) use self::records::Record;
 use self::records::Records;
 use self::requests::Requests;
 use self::volumes::Volume;
 use crate::facts::Facts;
+use crate::kube::{self, Pod, Selection};
 use crate::render::admin;
+
+/// How long an API server may take to respond to a query.
+pub(crate) const QUERY_SECONDS: u64 = 5;
 
 /// The query for an API server's version.
 const VERSION: &str = "version";
@@ -79,12 +82,11 @@ pub(crate) fn queries() -> BTreeMap<String, Vec<String>> {
     let mut queries = etcd::questions();
     queries.extend(nodes::questions());
     queries.extend(addons::questions());
-    queries.extend(requests::questions());
     queries.extend(mutual_tls::questions());
     queries.extend([
         (
             addons::INGRESS.to_owned(),
-            admin::kubectl(&addons::selected().each_ref().map(String::as_str)),
+            addons::ingress_service().command(QUERY_SECONDS),
         ),
         (
             records::QUERY.to_owned(),
@@ -121,19 +123,22 @@ impl ClusterState {
         let required = nodes::questions()
             .into_keys()
             .chain(addons::questions().into_keys());
+        let pods = masters.list(nodes::PODS, &kube::pods());
         Self {
-            nodes: masters.items(nodes::NODES).map(|it| nodes::nodes(&it)),
-            pods: masters.output(nodes::PODS).map(nodes::pods),
-            blocking_budgets: masters.output(nodes::BUDGETS).map(nodes::blocking_budgets),
+            nodes: masters.list(nodes::NODES, &kube::nodes()).map(nodes::nodes),
+            requests: pods.as_deref().map(Requests::sum),
+            pods,
+            blocking_budgets: masters.list(nodes::BUDGETS, &kube::blocking_budgets()),
             volumes: masters
-                .items(nodes::CLAIMS)
+                .list(nodes::CLAIMS, &nodes::volumes())
                 .map(|it| it.iter().filter_map(Volume::parse).collect()),
-            requests: masters.output(requests::QUESTION).and_then(Requests::parse),
-            applied: masters.output(addons::APPLIED).and_then(addons::applied),
-            objects: masters.items(addons::OBJECTS),
+            applied: masters
+                .list(addons::APPLIED, &addons::note())
+                .map(|mut it| it.pop().unwrap_or_default().data),
+            objects: masters.list(addons::OBJECTS, &addons::objects()),
             ingress: masters
-                .output(addons::INGRESS)
-                .map(|it| addons::current(Some(it))),
+                .list(addons::INGRESS, &addons::ingress_service())
+                .map(|it| addons::current(&it)),
             etcd: EtcdState::parse(masters),
             records: masters.iter().filter_map(records).collect(),
             versions: masters.iter().filter_map(version).collect(),
@@ -194,13 +199,9 @@ impl<'a> Masters<'a> {
 
     /// The objects of the first Kubernetes list that can be parsed.
     #[must_use]
-    pub(crate) fn items(self, query: &str) -> Option<Vec<Value>> {
-        #[derive(Deserialize)]
-        struct List {
-            items: Vec<Value>,
-        }
-        let parse = |seen: &Seen<'_>| serde_json::from_str::<List>(seen.facts.answer(query)?).ok();
-        self.iter().find_map(parse).map(|it| it.items)
+    pub(crate) fn list<T>(self, query: &str, selection: &Selection<T>) -> Option<Vec<T>> {
+        self.iter()
+            .find_map(|seen| selection.parse(seen.facts.answer(query)?))
     }
 }
 
@@ -235,13 +236,13 @@ mod tests {
     #[test]
     fn an_empty_cluster_is_known_and_a_failed_garbled_or_workers_report_is_not() {
         const EMPTY: &str = r#"{"items": []}"#;
-        let empty = parsed(Role::Master, 0, EMPTY, "");
+        let empty = parsed(Role::Master, 0, EMPTY, EMPTY);
         assert_eq!(empty.nodes, Some(BTreeMap::new()));
         assert_eq!(empty.applied, Some(BTreeMap::new()));
         for unknown in [
-            parsed(Role::Master, 1, EMPTY, ""),
+            parsed(Role::Master, 1, EMPTY, EMPTY),
             parsed(Role::Master, 0, "{}", "{"),
-            parsed(Role::Worker, 0, EMPTY, ""),
+            parsed(Role::Worker, 0, EMPTY, EMPTY),
         ] {
             assert_eq!((unknown.nodes, unknown.applied), (None, None));
         }

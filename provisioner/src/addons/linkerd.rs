@@ -6,6 +6,8 @@
 mod proxies;
 mod state;
 
+use std::time::Duration;
+
 use anyhow::{Context as _, Result, anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,6 +17,7 @@ use serde_json::{Value, json};
 use self::state::State;
 use super::Addon;
 use crate::health;
+use crate::kube::{self, Data, Pod, Summary};
 use crate::layout;
 use crate::phases::{addons, rollout};
 use crate::pki::mesh::Anchors;
@@ -23,7 +26,6 @@ use crate::plan::action::AddonChange as Change;
 use crate::plan::{Action, Phase, Plan, Step, View};
 use crate::problem::Problem;
 use crate::protocol::{NewFile, Source};
-use crate::render::admin::kubectl;
 use crate::render::ingress;
 use crate::sha256;
 use crate::site::Site;
@@ -58,7 +60,7 @@ const FOLDER: &str = "/run/gatehouse-mesh";
 const SOON: i64 = 65 * 24 * 60 * 60;
 
 /// A little more than the grace period of an ingress pod.
-const INGRESS_EXIT_SECONDS: u64 = 330;
+const EXIT_TIMEOUT: Duration = Duration::from_secs(330);
 
 fn preflight(view: &View<'_>) -> Vec<Problem> {
     let version = view.stack.versions.get("linkerd");
@@ -169,8 +171,11 @@ fn run(site: &Site<'_>, change: &Change) -> Result<()> {
     match change {
         Change::Install(arguments, sum) => {
             // Its webhooks fail closed: do not add them to a cluster whose API servers cannot reach pods.
-            let existing = ["get", "namespace", NAMESPACE, "--ignore-not-found"];
-            if site.kube().run(&existing, "")?.is_empty() {
+            if site
+                .kube()
+                .get(&kube::names("namespaces").name(NAMESPACE))?
+                .is_none()
+            {
                 health::network::wait(site)?;
             }
             install(site, arguments, &anchors(site)?)?;
@@ -196,25 +201,17 @@ fn rotate(site: &Site<'_>, view: &View<'_>, step: Rotation) -> Result<()> {
 
 /// Those that the cluster has, or new ones.
 fn anchors(site: &Site<'_>) -> Result<Anchors> {
-    let namespace = "--namespace=kube-system";
-    let get = [
-        "get",
-        "secret",
-        ANCHORS,
-        namespace,
-        "--ignore-not-found",
-        "-o=json",
-    ];
-    let found = site.kube().run(&get, "")?;
-    if found.trim().is_empty() {
+    let secret = kube::objects::<Data>("secrets")
+        .namespace("kube-system")
+        .name(ANCHORS);
+    let Some(found) = site.kube().get(&secret)? else {
         let made = Anchors::make(&site.spec.name);
         let made = made.map_err(|error| anyhow!("create Linkerd's trust anchor: {error}"))?;
         keep(site, &made)?;
         return Ok(made);
-    }
-    let found: Value = serde_json::from_str(&found)?;
+    };
     let [certificates, keys] = ["anchors.crt", "anchors.key"].map(|name| {
-        let bytes = STANDARD.decode(found["data"][name].as_str().unwrap_or_default());
+        let bytes = STANDARD.decode(found.data.get(name).map_or("", String::as_str));
         String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
     });
     Anchors::read(&certificates, &keys)
@@ -230,8 +227,7 @@ fn keep(site: &Site<'_>, anchors: &Anchors) -> Result<()> {
         "stringData": {"anchors.crt": certificates.as_str(), "anchors.key": keys.as_str()},
     });
     // `apply` would keep another copy of the keys in an annotation.
-    let apply = ["apply", "--server-side", "--force-conflicts", "-f", "-"];
-    site.kube().run(&apply, &secret.to_string()).map(drop)
+    site.kube().apply_server_side("-", &secret.to_string())
 }
 
 fn install(site: &Site<'_>, arguments: &[String], anchors: &Anchors) -> Result<()> {
@@ -259,7 +255,9 @@ fn install(site: &Site<'_>, arguments: &[String], anchors: &Anchors) -> Result<(
     let mut line = vec!["install", "--ignore-cluster"];
     line.extend(credentials.iter().chain(arguments).map(String::as_str));
     // `linkerd check` needs the Gateway API. A tenant's own version of it is left alone.
-    let is_ours = gateway_definitions(site)?.iter().all(|(_, ours)| *ours);
+    let is_ours = gateway_definitions(site)?
+        .iter()
+        .all(|it| !it.value.is_empty());
     let gateway = format!("--set=installGatewayAPI={is_ours}");
     let applied = site.write(&master, files).and_then(|()| {
         apply(
@@ -272,41 +270,38 @@ fn install(site: &Site<'_>, arguments: &[String], anchors: &Anchors) -> Result<(
     let cleared = site.run(&master, &["rm", "-r", "-f", FOLDER], "");
     applied?;
     cleared?;
-    let namespace = format!("--namespace={NAMESPACE}");
-    let names = site
+    let mut names = String::new();
+    for deployment in site
         .kube()
-        .run(&["get", "deployments", &namespace, "-o=name"], "")?;
-    for name in names.lines() {
-        rollout::wait(site, name, &namespace)?;
+        .list(&kube::deployments().namespace(NAMESPACE))?
+    {
+        rollout::wait(site, &deployment)?;
+        names += &(deployment.metadata.name + "\n");
     }
-    let names = names.replace("deployment.apps/", "");
     addons::note(site, DEPLOYMENTS, &names.into())?;
     // Each installation gives the injector a new certificate, and replaced pods take a moment to leave its Service.
-    let admitted = [
-        "create",
-        "service",
-        "clusterip",
-        "gatehouse-dry-run",
-        "--tcp=80",
-        "--dry-run=server",
-    ];
-    site.wait(
+    let service = [json!({
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": "gatehouse-dry-run"},
+        "spec": {"ports": [{"port": 80}]},
+    })];
+    site.poll(
         &master,
         "Linkerd's proxy injector to respond",
-        kubectl(&admitted),
-        60,
+        Duration::from_secs(60),
     )
+    .require(|| site.kube().dry_run(&service))
 }
 
-/// The cluster's CRDs of the Gateway API, and for each whether Linkerd installed it.
-fn gateway_definitions(site: &Site<'_>) -> Result<Vec<(String, bool)>> {
-    const CREATORS: &str = r#"-o=jsonpath={range .items[*]}{.metadata.name} {.metadata.annotations.linkerd\.io/created-by}{"\n"}{end}"#;
-    let listed = site.kube().run(&["get", "crds", CREATORS], "")?;
-    let all = listed.lines().filter_map(|it| it.split_once(' '));
-    Ok(all
-        .filter(|(name, _)| name.ends_with(".gateway.networking.k8s.io"))
-        .map(|(name, creator)| (name.to_owned(), !creator.is_empty()))
-        .collect())
+/// The cluster's CRDs of the Gateway API. Those that Linkerd installed have a value.
+fn gateway_definitions(site: &Site<'_>) -> Result<Vec<Summary>> {
+    let mut all = site.kube().list(&kube::values(
+        "crds",
+        &["metadata", "annotations", "linkerd.io/created-by"],
+    ))?;
+    all.retain(|it| it.name.ends_with(".gateway.networking.k8s.io"));
+    Ok(all)
 }
 
 /// Applies what Linkerd's command line writes. It goes by a file, since it may hold keys and is long.
@@ -321,24 +316,31 @@ fn apply(site: &Site<'_>, master: &str, line: &[&str]) -> Result<()> {
     let write = [&write[..], &["sh", &file, &program], line].concat();
     site.run(master, &write, "")?;
     // Some of them are too long for the annotation that `apply` leaves else.
-    let apply = ["apply", "--server-side", "--force-conflicts", "-f", &file];
-    site.kube().on(master).run(&apply, "").map(drop)
+    site.kube().on(master).apply_server_side(&file, "")
 }
 
 fn remove(site: &Site<'_>) -> Result<()> {
-    const PODS: &str =
-        r#"-o=jsonpath={range .items[*]}{.metadata.namespace}/{.metadata.name}{"\n"}{end}"#;
-    let selector = format!("--selector=linkerd.io/control-plane-ns={NAMESPACE}");
+    const LABEL: &str = "linkerd.io/control-plane-ns";
+    let (master, selector) = (site.kube().master()?, format!("{LABEL}={NAMESPACE}"));
     // The ingress has just left the mesh. Its old pods may still finish requests.
-    let leaving = ["delete", "pods", "--namespace", ingress::NAME, &selector];
-    site.kube().run_for(&leaving, "", INGRESS_EXIT_SECONDS)?;
-    let pods = site
-        .kube()
-        .run(&["get", "pods", "--all-namespaces", &selector, PODS], "")?;
-    let pods: Vec<&str> = pods
-        .lines()
-        .filter(|it| !it.starts_with("linkerd/"))
-        .collect();
+    let wait = site.poll(
+        &master,
+        "the meshed ingress pods to terminate",
+        EXIT_TIMEOUT,
+    );
+    site.kube().delete_and_wait(
+        &kube::names("pods")
+            .namespace(ingress::NAME)
+            .label(&selector),
+        wait,
+    )?;
+    let meshed = site.kube().list(&kube::pods().label(&selector))?;
+    let pods = Vec::from_iter(
+        meshed
+            .iter()
+            .filter(|it| it.namespace != NAMESPACE)
+            .map(Pod::full_name),
+    );
     if !pods.is_empty() {
         bail!(
             "these pods still have the Linkerd proxy and would lose connectivity: remove \
@@ -347,15 +349,18 @@ fn remove(site: &Site<'_>) -> Result<()> {
         );
     }
     // `linkerd uninstall` deletes what has this label, and the tenant's routes would go with their CRDs.
-    for (name, _) in gateway_definitions(site)? {
-        site.kube()
-            .run(&["label", "crd", &name, "linkerd.io/control-plane-ns-"], "")?;
+    let unlabel = json!({"metadata": {"labels": {LABEL: null}}});
+    for definition in gateway_definitions(site)? {
+        site.kube().patch("crd", None, &definition.name, &unlabel)?;
     }
-    let master = site.kube().master()?;
     let program = layout::program("linkerd");
     let kubeconfig = format!("--kubeconfig={}", crate::render::admin::KUBECONFIG);
     let objects = site.run(&master, &[&program, "uninstall", &kubeconfig], "")?;
-    site.kube()
-        .run(&["delete", "--ignore-not-found", "-f", "-"], &objects)?;
+    site.kube().delete_listed(&objects)?;
+    let slow = kube::names("namespaces,crds").label(&selector);
+    site.kube().wait_until_gone(
+        &slow,
+        site.poll(&master, "Linkerd to be deleted", EXIT_TIMEOUT),
+    )?;
     addons::note(site, NOTE, &Value::Null)
 }

@@ -18,7 +18,6 @@ use super::{COUNT, counted, snapshot_tool};
 use crate::component::Shared;
 use crate::layout;
 use crate::protocol::{Answer, Request};
-use crate::render::admin;
 use crate::site::Site;
 use crate::stack;
 
@@ -118,13 +117,12 @@ pub(super) fn save(site: &Site<'_>, master: &str, snapshot: &str) -> Result<(Man
 
 /// Before an upgrade it is not the file's.
 fn running_version(site: &Site<'_>, master: &str) -> Version {
-    let answer = site.kube().on(master).run(&admin::VERSION, "").ok();
     let installed = || {
         let line = [&layout::program("kube-apiserver"), "--version"];
         let output = site.run(master, &line, "").ok()?;
         stack::numbers(output.split_whitespace().last()?)
     };
-    let version = answer.and_then(|it| admin::version(&it));
+    let version = site.kube().on(master).version();
     version.or_else(installed).unwrap_or(site.spec.version)
 }
 

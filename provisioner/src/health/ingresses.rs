@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use daemon::timestamp::rfc3339;
-use serde_json::Value;
 
+use crate::kube::{self, Event, Ingress};
 use crate::phases::addons;
 use crate::plan::View;
 use crate::render::ingress::CLASS;
@@ -21,56 +21,52 @@ const GRACE_SECONDS: i64 = 120;
 /// # Errors
 /// If Ingresses or their events cannot be listed.
 pub(crate) fn problems(site: &Site<'_>, master: &str, view: &View<'_>) -> Result<Vec<String>> {
-    let list = |arguments: &[&str]| -> Result<Value> {
-        let text = super::get(site, master, &[arguments, &["-A", "-o=json"]].concat())?;
-        serde_json::from_str(&text).with_context(|| format!("list {}", arguments[0]))
-    };
-    let events = list(&["events", "--field-selector=involvedObject.kind=Ingress"])?;
+    let api = site.kube().on(master);
+    let events = api.list(&kube::events().field("involvedObject.kind=Ingress"))?;
     let old =
         Duration::from_secs(u64::try_from(view.known.now - GRACE_SECONDS).unwrap_or_default());
     // A controller that an earlier release configured writes no addresses.
     let old = addons::is_ingress_current(view).then(|| rfc3339(UNIX_EPOCH + old));
-    Ok(rejected(&list(&["ingresses"])?, &events, old.as_deref()))
+    Ok(rejected(
+        &api.list(&kube::ingresses())?,
+        &events,
+        old.as_deref(),
+    ))
 }
 
 /// A controller reports a rejection in an event, which expires after an hour; the missing address remains. `old` is the time
 /// before which an Ingress must have been created for that to count.
-fn rejected(ingresses: &Value, events: &Value, old: Option<&str>) -> Vec<String> {
-    let mut events: Vec<&Value> = events["items"].as_array().into_iter().flatten().collect();
-    // Timestamps have whole seconds.
-    events.sort_by_key(|it| {
-        let version = it["metadata"]["resourceVersion"].as_str();
-        version.and_then(|it| it.parse::<u64>().ok())
-    });
-    let latest: BTreeMap<Option<&str>, &Value> = events
+fn rejected(ingresses: &[Ingress], events: &[Event], old: Option<&str>) -> Vec<String> {
+    let mut events = Vec::from_iter(events);
+    events.sort_by_key(|it| it.order());
+    let latest: BTreeMap<&String, &Event> = events
         .into_iter()
-        .filter(|it| it["source"]["component"] == "nginx-ingress-controller")
-        .map(|it| (it["involvedObject"]["uid"].as_str(), it))
+        .filter(|it| it.source.component == "nginx-ingress-controller")
+        .map(|it| (&it.involved_object.uid, it))
         .collect();
-    let problem = |ingress: &Value| {
-        let metadata = &ingress["metadata"];
-        let annotation = metadata["annotations"]["kubernetes.io/ingress.class"].as_str();
-        let class = annotation.or(ingress["spec"]["ingressClassName"].as_str());
+    let problem = |ingress: &Ingress| {
+        let metadata = &ingress.metadata;
+        let annotation = metadata.annotations.get("kubernetes.io/ingress.class");
+        let class = annotation.or(ingress.spec.ingress_class_name.as_ref());
         if class.is_some_and(|it| it != CLASS) {
             return None;
         }
-        let has_address = ingress["status"]["loadBalancer"]["ingress"][0].is_object();
-        let event = latest.get(&metadata["uid"].as_str());
+        let has_address = !ingress.status.load_balancer.ingress.is_empty();
+        let event = latest.get(&metadata.uid);
         let refusal = event.filter(|it| {
             // A warning about, say, a missing TLS secret leaves the Ingress in service.
-            it["type"] == "Warning" && it["reason"] != "AddedOrUpdatedWithWarning"
+            it.severity == "Warning" && it.reason != "AddedOrUpdatedWithWarning"
         });
         let reason = match refusal {
-            Some(event) => untrusted::line(event["message"].as_str()?),
-            None if has_address || metadata["creationTimestamp"].as_str()? > old? => return None,
+            Some(event) => untrusted::line(&event.message),
+            None if has_address || metadata.creation_timestamp.as_deref()? > old? => return None,
             None if class.is_none() => format!("it has no class: set `ingressClassName: {CLASS}`"),
             None => "it has no address: check whether another Ingress has its host".to_owned(),
         };
-        let (namespace, name) = (metadata["namespace"].as_str()?, metadata["name"].as_str()?);
-        Some(format!("Ingress {namespace}/{name} is rejected: {reason}"))
+        let name = metadata.full_name();
+        Some(format!("Ingress {name} is rejected: {reason}"))
     };
-    let items = ingresses["items"].as_array().into_iter().flatten();
-    items.filter_map(problem).collect()
+    ingresses.iter().filter_map(problem).collect()
 }
 
 #[cfg(test)]
@@ -82,7 +78,7 @@ mod tests {
     #[test]
     fn an_ingress_is_rejected_by_its_latest_event_or_by_a_missing_address() {
         let ingress = |name: &str, class: Option<&str>, created: &str, has_address: bool| {
-            let addresses = has_address.then(|| json!([{"hostname": "a"}]));
+            let addresses = Vec::from_iter(has_address.then(|| json!({"hostname": "a"})));
             json!({
                 "metadata": {"namespace": "shop", "name": name, "uid": name, "creationTimestamp": created},
                 "spec": {"ingressClassName": class},
@@ -116,6 +112,8 @@ mod tests {
             event("warned", "11", "AddedOrUpdatedWithWarning"),
             event("second", "12", "Rejected"),
         ]});
+        let ingresses = kube::ingresses().parse(&ingresses.to_string()).unwrap();
+        let events = kube::events().parse(&events.to_string()).unwrap();
         assert_eq!(
             rejected(&ingresses, &events, Some("2026-02-01")),
             [

@@ -1,13 +1,14 @@
 //! Whether every host reaches pods on every other worker. It pings the cluster's own DNS and ingress pods and creates nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use config::cluster::{ClusterSpec, NetworkBackend};
 use config::net::IpRange;
 
+use crate::kube::{self, Pod};
 use crate::protocol::{Answer, Reach, Request};
 use crate::render::{ingress, wireguard};
 use crate::site::Site;
@@ -34,13 +35,13 @@ pub(crate) struct Broken {
 /// # Errors
 /// If the pods cannot be listed.
 pub(crate) fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
-    const PODS: &str = r#"-o=jsonpath={range .items[*]}{.spec.nodeName} {.status.podIP} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}"#;
-    let mut listed = String::new();
+    let mut listed = Vec::new();
     for (namespace, label) in [
         ("kube-system", "k8s-app=kube-dns"),
         (ingress::NAME, ingress::LABEL),
     ] {
-        listed += &super::get(site, master, &["pods", "-n", namespace, "-l", label, PODS])?;
+        let pods = kube::pods().namespace(namespace).label(label);
+        listed.extend(site.kube().on(master).list(&pods)?);
     }
     let hosts = site.spec.hosts().map(|(_, host)| host.name.clone());
     let hosts: Vec<String> = hosts.filter(|it| site.host(it).is_ok()).collect();
@@ -95,14 +96,13 @@ pub(crate) fn wait(site: &Site<'_>) -> Result<()> {
 }
 
 /// Addresses of ready pods, by worker. Tenants can edit a pod's status, so addresses outside the pod network are ignored.
-fn targets<'a>(listed: &'a str, network: &IpRange) -> BTreeMap<&'a str, Vec<Ipv4Addr>> {
+fn targets<'a>(listed: &'a [Pod], network: &IpRange) -> BTreeMap<&'a str, Vec<Ipv4Addr>> {
     let mut targets = BTreeMap::<_, Vec<_>>::new();
-    for line in listed.lines() {
-        if let [worker, address, "True"] = line.split(' ').collect::<Vec<_>>()[..]
-            && let Ok(address) = address.parse::<Ipv4Addr>()
+    for pod in listed.iter().filter(|it| it.is_ready) {
+        if let Some(IpAddr::V4(address)) = pod.address
             && network.overlaps(&IpRange::single(address.into()))
         {
-            let pods = targets.entry(worker).or_default();
+            let pods = targets.entry(pod.node.as_str()).or_default();
             if pods.len() < PODS_PER_WORKER {
                 pods.push(address);
             }
@@ -155,9 +155,20 @@ mod tests {
 
     #[test]
     fn only_ready_pods_in_the_pod_network_are_pinged() {
-        let listed = "w1 10.244.1.2 True\nw1 10.244.1.3 False\nw2 192.0.2.1 True\n  \nw3  True\n";
+        let listed = [
+            ("w1", "10.244.1.2", true),
+            ("w1", "10.244.1.3", false),
+            ("w2", "192.0.2.1", true),
+            ("w3", "", true),
+        ]
+        .map(|(node, address, is_ready)| Pod {
+            node: node.into(),
+            address: address.parse().ok(),
+            is_ready,
+            ..Pod::default()
+        });
         let expected = [("w1", vec![Ipv4Addr::new(10, 244, 1, 2)])];
-        assert_eq!(targets(listed, &spec("").networks.pods), expected.into());
+        assert_eq!(targets(&listed, &spec("").networks.pods), expected.into());
     }
 
     #[test]

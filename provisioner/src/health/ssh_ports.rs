@@ -1,12 +1,9 @@
 //! Finds the Services and pods whose DNAT rules take over the SSH port of an unreachable worker.
 
+use crate::kube::{self, Service};
 use crate::plan::View;
 use crate::site::Site;
 
-/// One line for each object: its name, the hosts' addresses that it uses, and its ports there.
-const FIELDS: &str = "-o=jsonpath={range .items[*]}{.kind} {.metadata.namespace}/{.metadata.name}|\
-    {.spec.externalIPs[*]} {.status.loadBalancer.ingress[*].ip} {.status.hostIP}|\
-    {.spec.ports[*].port} {.spec.containers[*].ports[*].hostPort}{\"\\n\"}{end}";
 const MAX_NAMED: usize = 3;
 
 /// One message for each. They only explain a problem that is reported anyway, so a failed query is ignored.
@@ -25,16 +22,23 @@ pub(crate) fn notices(site: &Site<'_>, view: &View<'_>) -> Vec<String> {
     else {
         return Vec::new();
     };
-    let listed = super::get(site, master, &["services,pods", "-A", FIELDS]).unwrap_or_default();
+    let api = site.kube().on(master);
+    let (services, pods) = (
+        api.list(&kube::services()).unwrap_or_default(),
+        api.list(&kube::pods()).unwrap_or_default(),
+    );
     let mut notices = Vec::new();
     for host in unreachable {
-        let (address, port) = (
-            host.address.to_string(),
-            host.ssh.port.unwrap_or(22).to_string(),
-        );
-        let objects = listed.lines().filter_map(|it| user_of(it, &address, &port));
+        let (address, port) = (host.address.to_string(), host.ssh.port.unwrap_or(22));
+        let services = services.iter().filter(|it| listens_on(it, &address, port));
+        let pods = pods
+            .iter()
+            .filter(|it| it.node == host.name && it.host_ports.contains(&port.to_string()));
+        let objects = services
+            .map(|it| format!("Service {}", it.metadata.full_name()))
+            .chain(pods.map(|it| format!("Pod {}", it.full_name())));
         notices.extend(objects.take(MAX_NAMED).map(|it| {
-            let (object, host) = (crate::untrusted::line(it), &host.name);
+            let (object, host) = (crate::untrusted::line(&it), &host.name);
             format!(
                 "{object} takes over the SSH port of {host}: give it another port, or delete it"
             )
@@ -43,9 +47,10 @@ pub(crate) fn notices(site: &Site<'_>, view: &View<'_>) -> Vec<String> {
     notices
 }
 
-fn user_of<'a>(line: &'a str, address: &str, port: &str) -> Option<&'a str> {
-    let mut fields = line.split('|');
-    let (name, addresses, ports) = (fields.next()?, fields.next()?, fields.next()?);
-    let has = |list: &str, item| list.split(' ').any(|it| it == item);
-    (has(addresses, address) && has(ports, port)).then_some(name)
+fn listens_on(service: &Service, address: &str, port: u16) -> bool {
+    let assigned = service.status.load_balancer.ingress.iter().map(|it| &it.ip);
+    assigned
+        .chain(&service.spec.external_ips)
+        .any(|it| it == address)
+        && service.spec.ports.iter().any(|it| it.port == port)
 }

@@ -19,10 +19,6 @@ use crate::environment::Environment;
 use crate::error::Error;
 use crate::site::Site;
 
-/// Runs kubectl as the cluster's administrator: its arguments, and what it reads. Gives what it writes; a failure has its
-/// last words.
-pub(crate) type Kubectl<'a> = dyn FnMut(&[&str], &str) -> Result<String> + 'a;
-
 /// Kubernetes issues no shorter ones.
 const SHORTEST: Duration = Duration::from_secs(10 * 60);
 /// A credential that lasts longer is one that nobody remembers.
@@ -106,13 +102,12 @@ pub fn create(
     let router_ca =
         router_ca.map(|it| kubeconfig::router_ca(it.as_bytes(), "the router's CA bundle"));
     let router_ca = router_ca.transpose().map_err(Error::invalid)?;
-    Ok(with_kubectl(spec, environment, |kubectl| {
-        let ca = match spec.edge.api.passthrough {
-            true => Some(kubeconfig::cluster_ca(kubectl)?),
-            false => router_ca,
-        };
-        issue(spec, access, ca.as_deref(), kubectl)
-    })?)
+    let site = Site::reach_masters(spec, environment)?;
+    let ca = match spec.edge.api.passthrough {
+        true => Some(site.kube().cluster_ca()?),
+        false => router_ca,
+    };
+    Ok(issue(&site, access, ca.as_deref())?)
 }
 
 /// Lists the credentials, including expired ones.
@@ -120,7 +115,7 @@ pub fn create(
 /// # Errors
 /// If the API cannot be used.
 pub fn list(spec: &ClusterSpec, environment: &Environment<'_>) -> Result<Vec<Held>, Error> {
-    Ok(with_kubectl(spec, environment, accounts::list)?)
+    Ok(accounts::list(&Site::reach_masters(spec, environment)?)?)
 }
 
 /// Revokes a credential. Returns whether it existed.
@@ -134,32 +129,18 @@ pub fn revoke(
 ) -> Result<bool, Error> {
     check_name(name)
         .map_err(|reason| Error::Invalid(format!("the credential's name: {reason}")))?;
-    Ok(with_kubectl(spec, environment, |kubectl| {
-        accounts::revoke(name, kubectl)
-    })?)
-}
-
-/// Runs `action` with kubectl on a master whose API server responds.
-pub(crate) fn with_kubectl<T>(
-    spec: &ClusterSpec,
-    environment: &Environment<'_>,
-    action: impl FnOnce(&mut Kubectl<'_>) -> Result<T>,
-) -> Result<T> {
-    let site = Site::reach_masters(spec, environment)?;
-    action(&mut |arguments, input| site.kube().run(arguments, input))
+    Ok(accounts::revoke(
+        name,
+        &Site::reach_masters(spec, environment)?,
+    )?)
 }
 
 /// `ca`: the PEM that the kubeconfig trusts.
-pub(crate) fn issue(
-    spec: &ClusterSpec,
-    access: &Access,
-    ca: Option<&str>,
-    kubectl: &mut Kubectl<'_>,
-) -> Result<Credential> {
+fn issue(site: &Site<'_>, access: &Access, ca: Option<&str>) -> Result<Credential> {
     let now = accounts::moment(OffsetDateTime::now_utc());
-    let issued = accounts::create(access, &now, kubectl)?;
+    let issued = accounts::create(access, &now, site)?;
     Ok(Credential {
-        kubeconfig: kubeconfig::text(spec, ca, access, &issued.token),
+        kubeconfig: kubeconfig::text(site.spec, ca, access, &issued.token),
         token: issued.token,
         expires: issued.expires,
     })

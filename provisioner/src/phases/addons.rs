@@ -2,12 +2,15 @@
 
 pub(crate) mod drift;
 
+use std::time::Duration;
+
 use anyhow::{Context as _, Result, anyhow};
 use config::cluster::IngressController;
 use serde_json::{Value, json};
 
 use super::{Phase, ingress, rollout};
 use crate::bundle::Bundle;
+use crate::kube::{self, Workload};
 use crate::plan::{Action, Plan, Step, View, names};
 use crate::render;
 use crate::render::ingress::template;
@@ -102,7 +105,7 @@ fn key(manifest: &Manifest) -> String {
 }
 
 fn text(manifest: &Manifest) -> String {
-    json!({"apiVersion": "v1", "kind": "List", "items": manifest.objects}).to_string()
+    kube::list_text(&manifest.objects)
 }
 
 /// Removes what a manifest has, but not what others share with it: its namespace and its class.
@@ -112,9 +115,8 @@ fn text(manifest: &Manifest) -> String {
 pub(super) fn remove(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
     let is_shared = |it: &&Value| it["kind"] == "Namespace" || it["kind"] == CLASS;
     let own = manifest.objects.iter().filter(|it| !is_shared(it));
-    let own = json!({"apiVersion": "v1", "kind": "List", "items": own.collect::<Vec<_>>()});
-    let delete = ["delete", "--ignore-not-found", "--wait=false", "-f", "-"];
-    site.kube().run(&delete, &own.to_string())?;
+    site.kube()
+        .delete_listed(&kube::list_text(&Vec::from_iter(own.cloned())))?;
     note(site, &key(manifest), &Value::Null)
 }
 
@@ -124,16 +126,19 @@ pub(crate) fn noted(manifest: &Manifest) -> (String, String) {
     (key(manifest), sha256::of(text(manifest)))
 }
 
-/// What has pods that must become ready: `daemonset/ingress-nginx-controller`, and its namespace as a flag.
-fn workloads(manifest: &Manifest) -> impl Iterator<Item = (String, String)> {
-    manifest.objects.iter().filter_map(|object| {
-        let kind = object["kind"].as_str()?.to_lowercase();
-        let metadata = &object["metadata"];
-        let name = metadata["name"].as_str()?;
-        let namespace = metadata["namespace"].as_str().unwrap_or("default");
-        let has_pods = matches!(kind.as_str(), "deployment" | "daemonset" | "statefulset");
-        has_pods.then(|| (format!("{kind}/{name}"), format!("--namespace={namespace}")))
-    })
+/// What has pods that must become ready.
+fn workloads(manifest: &Manifest) -> impl Iterator<Item = Workload> {
+    let has_pods = |it: &&Value| {
+        matches!(
+            it["kind"].as_str(),
+            Some("Deployment" | "DaemonSet" | "StatefulSet")
+        )
+    };
+    manifest
+        .objects
+        .iter()
+        .filter(has_pods)
+        .map(|it| serde_json::from_value(it.clone()).expect("our own workloads are valid"))
 }
 
 /// Starts the pods of manifests anew, as many at a time as each workload allows.
@@ -141,10 +146,9 @@ fn workloads(manifest: &Manifest) -> impl Iterator<Item = (String, String)> {
 /// # Errors
 /// If they do not become ready in time.
 pub(crate) fn restart(site: &Site<'_>, manifests: &[Manifest]) -> Result<()> {
-    for (workload, namespace) in manifests.iter().flat_map(workloads) {
-        site.kube()
-            .run(&["rollout", "restart", &workload, &namespace], "")?;
-        rollout::wait(site, &workload, &namespace)?;
+    for workload in manifests.iter().flat_map(workloads) {
+        site.kube().restart(&workload)?;
+        rollout::wait(site, &workload)?;
     }
     Ok(())
 }
@@ -181,13 +185,9 @@ pub(crate) fn run(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
     for class in manifest.objects.iter().filter(|it| it["kind"] == CLASS) {
         replace(site, class)?;
     }
-    // kubectl knows these types itself. To read the API server's description of them takes it longer than all the rest.
-    site.kube().run(
-        &["apply", "--openapi-patch=false", "-f", "-"],
-        &text(&complete),
-    )?;
-    for (workload, namespace) in workloads(manifest) {
-        rollout::wait(site, &workload, &namespace)?;
+    site.kube().apply(&complete.objects)?;
+    for workload in workloads(manifest) {
+        rollout::wait(site, &workload)?;
     }
     note(site, &key(manifest), &sha256::of(text(manifest)).into())
 }
@@ -195,28 +195,30 @@ pub(crate) fn run(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
 /// A class keeps its controller for life, so it makes room for one with another. Its Ingress objects stay.
 fn replace(site: &Site<'_>, class: &Value) -> Result<()> {
     let name = class["metadata"]["name"].as_str().unwrap_or_default();
-    let controller = "jsonpath={.spec.controller}";
-    let found = ["get", CLASS, name, "--ignore-not-found", "-o", controller];
-    let found = site.kube().run(&found, "")?;
-    if found.is_empty() || class["spec"]["controller"] == found.trim() {
+    let existing = kube::values("ingressclasses", &["spec", "controller"]).name(name);
+    if site
+        .kube()
+        .get(&existing)?
+        .is_none_or(|it| class["spec"]["controller"] == it.value)
+    {
         return Ok(());
     }
-    site.kube().run(&["delete", CLASS, name], "").map(drop)
+    let wait = site.poll(
+        &site.spec.name,
+        "the old IngressClass to be deleted",
+        Duration::from_secs(60),
+    );
+    site.kube().delete_and_wait(&existing, wait).map(drop)
 }
 
 /// Notes the SHA-256 of what was applied, or forgets it.
 pub(crate) fn note(site: &Site<'_>, key: &str, hash: &Value) -> Result<()> {
-    let hash = json!({"data": {key: hash}}).to_string();
-    let line = [
-        "patch",
-        "configmap",
-        NOTE,
-        "--namespace=kube-system",
-        "--type=merge",
-        "--patch",
-        &hash,
-    ];
-    if site.kube().run(&line, "").is_ok() {
+    let entry = json!({"data": {key: hash}});
+    let patch = || {
+        site.kube()
+            .patch("configmap", Some("kube-system"), NOTE, &entry)
+    };
+    if patch().is_ok() {
         return Ok(());
     }
     // The first one makes it.
@@ -225,6 +227,6 @@ pub(crate) fn note(site: &Site<'_>, key: &str, hash: &Value) -> Result<()> {
         "kind": "ConfigMap",
         "metadata": {"name": NOTE, "namespace": "kube-system"},
     });
-    site.kube().run(&["apply", "-f", "-"], &kept.to_string())?;
-    site.kube().run(&line, "").map(drop)
+    site.kube().apply(&[kept])?;
+    patch()
 }

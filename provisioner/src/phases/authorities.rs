@@ -5,11 +5,12 @@ use anyhow::{Result, bail};
 
 use super::Phase;
 use crate::component::{Component, Content, File, Shared};
+use crate::kube;
 use crate::layout;
 use crate::pki::rotation::encryption_keys;
 use crate::plan::{Plan, View};
+use crate::render;
 use crate::render::etcd::etcdctl;
-use crate::render::{self, admin::kubectl};
 use crate::site::{KeyStore, Site};
 
 /// How long it may take to write all secrets of a cluster.
@@ -20,31 +21,22 @@ const WRITING_SECONDS: u64 = 3600;
 /// # Errors
 /// One is still encrypted by an older key.
 pub(crate) fn encrypt_anew(site: &Site<'_>, keys: &KeyStore) -> Result<()> {
-    const WRITE: &str =
-        r#""$@" get secrets --all-namespaces --output=json | "$@" replace --filename=-"#;
     // What etcd does not tell counts as left: the old key would be forgotten else.
     const COUNT: &str = r#"key=$1; shift; { "$@" || printf '\nk8s:enc:unread:v1:unread:\n'; } | grep --text --only-matching '^k8s:enc:[^:]*:v1:[^:]*:' | grep --count --invert-match ":$key:$" || :"#;
     let master = site.kube().master()?;
     let keys = encryption_keys(&*keys.keyring(site)?)?;
-    let sh = |script: &str, first: &[&str], line: &[String], seconds| {
-        let line = line.iter().map(String::as_str);
-        let line: Vec<&str> = ["sh", "-c", script, "sh"]
-            .into_iter()
-            .chain(first.iter().copied())
-            .chain(line)
-            .collect();
-        site.run_for(&master, &line, "", seconds)
-    };
     site.say(&master, "re-encrypting all secrets");
     // Whoever changes or deletes one meanwhile has done so with the new key. What is left is counted.
-    let written = sh(WRITE, &[], &kubectl(&[]), WRITING_SECONDS);
+    let written = site.kube().on(&master).rewrite_secrets(WRITING_SECONDS);
     let values = etcdctl(&[
         "get",
         "--prefix",
         "/registry/secrets/",
         "--print-value-only",
     ]);
-    let left = sh(COUNT, &[&keys[0]], &values, WRITING_SECONDS)?;
+    let mut count = vec!["sh", "-c", COUNT, "sh", &keys[0]];
+    count.extend(values.iter().map(String::as_str));
+    let left = site.run_for(&master, &count, "", WRITING_SECONDS)?;
     match left.trim() {
         "0" => Ok(()),
         left => {
@@ -66,15 +58,10 @@ pub(crate) fn encrypt_anew(site: &Site<'_>, keys: &KeyStore) -> Result<()> {
 /// # Errors
 /// If no API server answers.
 pub(crate) fn forget_published(site: &Site<'_>) -> Result<()> {
-    let published = "configmap/extension-apiserver-authentication";
-    let delete = [
-        "delete",
-        published,
-        "--namespace=kube-system",
-        "--ignore-not-found",
-        "--wait=false",
-    ];
-    site.kube().run(&delete, "").map(drop)
+    let published = kube::names("configmaps")
+        .namespace("kube-system")
+        .name("extension-apiserver-authentication");
+    site.kube().delete(&published).map(drop)
 }
 
 pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {

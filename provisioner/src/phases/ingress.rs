@@ -1,14 +1,15 @@
 //! Another ingress controller takes over: it runs beside the first one until both answer alike, then the NodePorts lead to it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use config::cluster::{Ingress, IngressController};
-use serde_json::Value;
 
 use super::{Phase, addons, etcd, mutual_tls};
 use crate::facts::Facts;
+use crate::kube;
 use crate::layout;
 pub(crate) use crate::plan::action::IngressChange as Change;
 use crate::plan::{Action, Step, View};
@@ -16,7 +17,7 @@ use crate::protocol::{Answer, Request};
 use crate::render::ingress::{CLASS, LABEL, NAME, controller, name};
 use crate::site::Site;
 use crate::stack::ingress::{ALL, image};
-use crate::state::addons::{current, selected};
+use crate::state::addons::{current, ingress_service};
 
 /// How long both may take until they have heard of everything.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -38,10 +39,7 @@ pub(crate) fn installed(facts: &BTreeMap<String, Facts>) -> Option<IngressContro
 
 /// Who gets the requests, asked now.
 fn ask_current(site: &Site<'_>) -> Result<Option<IngressController>> {
-    let answer = site
-        .kube()
-        .run(&selected().each_ref().map(String::as_str), "")?;
-    Ok(current(Some(&answer)))
+    Ok(current(&site.kube().list(&ingress_service())?))
 }
 
 /// What comes before the NodePorts lead to another one, if they are going to.
@@ -109,17 +107,13 @@ fn compare(
     from: IngressController,
     to: IngressController,
 ) -> Result<()> {
-    let list = site
-        .kube()
-        .run(&["get", "ingresses", "--all-namespaces", "-o", "json"], "")?;
-    let list: Value = serde_json::from_str(&list).context("read the Ingress objects")?;
-    let asked = asked(&list);
+    let asked = asked(&site.kube().list(&kube::ingresses())?);
     let wait = site.poll(host, "both controllers to respond alike", PATIENCE);
     let mut differences = wait.remaining(|| {
         let (first, second) = (pod(site, from)?, pod(site, to)?);
         let mut differences = Vec::new();
         for (name, path) in asked.iter().take(MOST_PATHS) {
-            let answers = [&first, &second].map(|pod| answer(site, host, pod, name, path));
+            let answers = [first, second].map(|pod| answer(site, host, pod, name, path));
             if let [old, new] = &answers
                 && old != new
             {
@@ -145,19 +139,18 @@ fn compare(
 }
 
 /// Names and paths of everything that controllers serve. What is no plain path, such as a regular expression, is left out.
-fn asked(list: &Value) -> BTreeSet<(String, String)> {
-    let each = |value: &Value| value.as_array().cloned().unwrap_or_default();
+fn asked(ingresses: &[kube::Ingress]) -> BTreeSet<(String, String)> {
     let mut asked = BTreeSet::new();
-    for ingress in each(&list["items"]) {
-        let class = ingress["spec"]["ingressClassName"].as_str();
+    for ingress in ingresses {
+        let class = ingress.spec.ingress_class_name.as_deref();
         if class.is_some_and(|it| it != CLASS) {
             continue;
         }
-        for rule in each(&ingress["spec"]["rules"]) {
-            let host = rule["host"].as_str().unwrap_or("any.invalid");
+        for rule in &ingress.spec.rules {
+            let host = rule.host.as_deref().unwrap_or("any.invalid");
             let host = host.replacen('*', "any", 1);
-            for path in each(&rule["http"]["paths"]) {
-                let path = path["path"].as_str().unwrap_or("/");
+            for path in &rule.http.paths {
+                let path = path.path.as_deref().unwrap_or("/");
                 let is_plain = |it: u8| it.is_ascii_alphanumeric() || b"/-_.~%".contains(&it);
                 if path.starts_with('/') && path.bytes().all(is_plain) {
                     asked.insert((host.clone(), path.to_owned()));
@@ -169,20 +162,21 @@ fn asked(list: &Value) -> BTreeSet<(String, String)> {
 }
 
 /// The address of a pod that is ready.
-fn pod(site: &Site<'_>, controller: IngressController) -> Result<String> {
-    const ADDRESSES: &str = r#"jsonpath={range .items[?(@.status.containerStatuses[0].ready==true)]}{.status.podIP} {.spec.containers[0].ports[?(@.name=="http")].containerPort}{"\n"}{end}"#;
-    let selector = format!("--selector={LABEL}={}", name(controller));
-    let namespace = format!("--namespace={NAME}");
-    let pods = site
-        .kube()
-        .run(&["get", "pods", &namespace, &selector, "-o", ADDRESSES], "")?;
-    let first = pods.lines().next();
-    let first = first.with_context(|| format!("no pod of {} is ready", name(controller)))?;
-    Ok(first.replace(' ', ":"))
+fn pod(site: &Site<'_>, controller: IngressController) -> Result<SocketAddr> {
+    let name = name(controller);
+    let pods = site.kube().list(
+        &kube::pods()
+            .namespace(NAME)
+            .label(&format!("{LABEL}={name}")),
+    )?;
+    let mut ready = pods.iter().filter(|it| it.is_ready);
+    ready
+        .find_map(|it| Some(SocketAddr::new(it.address?, it.http_port?)))
+        .with_context(|| format!("no pod of {name} is ready"))
 }
 
 /// The status, and where it leads to. What keeps an answer from coming is one, too.
-fn answer(site: &Site<'_>, host: &str, pod: &str, name: &str, path: &str) -> String {
+fn answer(site: &Site<'_>, host: &str, pod: SocketAddr, name: &str, path: &str) -> String {
     let ask = Request::Ask {
         url: format!("http://{pod}{path}"),
         host: name.to_owned(),
@@ -196,7 +190,7 @@ fn answer(site: &Site<'_>, host: &str, pod: &str, name: &str, path: &str) -> Str
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::facts::FileFact;
@@ -213,7 +207,7 @@ mod tests {
             ingress(Some("nginx"), "a.example.org", &["/"]),
             ingress(Some("other"), "b.example.org", &["/"]),
         ]});
-        let asked = asked(&list);
+        let asked = asked(&kube::ingresses().parse(&list.to_string()).unwrap());
         let asked: Vec<_> = asked
             .iter()
             .map(|(host, path)| format!("{host}{path}"))
@@ -243,11 +237,16 @@ mod tests {
 
     #[test]
     fn the_selector_tells_who_gets_the_requests() {
-        assert_eq!(current(Some("nginx-ingress")), Some(IngressController::F5));
+        let selecting = |name: &str| {
+            current(&[
+                serde_json::from_value(json!({"spec": {"selector": {LABEL: name}}})).unwrap(),
+            ])
+        };
+        assert_eq!(selecting("nginx-ingress"), Some(IngressController::F5));
         assert_eq!(
-            current(Some("ingress-nginx\n")),
+            selecting("ingress-nginx"),
             Some(IngressController::IngressNginx)
         );
-        assert_eq!([current(Some("")), current(None)], [None, None]);
+        assert_eq!([selecting("other"), current(&[])], [None, None]);
     }
 }

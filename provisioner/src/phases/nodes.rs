@@ -10,22 +10,31 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use config::cluster::{ClusterSpec, Ingress};
 use config::roles::Role;
+use serde_json::{Value, json};
 
 use self::drain::vacate;
 use super::{Phase, etcd, removal, workers};
+use crate::error::Error;
+use crate::kube::{self, Node, Pod, Selection};
 pub(crate) use crate::plan::action::NodeChange as Change;
 use crate::plan::{Action, Plan, Seen, Step, View};
-use crate::render::admin::kubectl;
 use crate::render::ingress::{self, WITHOUT_INGRESS};
-use crate::render::{VOLUMES_NODE, registrar};
+use crate::render::{MANAGED, VOLUMES_NODE, registrar};
 use crate::site::Site;
 use crate::state::nodes::{LABEL, VACATED};
+use crate::wait::listed;
 
 /// How long kubelet and pods are waited for when kubelet has begun anew.
 const SETTLE: Duration = Duration::from_secs(30);
 
 /// How long an add-on's pod may take to start.
 const START: Duration = Duration::from_secs(60);
+
+/// How long a node may take to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How long finalizers may hold a deleted Node.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The value of [`VACATED`] on a node that somebody else had cordoned. It stays cordoned afterwards.
 const WAS_CORDONED: &str = "was-cordoned";
@@ -166,18 +175,16 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
                 false => Ok(()),
             }
         }
-        Change::Drain if exists(site, host)? => drain_and_delete(site, host),
+        Change::Drain if find(site, host)?.is_some() => drain_and_delete(site, host),
         Change::Drain | Change::Delete => {
             removal::confirm(site, Role::Worker, host)?;
             delete(site, host)
         }
         Change::DeleteUnlisted => {
-            let names = site.kube().run(
-                &["get", "nodes", "-o=jsonpath={.items[*].metadata.name}"],
-                "",
-            )?;
-            let mut unlisted = names
-                .split_whitespace()
+            let nodes = site.kube().list(&kube::names("nodes"))?;
+            let mut unlisted = nodes
+                .iter()
+                .map(|it| &it.name)
                 .filter(|it| is_unlisted(site.spec, it));
             unlisted.try_for_each(|it| delete(site, it))
         }
@@ -196,20 +203,33 @@ fn drain_and_delete(site: &Site<'_>, host: &str) -> Result<()> {
     delete(site, host)
 }
 
-fn exists(site: &Site<'_>, host: &str) -> Result<bool> {
-    let get = ["get", "node", host, "--ignore-not-found", "-o", "name"];
-    Ok(!site.kube().run(&get, "")?.trim().is_empty())
+fn find(site: &Site<'_>, host: &str) -> Result<Option<Node>> {
+    site.kube().get(&kube::nodes().name(host))
+}
+
+fn node(site: &Site<'_>, host: &str) -> Result<Node> {
+    find(site, host)?.with_context(|| format!("node {host} is not registered"))
+}
+
+fn patch(site: &Site<'_>, host: &str, patch: &Value) -> Result<()> {
+    site.kube().patch("node", None, host, patch)
 }
 
 fn ready(site: &Site<'_>, host: &str) -> Result<()> {
-    let name = format!("node/{host}");
-    let line = kubectl(&["wait", "--for=condition=Ready", &name, "--timeout=3s"]);
-    let master = site.kube().master()?;
-    site.wait(&master, &format!("node {host} to be ready"), line, 120)?;
-    let label = format!("{LABEL}=");
-    site.kube()
-        .run(&["label", "--overwrite", &name, &label], "")
-        .map(drop)
+    let what = format!("node {host} to be ready");
+    site.poll(host, &what, READY_TIMEOUT).require(|| {
+        Ok(match node(site, host) {
+            Ok(node) if node.is_ready() => Vec::new(),
+            Ok(node) => vec![
+                node.readiness()
+                    .map(|it| it.message.clone())
+                    .unwrap_or_default(),
+            ],
+            Err(error) if error.is::<Error>() => return Err(error),
+            Err(error) => vec![format!("{error:#}")],
+        })
+    })?;
+    patch(site, host, &json!({"metadata": {"labels": {LABEL: ""}}}))
 }
 
 /// Processors and memory in bytes, as its kubelet tells them.
@@ -217,30 +237,26 @@ fn ready(site: &Site<'_>, host: &str) -> Result<()> {
 /// # Errors
 /// It does not become ready in time.
 pub(super) fn capacity(site: &Site<'_>, host: &str) -> Result<(u32, u64)> {
-    const CAPACITY: &str = "jsonpath={.status.capacity.cpu} {.status.capacity.memory}";
     hear(site, host)?;
     ready(site, host)?;
-    let told = site
-        .kube()
-        .run(&["get", "node", host, "-o", CAPACITY], "")?;
+    let reported = node(site, host)?.status.capacity;
     let capacity = || {
-        let (cpus, memory) = told.trim().split_once(' ')?;
+        let (cpus, memory) = (reported.get("cpu")?, reported.get("memory")?);
         let kibibytes: u64 = memory.strip_suffix("Ki")?.parse().ok()?;
         Some((cpus.parse().ok()?, kibibytes << 10))
     };
-    capacity().with_context(|| format!("cannot parse the node's capacity: {told}"))
+    capacity().with_context(|| format!("cannot parse the node's capacity: {reported:?}"))
 }
 
 /// Until the API has heard from the kubelet that runs now: before that, it tells how everything was.
 fn hear(site: &Site<'_>, host: &str) -> Result<()> {
     // Both by the worker's clock, in the form of the API's times. `date` cannot parse the abbreviations of most time zones.
     const BEGAN: &str = "export TZ=UTC LC_ALL=C; date --date=\"$(systemctl show --value --property=ActiveEnterTimestamp kubelet.service)\" +%FT%TZ";
-    const HEARD: &str = r#"jsonpath={.status.conditions[?(@.type=="Ready")].lastHeartbeatTime}"#;
     let began = site.run(host, &["sh", "-c", BEGAN], "")?;
-    let heard = || site.kube().run(&["get", "node", host, "-o", HEARD], "");
+    let heard = || node(site, host).map(|it| it.readiness()?.last_heartbeat_time.clone());
     if !site
         .poll(host, "kubelet's heartbeat", SETTLE)
-        .until(|| Ok(heard()?.trim() >= began.trim()))?
+        .until(|| Ok(heard()?.as_deref() >= Some(began.trim())))?
     {
         site.say(
             host,
@@ -254,30 +270,42 @@ fn hear(site: &Site<'_>, host: &str) -> Result<()> {
 fn settle(site: &Site<'_>, host: &str) -> Result<()> {
     // What kubelet says of pods comes a moment after its first word.
     site.environment.clock.sleep(Duration::from_secs(3));
-    let here = format!("--field-selector=spec.nodeName={host},status.phase=Running");
-    let found = ["get", "pods", "--all-namespaces", &here, "-o", "name"];
-    if site.kube().run(&found, "")?.trim().is_empty() {
-        return Ok(());
-    }
-    let pods = ["wait", "pods", "--for=condition=Ready", "--all-namespaces"];
-    let line = kubectl(&[&pods[..], &[&here, "--timeout=3s"]].concat());
-    let what = format!("the pods of {host} to be ready");
-    if let Err(error) = site.wait(&site.kube().master()?, &what, line, SETTLE.as_secs()) {
-        site.environment.cancel.check()?;
-        site.say(host, &format!("continuing: {error:#}"));
+    let unready = site
+        .poll(host, "its pods to be ready", SETTLE)
+        .remaining(|| {
+            Ok(match site.kube().list(&kube::pods().on_node(host)) {
+                Ok(pods) => pods
+                    .iter()
+                    .filter(|it| it.is_running && !it.is_ready)
+                    .map(Pod::full_name)
+                    .collect(),
+                Err(error) => vec![format!("{error:#}")],
+            })
+        })?;
+    if !unready.is_empty() {
+        site.say(
+            host,
+            &format!(
+                "continuing, although pods are not ready{}",
+                listed(&unready)
+            ),
+        );
     }
     Ok(())
 }
 
+fn ingress_pods(host: &str) -> Selection<Pod> {
+    kube::pods().namespace(ingress::NAME).on_node(host)
+}
+
 /// Before a vacated host goes off: its ingress finishes the requests that are under way.
 pub(super) fn ingress_leaves(site: &Site<'_>, host: &str) -> Result<()> {
-    let mark = format!("{WITHOUT_INGRESS}=yes");
-    site.kube()
-        .run(&["label", "node", host, "--overwrite", &mark], "")?;
-    let here = format!("--field-selector=spec.nodeName={host}");
-    let namespace = format!("--namespace={}", ingress::NAME);
-    let pods = ["get", "pods", &namespace, &here, "-o", "name"];
-    let have_left = || Ok(site.kube().run(&pods, "")?.trim().is_empty());
+    patch(
+        site,
+        host,
+        &json!({"metadata": {"labels": {WITHOUT_INGRESS: "yes"}}}),
+    )?;
+    let have_left = || Ok(site.kube().list(&ingress_pods(host))?.is_empty());
     if !site
         .poll(host, "its ingress pod to terminate", SETTLE)
         .until(have_left)?
@@ -293,13 +321,13 @@ pub(super) fn ingress_leaves(site: &Site<'_>, host: &str) -> Result<()> {
 /// A worker's NodePorts drop routers' connections until its own ingress pod is ready. The registrar cannot tell: kube-proxy
 /// sends requests from the host itself to any worker.
 fn ingress_serves(site: &Site<'_>, host: &str) -> Result<()> {
-    const READY: &str = r#"-o=jsonpath={range .items[*]}{.status.conditions[?(@.type=="Ready")].status}{.metadata.deletionTimestamp}{"\n"}{end}"#;
     if site.spec.components.ingress == Ingress::Off {
         return Ok(());
     }
-    let here = format!("--field-selector=spec.nodeName={host}");
-    let pods = ["get", "pods", "--namespace", ingress::NAME, &here, READY];
-    let is_ready = || Ok(site.kube().run(&pods, "")?.lines().any(|it| it == "True"));
+    let is_ready = || {
+        let pods = site.kube().list(&ingress_pods(host))?;
+        Ok(pods.iter().any(|it| it.is_ready && !it.is_terminating))
+    };
     if !site
         .poll(host, "its ingress pod to be ready", START)
         .until(is_ready)?
@@ -314,20 +342,26 @@ fn ingress_serves(site: &Site<'_>, host: &str) -> Result<()> {
 
 /// Replicas of DNS and Linkerd that must not share a worker have waited for this one.
 fn replicas_return(site: &Site<'_>, host: &str) -> Result<()> {
-    const COUNTS: &str = "-o=jsonpath={.items[*].status.unavailableReplicas}";
-    let ours = [
-        "--field-selector=metadata.namespace=kube-system,metadata.name=coredns",
-        "--field-selector=metadata.namespace=linkerd",
-    ];
-    for selector in ours {
-        let list = ["get", "deployments", "--all-namespaces", selector, COUNTS];
-        if !site
+    for ours in [
+        kube::deployments().label(MANAGED),
+        kube::deployments().namespace("linkerd"),
+    ] {
+        let lacking = site
             .poll(host, "the add-ons' replicas", START)
-            .until(|| Ok(site.kube().run(&list, "")?.is_empty()))?
-        {
+            .remaining(|| {
+                let all = site.kube().list(&ours)?.into_iter();
+                Ok(all
+                    .filter(|it| it.status.unavailable_replicas > 0)
+                    .map(|it| it.reference())
+                    .collect())
+            })?;
+        if !lacking.is_empty() {
             site.say(
                 host,
-                "continuing, although a DNS or Linkerd replica is not ready",
+                &format!(
+                    "continuing, although a replica is not ready{}",
+                    listed(&lacking)
+                ),
             );
         }
     }
@@ -336,15 +370,18 @@ fn replicas_return(site: &Site<'_>, host: &str) -> Result<()> {
 
 /// Says whether the node takes pods again: somebody else's cordon stays.
 fn take_back(site: &Site<'_>, host: &str) -> Result<bool> {
-    let mark = format!("-o=jsonpath={{.metadata.annotations.{VACATED}}}");
-    let opens = site.kube().run(&["get", "node", host, &mark], "")? != WAS_CORDONED;
+    let opens = node(site, host)?
+        .metadata
+        .annotations
+        .get(VACATED)
+        .is_none_or(|it| it != WAS_CORDONED);
+    // In one request: once the mark is gone, no later run undoes the rest.
+    let mut changes =
+        json!({"metadata": {"annotations": {VACATED: null}, "labels": {WITHOUT_INGRESS: null}}});
     if opens {
-        site.kube().run(&["uncordon", host], "")?;
+        changes["spec"] = json!({"unschedulable": null});
     }
-    site.kube()
-        .run(&["annotate", "node", host, &format!("{VACATED}-")], "")?;
-    site.kube()
-        .run(&["label", "node", host, &format!("{WITHOUT_INGRESS}-")], "")?;
+    patch(site, host, &changes)?;
     if announces(site) {
         ingress_serves(site, host)?;
         site.start(host, registrar::UNIT)?;
@@ -358,16 +395,13 @@ fn announces(site: &Site<'_>) -> bool {
 
 /// What the node still runs is forgotten with it, so that nobody is led there.
 fn delete(site: &Site<'_>, host: &str) -> Result<()> {
+    let wait = site.poll(host, "its Node to be deleted", DELETE_TIMEOUT);
     site.kube()
-        .run(&["delete", "node", host, "--ignore-not-found"], "")?;
-    let here = format!("--field-selector=spec.nodeName={host}");
-    let now = ["--force", "--grace-period=0"];
-    let pods = ["delete", "pods", "--all-namespaces", &here];
-    site.kube().run(&[&pods[..], &now].concat(), "")?;
+        .delete_and_wait(&kube::names("nodes").name(host), wait)?;
+    site.kube().force_delete(&kube::pods().on_node(host))?;
     // Claims of them stay, and say that they have lost theirs.
-    let volumes = format!("--selector={VOLUMES_NODE}={host}");
-    let delete = ["delete", "persistentvolumes", &volumes, "--wait=false"];
-    site.kube().run(&delete, "")?;
+    site.kube()
+        .delete(&kube::names("persistentvolumes").label(&format!("{VOLUMES_NODE}={host}")))?;
     // Until kube-proxy has heard of it everywhere.
     site.environment.clock.sleep(Duration::from_secs(2));
     Ok(())

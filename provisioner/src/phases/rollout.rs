@@ -2,103 +2,103 @@
 
 use anyhow::Result;
 
-use crate::render::admin::kubectl;
+use crate::kube::{self, Event, Node, Pod, Workload};
 use crate::site::Site;
+use crate::untrusted;
 
 /// How long a rollout is waited for before it is checked whether it can finish at all, and how long after that.
 const PERIODS_SECONDS: [u64; 2] = [30, 150];
 
-/// Waits until the pods of a workload are those that it asks for, and ready. `namespace` is a flag: `--namespace=linkerd`.
+/// Waits until the pods of a workload are those that it asks for, and ready.
 ///
 /// # Errors
 /// If they are not in time, with what the cluster says of it.
-pub(crate) fn wait(site: &Site<'_>, workload: &str, namespace: &str) -> Result<()> {
+pub(crate) fn wait(site: &Site<'_>, workload: &Workload) -> Result<()> {
     let master = site.kube().master()?;
-    let line = kubectl(&["rollout", "status", workload, namespace, "--timeout=4s"]);
-    let what = format!("{workload} to be ready");
     let mut result = Ok(());
     for seconds in PERIODS_SECONDS {
-        result = site.wait(&master, &what, line.clone(), seconds);
+        result = site.kube().on(&master).wait_for_rollout(workload, seconds);
         if result.is_ok() {
             break;
         }
         site.environment.cancel.check()?;
-        if lacks_a_worker(site, workload, namespace).unwrap_or(false) {
+        if lacks_a_worker(site, workload).unwrap_or(false) {
             let warning =
                 "runs with fewer replicas until a cordoned or tainted worker is schedulable again";
-            site.say(&master, &format!("{workload} {warning}"));
+            site.say(&master, &format!("{} {warning}", workload.reference()));
             return Ok(());
         }
     }
-    result.map_err(|error| match last_warning(site, namespace) {
-        Some(warning) => error.context(warning),
-        None => error,
-    })
+    result.map_err(
+        |error| match last_warning(site, &workload.metadata.namespace) {
+            Some(warning) => error.context(warning),
+            None => error,
+        },
+    )
 }
 
 /// Whether a Deployment serves, and only waits for a worker that is down or closed to pods: its replicas must not share one.
-fn lacks_a_worker(site: &Site<'_>, workload: &str, namespace: &str) -> Result<bool> {
-    const UNSCHEDULED: &str =
-        r#"{range .items[*]}{.metadata.name} {.status.conditions[*].reason}{"\n"}{end}"#;
-    const NODES: &str = r#"{range .items[*]}{.metadata.name} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}"#;
-    const PODS: &str = r#"{range .items[*]}{.metadata.name} {.spec.nodeName} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}"#;
-    let get = |what: &str, path: &str| {
-        site.kube().run(
-            &["get", what, namespace, &format!("-o=jsonpath={path}")],
-            "",
-        )
-    };
-    let name = workload.rsplit('/').next().unwrap_or(workload);
-    let is_waiting = |pod: &str| pod.starts_with(name) && pod.ends_with(" Unschedulable");
-    Ok(get("nodes", "{.items[*].spec.taints[*].effect}")?
-        .split(' ')
-        .any(|it| it == "NoSchedule")
-        && !get(workload, "{.status.availableReplicas}")?.is_empty()
-        && (get("pods", UNSCHEDULED)?.lines().any(is_waiting)
-            || is_stranded(name, &get("nodes", NODES)?, &get("pods", PODS)?)))
+fn lacks_a_worker(site: &Site<'_>, workload: &Workload) -> Result<bool> {
+    let (namespace, name) = (&workload.metadata.namespace, &workload.metadata.name);
+    let nodes = site.kube().list(&kube::nodes())?;
+    let live = site.kube().get(
+        &kube::objects::<Workload>(&workload.kind)
+            .namespace(namespace)
+            .name(name),
+    )?;
+    let mut pods = site.kube().list(&kube::pods().namespace(namespace))?;
+    pods.retain(|it| it.name.starts_with(name));
+    Ok(nodes
+        .iter()
+        .flat_map(|it| &it.spec.taints)
+        .any(|it| it.effect == "NoSchedule")
+        && live.is_some_and(|it| it.status.available_replicas > 0)
+        && (pods.iter().any(|it| it.is_unschedulable) || is_stranded(&nodes, &pods)))
 }
 
 /// Whether a workload has unready pods, and all are on nodes that are down. Kubernetes evicts those only after five minutes.
-fn is_stranded(name: &str, nodes: &str, pods: &str) -> bool {
-    let is_unready = |line: &&str| !line.ends_with(" True");
-    let down = Vec::from_iter(
+fn is_stranded(nodes: &[Node], pods: &[Pod]) -> bool {
+    let is_on_dead_node = |pod: &Pod| {
         nodes
-            .lines()
-            .filter(is_unready)
-            .map(|it| it.split(' ').next()),
-    );
-    let mut unready = pods
-        .lines()
-        .filter(is_unready)
-        .filter(|it| it.starts_with(name))
-        .peekable();
-    unready.peek().is_some() && unready.all(|it| down.contains(&it.split(' ').nth(1)))
+            .iter()
+            .any(|it| it.metadata.name == pod.node && !it.is_ready())
+    };
+    let mut unready = pods.iter().filter(|it| !it.is_ready).peekable();
+    unready.peek().is_some() && unready.all(is_on_dead_node)
 }
 
 /// Why pods do not start is said nowhere else: `FailedMount: secret "x" not found`.
 fn last_warning(site: &Site<'_>, namespace: &str) -> Option<String> {
-    let line = [
-        "get",
-        "events",
-        namespace,
-        "--field-selector=type=Warning",
-        "--sort-by=.lastTimestamp",
-        "-o",
-        r#"jsonpath={range .items[*]}{.reason}: {.message}{"\n"}{end}"#,
-    ];
-    let events = site.kube().run(&line, "").ok()?;
-    events.lines().last().map(str::to_owned)
+    let warnings = site
+        .kube()
+        .list(&kube::events().namespace(namespace).field("type=Warning"))
+        .ok()?;
+    let last = warnings.into_iter().max_by_key(Event::order)?;
+    Some(untrusted::line(&format!(
+        "{}: {}",
+        last.reason, last.message
+    )))
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
+    use super::*;
+
     #[test]
     fn only_pods_on_a_dead_worker_are_excused() {
-        let is_stranded = |pods| super::is_stranded("dns", "w1 Unknown\nw2 True\n", pods);
-        assert!(is_stranded(
-            "dns-a w1 False\ndns-b w2 True\nother w2 False\n"
-        ));
-        assert!(!is_stranded("dns-a w1 False\ndns-b w2 False\n"));
-        assert!(!is_stranded("dns-b w2 True\n"));
+        let nodes = [("w1", "Unknown"), ("w2", "True")].map(|(name, status)| {
+            let status = json!({"conditions": [{"type": "Ready", "status": status}]});
+            serde_json::from_value(json!({"metadata": {"name": name}, "status": status})).unwrap()
+        });
+        let pod = |node: &str, is_ready| Pod {
+            node: node.into(),
+            is_ready,
+            ..Pod::default()
+        };
+        assert!(is_stranded(&nodes, &[pod("w1", false), pod("w2", true)]));
+        assert!(!is_stranded(&nodes, &[pod("w1", false), pod("w2", false)]));
+        assert!(!is_stranded(&nodes, &[pod("w2", true)]));
     }
 }

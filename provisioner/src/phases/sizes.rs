@@ -2,6 +2,7 @@
 //! it was given last.
 
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use config::cluster::Host;
@@ -14,8 +15,8 @@ use crate::layout::{self, MASTER_UNITS};
 use crate::plan::capacity::{lacks, lacks_for};
 use crate::plan::difference;
 use crate::plan::{Action, Plan, Seen, Step, View};
+use crate::render;
 use crate::render::etcd::etcdctl;
-use crate::render::{self, admin::kubectl};
 use crate::site::Site;
 use crate::wait;
 
@@ -123,8 +124,14 @@ pub(crate) fn run(site: &Site<'_>, host: &str) -> Result<()> {
         }
         let health = etcdctl(&["endpoint", "health"]);
         site.wait(host, "its etcd member to be healthy", health, START_SECONDS)?;
-        let ready = kubectl(&["get", "--raw", "/readyz"]);
-        return site.wait(host, "its API server to be ready", ready, START_SECONDS);
+        let wait = site.poll(
+            host,
+            "its API server to be ready",
+            Duration::from_secs(START_SECONDS),
+        );
+        return wait
+            .retry(|| site.kube().on(host).probe("/readyz"))?
+            .context("its API server is not ready");
     }
     let (cpus, memory) = nodes::capacity(site, host)?;
     match &lacks_for(size, cpus, memory)[..] {

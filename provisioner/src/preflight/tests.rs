@@ -154,7 +154,7 @@ fn what_no_api_server_tells_is_not_passed_over_in_silence() {
     assert!(warns_of_loss(&facts));
 
     let master = facts.get_mut("m1").unwrap();
-    for query in ["nodes", "claims"] {
+    for query in ["nodes", "claims", "manifests"] {
         master
             .commands
             .insert(query.to_owned(), succeeded(r#"{"items": []}"#.to_owned()));

@@ -14,6 +14,9 @@ use serde_json::{Value, json};
 use crate::stack::ingress::ALL;
 use crate::stack::{self, Stack};
 
+/// Selects the objects of all manifests.
+pub const MANAGED: &str = "app.kubernetes.io/managed-by=gatehouse";
+
 /// Objects that belong together, in the order in which they are applied.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Manifest {

@@ -2,26 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use crate::render::admin::kubectl;
+use crate::kube::Pod;
 use crate::render::reserved::Resources;
-
-pub(super) const QUESTION: &str = "requests";
 
 /// CPUs and bytes by node; `None` for a node with a quantity that cannot be parsed.
 #[derive(Clone, Debug)]
 pub(crate) struct Requests(BTreeMap<String, Option<(f64, f64)>>);
 
 impl Requests {
-    pub(super) fn parse(output: &str) -> Option<Self> {
-        let sum = |list: &str| list.split_whitespace().map(quantity).sum::<Option<f64>>();
+    pub(super) fn sum(pods: &[Pod]) -> Self {
+        let sum = |list: &[String]| list.iter().map(|it| quantity(it)).sum::<Option<f64>>();
         let mut nodes = BTreeMap::new();
-        for line in output.lines() {
-            let (node, amounts) = line.split_once('|')?;
-            let (cpu, memory) = amounts.split_once('|')?;
-            let total = nodes.entry(node.to_owned()).or_insert(Some((0.0, 0.0)));
+        for pod in pods.iter().filter(|it| !it.is_finished) {
+            let (cpu, memory) = (&pod.cpu_requests, &pod.memory_requests);
+            let total = nodes.entry(pod.node.clone()).or_insert(Some((0.0, 0.0)));
             *total = total.and_then(|(cpus, bytes)| Some((cpus + sum(cpu)?, bytes + sum(memory)?)));
         }
-        Some(Self(nodes))
+        Self(nodes)
     }
 
     /// An upper bound: init containers count as if they ran beside the others.
@@ -33,23 +30,6 @@ impl Requests {
             memory_mib: (bytes / f64::from(1 << 20)).ceil() as u64,
         })
     }
-}
-
-/// What masters are asked: a line `NODE|CPU...|MEMORY...` for each pod that holds resources.
-pub(super) fn questions() -> BTreeMap<String, Vec<String>> {
-    let [cpu, memory] = ["cpu", "memory"].map(|it| {
-        let requests = format!("resources.requests.{it}");
-        format!(
-            "{{.spec.containers[*].{requests}}} {{.spec.initContainers[*].{requests}}} {{.spec.{requests}}} \
-             {{.spec.overhead.{it}}}"
-        )
-    });
-    let output = format!(
-        r#"-o=jsonpath={{range .items[*]}}{{.spec.nodeName}}|{cpu}|{memory}{{"\n"}}{{end}}"#
-    );
-    let running = "--field-selector=status.phase!=Succeeded,status.phase!=Failed";
-    let line = ["get", "pods", "--all-namespaces", running, &output];
-    [(QUESTION.to_owned(), kubectl(&line))].into()
 }
 
 /// A Kubernetes quantity: `100m`, `70Mi`, `1G`, `1e3`.
@@ -78,7 +58,12 @@ mod tests {
 
     #[test]
     fn requests_are_summed_by_node_and_nonsense_is_unknown() {
-        let requests = |output: &str, node: &str| Requests::parse(output)?.of(node);
+        let requests = |output: &str, node: &str| {
+            let rows = output
+                .lines()
+                .map(|it| format!("a|b|{it}\n").replace('|', "\t"));
+            Requests::sum(&crate::kube::pods().parse(&String::from_iter(rows))?).of(node)
+        };
         let answer = "w1|100m 1  |70Mi 1Gi  \nw2|4|8Gi\nw1|   |   \n|1|1\nw1|1e-1|1048576\n";
         let wanted = Resources {
             cpu_millis: 1200,

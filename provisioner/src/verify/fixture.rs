@@ -6,22 +6,21 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use config::cluster::Runtime;
-use serde_json::{Value, json};
 
 use super::image::{self, Image};
 use super::none;
 use super::objects::{self, LABEL, Objects, PROBE};
+use crate::kube::{self, Event, Selection, Summary};
 use crate::layout;
-use crate::render::admin;
 use crate::render::{images, registrar, volumes};
 use crate::sha256;
-use crate::site::{self, Site};
+use crate::site::{self, Kube, Site};
 use crate::stack::Stack;
 
 /// How long pods may take to start.
 const START: Duration = Duration::from_secs(60);
 /// How long the namespace may take to be deleted.
-const DELETE_TIMEOUT: &str = "--timeout=90s";
+const DELETE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a command in a pod may take.
 const EXEC_SECONDS: u64 = 20;
 
@@ -76,7 +75,7 @@ impl<'a> Fixture<'a> {
 
     /// Deploys everything, and waits for the pods. It fails if a worker does not run its plain pod.
     pub(super) fn start(&mut self) -> Result<String> {
-        self.delete_objects("--wait=false")?;
+        self.kube().delete(&ours())?;
         let loaded = site::all(&self.workers, |worker| self.load(worker));
         let (mut workers, mut failures) = (Vec::new(), Vec::new());
         for (worker, result) in self.workers.iter().zip(loaded) {
@@ -122,7 +121,7 @@ impl<'a> Fixture<'a> {
     pub(super) fn passthrough_cas(&self) -> Result<String> {
         let (edge, mut pem) = (&self.site.spec.edge, String::new());
         if edge.api.passthrough {
-            pem += &admin::cluster_ca(&self.kubectl(&admin::CLUSTER_CA, "")?)?;
+            pem += &self.kube().cluster_ca()?;
         }
         if edge.apps.passthrough {
             pem += &self.certificate;
@@ -140,68 +139,48 @@ impl<'a> Fixture<'a> {
 
     /// Runs the probe in a pod, by way of a master and the kubelet: neither needs the pod network or the router.
     pub(super) fn exec(&self, pod: &str, arguments: &[&str]) -> Result<String> {
-        let exec = [
-            "exec",
-            "-n",
-            &self.namespace,
-            pod,
-            "-c",
-            PROBE,
-            "--",
-            image::BINARY,
-        ];
-        self.kubectl_on(&self.master, &[&exec, arguments].concat(), "", EXEC_SECONDS)
+        let command = [&[image::BINARY], arguments].concat();
+        self.kube()
+            .exec([&self.namespace, pod, PROBE], &command, EXEC_SECONDS)
     }
 
     /// A token that may `exec` and read logs in the namespace. It dies with the namespace.
     pub(super) fn token(&self) -> Result<String> {
-        let path = format!(
-            "/api/v1/namespaces/{}/serviceaccounts/{PROBE}/token",
-            self.namespace
-        );
-        let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": 600}});
-        let response =
-            self.kubectl(&["create", "--raw", &path, "-f", "-"], &request.to_string())?;
-        let response: Value = serde_json::from_str(&response).unwrap_or_default();
-        let token = response["status"]["token"].as_str();
-        Ok(token.context("the API server issued no token")?.to_owned())
-    }
-
-    /// `kubectl` on a master whose API server answered.
-    pub(super) fn kubectl(&self, arguments: &[&str], input: &str) -> Result<String> {
-        self.kubectl_on(&self.master, arguments, input, 120)
-    }
-
-    /// `kubectl` on this master.
-    pub(super) fn kubectl_on(
-        &self,
-        master: &str,
-        arguments: &[&str],
-        input: &str,
-        seconds: u64,
-    ) -> Result<String> {
-        self.site
+        Ok(self
             .kube()
-            .on(master)
-            .run_for(arguments, input, seconds)
+            .token(&self.namespace, PROBE, Duration::from_secs(600))?
+            .token)
+    }
+
+    /// The API, through a master whose API server has responded.
+    pub(super) fn kube(&self) -> Kube<'_> {
+        self.site.kube().on(&self.master)
     }
 
     /// Removes everything that this or an earlier run made.
     pub(super) fn remove(&self) -> Result<String> {
         // A worker that is down cannot confirm that its pod has stopped.
         for pod in self.failures.keys() {
-            let _ = self.kubectl(
-                &["delete", "pod", "-n", &self.namespace, pod, "--force"],
-                "",
-            );
+            let _ = self
+                .kube()
+                .force_delete(&kube::pods().namespace(&self.namespace).name(pod));
         }
-        let deleted = self.delete_objects(DELETE_TIMEOUT).with_context(|| {
-            format!(
-                "namespace {} is still terminating; `kubectl describe namespace` shows what \
+        let wait = self.site.poll(
+            &self.master,
+            "the test application to be deleted",
+            DELETE_TIMEOUT,
+        );
+        let deleted = self
+            .kube()
+            .delete_and_wait(&ours(), wait.ignoring_cancellation())
+            .map(drop)
+            .with_context(|| {
+                format!(
+                    "namespace {} is still terminating; `kubectl describe namespace` shows what \
                  blocks it",
-                self.namespace
-            )
-        });
+                    self.namespace
+                )
+            });
         let unloaded = site::all(&self.workers, |worker| {
             self.unload(worker)
                 .with_context(|| format!("clean up {worker}"))
@@ -218,17 +197,18 @@ impl<'a> Fixture<'a> {
         let objects = Objects {
             namespace: &self.namespace,
         };
-        self.create(&[objects.base(), objects.probes(workers)].concat())
+        self.kube()
+            .create(&[objects.base(), objects.probes(workers)].concat())
             .context("the API server rejects the test pods")?;
         let (first, last) = (workers[0], workers[workers.len() - 1]);
         let directory = self.volume_directory();
         let volume = self.site.run(first, &["mkdir", "-p", &directory], "");
-        let volume = volume.and_then(|_| self.create(&objects.volume(first, &directory)));
+        let volume = volume.and_then(|_| self.kube().create(&objects.volume(first, &directory)));
         let mut results = vec![(objects::WRITER, volume)];
         if self.stack.linkerd {
             results.push((
                 objects::MESH_SERVER,
-                self.create(&objects.mesh(first, last)),
+                self.kube().create(&objects.mesh(first, last)),
             ));
         }
         if !self.stack.ingress.is_empty() {
@@ -239,7 +219,7 @@ impl<'a> Fixture<'a> {
             let passthrough = self.site.spec.edge.apps.passthrough;
             let ingresses =
                 objects.ingresses([&plain, &secure], pem, self.stack.linkerd, passthrough);
-            results.push((INGRESSES, self.create(&ingresses)));
+            results.push((INGRESSES, self.kube().create(&ingresses)));
         }
         for (name, result) in results {
             if let Err(error) = result {
@@ -249,51 +229,44 @@ impl<'a> Fixture<'a> {
         Ok(())
     }
 
-    fn create(&self, objects: &[Value]) -> Result<()> {
-        let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
-        let create = ["create", "--validate=false", "-f", "-"];
-        self.kubectl(&create, &list.to_string()).map(drop)
-    }
-
-    fn delete_objects(&self, wait: &str) -> Result<()> {
-        let delete = ["delete", "namespaces,persistentvolumes", "-l", LABEL, wait];
-        self.kubectl(&delete, "").map(drop)
-    }
-
     /// The addresses of the pods that became ready, by name. The others are noted as failures.
     fn wait_for_pods(&mut self) -> Result<BTreeMap<String, IpAddr>> {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let (mut ready, mut waiting) = (BTreeMap::new(), Vec::new());
+        let mut pods = Vec::new();
+        let address = |pod: &kube::Pod| pod.address.filter(|_| pod.is_ready);
         self.site
             .poll(&self.master, "the test pods", START)
-            .until(|| {
-                let list = self.kubectl(&["get", "pods", "-n", &self.namespace, "-o=json"], "")?;
-                let list: Value = serde_json::from_str(&list).context("list the test pods")?;
-                (ready, waiting) = Default::default();
-                for pod in list["items"].as_array().into_iter().flatten() {
-                    let name = text(&pod["metadata"]["name"]);
-                    match address_if_ready(pod) {
-                        Some(address) => drop(ready.insert(name, address)),
-                        None => waiting.push((name, text(&pod["spec"]["nodeName"]))),
-                    }
-                }
-                Ok(waiting.is_empty())
+            .remaining(|| {
+                pods = self.kube().list(&kube::pods().namespace(&self.namespace))?;
+                Ok(pods
+                    .iter()
+                    .filter(|it| address(it).is_none())
+                    .map(|it| it.name.clone())
+                    .collect())
             })?;
-        for (name, worker) in waiting {
-            let cause = self.last_warning(&name)?;
-            let failure = format!("pod {name} does not start on {worker}: {cause}");
-            self.failures.insert(name, failure);
+        self.site.environment.cancel.check()?;
+        for pod in pods.iter().filter(|it| address(it).is_none()) {
+            let (name, worker, cause) = (&pod.name, &pod.node, self.last_warning(&pod.name)?);
+            self.failures.insert(
+                name.clone(),
+                format!("pod {name} does not start on {worker}: {cause}"),
+            );
         }
-        Ok(ready)
+        Ok(pods
+            .iter()
+            .filter_map(|it| Some((it.name.clone(), address(it)?)))
+            .collect())
     }
 
     fn last_warning(&self, pod: &str) -> Result<String> {
-        const MESSAGES: &str = r#"-o=jsonpath={range .items[*]}{.message}{"\n"}{end}"#;
-        let selector = format!("--field-selector=type=Warning,involvedObject.name={pod}");
-        let events = ["get", "events", "-n", &self.namespace, &selector, MESSAGES];
-        let events = self.kubectl(&events, "")?;
+        let selector = format!("type=Warning,involvedObject.name={pod}");
+        let events = self
+            .kube()
+            .list(&kube::events().namespace(&self.namespace).field(&selector))?;
         let silent = "its kubelet reports nothing; check `provisioner status`";
-        Ok(events.lines().last().unwrap_or(silent).to_owned())
+        Ok(events
+            .into_iter()
+            .max_by_key(Event::order)
+            .map_or(silent.to_owned(), |it| it.message))
     }
 
     fn load(&self, worker: &str) -> Result<()> {
@@ -329,8 +302,7 @@ impl<'a> Fixture<'a> {
 /// The name under which a refusal of the Ingresses is noted.
 pub(super) const INGRESSES: &str = "ingresses";
 
-fn address_if_ready(pod: &Value) -> Option<IpAddr> {
-    let mut conditions = pod["status"]["conditions"].as_array()?.iter();
-    conditions.find(|it| it["type"] == "Ready" && it["status"] == "True")?;
-    pod["status"]["podIP"].as_str()?.parse().ok()
+/// What this or an earlier run created.
+fn ours() -> Selection<Summary> {
+    kube::names("namespaces,persistentvolumes").label(LABEL)
 }

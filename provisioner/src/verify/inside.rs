@@ -6,6 +6,7 @@ use super::fixture::{Fixture, Pod};
 use super::none;
 use super::objects::{MOUNT, PORT, PROBE, WRITER};
 use crate::health::network::{Broken, explain};
+use crate::kube;
 use crate::protocol::Reach;
 use crate::site;
 
@@ -46,10 +47,7 @@ pub(super) fn api_to_pod(fixture: &Fixture<'_>) -> Result<String> {
     let site = fixture.site;
     let masters: Vec<&str> = site.masters().filter(|it| site.host(it).is_ok()).collect();
     let results = site::all(&masters, |master| {
-        let get = |path: &str| {
-            let get = ["get", "--request-timeout=3s", "--raw", path];
-            fixture.kubectl_on(master, &get, "", 10)
-        };
+        let get = |path: &str| site.kube().on(master).probe(path);
         get("/version").with_context(|| format!("the API server on {master} does not respond"))?;
         let lost = fixture.pods.iter().filter(|pod| {
             let (namespace, name) = (&fixture.namespace, &pod.name);
@@ -94,15 +92,10 @@ pub(super) fn dns(fixture: &Fixture<'_>) -> Result<String> {
 /// What a pod writes to a claimed volume is on the worker's disk.
 pub(super) fn volume(fixture: &Fixture<'_>) -> Result<String> {
     fixture.require(WRITER)?;
-    let get = [
-        "get",
-        "pod",
-        "-n",
-        &fixture.namespace,
-        WRITER,
-        "-o=jsonpath={.spec.nodeName}",
-    ];
-    let worker = fixture.kubectl(&get, "")?;
+    let pod = fixture
+        .kube()
+        .get(&kube::pods().namespace(&fixture.namespace).name(WRITER))?;
+    let worker = pod.context("the pod with the volume was deleted")?.node;
     let directory = fixture.volume_directory();
     let write = ["write", &format!("{MOUNT}/word"), &fixture.id];
     fixture.exec(WRITER, &write).with_context(|| {

@@ -14,6 +14,7 @@ use super::fixture::Fixture;
 use super::none;
 use super::objects::{PORT, PROBE};
 use crate::facts::{Query, SetupQuery};
+use crate::kube;
 use crate::phases::record;
 use crate::protocol::{Answer, NEIGHBOUR, Request};
 use crate::site::{self, Site};
@@ -25,15 +26,16 @@ const MAX_LISTENERS: usize = 1000;
 
 pub(super) fn reaches_only_what_is_listed(fixture: &Fixture<'_>) -> Result<String> {
     let site = fixture.site;
-    let fields = "-o=jsonpath={.spec.clusterIP} {.spec.ports[0].nodePort}";
-    let service = fixture.kubectl(
-        &["get", "service", "-n", &fixture.namespace, PROBE, fields],
-        "",
-    )?;
-    let (cluster_ip, node_port) = service
-        .split_once(' ')
+    let service = fixture
+        .kube()
+        .get(&kube::services().namespace(&fixture.namespace).name(PROBE))?;
+    let service = service.context("the test Service was deleted")?.spec;
+    let node_port = service
+        .ports
+        .iter()
+        .find_map(|it| it.node_port)
         .context("the test Service has no NodePort")?;
-    let (cluster_ip, node_port): (IpAddr, u16) = (cluster_ip.parse()?, node_port.parse()?);
+    let cluster_ip: IpAddr = service.cluster_ip.parse()?;
     let pods = fixture
         .pods
         .iter()

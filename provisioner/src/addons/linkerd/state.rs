@@ -5,18 +5,17 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use certificates::pem;
-use serde_json::Value;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::{DEPLOYMENTS, NAMESPACE, proxies};
 use crate::addons::Report;
 use crate::health;
+use crate::kube::{self, Selection, Summary, Workload};
 use crate::phases::addons;
 use crate::plan::View;
-use crate::render::admin::kubectl;
 use crate::render::ingress;
 use crate::site::Site;
-use crate::state::Masters;
+use crate::state::{Masters, QUERY_SECONDS};
 
 /// Linkerd's state in the cluster. `None`: no API server reports it.
 #[derive(Debug)]
@@ -33,11 +32,14 @@ impl State {
     /// Parses the output of [`questions`].
     pub(super) fn of(view: &View<'_>) -> Self {
         let masters = Masters(&view.hosts);
-        let (deployments, issuer) = (masters.items("mesh"), masters.output("mesh-issuer"));
-        let names = |filter: fn(&&Value) -> bool| {
+        let deployments = masters.list("mesh", &deployments());
+        let issuer = masters
+            .list("mesh-issuer", &issuer())
+            .map(|mut it| it.pop().unwrap_or_default().value);
+        let issuer = issuer.as_deref();
+        let names = |filter: fn(&&Workload) -> bool| {
             let found = deployments.as_ref()?.iter().filter(filter);
-            let names = found.filter_map(|it| it["metadata"]["name"].as_str());
-            Some(names.map(str::to_owned).collect::<Vec<_>>())
+            Some(Vec::from_iter(found.map(|it| it.metadata.name.clone())))
         };
         let present = names(|_| true);
         let installed = addons::noted_as(view, DEPLOYMENTS);
@@ -56,7 +58,7 @@ impl State {
             .chain(lacks_issuer.then_some("linkerd-identity-issuer"));
         Self {
             issuer_end: issuer.and_then(expiry),
-            not_ready: names(|it| it["status"]["readyReplicas"] != it["spec"]["replicas"]),
+            not_ready: names(|it| it.status.ready_replicas != it.spec.replicas.max(1)),
             missing: missing.map(str::to_owned).collect(),
         }
     }
@@ -71,21 +73,22 @@ fn expiry(issuer: &str) -> Option<i64> {
 
 /// What a master is asked about it.
 pub(super) fn questions() -> BTreeMap<String, Vec<String>> {
-    let ask = |rest: &[&str]| {
-        let namespace = format!("--namespace={NAMESPACE}");
-        let first = ["get", &namespace, "--request-timeout=5s"];
-        kubectl(&[&first[..], rest].concat())
-    };
-    let issuer = [
-        "secret/linkerd-identity-issuer",
-        "--ignore-not-found",
-        r"-o=jsonpath={.data.crt\.pem}",
-    ];
     [
-        ("mesh".to_owned(), ask(&["deployments", "-o=json"])),
-        ("mesh-issuer".to_owned(), ask(&issuer)),
+        ("mesh".to_owned(), deployments().command(QUERY_SECONDS)),
+        ("mesh-issuer".to_owned(), issuer().command(QUERY_SECONDS)),
     ]
     .into()
+}
+
+fn deployments() -> Selection<Workload> {
+    kube::deployments().namespace(NAMESPACE)
+}
+
+/// Only the certificate: the key stays on the master.
+fn issuer() -> Selection<Summary> {
+    kube::values("secrets", &["data", "crt.pem"])
+        .namespace(NAMESPACE)
+        .name("linkerd-identity-issuer")
 }
 
 pub(super) fn status(site: &Site<'_>, view: &View<'_>) -> Report {

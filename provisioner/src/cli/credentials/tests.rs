@@ -67,8 +67,7 @@ impl Api {
     fn kubectl(&mut self, arguments: &[&str], input: &str) -> anyhow::Result<String> {
         let selector = arguments
             .iter()
-            .skip_while(|it| **it != "--selector")
-            .nth(1);
+            .find_map(|it| it.strip_prefix("--selector="));
         let selected = |object: &Value| {
             let (label, value) = selector
                 .unwrap()
@@ -78,7 +77,7 @@ impl Api {
             found.is_some_and(|it| value.is_empty() || it == value)
         };
         match arguments {
-            ["get", "serviceaccounts", ..] => {
+            ["get", "serviceaccounts", .., "--output=json"] => {
                 let items: Vec<_> = self
                     .of("ServiceAccount")
                     .filter(|it| selected(it))
@@ -100,7 +99,9 @@ impl Api {
                 }
                 .to_owned())
             }
-            ["apply", "-f", "-"] => {
+            // Nothing is left terminating.
+            ["get", ..] => Ok(String::new()),
+            ["apply", ..] => {
                 let list: Value = serde_json::from_str(input).unwrap();
                 for object in list["items"].as_array().unwrap() {
                     if object["kind"] == self.refuses {

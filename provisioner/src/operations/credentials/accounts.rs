@@ -4,12 +4,12 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use anyhow::{Context as _, Error, bail};
-use serde::Deserialize;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
-use super::{Access, Kubectl, Revoked};
-use crate::site::Site;
+use super::{Access, Revoked};
+use crate::kube::{self, Data};
+use crate::site::{Site, Token};
 
 /// Where the accounts of credentials are.
 const NAMESPACE: &str = "gatehouse-credentials";
@@ -22,24 +22,13 @@ const ROLE: &str = "gatehouse/role";
 const FOR_NAMESPACE: &str = "gatehouse/namespace";
 const EXPIRES: &str = "gatehouse/expires";
 
-/// What came of it.
-pub(super) struct Issued {
-    pub(super) token: String,
-    /// The moment as Kubernetes writes it: `2026-12-18T01:54:58Z`.
-    pub(super) expires: String,
-}
-
 /// Makes an account, its token, and last of all its rights: what was begun and not finished can do nothing.
-pub(super) fn create(
-    access: &Access,
-    now: &str,
-    kubectl: &mut Kubectl<'_>,
-) -> anyhow::Result<Issued> {
+pub(super) fn create(access: &Access, now: &str, site: &Site<'_>) -> anyhow::Result<Token> {
     let name = access.name.as_str();
-    for held in list(kubectl)? {
+    for held in list(site)? {
         if held.expires.as_str() <= now && !held.expires.is_empty() {
             // Its token is worth nothing any more; the account and its rights are cleared away.
-            revoke(&held.name, kubectl)?;
+            revoke(&held.name, site)?;
         } else if held.name == name && !held.expires.is_empty() {
             bail!(crate::error::Error::Invalid(format!(
                 "the credential {name} already exists and expires at {}: revoke it first, or \
@@ -49,8 +38,8 @@ pub(super) fn create(
         }
     }
     // What is left of a creation that was interrupted: its rights must not come with the name.
-    revoke(name, kubectl)?;
-    bring_about(access, kubectl).map_err(|error| undone(name, error, revoke(name, kubectl)))
+    revoke(name, site)?;
+    bring_about(access, site).map_err(|error| undone(name, error, revoke(name, site)))
 }
 
 /// The error to report after a credential that could not be handed out was revoked.
@@ -63,57 +52,32 @@ pub(crate) fn undone(name: &str, reason: Error, revocation: Result<bool, impl Di
     }
 }
 
-fn bring_about(access: &Access, kubectl: &mut Kubectl<'_>) -> anyhow::Result<Issued> {
-    let apply = |objects: &[Value], kubectl: &mut Kubectl<'_>| {
-        let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
-        kubectl(&["apply", "-f", "-"], &list.to_string())
-    };
+fn bring_about(access: &Access, site: &Site<'_>) -> anyhow::Result<Token> {
     let namespace =
         json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
-    apply(&[namespace, account(access, None)], kubectl)?;
-    // `kubectl create token` came with 1.24; this is what it does.
-    let path = format!(
-        "/api/v1/namespaces/{NAMESPACE}/serviceaccounts/{}/token",
-        access.name
-    );
-    let answer = kubectl(&["create", "--raw", &path, "-f", "-"], &request(access))?;
-    let issued = issued(&answer)?;
-    apply(
-        &[account(access, Some(&issued.expires)), binding(access)],
-        kubectl,
-    )?;
+    site.kube().apply(&[namespace, account(access, None)])?;
+    let issued = site.kube().token(NAMESPACE, &access.name, access.expires)?;
+    site.kube()
+        .apply(&[account(access, Some(&issued.expires)), binding(access)])?;
     Ok(issued)
 }
 
 /// Ends a credential. `false`: there is none.
-pub(crate) fn revoke(name: &str, kubectl: &mut Kubectl<'_>) -> anyhow::Result<bool> {
+pub(crate) fn revoke(name: &str, site: &Site<'_>) -> anyhow::Result<bool> {
     let label = format!("{LABEL}={name}");
     // By label: the namespace has an account of its own, which is nobody's credential.
-    let deleted = kubectl(
-        &[
-            "delete",
-            "serviceaccounts",
-            "--namespace",
-            NAMESPACE,
-            "--selector",
-            &label,
-            "--output",
-            "name",
-        ],
-        "",
-    )?;
-    kubectl(
-        &[
-            "delete",
-            "clusterrolebindings,rolebindings",
-            "--all-namespaces",
-            "--selector",
-            &label,
-        ],
-        "",
-    )?;
-    // Where there is none, it says so on standard output, too.
-    Ok(deleted.contains("serviceaccount/"))
+    let account = kube::names("serviceaccounts")
+        .namespace(NAMESPACE)
+        .label(&label);
+    let bindings = kube::names("clusterrolebindings,rolebindings").label(&label);
+    let wait = site.poll(
+        &site.spec.name,
+        "the credential to be deleted",
+        Duration::from_secs(60),
+    );
+    let existed = site.kube().delete_and_wait(&account, wait)?;
+    site.kube().delete_and_wait(&bindings, wait)?;
+    Ok(existed)
 }
 
 /// Deletes credentials from etcd itself, so that no API server has to run and no webhook can object.
@@ -187,37 +151,6 @@ fn binding(access: &Access) -> Value {
     })
 }
 
-fn request(access: &Access) -> String {
-    json!({
-        "apiVersion": "authentication.k8s.io/v1",
-        "kind": "TokenRequest",
-        "spec": {"expirationSeconds": access.expires.as_secs()},
-    })
-    .to_string()
-}
-
-/// Reads the answer to a TokenRequest. An API server may have a limit of its own for how long tokens last.
-fn issued(answer: &str) -> anyhow::Result<Issued> {
-    #[derive(Deserialize)]
-    struct Answer {
-        status: Status,
-    }
-    #[derive(Deserialize)]
-    #[serde(rename_all = "camelCase")]
-    struct Status {
-        token: String,
-        expiration_timestamp: String,
-    }
-    // The answer holds the token: no word of it may get into the message.
-    let Ok(Answer { status }) = serde_json::from_str(answer) else {
-        bail!("the API server returned an unexpected response to a TokenRequest");
-    };
-    Ok(Issued {
-        token: status.token,
-        expires: status.expiration_timestamp,
-    })
-}
-
 /// A credential that a cluster knows.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Held {
@@ -231,42 +164,22 @@ pub struct Held {
     pub expires: String,
 }
 
-pub(crate) fn list(kubectl: &mut Kubectl<'_>) -> anyhow::Result<Vec<Held>> {
-    let answer = kubectl(
-        &[
-            "get",
-            "serviceaccounts",
-            "--namespace",
-            NAMESPACE,
-            "--selector",
-            LABEL,
-            "--output",
-            "json",
-        ],
-        "",
+pub(crate) fn list(site: &Site<'_>) -> anyhow::Result<Vec<Held>> {
+    let accounts = site.kube().list(
+        &kube::objects("serviceaccounts")
+            .namespace(NAMESPACE)
+            .label(LABEL),
     )?;
-    let accounts: Value = serde_json::from_str(&answer).context("kubectl get serviceaccounts")?;
-    let held = |account: &Value| {
-        let metadata = &account["metadata"];
-        let note = |key: &str| {
-            metadata["annotations"][key]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned()
-        };
+    let held = |Data { metadata, .. }| {
+        let note = |key: &str| metadata.annotations.get(key).cloned().unwrap_or_default();
         Held {
-            name: metadata["name"].as_str().unwrap_or_default().to_owned(),
+            name: metadata.name,
             role: note(ROLE),
             namespace: note(FOR_NAMESPACE),
             expires: note(EXPIRES),
         }
     };
-    Ok(accounts["items"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(held)
-        .collect())
+    Ok(accounts.into_iter().map(held).collect())
 }
 
 /// A moment as Kubernetes writes it, so that two of them compare as texts.

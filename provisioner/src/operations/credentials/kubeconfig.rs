@@ -8,13 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use certificates::pem;
 use config::cluster::ClusterSpec;
 
-use super::{Access, Kubectl};
-use crate::render::admin;
-
-/// The CA bundle that clients trust with TLS passthrough.
-pub(crate) fn cluster_ca(kubectl: &mut Kubectl<'_>) -> Result<String> {
-    admin::cluster_ca(&kubectl(&admin::CLUSTER_CA, "")?)
-}
+use super::Access;
 
 /// The certificates of a PEM text. `name` is the source that errors name.
 pub(crate) fn router_ca(text: &[u8], name: &str) -> Result<String> {

@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use config::cluster::{Blocked, Eviction};
-use serde_json::Value;
+use serde_json::json;
 
 use super::replacements::{self, Workloads};
-use super::{VACATED, WAS_CORDONED, announces, exists, take_back};
+use super::{VACATED, WAS_CORDONED, announces, find, node, patch, take_back};
 use crate::error::Error;
-use crate::render::admin::kubectl;
+use crate::kube::{self, Lease};
 use crate::render::registrar;
 use crate::site::Site;
 use crate::untrusted;
 use crate::wait::listed;
 
-/// How long kubectl may take beside the time that pods have.
-const DRAIN_GRACE_SECONDS: u64 = 60;
+/// How long deleted pods may take to stop, however short `eviction.timeout` is.
+const FORCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long another controller manager may take to lead: it gives the one before it 15 s.
 const LEAD: Duration = Duration::from_secs(60);
@@ -27,7 +27,7 @@ const WEBHOOK: Duration = Duration::from_secs(30);
 /// Routers stop to lead here first, then its pods go, as their disruption budgets allow, and others replace them. If not, the
 /// node takes pods again. Whether they have gone.
 pub(super) fn vacate(site: &Site<'_>, host: &str) -> Result<bool> {
-    if !exists(site, host)? {
+    if find(site, host)?.is_none() {
         return Ok(true);
     }
     controllers_lead(site, host)?;
@@ -58,22 +58,20 @@ pub(super) fn vacate(site: &Site<'_>, host: &str) -> Result<bool> {
 
 /// A mark that an interrupted run has left knows better whose cordon it is.
 fn mark(site: &Site<'_>, host: &str) -> Result<()> {
-    let node: Value =
-        serde_json::from_str(&site.kube().run(&["get", "node", host, "-o=json"], "")?)?;
-    if node["metadata"]["annotations"][VACATED].is_string() {
+    let node = node(site, host)?;
+    if node.metadata.annotations.contains_key(VACATED) {
         return Ok(());
     }
-    let value = if node["spec"]["unschedulable"] == true {
+    let value = if node.spec.unschedulable {
         WAS_CORDONED
     } else {
         "yes"
     };
-    site.kube()
-        .run(
-            &["annotate", "node", host, &format!("{VACATED}={value}")],
-            "",
-        )
-        .map(drop)
+    patch(
+        site,
+        host,
+        &json!({"metadata": {"annotations": {VACATED: value}}}),
+    )
 }
 
 fn drain(site: &Site<'_>, host: &str) -> Result<()> {
@@ -81,7 +79,7 @@ fn drain(site: &Site<'_>, host: &str) -> Result<()> {
         timeout, blocked, ..
     } = site.spec.eviction;
     let is_forced = blocked == Blocked::Force;
-    let mut before = workloads(site)?;
+    let mut before = Workloads::default();
     if !is_forced {
         let obstacles = site
             .poll(host, "the API to accept new pods", WEBHOOK)
@@ -100,26 +98,11 @@ fn drain(site: &Site<'_>, host: &str) -> Result<()> {
     if announces(site) {
         site.stop(host, registrar::UNIT)?;
     }
-    let seconds = timeout.as_secs().max(1);
-    let limit = format!("--timeout={seconds}s");
-    let line = [
-        "drain",
-        host,
-        "--ignore-daemonsets",
-        "--force",
-        "--delete-emptydir-data",
-        &limit,
-    ];
-    let mut end = site
-        .kube()
-        .run_for(&line, "", seconds + DRAIN_GRACE_SECONDS);
+    let mut end = site.kube().drain(host, timeout, false);
     if end.is_err() && is_forced {
+        site.environment.cancel.check()?;
         site.say(host, "deleting the pods that could not be evicted");
-        // They have as long to end as most pods, and not as short as they had to leave.
-        let now = ["--disable-eviction", "--grace-period=30", "--timeout=60s"];
-        end = site
-            .kube()
-            .run_for(&[&line[..], &now].concat(), "", 2 * DRAIN_GRACE_SECONDS);
+        end = site.kube().drain(host, FORCE_TIMEOUT, true);
     }
     if let Err(error) = end {
         let held = workloads(site)
@@ -145,28 +128,21 @@ fn drain(site: &Site<'_>, host: &str) -> Result<()> {
 }
 
 fn workloads(site: &Site<'_>) -> Result<Workloads> {
-    let list = site.kube().run(
-        &["get", replacements::KINDS, "--all-namespaces", "-o=json"],
-        "",
-    )?;
-    serde_json::from_str(&list).context("list the pods and their controllers")
+    Ok(Workloads {
+        pods: site.kube().list(&kube::pods())?,
+        controllers: site.kube().list(&kube::objects(replacements::KINDS))?,
+    })
 }
 
 /// Webhooks that reject every new pod because they cannot be called. A dry run shows them before any pod is evicted.
 fn dead_webhooks(site: &Site<'_>, workloads: &Workloads, host: &str) -> Result<Vec<String>> {
-    let Some(samples) = workloads.samples(host) else {
+    let samples = workloads.samples(host);
+    if samples.is_empty() {
         return Ok(Vec::new());
-    };
-    let create = kubectl(&["create", "--dry-run=server", "--validate=false", "-f", "-"]);
-    let end = site.try_run(
-        &site.kube().master()?,
-        create,
-        &samples.to_string(),
-        DRAIN_GRACE_SECONDS,
-    )?;
-    let failures = end
-        .stderr
-        .lines()
+    }
+    let refusals = site.kube().dry_run(&samples)?;
+    let failures = refusals
+        .iter()
         .filter_map(|it| Some(&it[it.find("failed calling webhook")?..]));
     Ok(failures.take(1).map(str::to_owned).collect())
 }
@@ -174,13 +150,10 @@ fn dead_webhooks(site: &Site<'_>, workloads: &Workloads, host: &str) -> Result<V
 /// Until a controller manager leads, as none does for a while after a restart: nobody else tells Services that a pod has gone,
 /// and people would still be led to it.
 fn controllers_lead(site: &Site<'_>, host: &str) -> Result<()> {
-    const RENEWED: &str = "jsonpath={.spec.renewTime}";
-    let namespace = "--namespace=kube-system";
-    let lease = "lease/kube-controller-manager";
-    let renewed = || {
-        site.kube()
-            .run(&["get", namespace, lease, "-o", RENEWED], "")
-    };
+    let lease = kube::objects::<Lease>("leases")
+        .namespace("kube-system")
+        .name("kube-controller-manager");
+    let renewed = || site.kube().get(&lease).map(|it| it?.spec.renew_time);
     let first = renewed()?;
     if !site
         .poll(host, "kube-controller-manager to elect a leader", LEAD)

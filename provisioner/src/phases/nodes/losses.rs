@@ -1,7 +1,9 @@
 //! What a drain deletes for good: pods that no controller replaces, and data in emptyDir volumes. Pure.
 
-use super::replacements::MOST_NAMED;
-use crate::state::nodes::Pod;
+use crate::kube::Pod;
+
+/// How many pods a message names.
+const MOST_NAMED: usize = 20;
 
 /// What draining a node interrupts.
 pub(super) fn of_drain(pods: Option<&[Pod]>, node: &str) -> String {
@@ -13,16 +15,16 @@ pub(super) fn of_drain(pods: Option<&[Pod]>, node: &str) -> String {
     };
     let (mut bare, mut with_data) = (Vec::new(), Vec::new());
     for pod in pods {
-        if pod.node != node || pod.controller == "DaemonSet" || pod.is_finished {
+        if pod.node != node || pod.controller_kind == "DaemonSet" || pod.is_finished {
             continue;
         }
         // Linkerd adds volumes for its proxy to every pod.
         let has_data = pod.empty_dirs.iter().any(|it| !it.starts_with("linkerd-"));
-        if pod.controller.is_empty() {
-            bare.push(pod.name.as_str());
+        if pod.controller_kind.is_empty() {
+            bare.push(pod.full_name());
         }
-        if has_data && !pod.name.starts_with("linkerd/") {
-            with_data.push(pod.name.as_str());
+        if has_data && pod.namespace != "linkerd" {
+            with_data.push(pod.full_name());
         }
     }
     for (what, pods) in [("the bare pods", bare), ("the emptyDir data of", with_data)] {
@@ -33,7 +35,7 @@ pub(super) fn of_drain(pods: Option<&[Pod]>, node: &str) -> String {
     text
 }
 
-fn listed(names: &[&str]) -> String {
+fn listed(names: &[String]) -> String {
     match names.split_at_checked(MOST_NAMED) {
         Some((named, rest)) if !rest.is_empty() => {
             format!("{} and {} more", named.join(", "), rest.len())
@@ -45,7 +47,23 @@ fn listed(names: &[&str]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::nodes::pods as parse;
+
+    /// Each line has the node, the name, the phase, the controller's kind and the emptyDir volumes.
+    fn parse(text: &str) -> Vec<Pod> {
+        let pod = |line: &str| {
+            let mut words = line.split([' ', '/']).map(str::to_owned);
+            Some(Pod {
+                node: words.next()?,
+                namespace: words.next()?,
+                name: words.next()?,
+                is_finished: words.next()? != "Running",
+                controller_kind: words.next()?,
+                empty_dirs: words.filter(|it| !it.is_empty()).collect(),
+                ..Pod::default()
+            })
+        };
+        text.lines().filter_map(pod).collect()
+    }
 
     #[test]
     fn bare_pods_and_emptydir_data_on_the_node_are_named() {

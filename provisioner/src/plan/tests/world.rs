@@ -324,7 +324,10 @@ impl World {
             ("etcd-accounts", key("/gatehouse/accounts")),
             ("etcd-network", key(crate::render::flannel::NETWORK_KEY)),
             ("nodes", json!({"items": nodes}).to_string()),
-            ("manifests", json!({"data": self.manifests}).to_string()),
+            (
+                "manifests",
+                json!({"items": [{"data": self.manifests}]}).to_string(),
+            ),
         ] {
             answers.insert(name.to_owned(), ended(text));
         }

@@ -62,8 +62,8 @@ fn installed(spec: &ClusterSpec) -> Hosts {
         let files = components.into_iter().flat_map(|it| it.files);
         facts.receipt = files.map(|it| it.path).collect();
         facts.receipt.retain(|it| *it != render::reserved::mark());
-        let answer = succeeded("w1|1|1Gi\n".into());
-        facts.commands.insert("requests".into(), answer);
+        let answer = succeeded("a\tb\tw1\t1\t1Gi\n".into());
+        facts.commands.insert("pods".into(), answer);
     }
     hosts
 }
@@ -221,8 +221,8 @@ fn a_running_node_reserves_only_once_its_pods_fit() {
         })
     };
     fn crowd(facts: &mut Facts) {
-        let answer = succeeded("w1|1950m|1Gi\n".into());
-        facts.commands.insert("requests".into(), answer);
+        let answer = succeeded("a\tb\tw1\t1950m\t1Gi\n".into());
+        facts.commands.insert("pods".into(), answer);
     }
     assert_eq!(size(|_| {}), Some(Size::Small));
     assert_eq!(size(crowd), None);
