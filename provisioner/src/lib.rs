@@ -16,11 +16,11 @@ mod problem;
 pub mod stack;
 mod untrusted;
 
-mod bundle;
 mod error;
 
 pub mod render;
 
+mod bundle;
 mod kube;
 
 mod pki;
@@ -45,7 +45,7 @@ mod phases;
 mod health;
 mod restore;
 
-mod addons;
+mod installers;
 mod verify;
 
 mod execute;

@@ -19,7 +19,7 @@ use std::borrow::Cow;
 
 use serde::Serialize;
 
-use self::action::{AddonChange, EtcdChange, IngressChange, NodeChange};
+use self::action::{AddonChange, EtcdChange, NodeChange};
 use crate::component::Component;
 use crate::facts::Facts;
 
@@ -128,7 +128,7 @@ impl Step {
                             | NodeChange::DeleteUnlisted
                     )
                     | Action::Etcd(EtcdChange::Leave { .. } | EtcdChange::Prune(_))
-                    | Action::Ingress(IngressChange::Remove(_))
+                    | Action::RemoveManifest(_)
                     | Action::Addon(_, AddonChange::Remove)
             ),
         }

@@ -44,13 +44,13 @@ const AFTER_ADD_ONS: &[Phase] = &[
 
 /// All phases, in their order.
 pub(crate) fn phases() -> impl Iterator<Item = &'static Phase> {
-    let of_addons = crate::addons::ALL.iter().map(|it| &it.phase);
+    let of_addons = crate::installers::ALL.iter().map(|it| &it.phase);
     BEFORE_ADD_ONS.iter().chain(of_addons).chain(AFTER_ADD_ONS)
 }
 
 fn needs_the_api(phase: &Phase) -> bool {
     NEED_THE_API.contains(&phase.name)
-        || crate::addons::ALL
+        || crate::installers::ALL
             .iter()
             .any(|it| it.phase.name == phase.name)
 }
@@ -142,9 +142,10 @@ pub(crate) fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> 
     if context.role.is_master() {
         files.extend(Shared::ALL.iter().map(|it| layout::shared(*it).to_owned()));
         files.extend(etcd::PATHS.map(str::to_owned));
-        query.commands.extend(state::queries());
+        let kinds = render::addons::kinds(context.spec, context.stack);
+        query.commands.extend(state::queries(&kinds));
         query.commands.extend(etcd::data::questions());
-        for addon in crate::addons::enabled(context.spec) {
+        for addon in crate::installers::enabled(context.spec, context.stack) {
             query.commands.extend((addon.queries)());
         }
     }

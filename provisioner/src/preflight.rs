@@ -12,7 +12,7 @@ mod workloads;
 use config::ports;
 use config::roles::Role;
 
-use crate::addons;
+use crate::installers;
 use crate::phases;
 use crate::plan::{Seen, View};
 use crate::problem::Problem;
@@ -74,7 +74,7 @@ pub(crate) fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
     }
     problems.extend(isolation::problems(view));
     problems.extend(versions::problems(view));
-    problems.extend(addons::enabled(view.spec).flat_map(|it| (it.preflight)(view)));
+    problems.extend(installers::enabled(view.spec, view.stack).flat_map(|it| (it.preflight)(view)));
     problems
 }
 

@@ -1,5 +1,6 @@
 //! From `cluster.yaml` to what each part of a cluster needs on each host. Pure: the same cluster gives the same text.
 
+pub(crate) mod addons;
 pub mod admin;
 mod api_server;
 pub mod backup;
@@ -15,7 +16,7 @@ pub(crate) mod ingress_certificate;
 mod kube_proxy;
 mod kubeconfig;
 mod kubelet;
-mod manifests;
+mod manifest;
 mod masters;
 pub(crate) mod name_servers;
 pub mod nodeguard;
@@ -38,15 +39,15 @@ use config::net::IpRange;
 use config::plans::Size;
 use config::roles::Role;
 
+pub use addons::volumes::NODE as VOLUMES_NODE;
+pub use addons::{ingress, manifests};
 pub use cgroups::CgroupDriver;
-pub use manifests::ingress;
-pub use manifests::volumes::NODE as VOLUMES_NODE;
-pub use manifests::{MANAGED, Manifest, manifests};
+pub use manifest::{MANAGED, Manifest};
 
 use crate::component::{Authority, Certificate, Component, Content, File, Probe, Shared};
 use crate::isolation::{Isolation, Stage};
 use crate::layout;
-use crate::stack::{Part, Stack, addons};
+use crate::stack::{Part, Stack};
 
 /// Which address of the Services' network is that of the cluster's DNS.
 const DNS_SERVICE: u32 = 10;
@@ -132,8 +133,17 @@ pub fn components(context: &Context<'_>) -> Vec<Component> {
         .stack
         .parts(context.spec, context.role)
         .map(|part| component(part, context))
+        .chain(addon_binaries(context))
         .chain(wireguard::component(context))
         .collect()
+}
+
+fn addon_binaries(context: &Context<'_>) -> impl Iterator<Item = Component> {
+    let all = addons::enabled(context.spec, context.stack).map(|it| Component {
+        files: it.binaries().map(item).collect(),
+        ..empty(it.name)
+    });
+    all.filter(|it| context.role.is_master() && !it.files.is_empty())
 }
 
 fn component(part: &Part, context: &Context<'_>) -> Component {
@@ -156,10 +166,6 @@ fn component(part: &Part, context: &Context<'_>) -> Component {
         "kubelet" => cgroups::complete(context, kubelet::component(context)),
         "kube-proxy" => kube_proxy::component(context),
         "registrar" => registrar::component(context),
-        name if addons::ALL.iter().any(|it| it.installer.name == name) => Component {
-            files: part.items.iter().copied().map(item).collect(),
-            ..empty(name)
-        },
         _ => unreachable!("a test renders every part of the table"),
     }
 }

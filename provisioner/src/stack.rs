@@ -1,7 +1,6 @@
 //! The one table of what clusters are made of: parts, where they run, what of the bundle they need, which versions go
 //! together. [`render`](crate::render) makes components out of it.
 
-pub(crate) mod addons;
 mod flags;
 pub mod ingress;
 pub mod mutual_tls;
@@ -37,8 +36,6 @@ pub struct Stack {
     pub mutual_tls: mutual_tls::MutualTls,
     /// Whether there is a service mesh.
     pub linkerd: bool,
-    /// The images of the enabled add-ons, as bundle items.
-    pub addon_images: Vec<&'static str>,
     /// Versions of the bundle's programs, by item.
     pub versions: BTreeMap<String, String>,
     /// Whether the bundle's Gatehouse binaries predate default deny, mutual TLS and WireGuard, and would reject their fields.
@@ -66,10 +63,6 @@ impl Stack {
             ingress: ingress::choose(spec, versions, None),
             mutual_tls: mutual_tls::MutualTls::default(),
             linkerd: spec.components.linkerd,
-            addon_images: addons::enabled(spec)
-                .flat_map(|it| it.images)
-                .copied()
-                .collect(),
             versions: versions.clone(),
             has_old_binaries: false,
         };
@@ -89,7 +82,6 @@ impl Stack {
     ) -> impl Iterator<Item = &'static Part> + 'a {
         TABLE
             .iter()
-            .chain(addons::enabled(spec).map(|it| &it.installer))
             .filter(move |part| part.belongs(spec, self.runtime, role))
     }
 
@@ -132,16 +124,9 @@ impl Stack {
             })
             .filter(|item| self.has_conntrack() || *item != "conntrack")
             .filter(|item| self.needs_etcdutl() || *item != "etcdutl")
-            .filter(|item| ingress::is_wanted(&self.ingress, item))
-            .chain(
-                self.addon_images
-                    .iter()
-                    .copied()
-                    .filter(|_| part.name == "images"),
-            )
     }
 
-    /// What the bundle must hold for this cluster.
+    /// What the bundle must hold for this cluster, other than its add-ons.
     #[must_use]
     pub fn items(&self, spec: &ClusterSpec) -> BTreeSet<&'static str> {
         spec.hosts()

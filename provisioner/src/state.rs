@@ -78,12 +78,19 @@ pub(crate) struct Seen<'a> {
 
 /// The commands that each master runs for [`ClusterState::parse`], by name.
 #[must_use]
-pub(crate) fn queries() -> BTreeMap<String, Vec<String>> {
+pub(crate) fn queries(addon_kinds: &str) -> BTreeMap<String, Vec<String>> {
     let mut queries = etcd::questions();
     queries.extend(nodes::questions());
-    queries.extend(addons::questions());
     queries.extend(mutual_tls::questions());
     queries.extend([
+        (
+            addons::APPLIED.to_owned(),
+            addons::note().command(QUERY_SECONDS),
+        ),
+        (
+            addons::OBJECTS.to_owned(),
+            addons::objects(addon_kinds).command(QUERY_SECONDS),
+        ),
         (
             addons::INGRESS.to_owned(),
             addons::ingress_service().command(QUERY_SECONDS),
@@ -99,7 +106,8 @@ pub(crate) fn queries() -> BTreeMap<String, Vec<String>> {
 
 /// Those that [`ClusterState::is_up`] and [`ClusterState::bound_claims`] need.
 pub(crate) fn removal_queries() -> BTreeMap<String, Vec<String>> {
-    let mut queries = queries();
+    let mut queries = etcd::questions();
+    queries.extend(nodes::questions());
     queries.retain(|name, _| {
         [nodes::NODES, nodes::CLAIMS, "etcd-members", "etcd-health"].contains(&name.as_str())
     });
@@ -122,7 +130,7 @@ impl ClusterState {
             .find(|it| it.facts.answer(nodes::NODES).is_some());
         let required = nodes::questions()
             .into_keys()
-            .chain(addons::questions().into_keys());
+            .chain([addons::OBJECTS, addons::APPLIED].map(str::to_owned));
         let pods = masters.list(nodes::PODS, &kube::pods());
         Self {
             nodes: masters.list(nodes::NODES, &kube::nodes()).map(nodes::nodes),
@@ -135,7 +143,7 @@ impl ClusterState {
             applied: masters
                 .list(addons::APPLIED, &addons::note())
                 .map(|mut it| it.pop().unwrap_or_default().data),
-            objects: masters.list(addons::OBJECTS, &addons::objects()),
+            objects: masters.list(addons::OBJECTS, &addons::objects("")),
             ingress: masters
                 .list(addons::INGRESS, &addons::ingress_service())
                 .map(|it| addons::current(&it)),

@@ -86,6 +86,8 @@ impl Wanted {
     pub fn parse(text: &str, file: &Path, bundle: Option<&Path>) -> Result<Self, Error> {
         let spec = ClusterSpec::parse(text, file)
             .map_err(|errors| Error::Invalid(errors.report().trim_end().to_owned()))?;
+        render::addons::check_switches(&spec)
+            .map_err(|it| Error::Invalid(format!("{}: {it}", file.display())))?;
         Self::new(spec, text.to_owned(), bundle).map_err(Error::invalid)
     }
 

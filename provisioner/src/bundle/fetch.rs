@@ -19,7 +19,8 @@ use serde_json::Value;
 pub(crate) use self::downloads::Downloads;
 use super::create::{Created, create};
 use super::manifest::check_word;
-use crate::stack::official::{self, Download, Kubernetes, LINKERD, Place, Release};
+use crate::render::addons;
+use crate::stack::official::{self, Download, Kubernetes, Place, Release};
 
 /// How many files come at once.
 const AT_ONCE: usize = 4;
@@ -46,9 +47,11 @@ pub(crate) fn fetch(order: &Order, downloads: &Downloads, output: &Path) -> Resu
         .enable_all()
         .build()?;
     let kubernetes = runtime.block_on(patch(downloads, order.kubernetes))?;
-    let mut releases = official::releases(Kubernetes::Patch(kubernetes), &order.versions)
+    let mut releases = addons::releases(Kubernetes::Patch(kubernetes), &order.versions)
         .map_err(anyhow::Error::msg)?;
-    releases.retain(|it| it.component != LINKERD || order.versions.contains_key(LINKERD));
+    releases.retain(|it| {
+        !addons::is_on_request(it.component) || order.versions.contains_key(it.component)
+    });
     let folder = downloads.room()?;
     own_programs(folder.path())?;
     runtime.block_on(

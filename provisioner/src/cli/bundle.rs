@@ -11,7 +11,8 @@ use reqwest::Url;
 use serde_json::json;
 
 use crate::bundle::{self, Bundle, Downloads, Item, LeftOut, Order, Problem};
-use crate::stack::official::{self, Kubernetes, Place, Release};
+use crate::render::addons;
+use crate::stack::official::{Kubernetes, Place, Release};
 
 /// How many files that were left out are named.
 const NAMED: usize = 10;
@@ -183,7 +184,7 @@ fn mirror(text: &str) -> Result<(String, Url), String> {
 
 fn list(args: &ListArgs) -> anyhow::Result<u8> {
     let none = BTreeMap::new();
-    let releases = official::releases(args.kubernetes, &none).map_err(anyhow::Error::msg)?;
+    let releases = addons::releases(args.kubernetes, &none).map_err(anyhow::Error::msg)?;
     if args.json {
         output::print(&format!("{:#}\n", json!({"releases": releases})))?;
         return Ok(0);

@@ -124,7 +124,7 @@ pub(crate) enum Consequence {
 fn is_add_on(step: &Step) -> bool {
     matches!(
         step.action,
-        Action::Manifest(_) | Action::Ingress(_) | Action::Addon(..)
+        Action::Manifest(_) | Action::RemoveManifest(_) | Action::Ingress(_) | Action::Addon(..)
     )
 }
 

@@ -5,9 +5,9 @@
 use anyhow::Result;
 
 use super::apply::{Anew, ApplyOptions, Reconciler, report_unfinished_run};
-use crate::addons::rotate_cas;
 use crate::environment::{Environment, Proposal};
 use crate::error::Error;
+use crate::installers::rotate_cas;
 use crate::phases::{addons, authorities};
 use crate::pki::rotation::Step;
 use crate::plan::View;

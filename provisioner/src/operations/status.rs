@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Serialize, Serializer};
 
 use super::{Departures, Preview};
-use crate::addons::{self, Report};
 use crate::environment::Environment;
 use crate::error::Error;
 use crate::health;
+use crate::installers::{self, Report};
 use crate::plan::{Seen, View, names};
 use crate::render;
 use crate::site::Site;
@@ -221,7 +221,7 @@ pub fn status(
         }
         routes.problems.extend(problems);
     }
-    let installed = addons::enabled(view.spec)
+    let installed = installers::enabled(view.spec, view.stack)
         .map(|it| (it.name(), (it.status)(&site, &view)))
         .collect();
     let node_state = |name: &String| match view.cluster.node(name) {

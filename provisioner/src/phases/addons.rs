@@ -1,4 +1,4 @@
-//! What runs in the cluster itself: its name service and the ingress.
+//! Applies, repairs and removes the manifests of the [add-ons](crate::render::addons).
 
 pub(crate) mod drift;
 
@@ -25,6 +25,7 @@ const CLASS: &str = "IngressClass";
 
 pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     plan_manifests(phase, view, plan, |it| !it.is_ingress());
+    plan_removals(phase, view, plan);
     // A meshed ingress needs the injector, and follows it.
     if !view.stack.linkerd {
         plan_ingress(phase, view, plan);
@@ -36,6 +37,22 @@ pub(crate) fn plan_ingress(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     if let Some(first) = view.masters().next() {
         plan.steps
             .extend(ingress::removals(phase, view, &first.host.name));
+    }
+}
+
+fn plan_removals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+    let Some(first) = view.masters().next() else {
+        return;
+    };
+    let unwanted = render::addons::switched_off(view.spec, view.stack).into_iter();
+    for manifest in unwanted.filter(|it| is_noted(view, it)) {
+        let (what, reason) = (
+            format!("remove {}", manifest.name),
+            "it is switched off, or the bundle lacks it",
+        );
+        let action = Action::RemoveManifest(manifest);
+        plan.steps
+            .push(Step::new(phase.name, &first.host.name, what, reason, action).alone());
     }
 }
 
@@ -112,7 +129,7 @@ fn text(manifest: &Manifest) -> String {
 ///
 /// # Errors
 /// If the API server refuses it.
-pub(super) fn remove(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
+pub(crate) fn remove(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
     let is_shared = |it: &&Value| it["kind"] == "Namespace" || it["kind"] == CLASS;
     let own = manifest.objects.iter().filter(|it| !is_shared(it));
     site.kube()

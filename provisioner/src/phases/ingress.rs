@@ -70,7 +70,7 @@ pub(super) fn removals(phase: &Phase, view: &View<'_>, host: &str) -> Vec<Step> 
             return None;
         }
         let what = format!("remove {}", name(it));
-        let action = Action::Ingress(Change::Remove(manifest));
+        let action = Action::RemoveManifest(manifest);
         Some(
             Step::new(
                 phase.name,
@@ -85,7 +85,7 @@ pub(super) fn removals(phase: &Phase, view: &View<'_>, host: &str) -> Vec<Step> 
     ALL.into_iter().filter_map(removal).collect()
 }
 
-/// Does what [`comparison`] and [`removals`] found.
+/// Does what [`comparison`] found.
 ///
 /// # Errors
 /// If both answer differently, or no API server answers.
@@ -97,7 +97,6 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
         },
         Change::Advance(from, to) => mutual_tls::advance(site, host, *from, to),
         Change::Probe(workers) => mutual_tls::probe(site, host, workers),
-        Change::Remove(manifest) => addons::remove(site, manifest),
     }
 }
 

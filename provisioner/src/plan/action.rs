@@ -30,6 +30,8 @@ pub(crate) enum Action {
     Etcd(EtcdChange),
     /// Objects are applied to the cluster.
     Manifest(Manifest),
+    /// They are deleted.
+    RemoveManifest(Manifest),
     /// Another ingress controller takes over.
     Ingress(IngressChange),
     /// The add-on of this name is installed or removed by its own installer.
@@ -120,8 +122,7 @@ pub(crate) enum EtcdChange {
 pub(crate) enum IngressChange {
     /// It has to answer like the one that gets the requests.
     Compare(IngressController),
-    /// It goes.
-    Remove(Manifest),
+
     /// The routers are checked at this stage of mutual TLS, and the masters record the next.
     Advance(Stage, MutualTls),
     /// The routers must reach these workers by mutual TLS.

@@ -61,7 +61,10 @@ impl Waiting {
                 self.add_ons = true;
                 true
             }
-            Action::Manifest(_) | Action::Ingress(_) | Action::Addon(..) => {
+            Action::Manifest(_)
+            | Action::RemoveManifest(_)
+            | Action::Ingress(_)
+            | Action::Addon(..) => {
                 self.add_ons |= step.is_destructive();
                 self.add_ons
             }

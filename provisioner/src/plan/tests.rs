@@ -1,5 +1,6 @@
 //! From whatever state hosts are in, planning and doing leads to what the file says, and no step on the way does harm.
 
+mod addons;
 mod etcd;
 mod harmless;
 mod hostile;
@@ -241,36 +242,4 @@ fn a_node_that_only_the_data_mentions_is_deleted_on_request() {
     let step = deletion(&mut world, true).unwrap();
     world.simulate(&step).unwrap();
     assert!(deletion(&mut world, true).is_none());
-}
-
-#[test]
-fn an_add_on_gets_its_bundle_items_and_its_phase_only_while_it_is_enabled() {
-    let planned = |is_enabled: bool| {
-        let (mut world, mut spec) = (World::default(), spec(&[1], &[11]));
-        world.release = 34;
-        spec.components.linkerd = is_enabled;
-        let mut found = Vec::new();
-        for step in world.plan(&spec).steps {
-            let host = &step.host;
-            match &step.action {
-                Action::Send(items) => {
-                    let own = items.iter().filter(|it| it.contains("linkerd"));
-                    found.extend(own.map(|it| format!("{host} gets {it}")));
-                }
-                Action::Addon(name, _) => found.push(format!("{name} in {}", step.phase)),
-                _ => {}
-            }
-        }
-        found
-    };
-    assert_eq!(planned(false), [""; 0]);
-    assert_eq!(
-        planned(true),
-        [
-            "h1 gets linkerd",
-            "h11 gets images/linkerd-controller.tar",
-            "h11 gets images/linkerd-proxy.tar",
-            "linkerd in mesh"
-        ]
-    );
 }

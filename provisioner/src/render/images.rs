@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use config::cluster::Runtime;
 
-use super::{Context, empty, item};
+use super::{Context, addons, empty, item};
 use crate::component::{Component, File};
 use crate::layout;
-use crate::stack::{Stack, ingress};
+use crate::stack::Stack;
 
 /// What an image is called, by its item in the bundle. Empty if the bundle does not say.
 pub(super) fn reference<'a>(context: &Context<'a>, item: &str) -> &'a str {
@@ -21,15 +21,13 @@ const MOST_UNPINNED: usize = 32;
 /// Marks the images that we have pinned.
 const OURS: &str = "gatehouse";
 
-fn items(stack: &Stack) -> Vec<&'static str> {
-    let mut names = vec!["images/pause.tar", "images/dns.tar"];
-    names.extend(stack.ingress.iter().map(|it| ingress::image(*it)));
-    names.extend(&stack.addon_images);
-    names
+fn items(context: &Context<'_>) -> Vec<&'static str> {
+    let of_addons = addons::enabled(context.spec, context.stack).flat_map(addons::Addon::images);
+    ["images/pause.tar"].into_iter().chain(of_addons).collect()
 }
 
 pub(super) fn component(context: &Context<'_>) -> Component {
-    let names = items(context.stack);
+    let names = items(context);
     Component {
         commands: names.iter().flat_map(|it| load(context, it)).collect(),
         files: names
@@ -93,7 +91,7 @@ pub fn list(stack: &Stack) -> Vec<String> {
 #[must_use]
 pub fn repair(context: &Context<'_>, listed: &str) -> Option<(Component, String)> {
     let mut surplus: BTreeSet<String> = listed.lines().map(full_name).collect();
-    let mut missing = items(context.stack);
+    let mut missing = items(context);
     missing.retain(|it| !surplus.remove(&full_name(reference(context, it))));
     let mut commands: Vec<_> = missing.iter().flat_map(|it| load(context, it)).collect();
     if context.stack.runtime == Runtime::Containerd {

@@ -188,6 +188,11 @@ fn the_bundles_items_are_those_of_the_table() {
                 .stack
                 .parts(&cluster.spec, role)
                 .flat_map(|part| cluster.stack.items_of(part))
+                .chain(
+                    addons::enabled(&cluster.spec, &cluster.stack)
+                        .flat_map(addons::Addon::images)
+                        .filter(|_| role.is_worker()),
+                )
                 .collect();
             assert_eq!(items, table, "{}", host.name);
         }

@@ -22,13 +22,6 @@ pub const fn image(controller: IngressController) -> &'static str {
     }
 }
 
-/// Whether an item is none of their images, or that of one of these.
-#[must_use]
-pub fn is_wanted(controllers: &[IngressController], item: &str) -> bool {
-    ALL.iter()
-        .all(|it| controllers.contains(it) || image(*it) != item)
-}
-
 /// Those of a cluster in which `current` gets the requests, or nobody yet. The first one is to get them; another one stays
 /// until it does. `versions` has the bundle's, by item.
 #[must_use]

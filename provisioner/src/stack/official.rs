@@ -84,25 +84,26 @@ pub struct Download {
     pub sums: String,
 }
 
-/// A row of the table, with placeholders.
-struct Row {
-    component: &'static str,
-    version: &'static str,
-    tested: Option<&'static str>,
-    licence: &'static str,
-    items: &'static [&'static str],
-    place: Template,
+/// A [`Release`] with placeholders.
+pub(crate) struct Row {
+    pub component: &'static str,
+    pub version: &'static str,
+    pub tested: Option<&'static str>,
+    pub licence: &'static str,
+    pub items: &'static [&'static str],
+    pub place: Template,
 }
 
-enum Template {
+/// Where a release is. `{version}`, `{arch}` and `{item}` are filled in.
+pub(crate) enum Template {
     /// One file for each item if `{item}` is in the address, else one for all.
     Files(&'static str, &'static str),
     Image(&'static str),
     ProgramOfImage(&'static str),
 }
 
-/// Kubernetes' own version stands for an empty one.
-const TABLE: [Row; 13] = [
+/// Everything but the add-ons. Kubernetes' own version stands for an empty one.
+const TABLE: [Row; 7] = [
     Row {
         component: "kubernetes",
         version: "",
@@ -191,61 +192,7 @@ const TABLE: [Row; 13] = [
         items: &["images/pause.tar"],
         place: Template::Image("registry.k8s.io/pause:{version}"),
     },
-    Row {
-        component: "coredns",
-        version: "1.14.6",
-        tested: Some("1.14.6"),
-        licence: "Apache-2.0",
-        items: &["images/dns.tar"],
-        place: Template::Image("registry.k8s.io/coredns/coredns:v{version}"),
-    },
-    Row {
-        component: "ingress-nginx",
-        version: "1.15.1",
-        tested: None,
-        licence: "Apache-2.0 AND BSD-2-Clause",
-        items: &["images/ingress.tar"],
-        place: Template::Image("registry.k8s.io/ingress-nginx/controller:v{version}"),
-    },
-    Row {
-        component: "nginx-ingress",
-        version: "5.5.4",
-        tested: Some("5.5.4"),
-        licence: "Apache-2.0 AND BSD-2-Clause",
-        items: &["images/ingress-f5.tar"],
-        place: Template::Image("docker.io/nginx/nginx-ingress:{version}"),
-    },
-    Row {
-        component: LINKERD,
-        version: "edge-26.8.3",
-        tested: Some("edge-26.8.3"),
-        licence: "Apache-2.0",
-        items: &["linkerd"],
-        place: Template::Files(
-            "https://github.com/linkerd/linkerd2/releases/download/{version}/linkerd2-cli-{version}-linux-{arch}",
-            "https://api.github.com/repos/linkerd/linkerd2/releases/tags/{version}",
-        ),
-    },
-    Row {
-        component: LINKERD,
-        version: "edge-26.8.3",
-        tested: Some("edge-26.8.3"),
-        licence: "Apache-2.0",
-        items: &["images/linkerd-controller.tar"],
-        place: Template::Image("cr.l5d.io/linkerd/controller:{version}"),
-    },
-    Row {
-        component: LINKERD,
-        version: "edge-26.8.3",
-        tested: Some("edge-26.8.3"),
-        licence: "Apache-2.0",
-        items: &["images/linkerd-proxy.tar"],
-        place: Template::Image("cr.l5d.io/linkerd/proxy:{version}"),
-    },
 ];
-
-/// It is packed only if somebody names its version.
-pub const LINKERD: &str = "linkerd";
 
 /// Where the newest patch of a minor release stands: `v1.37.2`.
 #[must_use]
@@ -258,8 +205,9 @@ pub fn newest(minor: u16) -> String {
 ///
 /// # Errors
 /// There are none for a Kubernetes so old, or a component that was chosen is none of these.
-pub fn releases(
+pub(crate) fn releases(
     kubernetes: Kubernetes,
+    addons: impl Iterator<Item = &'static Row>,
     chosen: &BTreeMap<String, String>,
 ) -> Result<Vec<Release>, String> {
     let (Kubernetes::Minor(minor) | Kubernetes::Patch(Version { minor, .. })) = kubernetes;
@@ -270,9 +218,10 @@ pub fn releases(
              --help`)"
         ));
     }
-    let known = |name: &String| TABLE.iter().any(|row| row.component == name);
+    let rows = Vec::from_iter(TABLE.iter().chain(addons));
+    let known = |name: &String| rows.iter().any(|row| row.component == name);
     if let Some(name) = chosen.keys().find(|name| !known(name)) {
-        let names: Vec<&str> = TABLE.iter().map(|row| row.component).collect();
+        let names: Vec<&str> = rows.iter().map(|row| row.component).collect();
         return Err(format!(
             "unknown component {name:?}; the components are {}",
             names.join(", ")
@@ -285,7 +234,7 @@ pub fn releases(
         None if row.component == "etcd" && minor < WITH_ETCD_3_6 => ETCD_3_5.to_owned(),
         None => row.version.to_owned(),
     };
-    Ok(TABLE.iter().map(|row| row.release(version(row))).collect())
+    Ok(rows.iter().map(|row| row.release(version(row))).collect())
 }
 
 impl Row {
@@ -343,6 +292,7 @@ mod tests {
     use config::cluster::ClusterSpec;
 
     use super::*;
+    use crate::render::addons::releases;
     use crate::stack::{Stack, at};
 
     #[test]

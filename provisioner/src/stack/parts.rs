@@ -1,10 +1,10 @@
 //! Each part of a cluster, once.
 
-use config::cluster::{ClusterSpec, Ingress, IngressController, Runtime};
+use config::cluster::{ClusterSpec, Ingress, Runtime};
 use config::ports;
 use config::roles::Role;
 
-use super::{ingress, mutual_tls};
+use super::mutual_tls;
 
 /// A part of a cluster, as each host of its role has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl Part {
     }
 }
 
-pub(super) const fn part(name: &'static str, hosts: Hosts, items: &'static [&'static str]) -> Part {
+const fn part(name: &'static str, hosts: Hosts, items: &'static [&'static str]) -> Part {
     Part {
         name,
         hosts,
@@ -123,16 +123,7 @@ pub const TABLE: [Part; 18] = [
             ],
         )
     },
-    part(
-        "images",
-        Hosts::Workers,
-        &[
-            "images/pause.tar",
-            "images/dns.tar",
-            ingress::image(IngressController::IngressNginx),
-            ingress::image(IngressController::F5),
-        ],
-    ),
+    part("images", Hosts::Workers, &["images/pause.tar"]),
     part("volumes", Hosts::Workers, &[]),
     Part {
         ports: &[ports::KUBELET],

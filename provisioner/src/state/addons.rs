@@ -1,11 +1,8 @@
 //! The add-ons that were applied, their live objects, and the active ingress controller.
 
-use std::collections::BTreeMap;
-
 use config::cluster::IngressController;
 use serde_json::Value;
 
-use super::QUERY_SECONDS;
 use crate::facts::Facts;
 use crate::kube::{self, Data, Selection, Service};
 use crate::render::MANAGED;
@@ -19,26 +16,14 @@ pub(super) const INGRESS: &str = "ingress";
 /// The ConfigMap that says which manifests were applied last: SHA-256 by name.
 pub(crate) const NOTE: &str = "gatehouse-manifests";
 
-const KINDS: &str = "namespaces,serviceaccounts,configmaps,services,deployments,daemonsets,roles,rolebindings,clusterroles,\
-                     clusterrolebindings,ingressclasses,poddisruptionbudgets,storageclasses";
-
-/// What a master is asked about manifests.
-pub(super) fn questions() -> BTreeMap<String, Vec<String>> {
-    [
-        (APPLIED.to_owned(), note().command(QUERY_SECONDS)),
-        (OBJECTS.to_owned(), objects().command(QUERY_SECONDS)),
-    ]
-    .into()
-}
-
 pub(super) fn note() -> Selection<Data> {
     kube::objects("configmaps")
         .namespace("kube-system")
         .name(NOTE)
 }
 
-pub(super) fn objects() -> Selection<Value> {
-    kube::objects(KINDS).label(MANAGED)
+pub(super) fn objects(kinds: &str) -> Selection<Value> {
+    kube::objects(kinds).label(MANAGED)
 }
 
 /// The Service with the NodePorts.

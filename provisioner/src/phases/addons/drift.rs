@@ -60,6 +60,7 @@ pub(crate) fn of(manifest: &Manifest, is_current: bool, live: &[Value]) -> Drift
         };
         let available = match wanted["kind"].as_str() {
             Some("Deployment") => Some(&found["status"]["availableReplicas"]),
+            Some("StatefulSet") => Some(&found["status"]["readyReplicas"]),
             Some("DaemonSet") => Some(&found["status"]["numberAvailable"]),
             _ => None,
         };

@@ -162,7 +162,8 @@ impl World {
         let spec = &spec;
         let mut stack = Stack::choose(spec, &BTreeMap::new()).unwrap();
         stack.has_old_binaries = self.has_old_binaries;
-        let items = stack.items(spec);
+        let mut items = stack.items(spec);
+        items.extend(crate::render::addons::enabled(spec, &stack).flat_map(|it| it.items()));
         let item = |it: &&str| {
             let release = if *it == "flanneld" { 0 } else { self.release };
             let content = format!("{it} {release}");
@@ -403,6 +404,9 @@ impl World {
                 ensure(self.answers_etcd(), "no API server")?;
                 let (key, hash) = addons::noted(manifest);
                 self.manifests.insert(key, hash);
+            }
+            Action::RemoveManifest(manifest) => {
+                drop(self.manifests.remove(&addons::noted(manifest).0))
             }
             Action::Node(nodes::Change::Ready) => {
                 ensure(

@@ -49,12 +49,6 @@ fn a_cluster_without_an_ingress_has_none() {
     let (_, _, components) = cluster.hosts().remove(0);
     let files = components.iter().flat_map(|component| &component.files);
     assert!(files.into_iter().all(|file| !file.path.contains("ingress")));
-    assert!(
-        !cluster
-            .stack
-            .items(&cluster.spec)
-            .contains("images/ingress.tar")
-    );
 }
 
 #[test]

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{IDLE_SECONDS, NAMESPACE};
 use crate::render::ingress_certificate::{CERTIFICATE_MOUNT, DIRECTORY, FILE};
-use crate::render::manifests::{CONFIG_MAP, object};
+use crate::render::manifest::{CONFIG_MAP, object};
 use crate::sha256;
 use crate::stack::Stack;
 use crate::stack::mutual_tls::Stage;

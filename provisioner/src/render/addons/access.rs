@@ -2,11 +2,19 @@
 
 use serde_json::json;
 
-use super::{CLUSTER_ROLE_BINDING, Manifest, object};
+use super::{Addon, Enabled};
 use crate::render::api_server;
+use crate::render::manifest::{CLUSTER_ROLE_BINDING, Manifest, object};
+
+pub(super) const ADDON: Addon = Addon {
+    name: "kubelet-access",
+    enabled: Enabled::Always,
+    releases: &[],
+    manifest: |_| Some(manifest()),
+};
 
 /// API servers may call kubelets: for logs, exec and port-forward.
-pub(super) fn manifest() -> Manifest {
+fn manifest() -> Manifest {
     let rest = json!({
         "roleRef": {
             "apiGroup": "rbac.authorization.k8s.io",

@@ -8,8 +8,8 @@ use certificates::pem;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::{DEPLOYMENTS, NAMESPACE, proxies};
-use crate::addons::Report;
 use crate::health;
+use crate::installers::Report;
 use crate::kube::{self, Selection, Summary, Workload};
 use crate::phases::addons;
 use crate::plan::View;

@@ -7,7 +7,7 @@ use super::{
     CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, class, daemon_set, field, forwarded,
     mutual_tls, objects,
 };
-use crate::render::manifests::{Manifest, rule};
+use crate::render::manifest::{Manifest, rule};
 use crate::render::registrar::api_name;
 use crate::stack::{self, Stack};
 

@@ -3,20 +3,36 @@
 use config::cluster::ClusterSpec;
 use serde_json::{Value, json};
 
-use super::{
+use super::{Addon, Enabled};
+use crate::render::manifest::{
     CLUSTER_ROLE, CLUSTER_ROLE_BINDING, CONFIG_MAP, Manifest, SERVICE, SERVICE_ACCOUNT, binding,
     object, rule,
 };
 use crate::render::{DNS_SERVICE, nth};
 use crate::sha256;
 use crate::stack::Stack;
+use crate::stack::official::{Row, Template};
 
 const NAMESPACE: Option<&str> = Some("kube-system");
 const NAME: &str = "coredns";
 /// The first minor release of Kubernetes in which spread constraints have `matchLabelKeys` by default.
 const WITH_LABEL_KEYS: u16 = 27;
 
-pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manifest {
+pub(super) const ADDON: Addon = Addon {
+    name: NAME,
+    enabled: Enabled::Always,
+    releases: &[Row {
+        component: "coredns",
+        version: "1.14.6",
+        tested: Some("1.14.6"),
+        licence: "Apache-2.0",
+        items: &["images/dns.tar"],
+        place: Template::Image("registry.k8s.io/coredns/coredns:v{version}"),
+    }],
+    manifest: |it| Some(manifest(it.spec, it.stack, it.image("images/dns.tar"))),
+};
+
+fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manifest {
     let labels = json!({"k8s-app": "kube-dns"});
     let watch = ["list", "watch"];
     let roles = [

@@ -3,7 +3,8 @@
 use config::cluster::{ClusterSpec, Volumes};
 use serde_json::json;
 
-use super::{Manifest, object};
+use super::{Addon, Enabled};
+use crate::render::manifest::{Manifest, object};
 use crate::render::volumes::folder;
 
 const CLASS: &str = "local";
@@ -11,7 +12,14 @@ const CLASS: &str = "local";
 /// The label of a volume that names its node.
 pub const NODE: &str = "gatehouse/node";
 
-pub(super) fn manifest(spec: &ClusterSpec, volumes: Volumes) -> Manifest {
+pub(super) const ADDON: Addon = Addon {
+    name: "volumes",
+    enabled: Enabled::When(|spec, _| spec.volumes.is_some()),
+    releases: &[],
+    manifest: |it| Some(manifest(it.spec, it.spec.volumes?)),
+};
+
+fn manifest(spec: &ClusterSpec, volumes: Volumes) -> Manifest {
     let mut class = object(
         ["storage.k8s.io/v1", "StorageClass"],
         None,

@@ -10,7 +10,7 @@ use super::{
     CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, NAMESPACE, class, daemon_set, field,
     forwarded, mutual_tls, objects,
 };
-use crate::render::manifests::{CONFIG_MAP, Manifest, object, rule};
+use crate::render::manifest::{CONFIG_MAP, Manifest, object, rule};
 use crate::render::registrar::api_name;
 use crate::stack::{self, Stack};
 

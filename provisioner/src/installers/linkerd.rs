@@ -15,7 +15,7 @@ use config::ports::API_SERVER;
 use serde_json::{Value, json};
 
 use self::state::State;
-use super::Addon;
+use super::Installer;
 use crate::health;
 use crate::kube::{self, Data, Pod, Summary};
 use crate::layout;
@@ -26,13 +26,13 @@ use crate::plan::action::AddonChange as Change;
 use crate::plan::{Action, Phase, Plan, Step, View};
 use crate::problem::Problem;
 use crate::protocol::{NewFile, Source};
+use crate::render::addons::linkerd::ADDON;
 use crate::render::ingress;
 use crate::sha256;
 use crate::site::Site;
-use crate::stack;
 
-pub(super) const ADDON: Addon = Addon {
-    package: stack::addons::LINKERD,
+pub(super) const INSTALLER: Installer = Installer {
+    addon: ADDON,
     phase: Phase {
         name: "mesh",
         about: "Linkerd, if enabled, and then the ingress controller",
@@ -118,7 +118,7 @@ fn plan_control_plane(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     } else {
         return;
     };
-    let action = Action::Addon(ADDON.name(), change);
+    let action = Action::Addon(ADDON.name, change);
     let step = Step::new(phase.name, &first.host.name, what, reason, action);
     plan.steps.push(step.alone());
 }

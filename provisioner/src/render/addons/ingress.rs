@@ -10,12 +10,15 @@ use config::cluster::{ClusterSpec, IngressController};
 use config::ports::{INGRESS_HTTP, INGRESS_HTTPS};
 use serde_json::{Value, json};
 
-use super::{
+use super::{Addon, Enabled};
+use crate::render::manifest::{
     CLUSTER_ROLE, CLUSTER_ROLE_BINDING, CONFIG_MAP, Manifest, ROLE, ROLE_BINDING, SERVICE,
     SERVICE_ACCOUNT, binding, object,
 };
 use crate::sha256;
 use crate::stack::Stack;
+use crate::stack::ingress::image;
+use crate::stack::official::{Row, Template};
 
 pub use f5::template;
 
@@ -48,6 +51,47 @@ const CONNECT_SECONDS: u32 = 2;
 /// The first minor release of Kubernetes in which DaemonSets have `maxSurge` by default.
 const WITH_SURGE: u16 = 22;
 
+pub(super) const INGRESS_NGINX: Addon = Addon {
+    name: ingress_nginx::NAME,
+    enabled: Enabled::When(|_, stack| stack.ingress.contains(&IngressController::IngressNginx)),
+    releases: &[Row {
+        component: "ingress-nginx",
+        version: "1.15.1",
+        tested: None,
+        licence: "Apache-2.0 AND BSD-2-Clause",
+        items: &[image(IngressController::IngressNginx)],
+        place: Template::Image("registry.k8s.io/ingress-nginx/controller:v{version}"),
+    }],
+    manifest: |it| {
+        let image = it.image(image(IngressController::IngressNginx));
+        Some(ingress_nginx::manifest(it.spec, it.stack, image))
+    },
+};
+
+pub(super) const F5: Addon = Addon {
+    name: f5::NAME,
+    enabled: Enabled::When(|_, stack| stack.ingress.contains(&IngressController::F5)),
+    releases: &[Row {
+        component: "nginx-ingress",
+        version: "5.5.4",
+        tested: Some("5.5.4"),
+        licence: "Apache-2.0 AND BSD-2-Clause",
+        items: &[image(IngressController::F5)],
+        place: Template::Image("docker.io/nginx/nginx-ingress:{version}"),
+    }],
+    manifest: |it| {
+        let image = it.image(image(IngressController::F5));
+        Some(f5::manifest(it.spec, it.stack, image))
+    },
+};
+
+pub(super) const SERVICE_PORTS: Addon = Addon {
+    name: "ingress-ports",
+    enabled: Enabled::When(|_, stack| !stack.ingress.is_empty()),
+    releases: &[],
+    manifest: |it| Some(node_ports(*it.stack.ingress.first()?)),
+};
+
 /// The name of a controller's pods, by [`LABEL`].
 #[must_use]
 pub const fn name(controller: IngressController) -> &'static str {
@@ -72,7 +116,7 @@ pub fn controller(
 }
 
 /// The NodePorts, which lead to this controller.
-pub(super) fn node_ports(controller: IngressController) -> Manifest {
+fn node_ports(controller: IngressController) -> Manifest {
     let service = json!({"spec": {
         "type": "NodePort",
         // Routers notice a dead worker at once. Other workers would forward to it until Kubernetes does, 45 s later.

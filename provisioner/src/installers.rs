@@ -1,4 +1,4 @@
-//! Add-ons that have their own installer. Each is one [`Addon`] in [`ALL`]; the planner, the preflight checks, the executor, the
+//! Add-ons that have their own installer. Each is one [`Installer`] in [`ALL`]; the planner, the preflight checks, the executor, the
 //! CA rotation and `status` know them only through that.
 
 mod linkerd;
@@ -13,16 +13,17 @@ use crate::pki::rotation::Step as Rotation;
 use crate::plan::action::AddonChange;
 use crate::plan::{Phase, View};
 use crate::problem::Problem;
+use crate::render::addons::Addon;
 use crate::site::Site;
-use crate::stack::addons::Package;
+use crate::stack::Stack;
 
 /// Their phases run in this order, after the phase `add-ons`.
-pub(crate) const ALL: &[Addon] = &[linkerd::ADDON];
+pub(crate) const ALL: &[Installer] = &[linkerd::INSTALLER];
 
-/// The descriptor of an add-on.
-pub(crate) struct Addon {
+/// The code that takes the place of an add-on's manifest.
+pub(crate) struct Installer {
     /// Its name, whether it is enabled, and its bundle items.
-    pub(crate) package: Package,
+    pub(crate) addon: Addon,
     /// Plans its installation, or its removal: this also runs while the add-on is disabled.
     pub(crate) phase: Phase,
     /// The commands whose output it needs from the masters, by name.
@@ -37,10 +38,10 @@ pub(crate) struct Addon {
     pub(crate) status: fn(&Site<'_>, &View<'_>) -> Report,
 }
 
-impl Addon {
+impl Installer {
     /// Its key in `status --json`, and its name in actions.
     pub(crate) const fn name(&self) -> &'static str {
-        self.package.installer.name
+        self.addon.name
     }
 }
 
@@ -56,8 +57,11 @@ pub(crate) struct Report {
     pub(crate) issuer_days: Option<i64>,
 }
 
-pub(crate) fn enabled(spec: &ClusterSpec) -> impl Iterator<Item = &'static Addon> {
-    ALL.iter().filter(|it| (it.package.is_enabled)(spec))
+pub(crate) fn enabled(
+    spec: &ClusterSpec,
+    stack: &Stack,
+) -> impl Iterator<Item = &'static Installer> {
+    ALL.iter().filter(|it| it.addon.is_enabled(spec, stack))
 }
 
 /// Runs a step of the add-on with this name.
@@ -68,20 +72,5 @@ pub(crate) fn run(site: &Site<'_>, name: &str, change: &AddonChange) -> Result<(
 
 /// Takes the CAs of all enabled add-ons through a step of the rotation.
 pub(crate) fn rotate_cas(site: &Site<'_>, view: &View<'_>, step: Rotation) -> Result<()> {
-    enabled(view.spec).try_for_each(|it| (it.rotate_ca)(site, view, step))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::stack;
-
-    #[test]
-    fn every_package_has_a_descriptor_whose_phase_installs_it() {
-        let packages = stack::addons::ALL.iter().map(|it| it.installer.name);
-        assert!(packages.eq(ALL.iter().map(Addon::name)));
-        for addon in ALL {
-            assert_eq!(addon.phase.parts, [addon.name()]);
-        }
-    }
+    enabled(view.spec, view.stack).try_for_each(|it| (it.rotate_ca)(site, view, step))
 }
