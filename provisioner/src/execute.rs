@@ -2,6 +2,8 @@
 
 pub(crate) mod journal;
 mod setbacks;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

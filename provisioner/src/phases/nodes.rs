@@ -383,8 +383,9 @@ fn take_back(site: &Site<'_>, host: &str) -> Result<bool> {
     }
     patch(site, host, &changes)?;
     if announces(site) {
-        ingress_serves(site, host)?;
-        site.start(host, registrar::UNIT)?;
+        // A cancelled wait must not leave the worker without routes.
+        let waited = ingress_serves(site, host);
+        site.start(host, registrar::UNIT).and(waited)?;
     }
     Ok(opens)
 }

@@ -2,7 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
+mod operations;
 mod playground;
+mod recorder;
 mod single;
 mod tenants;
 mod unstartable;
