@@ -12,8 +12,8 @@
 //! Nearly all that comes to isolated ports comes from peers. One look-up (`ways`) lets them in, and every packet to another
 //! port is asked two cheap questions.
 //!
-//! No rule that lets a peer in looks at a connection's state, so a peer that is removed is cut with its next packet. State
-//! says one thing only: that a packet answers somebody here, whose port happens to have an isolated number.
+//! A connection's state alone admits no peer, so a peer that is removed is cut with its next packet. State says that a packet
+//! answers somebody here, or that this very ruleset has accepted its flow before (`inbound/cache`).
 
 mod inbound;
 mod sets;
@@ -57,11 +57,21 @@ pub fn compile(policy: &Policy, around: &Surroundings) -> Ruleset {
         sets.extend(inbound::sets(policy, it, around));
         counters.extend(inbound::counters());
     }
-    Ruleset {
+    let mut ruleset = Ruleset {
         counters,
         sets,
         chains: chains(policy, around),
+    };
+    if policy.inbound.is_some() {
+        inbound::cache::add(&mut ruleset, policy, around);
     }
+    ruleset
+}
+
+/// Whether a change of routes alone can explain this line of a drift report.
+#[must_use]
+pub fn depends_on_routes(drift: &str) -> bool {
+    drift.starts_with("set ways") || drift.starts_with("rule cache") && drift.ends_with(": changed")
 }
 
 fn chains(policy: &Policy, around: &Surroundings) -> Vec<Chain> {

@@ -20,7 +20,7 @@ use daemon::files::Ignored;
 
 use crate::audit::Audit;
 use crate::bpf::Tables;
-use crate::compile::compile;
+use crate::compile::{compile, depends_on_routes};
 use crate::deadline::Deadline;
 use crate::devices::Devices;
 use crate::drops::{Drops, Plane};
@@ -203,7 +203,7 @@ impl Guard {
         // Without a policy of its own, this daemon does not know what it should be. Routes change by themselves.
         if let (Some(Integrity::Drifted { what }), Origin::Stored, false) =
             (found, self.origin, is_as_before)
-            && !what.iter().all(|it| it.starts_with("set ways"))
+            && !what.iter().all(|it| depends_on_routes(it))
         {
             tracing::warn!(
                 ?what,
@@ -389,6 +389,15 @@ impl Guard {
                 tracing::error!(?what, %error, "the nftables table was modified externally and cannot be repaired");
                 self.broken = Some(format!("{}: {error}", what.join(", ")));
             }
+        }
+    }
+
+    /// Lets flows that an earlier ruleset labelled use the cache again.
+    pub fn clear_labels(&mut self) {
+        if self.policy.inbound.is_some()
+            && let Err(error) = self.nft.clear_labels()
+        {
+            tracing::warn!(%error, "cannot clear conntrack labels: open connections cost more CPU time");
         }
     }
 

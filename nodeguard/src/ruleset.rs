@@ -306,6 +306,42 @@ pub enum Match {
     DestinationIsForeign,
     /// `ct state related`.
     Related,
+    /// `ct state established`.
+    Established,
+    /// `ct direction original`.
+    Original,
+    /// `ct label == LABEL`.
+    Labelled(Label),
+}
+
+/// A conntrack label with one bit in each group of four of [`Label::MASK`]. Rules can only add bits to a flow's label, and the
+/// union of two different labels equals no label.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Label(u64);
+
+impl Label {
+    /// The bits that the guard uses. The lower half is left to other programs.
+    pub const MASK: u128 = u128::MAX << 64;
+
+    /// The label for the lower 32 bits of a number.
+    #[must_use]
+    pub fn new(number: u64) -> Self {
+        Self(number & 0xffff_ffff)
+    }
+
+    /// The positions of its bits, ascending.
+    pub fn bits(self) -> impl Iterator<Item = u64> {
+        (0..16).map(move |group| 64 + 4 * group + ((self.0 >> (2 * group)) & 3))
+    }
+
+    /// As the kernel stores it.
+    #[must_use]
+    pub fn bytes(self) -> [u8; 16] {
+        self.bits()
+            .map(|it| 1_u128 << it)
+            .sum::<u128>()
+            .to_ne_bytes()
+    }
 }
 
 /// A field of a packet.
@@ -345,9 +381,39 @@ pub enum Verdict {
     Drop,
     /// Another chain decides, for good.
     Goto(&'static str),
+    /// `ct label set LABEL accept`.
+    Label(Label),
+    /// `dnat ip to ip daddr`: no later chain changes the connection's destination. A packet of the other family goes on.
+    Pin(Family),
+}
+
+impl Rule {
+    /// Whether it reads or sets a [`Label`].
+    #[must_use]
+    pub fn uses_label(&self) -> bool {
+        matches!(self.verdict, Some(Verdict::Label(_)))
+            || self
+                .matches
+                .iter()
+                .any(|it| matches!(it, Match::Labelled(_)))
+    }
 }
 
 impl Ruleset {
+    /// The part that needs neither NAT nor conntrack labels of the kernel.
+    #[must_use]
+    pub fn filters_only(&self) -> Self {
+        let mut part = self.clone();
+        part.chains
+            .retain(|it| it.base.is_none_or(|base| base.kind == Kind::Filter));
+        for chain in &mut part.chains {
+            chain
+                .rules
+                .retain(|it| !it.uses_label() && !matches!(it.verdict, Some(Verdict::Pin(_))));
+        }
+        part
+    }
+
     /// Every rule with the name of its chain, in order.
     pub fn rules(&self) -> impl Iterator<Item = (&'static str, &Rule)> {
         let chains = self.chains.iter();

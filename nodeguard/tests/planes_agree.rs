@@ -83,7 +83,12 @@ fn run(ruleset: &Ruleset, case: &Case, stage: Stage) -> (bool, Vec<&'static str>
     };
     let mut counted = Vec::new();
     let is_base = |chain: &&nodeguard::ruleset::Chain| chain.base.is_some_and(|it| it.hook == hook);
-    let mut chain = ruleset.chains.iter().find(is_base).unwrap();
+    let mut chain = ruleset
+        .chains
+        .iter()
+        .filter(is_base)
+        .min_by_key(|it| it.base.map(|base| base.priority))
+        .unwrap();
     // An answer is never the first packet of a connection.
     let asks_once = chain.base.is_some_and(|it| it.kind == Kind::Nat);
     if asks_once && case.packet.way.is_answer {
@@ -98,7 +103,9 @@ fn run(ruleset: &Ruleset, case: &Case, stage: Stage) -> (bool, Vec<&'static str>
         counted.extend(rule.counter);
         match rule.verdict {
             None => {}
-            Some(RuleVerdict::Accept) => return (true, counted),
+            Some(RuleVerdict::Accept | RuleVerdict::Label(_) | RuleVerdict::Pin(_)) => {
+                return (true, counted);
+            }
             Some(RuleVerdict::Drop) => return (false, counted),
             Some(RuleVerdict::Goto(name)) => {
                 chain = ruleset.chains.iter().find(|it| it.name == name).unwrap();
@@ -127,6 +134,9 @@ fn matches(
             matches!(stage, Stage::ChangedDelivery | Stage::ChangedForwarding)
         }
         Match::Answer => packet.way.is_answer,
+        Match::Original => !packet.way.is_answer,
+        Match::Established => !packet.way.is_related,
+        Match::Labelled(_) => false,
         Match::Related => packet.way.is_related,
         Match::Is(field, value) => datum(*field, case) == Some(*value),
         Match::IsNot(field, value) => datum(*field, case) != Some(*value),
@@ -290,7 +300,11 @@ fn without_any_one_rule_of_default_deny_a_verdict_differs() {
             &around,
         );
         let is_new = |it: &&Rule| basic.rules().all(|(_, old)| old.name != it.name);
-        let is_judging = |it: &&Rule| it.remembers.is_none() && !it.name.contains("-way-");
+        // The cache and the hosts' ports are tested on the kernel.
+        let others = ["-way-", "cache", "host-port", "pin-"];
+        let is_judging = |it: &&Rule| {
+            it.remembers.is_none() && !others.iter().any(|part| it.name.contains(part))
+        };
         for rule in ruleset
             .rules()
             .map(|(_, it)| it)

@@ -8,7 +8,6 @@ pub(crate) mod isolation;
 pub(crate) mod mutual_tls;
 pub(crate) mod network;
 pub(crate) mod routes;
-pub(crate) mod ssh_ports;
 pub(crate) mod webhooks;
 
 use anyhow::{Context as _, Result};

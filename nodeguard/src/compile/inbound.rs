@@ -3,6 +3,8 @@
 //! They run right after connection tracking has looked a packet up. A dropped packet's entry is never confirmed, so
 //! a flood adds nothing to the table. Fragments have been reassembled by then.
 
+pub(super) mod cache;
+mod host_ports;
 mod sets;
 
 use config::guard::{Expose, Protocol, Tunnel};
@@ -79,12 +81,19 @@ pub(super) fn counters() -> impl Iterator<Item = &'static str> {
 
 /// The base chain of `prerouting`. The `way` rules are fast paths: later rules would admit the same packets.
 pub(super) fn prerouting(inbound: &Inbound) -> Vec<Rule> {
-    let mut rules = Vec::from(by_ways(rules!("node-way")));
+    let mut rules = Vec::from(by_ways(rules!("node-way")).map(|it| Rule {
+        verdict: Some(cache::ACCEPT),
+        ..it
+    }));
     // Only a required tunnel makes the source of a reply matter.
     if inbound.required_tunnel().is_none() {
-        rules.push(rule("any-reply", [Match::Answer], ADMIT));
+        rules.push(rule("any-reply", [Match::Answer], cache::ADMIT));
     }
-    let by_port = both(rules!("port-way"), Verdict::Accept, |it| {
+    rules.extend([
+        rule("from-loopback", [Match::LoopbackDevice], Verdict::Accept),
+        rule("from-internal", [is_internal()], ADMIT),
+    ]);
+    let by_port = both(rules!("port-way"), cache::ACCEPT, |it| {
         let key = [
             SOURCE[it],
             DESTINATION[it],
@@ -96,15 +105,11 @@ pub(super) fn prerouting(inbound: &Inbound) -> Vec<Rule> {
     });
     rules.extend(by_port);
     let names = [rules!("tcp-way"), rules!("udp-way"), rules!("sctp-way")];
-    // SSH alone is not worth a lookup for every packet of a pod.
-    rules.extend(open(names, &inbound.expose, |it, listed| {
+    // SSH alone is not worth a lookup for every packet that is dropped.
+    rules.extend(open(names, &inbound.expose, cache::ADMIT, |it, listed| {
         [in_set([DESTINATION[it]], pair!("exposed_at")[it]), listed]
     }));
-    rules.extend([
-        rule("from-loopback", [Match::LoopbackDevice], Verdict::Accept),
-        rule("from-internal", [is_internal()], ADMIT),
-        rule("from-uplink", [], goto("uplink")),
-    ]);
+    rules.push(rule("from-uplink", [], goto("uplink")));
     rules
 }
 
@@ -147,7 +152,11 @@ pub(super) fn chains(policy: &Policy, inbound: &Inbound, admitted: Vec<Rule>) ->
         ("restricted", restricted(inbound)),
     ];
     let chains = chains.map(|(name, rules)| chain(name, None, rules));
-    DENIALS.iter().map(Denial::chain).chain(chains).collect()
+    let mut all = Vec::from_iter(DENIALS.iter().map(Denial::chain).chain(chains));
+    if policy.role.is_worker() {
+        all.extend(host_ports::chains());
+    }
+    all
 }
 
 /// The reverse path check at isolated ports, for nodes that may use the tunnel and the uplink alike.
@@ -167,7 +176,7 @@ fn uplink(inbound: &Inbound) -> Vec<Rule> {
     let mut rules = Vec::from(from(rules!("uplink-node"), pair!("nodes"), goto("node")));
     if inbound.required_tunnel().is_some() {
         rules.extend(from(rules!("uplink-pod"), pair!("pods"), goto("public")));
-        rules.push(rule("reply", [Match::Answer], ADMIT));
+        rules.push(rule("reply", [Match::Answer], cache::ADMIT));
     } else {
         rules.extend(from(
             rules!("routed-pod"),
@@ -230,7 +239,7 @@ fn public(policy: &Policy, inbound: &Inbound) -> Vec<Rule> {
         deny(Reason::ClusterRange),
     ));
     let names = [rules!("open-tcp"), rules!("open-udp"), rules!("open-sctp")];
-    rules.extend(open(names, &inbound.openings(), |_, listed| {
+    rules.extend(open(names, &inbound.openings(), ADMIT, |_, listed| {
         [listed, Local]
     }));
     let [_, link_local6] = link_local().map(Match::DestinationIn);
@@ -293,12 +302,13 @@ fn public(policy: &Policy, inbound: &Inbound) -> Vec<Rule> {
 fn open(
     names: [Pair; 3],
     entries: &[Expose],
+    verdict: Verdict,
     matches: impl Fn(usize, Match) -> [Match; 2],
 ) -> Vec<Rule> {
     let mut rules = Vec::new();
     for (names, (protocol, sets)) in names.into_iter().zip(sets::OPEN) {
         if entries.iter().any(|it| it.protocol == protocol) {
-            rules.extend(both(names, ADMIT, |it| {
+            rules.extend(both(names, verdict, |it| {
                 let listed = in_set([SOURCE[it], Field::DestinationPort], sets[it]);
                 [&[is(protocol)][..], &matches(it, listed)].concat()
             }));

@@ -5,7 +5,7 @@ use std::path::Path;
 use config::guard::{GuardConfig, InboundMode};
 
 use crate::audit::Audit;
-use crate::compile::{AUDIT_COUNTER, compile};
+use crate::compile::{AUDIT_COUNTER, compile, depends_on_routes};
 use crate::deadline::Deadline;
 use crate::devices::Devices;
 use crate::load::extra_ports;
@@ -124,7 +124,7 @@ fn drift_of(nft: &mut Nft, ruleset: &Ruleset) -> Result<Vec<String>, NftError> {
     Ok(match nft.look(ruleset)? {
         Integrity::Intact => Vec::new(),
         Integrity::Drifted { mut what } => {
-            what.retain(|it| !it.starts_with("set ways"));
+            what.retain(|it| !depends_on_routes(it));
             what
         }
     })

@@ -13,7 +13,7 @@ use super::NftError;
 use super::attributes::Writer;
 use super::message::{self, Batch};
 use super::reply::{Body, Object, Replies};
-use super::uapi::flag;
+use super::uapi::{SUBSYSTEM, flag};
 
 /// A transaction is one `send`, whatever its size; 100,000 IPv6 addresses make 3 MB.
 const SEND_BYTES: usize = 32 * 1024 * 1024;
@@ -122,6 +122,16 @@ impl Channel {
     pub(super) fn ask(
         &mut self,
         question: &Question<'_>,
+        each: impl FnMut(&Object<'_>) -> Result<(), NftError>,
+    ) -> Result<bool, NftError> {
+        self.ask_subsystem(SUBSYSTEM, question, each)
+    }
+
+    /// Like [`Channel::ask`], for any subsystem of netfilter.
+    pub(super) fn ask_subsystem(
+        &mut self,
+        subsystem: u16,
+        question: &Question<'_>,
         mut each: impl FnMut(&Object<'_>) -> Result<(), NftError>,
     ) -> Result<bool, NftError> {
         if self.stuck {
@@ -130,8 +140,8 @@ impl Channel {
         self.sequence = self.sequence.wrapping_add(1).max(1);
         let sequence = self.sequence;
         let flags = if question.dump { flag::DUMP } else { flag::ACK };
-        let (kind, family) = (question.kind, question.family);
-        let request = message::request(kind, family, flags, sequence, question.fill);
+        let (kind, family) = (subsystem << 8 | u16::from(question.kind), question.family);
+        let request = message::subsystem_request(kind, family, flags, sequence, question.fill);
         self.send(&request)?;
         self.stuck = question.dump;
         let mut steady = true;

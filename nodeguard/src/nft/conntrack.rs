@@ -1,4 +1,4 @@
-//! Adds existing TCP connections to connection tracking.
+//! Adds existing TCP connections to connection tracking, and clears labels.
 //!
 //! When tracking starts in mid-connection, the kernel takes the sender of the next packet for the client. Default deny would
 //! then drop the responses on an outgoing connection, and accept an incoming one as replies.
@@ -9,9 +9,10 @@ use config::guard::Protocol;
 
 use super::NftError;
 use super::attributes::Writer;
-use super::channel::Channel;
+use super::channel::{Channel, Question};
 use super::message;
-use super::uapi::{conntrack as ct, family, flag};
+use super::uapi::{NESTED, conntrack as ct, family, flag};
+use crate::ruleset::Label;
 
 /// The default of `nf_conntrack_tcp_timeout_established`: five days.
 const TIMEOUT_SECONDS: u32 = 432_000;
@@ -31,6 +32,35 @@ pub fn track(connections: &[(SocketAddr, SocketAddr)]) -> Result<(), NftError> {
     Ok(())
 }
 
+/// Clears the bits of [`Label::MASK`] in every entry of the default zone, which no rule can do.
+pub(super) fn clear_labels(queries: &mut Channel) -> Result<(), NftError> {
+    let question = Question {
+        kind: ct::GET,
+        family: family::UNSPEC,
+        dump: true,
+        what: "the list of connections",
+        fill: &|_| {},
+    };
+    let mut updates = Channel::open()?;
+    queries.ask_subsystem(ct::SUBSYSTEM, &question, |entry| {
+        let find = |kind| entry.attributes().flatten().find(|it| it.kind == kind);
+        // An empty label is not listed. Other zones belong to programs such as Open vSwitch, which use the whole label.
+        let [Some(_), None, Some(tuple)] = [ct::LABELS, ct::ZONE, ct::TUPLE_ORIG].map(find) else {
+            return Ok(());
+        };
+        let update = message::subsystem_request(ct::NEW, entry.family, flag::ACK, 1, |writer| {
+            writer.raw(ct::TUPLE_ORIG | NESTED, tuple.payload);
+            writer.raw(ct::LABELS, &[0; 16]);
+            writer.raw(ct::LABELS_MASK, &Label::MASK.to_ne_bytes());
+        });
+        match updates.command(&update) {
+            Err(NftError::Io(error)) if error.raw_os_error() == Some(libc::ENOENT) => Ok(()),
+            result => result,
+        }
+    })?;
+    Ok(())
+}
+
 fn entry(client: SocketAddr, server: SocketAddr) -> Vec<u8> {
     let family = if client.is_ipv4() {
         family::IPV4
@@ -38,7 +68,7 @@ fn entry(client: SocketAddr, server: SocketAddr) -> Vec<u8> {
         family::IPV6
     };
     let flags = flag::CREATE | flag::EXCLUSIVE | flag::ACK;
-    message::foreign_request(ct::NEW, family, flags, |writer| {
+    message::subsystem_request(ct::NEW, family, flags, 1, |writer| {
         writer.nest(ct::TUPLE_ORIG, |it| tuple(it, client, server));
         writer.nest(ct::TUPLE_REPLY, |it| tuple(it, server, client));
         writer.number(ct::STATUS, ct::SEEN_REPLY | ct::ASSURED | ct::CONFIRMED);

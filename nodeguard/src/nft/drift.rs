@@ -251,7 +251,7 @@ fn last_known(name: &str) -> u16 {
     match name {
         "meta" | "cmp" | "fib" => 3,
         "payload" => 8,
-        "bitwise" => 7,
+        "bitwise" | "nat" => 7,
         "lookup" | "objref" => 5,
         "immediate" => 2,
         "ct" => 4,

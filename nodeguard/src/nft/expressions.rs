@@ -9,7 +9,7 @@ use super::attributes::Writer;
 use super::elements::{name_key, value_key};
 use super::uapi::{element, expression as nft, family, object};
 use crate::protocol::IpProtocol;
-use crate::ruleset::{Field, Match, Rule, Verdict};
+use crate::ruleset::{Family, Field, Match, Rule, Verdict};
 
 /// The first register, of 16 bytes (`NFT_REG_1`). Register 0 holds the verdict.
 const FIRST: u32 = 1;
@@ -91,13 +91,10 @@ impl Program<'_> {
                 });
                 self.look_up(set);
             }
-            Match::Answer => {
-                self.push("ct", |data| {
-                    data.number(nft::CT_DREG, FIRST);
-                    data.number(nft::CT_KEY, nft::CT_DIRECTION);
-                });
-                self.equals(&[nft::CT_REPLY]);
-            }
+            Match::Answer => self.ct_is(nft::CT_DIRECTION, &[nft::CT_REPLY]),
+            Match::Original => self.ct_is(nft::CT_DIRECTION, &[nft::CT_ORIGINAL]),
+            Match::Labelled(label) => self.ct_is(nft::CT_LABELS, &label.bytes()),
+            Match::Established => self.ct_bit(nft::CT_STATE, nft::CT_ESTABLISHED),
             Match::Is(field, value) => {
                 self.load_all(&[*field]);
                 self.equals(&value_key(&[*value]));
@@ -130,11 +127,20 @@ impl Program<'_> {
         }
     }
 
-    fn ct_bit(&mut self, key: u32, bit: u32) {
+    fn ct(&mut self, key: u32) {
         self.push("ct", |data| {
             data.number(nft::CT_DREG, FIRST);
             data.number(nft::CT_KEY, key);
         });
+    }
+
+    fn ct_is(&mut self, key: u32, value: &[u8]) {
+        self.ct(key);
+        self.equals(value);
+    }
+
+    fn ct_bit(&mut self, key: u32, bit: u32) {
+        self.ct(key);
         self.mask(&bit.to_ne_bytes());
         self.differs(&0_u32.to_ne_bytes());
     }
@@ -276,18 +282,50 @@ impl Program<'_> {
     }
 
     fn verdict(&mut self, verdict: Verdict) {
+        let code = match verdict {
+            Verdict::Accept => nft::ACCEPT,
+            Verdict::Drop => nft::DROP,
+            Verdict::Goto(_) => nft::GOTO,
+            Verdict::Label(label) => {
+                self.set_label(&label.bytes());
+                nft::ACCEPT
+            }
+            Verdict::Pin(Family::V4) => return self.dnat_to(Field::DestinationV4, family::IPV4),
+            Verdict::Pin(Family::V6) => return self.dnat_to(Field::DestinationV6, family::IPV6),
+        };
         self.push("immediate", |data| {
             data.number(nft::IMMEDIATE_DREG, 0);
             data.nest(nft::IMMEDIATE_DATA, |inner| {
-                inner.nest(nft::VERDICT, |words| match verdict {
-                    Verdict::Accept => words.number(nft::VERDICT_CODE, nft::ACCEPT),
-                    Verdict::Drop => words.number(nft::VERDICT_CODE, nft::DROP),
-                    Verdict::Goto(chain) => {
-                        words.number(nft::VERDICT_CODE, nft::GOTO);
+                inner.nest(nft::VERDICT, |words| {
+                    words.number(nft::VERDICT_CODE, code);
+                    if let Verdict::Goto(chain) = verdict {
                         words.text(nft::VERDICT_CHAIN, chain);
                     }
                 });
             });
+        });
+    }
+
+    fn set_label(&mut self, label: &[u8]) {
+        self.push("immediate", |data| {
+            data.number(nft::IMMEDIATE_DREG, FIRST);
+            data.nest(nft::IMMEDIATE_DATA, |inner| inner.raw(nft::VALUE, label));
+        });
+        self.push("ct", |data| {
+            data.number(nft::CT_SREG, FIRST);
+            data.number(nft::CT_KEY, nft::CT_LABELS);
+        });
+    }
+
+    fn dnat_to(&mut self, address: Field, family: u8) {
+        self.load_all(&[address]);
+        self.push("nat", |data| {
+            data.number(nft::NAT_TYPE, nft::NAT_DNAT);
+            data.number(nft::NAT_FAMILY, family.into());
+            data.number(nft::NAT_ADDR_MIN, FIRST);
+            // The kernel would add these two, which the drift check would take for a change.
+            data.number(nft::NAT_ADDR_MAX, FIRST);
+            data.number(nft::NAT_FLAGS, nft::NAT_MAP_IPS);
         });
     }
 }

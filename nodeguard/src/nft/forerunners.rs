@@ -65,11 +65,8 @@ pub(super) fn dismissal(chains: &[SeenChain]) -> Option<Batch> {
     let mut batch = Batch::new();
     for copy in copies() {
         let label = format!("chain {}", copy.name);
-        // The kernel takes no chain away that has rules. Without the number of one, all go.
-        batch.push(message::DELRULE, 0, label.clone(), |writer| {
-            writer.text(rule::TABLE, TABLE);
-            writer.text(rule::CHAIN, &copy.name);
-        });
+        // The kernel takes no chain away that has rules.
+        netlink::flush(&mut batch, &copy.name);
         batch.push(message::DELCHAIN, 0, label, |writer| {
             writer.text(chain::TABLE, TABLE);
             writer.text(chain::NAME, &copy.name);

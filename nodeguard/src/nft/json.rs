@@ -10,8 +10,8 @@ use std::net::IpAddr;
 
 use config::net::IpRange;
 use nftables::expr::{
-    CT, CTDir, Expression, Fib, FibFlag, FibResult, Meta, MetaKey, NamedExpression, Payload,
-    PayloadField, Prefix, Range,
+    BinaryOperation, CT, CTDir, Expression, Fib, FibFlag, FibResult, Meta, MetaKey,
+    NamedExpression, Payload, PayloadField, Prefix, Range,
 };
 use nftables::helper::get_current_ruleset_raw;
 use nftables::schema;
@@ -26,7 +26,8 @@ use super::NftError;
 use super::netlink::comment_text;
 use super::text;
 use crate::ruleset::{
-    Chain, Datum, Element, Field, Hook, KeyPart, Kind, Match, Rule, Ruleset, Set, TABLE, Verdict,
+    Chain, Datum, Element, Family, Field, Hook, KeyPart, Kind, Label, Match, Rule, Ruleset, Set,
+    TABLE, Verdict,
 };
 
 /// The ruleset as what `nft -j -f -` takes; it replaces the table that is there.
@@ -240,8 +241,14 @@ fn rule(chain: &'static str, rule: &Rule) -> NfListObject<'static> {
             set: format!("@{}", it.set).into(),
         })
     }));
+    if let Some(Verdict::Label(it)) = rule.verdict {
+        let (key, value) = (ct("label", None), label(it));
+        statements.push(Statement::Mangle(stmt::Mangle { key, value }));
+    }
     statements.extend(rule.verdict.map(|verdict| match verdict {
-        Verdict::Accept => Statement::Accept(Some(Accept {})),
+        Verdict::Pin(Family::V4) => dnat_to(Field::DestinationV4, stmt::NATFamily::IP),
+        Verdict::Pin(Family::V6) => dnat_to(Field::DestinationV6, stmt::NATFamily::IP6),
+        Verdict::Accept | Verdict::Label(_) => Statement::Accept(Some(Accept {})),
         Verdict::Drop => Statement::Drop(Some(Drop {})),
         Verdict::Goto(chain) => Statement::Goto(JumpTarget {
             target: chain.into(),
@@ -297,6 +304,9 @@ fn condition(condition: &Match) -> Vec<Statement<'static>> {
             Expression::String("unicast".into()),
         ),
         Match::Related => return vec![matches(ct("state", None), Operator::IN, "related")],
+        Match::Established => return vec![matches(ct("state", None), Operator::IN, "established")],
+        Match::Original => (ct("direction", None), Expression::String("original".into())),
+        Match::Labelled(it) => (ct("label", None), label(*it)),
         Match::Answer => (ct("direction", None), Expression::String("reply".into())),
         Match::SourceIsLocal => (
             fib(FibResult::Type, &[FibFlag::Saddr]),
@@ -328,6 +338,25 @@ fn condition(condition: &Match) -> Vec<Statement<'static>> {
         right,
         op: Operator::EQ,
     })]
+}
+
+fn dnat_to(address: Field, family: stmt::NATFamily) -> Statement<'static> {
+    Statement::DNAT(Some(stmt::NAT {
+        addr: Some(field(address)),
+        family: Some(family),
+        port: None,
+        flags: None,
+    }))
+}
+
+/// Nested, because `nft` 1.0.6 takes only two operands.
+fn label(label: Label) -> Expression<'static> {
+    let bits = label
+        .bits()
+        .map(|it| Expression::String(it.to_string().into()));
+    let or =
+        |left, right| Expression::BinaryOperation(Box::new(BinaryOperation::OR(vec![left, right])));
+    bits.reduce(or).expect("a label has bits")
 }
 
 /// What connection tracking knows of a packet.

@@ -114,14 +114,15 @@ pub(super) fn request(
     writer.bytes
 }
 
-/// A request to another netfilter subsystem, which is the upper byte of `kind`.
-pub(super) fn foreign_request(
+/// A request to any netfilter subsystem, which is the upper byte of `kind`.
+pub(super) fn subsystem_request(
     kind: u16,
     family: u8,
     flags: u16,
+    sequence: u32,
     fill: impl FnOnce(&mut Writer),
 ) -> Vec<u8> {
-    let mut bytes = request(0, family, flags, 1, fill);
+    let mut bytes = request(0, family, flags, sequence, fill);
     bytes[FLAGS - 2..FLAGS].copy_from_slice(&kind.to_ne_bytes());
     bytes
 }

@@ -87,7 +87,7 @@ pub(super) fn intrusion() -> Batch {
     batch
 }
 
-/// What turns one ruleset into another when just elements of sets differ.
+/// What turns one ruleset into another when just elements of sets and labels differ.
 #[derive(Debug)]
 pub(super) struct Difference {
     pub(super) batch: Batch,
@@ -95,7 +95,7 @@ pub(super) struct Difference {
     pub(super) removed: usize,
 }
 
-/// `None` if more than elements differ.
+/// `None` if more than elements and labels differ.
 pub(super) fn difference(from: &Ruleset, to: &Ruleset) -> Option<Difference> {
     let same_shape = |(old, new): (&Set, &Set)| {
         let shape = |set: &Set| {
@@ -110,8 +110,15 @@ pub(super) fn difference(from: &Ruleset, to: &Ruleset) -> Option<Difference> {
         shape(old) == shape(new)
     };
     let pairs = || from.sets.iter().zip(&to.sets);
+    let same_rules = |(old, new): (&Chain, &Chain)| {
+        let [old_rules, new_rules] =
+            [old, new].map(|it| it.rules.iter().filter(|rule| !rule.uses_label()));
+        (old.name, old.base) == (new.name, new.base) && old_rules.eq(new_rules)
+    };
+    let chains = || from.chains.iter().zip(&to.chains);
     if from.counters != to.counters
-        || from.chains != to.chains
+        || from.chains.len() != to.chains.len()
+        || !chains().all(same_rules)
         || from.sets.len() != to.sets.len()
         || !pairs().all(same_shape)
     {
@@ -138,6 +145,12 @@ pub(super) fn difference(from: &Ruleset, to: &Ruleset) -> Option<Difference> {
             .into_iter()
             .flat_map(|it| elements::wire(it, new.interval));
         element_messages(&mut difference.batch, message::NEWSETELEM, new.name, wire);
+    }
+    for (_, chain) in chains().filter(|(old, new)| old != new) {
+        flush(&mut difference.batch, chain.name);
+        for rule in &chain.rules {
+            new_rule(&mut difference.batch, chain.name, rule);
+        }
     }
     Some(difference)
 }
@@ -312,6 +325,14 @@ pub(super) fn hook_numbers(base: Base) -> (u32, i32) {
         Hook::Output => chain::OUTPUT,
     };
     (hook, base.priority)
+}
+
+/// Deletes all rules of a chain.
+pub(super) fn flush(batch: &mut Batch, chain: &str) {
+    batch.push(message::DELRULE, 0, format!("chain {chain}"), |writer| {
+        writer.text(rule::TABLE, TABLE);
+        writer.text(rule::CHAIN, chain);
+    });
 }
 
 fn new_rule(batch: &mut Batch, chain: &str, rule: &Rule) {

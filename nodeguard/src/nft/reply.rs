@@ -26,7 +26,7 @@ pub(super) enum Body<'a> {
     Done { errno: i32 },
     /// `NLMSG_OVERRUN`: something was lost.
     Overrun,
-    /// An object of nftables.
+    /// An object of nftables or of connection tracking.
     Object(Object<'a>),
     /// Something else.
     Other,
@@ -118,7 +118,7 @@ fn body<'a>(header: &Header, payload: &'a [u8]) -> Result<Body<'a>, Malformed> {
         }),
         control::OVERRUN => Ok(Body::Overrun),
         kind if kind < control::FIRST_FREE => Ok(Body::Other),
-        kind if kind >> 8 == SUBSYSTEM => {
+        kind if [SUBSYSTEM, super::uapi::conntrack::SUBSYSTEM].contains(&(kind >> 8)) => {
             let (family_header, attributes) = payload
                 .split_first_chunk::<FAMILY_HEADER>()
                 .ok_or(Malformed)?;

@@ -4,6 +4,7 @@ use std::io;
 
 use super::NftError;
 use super::channel::{Channel, Mode};
+use super::conntrack;
 use super::counts::{self, Counts};
 use super::drift::{self, Integrity};
 use super::forerunners::{dismissal, forerunners};
@@ -56,6 +57,8 @@ pub struct Nft {
     flags: Flags,
     /// The generation at which the table was found to be as meant.
     intact_at: Option<u32>,
+    /// Whether the table has changed since [`Nft::clear_labels`].
+    has_old_labels: bool,
 }
 
 impl Nft {
@@ -83,6 +86,7 @@ impl Nft {
             queries,
             flags,
             intact_at: None,
+            has_old_labels: false,
         })
     }
 
@@ -96,9 +100,19 @@ impl Nft {
     /// all of the old or all of the new. Counters begin at zero.
     ///
     /// # Errors
-    /// [`NftError::OwnedByAnother`] and [`NftError::Refused`]; nothing has changed then.
+    /// [`NftError::OwnedByAnother`] and [`NftError::Refused`]; an existing table is unchanged then. A node without one gets
+    /// [`Ruleset::filters_only`], so that a missing kernel module does not leave it open.
     pub fn replace(&mut self, ruleset: &Ruleset) -> Result<(), NftError> {
-        self.supersede(ruleset)?;
+        if let Err(error) = self.supersede(ruleset) {
+            if self.is_there().is_ok_and(|it| !it)
+                && self.supersede(&ruleset.filters_only()).is_ok()
+            {
+                tracing::error!(
+                    "only the filter rules are active: the kernel needs nftables NAT and conntrack labels"
+                );
+            }
+            return Err(error);
+        }
         if self.is_exclusive() && !self.protects()? {
             tracing::warn!("the kernel accepts table ownership but does not enforce it");
             self.flags = Flags::None;
@@ -140,7 +154,7 @@ impl Nft {
     pub fn update(&mut self, from: &Ruleset, to: &Ruleset) -> Result<Done, NftError> {
         if let Some(difference) = netlink::difference(from, to) {
             let (added, removed) = (difference.added, difference.removed);
-            if (added, removed) == (0, 0) {
+            if (added, removed) == (0, 0) && from.chains == to.chains {
                 return Ok(Done::Nothing);
             }
             if added + removed > MOST_ELEMENTS {
@@ -252,7 +266,20 @@ impl Nft {
         told::read(&mut self.queries, ruleset)
     }
 
+    /// Clears the guard's label of every flow, once after each change of the table. That includes the current label, which a
+    /// flow may have got during a transaction or while the table was tampered with.
+    ///
+    /// # Errors
+    /// If the kernel does not list or update its flows.
+    pub fn clear_labels(&mut self) -> Result<(), NftError> {
+        match std::mem::take(&mut self.has_old_labels) {
+            true => conntrack::clear_labels(&mut self.queries),
+            false => Ok(()),
+        }
+    }
+
     fn commit(&mut self, batch: &Batch) -> Result<(), NftError> {
+        self.has_old_labels = true;
         self.intact_at = None;
         let result = self.owner.transact(batch, Mode::Commit);
         if let Err(NftError::Refused { error, .. }) = &result

@@ -225,9 +225,21 @@ pub(super) mod expression {
     pub(crate) const CT_STATE: u32 = 0;
     /// `NF_CT_STATE_BIT(IP_CT_RELATED)`.
     pub(crate) const CT_RELATED: u32 = 4;
+    pub(crate) const CT_ESTABLISHED: u32 = 2;
+    pub(crate) const CT_ORIGINAL: u8 = 0;
+    pub(crate) const CT_SREG: u16 = 4;
+    pub(crate) const CT_LABELS: u32 = 13;
     pub(crate) const CT_PROTO_DST: u32 = 12;
     /// `IPS_DST_NAT` of `nf_conntrack_common.h`.
     pub(crate) const CT_DST_NAT: u32 = 1 << 5;
+    pub(crate) const NAT_TYPE: u16 = 1;
+    pub(crate) const NAT_FAMILY: u16 = 2;
+    pub(crate) const NAT_ADDR_MIN: u16 = 3;
+    pub(crate) const NAT_ADDR_MAX: u16 = 4;
+    pub(crate) const NAT_FLAGS: u16 = 7;
+    pub(crate) const NAT_DNAT: u32 = 1;
+    /// `NF_NAT_RANGE_MAP_IPS` of `nf_nat.h`.
+    pub(crate) const NAT_MAP_IPS: u32 = 1;
     pub(crate) const LOOKUP_SET: u16 = 1;
     pub(crate) const LOOKUP_SREG: u16 = 2;
     pub(crate) const DYNSET_SET: u16 = 1;
@@ -254,8 +266,15 @@ pub(super) mod expression {
 
 /// Connection tracking (`CTA_*` of `nfnetlink_conntrack.h`). Pairs are for the two ends.
 pub(super) mod conntrack {
-    /// `IPCTNL_MSG_CT_NEW` of `NFNL_SUBSYS_CTNETLINK`.
-    pub(crate) const NEW: u16 = 1 << 8;
+    /// `NFNL_SUBSYS_CTNETLINK`.
+    pub(crate) const SUBSYSTEM: u16 = 1;
+    /// `IPCTNL_MSG_CT_NEW` of that subsystem.
+    pub(crate) const NEW: u16 = SUBSYSTEM << 8;
+    /// `IPCTNL_MSG_CT_GET`.
+    pub(crate) const GET: u8 = 1;
+    pub(crate) const ZONE: u16 = 18;
+    pub(crate) const LABELS: u16 = 22;
+    pub(crate) const LABELS_MASK: u16 = 23;
     pub(crate) const TUPLE_ORIG: u16 = 1;
     pub(crate) const TUPLE_REPLY: u16 = 2;
     pub(crate) const STATUS: u16 = 3;

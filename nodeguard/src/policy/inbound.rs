@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use config::cluster::Monitoring;
 use config::guard::{DevicePattern, Expose, GuardConfig, InboundMode, PortRange, Protocol, Tunnel};
 use config::net::IpRange;
 use config::ports;
@@ -32,6 +33,9 @@ pub struct Inbound {
     pub router_ports: Vec<u16>,
     /// Open ports other than SSH, including the metrics page.
     pub expose: Vec<Expose>,
+    /// Those among them that serve the metrics of the guard and the registrar.
+    #[serde(default)]
+    pub metrics_ports: Vec<u16>,
     /// Devices that are not uplinks.
     pub internal_devices: Vec<DevicePattern>,
     /// The tunnel between nodes.
@@ -63,6 +67,17 @@ impl Inbound {
     pub fn of(config: &GuardConfig) -> Option<Self> {
         let inbound = config.inbound.clone()?;
         let metrics = config.metrics.filter(|_| !config.metrics_allow.is_empty());
+        let registrar = metrics.map(|_| Monitoring::REGISTRAR_PORT).filter(|port| {
+            inbound
+                .expose
+                .iter()
+                .any(|it| it.covers(Protocol::Tcp, *port))
+        });
+        let metrics_ports = metrics
+            .iter()
+            .map(|it| it.port())
+            .chain(registrar)
+            .collect();
         let metrics = metrics.map(|it| tcp("metrics", &[it.port()], &config.metrics_allow));
         let routed = ports::of(config.role)
             .map(|it| it.port)
@@ -76,6 +91,7 @@ impl Inbound {
             services: inbound.services,
             router_ports: inbound.router_ports.unwrap_or_else(|| routed.collect()),
             expose: inbound.expose.into_iter().chain(metrics).collect(),
+            metrics_ports,
             internal_devices: inbound.internal_devices,
             tunnel: config.tunnel.clone(),
             deny: config.pods.deny.clone(),

@@ -8,8 +8,8 @@ use serde_json::Value;
 pub(crate) type Node = Object<NodeSpec, NodeStatus>;
 /// Anything with a pod template: a Deployment, DaemonSet, StatefulSet, ReplicaSet or ReplicationController.
 pub(crate) type Workload = Object<WorkloadSpec, WorkloadStatus>;
-pub(crate) type Service = Object<ServiceSpec, AddressStatus>;
-pub(crate) type Ingress = Object<IngressSpec, AddressStatus>;
+pub(crate) type Service = Object<ServiceSpec, Value>;
+pub(crate) type Ingress = Object<IngressSpec, IngressStatus>;
 pub(crate) type Lease = Object<LeaseSpec, ()>;
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -116,8 +116,6 @@ impl Workload {
 pub(crate) struct ServiceSpec {
     #[serde(rename = "clusterIP")]
     pub cluster_ip: String,
-    #[serde(rename = "externalIPs")]
-    pub external_ips: Vec<String>,
     pub ports: Vec<ServicePort>,
     pub selector: BTreeMap<String, String>,
 }
@@ -125,26 +123,19 @@ pub(crate) struct ServiceSpec {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct ServicePort {
-    pub port: u16,
     pub node_port: Option<u16>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct AddressStatus {
+pub(crate) struct IngressStatus {
     pub load_balancer: LoadBalancer,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct LoadBalancer {
-    pub ingress: Vec<Address>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(crate) struct Address {
-    pub ip: String,
+    pub ingress: Vec<Value>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -24,7 +24,6 @@ pub(crate) struct Pod {
     pub containers: Vec<String>,
     /// The first container's port with the name `http`.
     pub http_port: Option<u16>,
-    pub host_ports: Vec<String>,
     pub empty_dirs: Vec<String>,
     /// The quantities of all containers, of the pod itself, and of its overhead.
     pub cpu_requests: Vec<String>,
@@ -54,7 +53,6 @@ const POD: &[Column<Pod>] = &[
     ("{.spec.hostNetwork}", |pod, it| pod.is_host_network = it == "true"),
     ("{.spec.containers[*].name} {.spec.initContainers[*].name}", |pod, it| pod.containers = words(it)),
     (r#"{.spec.containers[0].ports[?(@.name=="http")].containerPort}"#, |pod, it| pod.http_port = it.parse().ok()),
-    ("{.spec.containers[*].ports[*].hostPort}", |pod, it| pod.host_ports = words(it)),
     ("{.spec.volumes[?(@.emptyDir)].name}", |pod, it| pod.empty_dirs = words(it)),
     ("{.status.podIP}", |pod, it| pod.address = it.parse().ok()),
     ("{.status.phase}", |pod, it| (pod.is_running, pod.is_finished) = (it == "Running", matches!(it, "Succeeded" | "Failed"))),

@@ -256,9 +256,6 @@ pub fn status(
         installed,
     };
     status.notices.extend(health::mutual_tls::notices(&view));
-    status
-        .notices
-        .extend(health::ssh_ports::notices(&site, &view));
     status.notices.extend(status.isolation.notices(&view));
     of_tenant.extend(
         status

@@ -1,19 +1,23 @@
 //! Generated policies and packets on the real kernel: both planes against the reference verdict.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use config::guard::Protocol;
 use harness::guard::isolation::frames::{Request, Shape, checksum, frames};
 use harness::guard::isolation::matrix::Pin;
 use harness::guard::isolation::wire::Wire;
-use harness::guard::nftables::{nft, script};
+use harness::guard::nftables::{exclusive, nft, script};
 use harness::guard::{Guard, Peer};
 use harness::hosts::namespace::Namespace;
 use harness::{folder, wait};
+use nodeguard::compile::compile;
+use nodeguard::devices::Devices;
+use nodeguard::nft::{Done, conntrack};
 use nodeguard::policy::Policy;
 use nodeguard::policy::inbound::{link_local, within};
+use nodeguard::surroundings::Surroundings;
 use nodeguard::verdict::{Stage, Verdict, judge};
 
 use crate::cases::{self, ADDRESSES, Case, DEVICES, ROUTES, Random, bpf_must_drop};
@@ -29,8 +33,8 @@ const WITNESS: &str = "table inet witness {
 /// The number of the frame that follows all others.
 const LAST: u16 = u16::MAX;
 
-#[test]
-fn both_planes_agree_with_the_reference_on_generated_packets() {
+/// The node, and the other ends of its devices.
+fn hosts() -> (Namespace, Namespace) {
     let (node, outside) = (Namespace::new().unwrap(), Namespace::new().unwrap());
     for device in DEVICES {
         let far = outside.path();
@@ -50,6 +54,12 @@ fn both_planes_agree_with_the_reference_on_generated_packets() {
         ip(&node, &format!("route add {range} dev {device} {via}"));
     }
     script(&node, WITNESS);
+    (node, outside)
+}
+
+#[test]
+fn both_planes_agree_with_the_reference_on_generated_packets() {
+    let (node, outside) = hosts();
     let this = Peer {
         name: "this".to_owned(),
         role: "worker",
@@ -67,7 +77,11 @@ fn both_planes_agree_with_the_reference_on_generated_packets() {
             folder::write(&guard.configuration(), text).unwrap();
         };
         let check = |plane: &str, must_drop: &dyn Fn(&Case, Shape) -> bool| {
-            let passed = send(&node, &outside, &packets);
+            let encoded = packets
+                .iter()
+                .zip(0..)
+                .map(|((case, shape), number)| (case.device, encode(case, *shape, number)));
+            let passed = send(&node, &outside, encoded.collect());
             for ((case, shape), number) in packets.iter().zip(0..) {
                 let verdict = judge(&policy, &case.packet, Stage::Arrival);
                 let is_right = match verdict {
@@ -97,6 +111,87 @@ fn both_planes_agree_with_the_reference_on_generated_packets() {
             let is_parsed = !matches!(shape, Shape::Tags(4) | Shape::DestinationOptions(12));
             is_parsed && bpf_must_drop(&policy, &case.packet)
         });
+    }
+}
+
+/// No daemon runs, so nothing clears the labels after a change.
+#[test]
+fn the_cache_changes_no_verdict_on_another_device_in_reverse_or_after_a_change() {
+    for seed in 0..12 {
+        let mut random = Random(seed);
+        let policy = cases::policy(&random.config());
+        if policy.inbound.is_none() {
+            continue;
+        }
+        let (node, outside) = hosts();
+        node.run(|| std::fs::write("/proc/sys/net/netfilter/nf_conntrack_checksum", "0"))
+            .unwrap();
+        let around = node.run(|| Surroundings::look(&Devices::list().unwrap()));
+        let first = compile(&policy, &around);
+        let mut table = exclusive(&node);
+        table.replace(&first).unwrap();
+        let cases = packets(&mut random, &policy)
+            .into_iter()
+            .zip(20_000..20_500);
+        let flows = Vec::from_iter(cases.map(|((Case { packet, device }, _), port)| {
+            (
+                device,
+                [(packet.source, port), (packet.destination, packet.port)].map(SocketAddr::from),
+            )
+        }));
+        // A quarter of the packets are replies.
+        let tracked = Vec::from_iter(flows.iter().map(|&(_, [from, to])| {
+            if from.port().is_multiple_of(4) {
+                (to, from)
+            } else {
+                (from, to)
+            }
+        }));
+        node.run(|| conntrack::track(&tracked)).unwrap();
+        let passed = |on: Option<&str>, is_reversed: bool| {
+            let encoded = flows
+                .iter()
+                .zip(0..)
+                .map(|(&(device, [from, to]), number)| {
+                    (
+                        on.unwrap_or(device),
+                        ack(if is_reversed { [to, from] } else { [from, to] }, number),
+                    )
+                });
+            send(&node, &outside, encoded.collect())
+        };
+        let mut fewer = policy.clone();
+        fewer.nodes.remove("w2");
+        fewer.routers.clear();
+        let other = cases::policy(&random.config());
+        for (next, on, is_reversed) in [
+            (&policy, "eth0", false),
+            (&policy, "eth0", true),
+            (&policy, "cni0x", false),
+            (&fewer, "eth0", false),
+            (&other, "eth0", false),
+        ] {
+            table.replace(&first).unwrap();
+            node.run(|| table.clear_labels()).unwrap();
+            passed(None, false);
+            let second = compile(next, &around);
+            let done = table.update(&first, &second).unwrap();
+            assert!(
+                done != Done::Replaced || *next == other,
+                "counters are lost"
+            );
+            let cached = passed(Some(on), is_reversed);
+            table.replace(&second.filters_only()).unwrap();
+            let judged = passed(Some(on), is_reversed);
+            let wrong = cached
+                .symmetric_difference(&judged)
+                .next()
+                .map(|it| flows[usize::from(*it)]);
+            assert_eq!(
+                wrong, None,
+                "seed {seed}, {on}, reversed: {is_reversed}, {done:?}"
+            );
+        }
     }
 }
 
@@ -130,11 +225,13 @@ fn packets(random: &mut Random, policy: &Policy) -> Vec<(Case, Shape)> {
 }
 
 /// The numbers of the packets that passed.
-fn send(node: &Namespace, outside: &Namespace, packets: &[(Case, Shape)]) -> BTreeSet<u16> {
+fn send(
+    node: &Namespace,
+    outside: &Namespace,
+    packets: Vec<(&str, Vec<Vec<u8>>)>,
+) -> BTreeSet<u16> {
     script(node, "flush set inet witness passed");
-    let mut last = packets[0].0.clone();
-    (last.packet.source, last.packet.destination) =
-        ([10, 244, 1, 2].into(), [10, 244, 1, 3].into());
+    let last = [2, 3].map(|it| SocketAddr::from(([10, 244, 1, it], 9)));
     outside.run(|| {
         // One CPU handles its frames in order.
         let _pin = Pin::here().unwrap();
@@ -143,10 +240,10 @@ fn send(node: &Namespace, outside: &Namespace, packets: &[(Case, Shape)]) -> BTr
             let (_, wire) = wires.iter().find(|it| it.0 == device).unwrap();
             frames.iter().for_each(|it| wire.send(it).unwrap());
         };
-        for ((case, shape), number) in packets.iter().zip(0..) {
-            put(case.device, encode(case, *shape, number));
+        for (device, frames) in packets {
+            put(device, frames);
         }
-        put("cni0", encode(&last, Shape::Plain, LAST));
+        put("cni0", ack(last, LAST));
     });
     wait::until("the last frame", wait::PATIENCE, || {
         let listing = nft(node, &["list", "set", "inet", "witness", "passed"]).stdout;
@@ -155,6 +252,26 @@ fn send(node: &Namespace, outside: &Namespace, packets: &[(Case, Shape)]) -> BTr
         passed.contains(&LAST).then_some(passed)
     })
     .unwrap()
+}
+
+/// A TCP segment from the middle of a connection. Its checksum is wrong.
+fn ack([source, destination]: [SocketAddr; 2], number: u16) -> Vec<Vec<u8>> {
+    let request = Request {
+        source,
+        destination,
+        protocol: Protocol::Tcp,
+        marker: 1,
+    };
+    let [high, low] = number.to_be_bytes();
+    let mut frames = frames(
+        Shape::Plain,
+        &request,
+        [2, 0xca, 0x5e, 0, high, low],
+        [2, 0, 0, 0, 0, 1],
+    );
+    let flags = if source.is_ipv4() { 47 } else { 67 };
+    frames[0][flags] = 0x10;
+    frames
 }
 
 fn encode(Case { packet, .. }: &Case, shape: Shape, number: u16) -> Vec<Vec<u8>> {

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 
 use harness::clients::http1::Connection;
 use harness::guard::knock::{self, Response};
-use harness::guard::nftables::script;
+use harness::guard::nftables::{nft, script};
 use harness::guard::{Guard, Peer};
 use harness::hosts::namespace::{Host, Namespace, Network};
 use harness::tool::Tool;
@@ -267,6 +267,103 @@ fn a_neighbour_s_route_reaches_no_pod_and_no_service() {
         assert!(site.admits(&site.router, 31390) && site.admits(&site.neighbour, 30080));
         assert_eq!(site.admits(&site.neighbour, 30081), mode == "audit");
         assert!(site.dropped("cluster-range") >= before + 3);
+    }
+}
+
+#[test]
+fn no_dnat_takes_over_a_port_of_the_host() {
+    for variant in ["legacy", "nft"] {
+        let mut site = Site::new("single");
+        let node = site.node.clone();
+        // Every port leads to a pod that does not respond.
+        ip(
+            &node.namespace,
+            "link add cni0 up arp off type veth; link set veth0 up; route add 10.244.1.0/24 dev cni0; route add fd44::/64 dev cni0",
+        );
+        script(
+            &node.namespace,
+            "table inet pod { chain c { type filter hook prerouting priority 0; ct status dnat drop; }; }",
+        );
+        for (program, pod) in [("iptables", "10.244.1.2"), ("ip6tables", "fd44::2")] {
+            let rules = [
+                "PREROUTING -i eth0 -p tcp",
+                "PREROUTING -i eth0 -p udp",
+                "OUTPUT -p tcp",
+            ];
+            let rules = rules
+                .map(|it| format!("-A {it} -j DNAT --to-destination {pod}\n"))
+                .concat();
+            let tool = Tool::new(&format!("{program}-{variant}-restore"))
+                .input(format!("*nat\n{rules}COMMIT\n"));
+            tool.namespace(Some(&node.namespace)).succeed().unwrap();
+        }
+        assert!(!site.admits(&site.operator, 22), "without `inbound`");
+        site.apply(
+            "ssh: {ports: [22, 2222]}, expose: [{ports: [80, 9181], from: [10.77.0.4]}]",
+            "tunnel: {device: gatehouse0}",
+        );
+        site.edit(
+            "\"127.0.0.1:9901\"",
+            "10.77.0.1:9190\nmetrics_allow: [10.77.0.4]",
+        );
+        assert!(site.admits(&site.operator, 22), "{variant}");
+        assert!(
+            reaches(&node.namespace, "10.77.0.2:22") && !reaches(&node.namespace, "10.77.0.4:22")
+        );
+        for (kind, ports, is_of_host) in [
+            (Type::STREAM, &[22, 2222, 8443, 9181, 9190, 10250][..], true),
+            (Type::DGRAM, &[68, 546, 8472, 51820], true),
+            (Type::STREAM, &[80, 31390], false),
+            (Type::DGRAM, &[22], false),
+        ] {
+            for to in ports
+                .iter()
+                .flat_map(|port| [node.v4, node.v6].map(|it| SocketAddr::new(it, *port)))
+            {
+                let response = knock::send(&site.peer.namespace, to, kind);
+                assert_eq!(
+                    response != Response::Silence,
+                    is_of_host,
+                    "{variant} {kind:?} {to}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn an_open_connection_returns_to_the_cache_after_a_change() {
+    let mut site = Site::new("worker");
+    site.apply("", "");
+    let node = site.node.clone();
+    let (client, server, _listener) = connect(&site.peer, &node, (node.v4, 80));
+    for port in [22, 23] {
+        site.apply(&format!("ssh: {{ports: [{port}]}}"), "");
+        let rules = nft(
+            &node.namespace,
+            &["list", "chain", "inet", "nodeguard", "prerouting"],
+        )
+        .stdout;
+        let label = rules
+            .split("ct label")
+            .nth(1)
+            .and_then(|it| it.split("iif").next())
+            .unwrap()
+            .trim_start_matches([' ', '=']);
+        let table = format!("witness{port}");
+        script(
+            &node.namespace,
+            &format!(
+                "table inet {table} {{ chain c {{ type filter hook input priority 0; ct label == {label} counter; }}; }}"
+            ),
+        );
+        wait::until_true("the current label", || {
+            assert_carries(&client, &server);
+            !nft(&node.namespace, &["list", "table", "inet", &table])
+                .stdout
+                .contains("packets 0")
+        })
+        .unwrap();
     }
 }
 

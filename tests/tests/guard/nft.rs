@@ -13,7 +13,7 @@ use nodeguard::compile::compile;
 use nodeguard::nft::drift::Integrity;
 use nodeguard::nft::{Done, Monitor, NftError, Ownership, json, sample, text};
 use nodeguard::policy::{Node, Policy};
-use nodeguard::ruleset::{Match, Ruleset};
+use nodeguard::ruleset::{Kind, Match, Ruleset};
 use nodeguard::surroundings::Surroundings;
 
 /// What `nft list table` says, with elements of sets in order: the kernel's is the order of a hash.
@@ -132,6 +132,28 @@ fn a_table_of_any_kind_is_replaced() {
             Vec::<String>::new(),
             "{before}"
         );
+    }
+}
+
+#[test]
+fn a_kernel_that_rejects_nat_still_gets_the_filters() {
+    let config = "{cluster: acme, node: this, role: worker, addresses: [10.0.0.11, 'fd00::11'], inbound: {services: []}}";
+    let mut ruleset = compile(&crate::cases::policy(config), &Surroundings::default());
+    // Every kernel rejects NAT before connection tracking.
+    let bases = ruleset.chains.iter_mut().flat_map(|it| &mut it.base);
+    bases
+        .filter(|it| it.kind == Kind::Nat)
+        .for_each(|it| it.priority = -300);
+    let namespace = Namespace::new().unwrap();
+    exclusive(&namespace).replace(&ruleset).unwrap_err();
+    let table = listed(&namespace);
+    for (text, is_there) in [
+        ("from-uplink", true),
+        ("hook forward", true),
+        ("dnat ip", false),
+        ("ct label", false),
+    ] {
+        assert_eq!(table.contains(text), is_there, "{text}");
     }
 }
 

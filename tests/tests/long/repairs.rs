@@ -148,31 +148,6 @@ fn what_was_deleted_comes_back(site: &Site, person: &Person) {
     wait::until_ok("the cluster to be healthy", || site.settled()).unwrap();
 }
 
-fn what_takes_over_an_ssh_port_is_named(site: &Site) {
-    let address = site.host("w1").host().v4;
-    kubectl(
-        site,
-        &format!("expose deploy/shop --name=git --port=22 --external-ip={address}"),
-    );
-    let spec = json!({"spec": {"nodeName": "w1", "terminationGracePeriodSeconds": 1, "containers": [
-        {"name": "git", "image": "gatehouse.test/web:1", "ports": [{"containerPort": 2222, "hostPort": 22}]},
-    ]}});
-    kubectl(
-        site,
-        &format!("run git --image=gatehouse.test/web:1 --overrides={spec}"),
-    );
-    let status = wait::until_ok("w1 to be unreachable", || site.provision(&["status"], 1));
-    let status = status.unwrap().stdout;
-    for kind in ["Service", "Pod"] {
-        assert!(
-            status.contains(&format!("{kind} default/git takes over the SSH port of w1")),
-            "{status}"
-        );
-    }
-    kubectl(site, "delete service/git pod/git");
-    wait::until_ok("w1 to be back", || site.provision(&["status"], 0)).unwrap();
-}
-
 fn a_dead_webhook_stops_a_drain_before_it_evicts(site: &Site, person: &Person, node: &str) {
     let webhook = json!({
         "apiVersion": "admissionregistration.k8s.io/v1",
@@ -302,7 +277,6 @@ fn what_a_tenant_breaks_is_named_and_repaired() {
 
     let mut checks = Checks::default();
     checks.run(|| another_clusters_file_changes_nothing(&site));
-    checks.run(|| what_takes_over_an_ssh_port_is_named(&site));
     checks.run(|| readiness_needs_no_role_binding(&site));
     checks.run(|| tokens_are_replaced_without_losing_a_request(&site, &person));
     checks.run(|| what_was_deleted_comes_back(&site, &person));
