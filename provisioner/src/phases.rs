@@ -11,6 +11,7 @@ pub(crate) mod ingress;
 pub(crate) mod mutual_tls;
 pub(crate) mod network;
 pub(crate) mod nodes;
+pub(crate) mod peer_lists;
 pub(crate) mod record;
 pub(crate) mod registry;
 pub(crate) mod removal;

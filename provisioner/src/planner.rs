@@ -90,6 +90,12 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
     plan
 }
 
+/// What may run of the guards' phase while a host blocks the [`plan`].
+pub(crate) fn peer_lists(view: &View<'_>) -> Plan {
+    let phase = phases().find(|it| it.name == "guard");
+    crate::phases::peer_lists::plan(phase.expect("it is listed above"), view)
+}
+
 impl Plan {
     /// The same with its deferred steps in their phases, for display.
     #[must_use]

@@ -4,6 +4,7 @@ mod retry;
 pub(crate) mod sick_workers;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -19,9 +20,9 @@ use crate::identity::Identity;
 use crate::input::read_as;
 use crate::inventory;
 use crate::isolation::Isolation;
-use crate::phases::{addons, ingress};
+use crate::phases::{addons, guard, ingress};
 use crate::pki;
-use crate::plan::{Action, Plan, Step, View, view};
+use crate::plan::{Action, Plan, Step, View, isolation, view};
 use crate::planner;
 use crate::preflight;
 use crate::problem::Problem;
@@ -59,6 +60,7 @@ pub(crate) struct Found {
     stack: Stack,
     facts: BTreeMap<String, Facts>,
     registry: Option<Held>,
+    router_sources: BTreeMap<IpAddr, String>,
     mutual_tls: Decision,
     identity: Identity,
     inventory: Vec<Record>,
@@ -256,10 +258,11 @@ impl Wanted {
             let missing = missing.join(", ");
             bail!("the bundle lacks {missing}, the cluster's current ingress controller");
         }
-        Ok(Found {
+        let mut found = Found {
             stack,
             facts,
             registry,
+            router_sources: BTreeMap::new(),
             mutual_tls,
             identity: site.identity.clone(),
             inventory: [
@@ -270,7 +273,11 @@ impl Wanted {
             now_ms,
             checked: site.environment.state.checked(),
             has_resizer: site.environment.resize.is_some(),
-        })
+        };
+        if !isolation::removed_routers(&self.view(&found)).is_empty() {
+            found.router_sources = guard::router_sources(site);
+        }
+        Ok(found)
     }
 
     /// What has to be done, and everything that speaks against it.
@@ -353,6 +360,7 @@ impl Wanted {
         let facts = &found.facts;
         let mut view = View::new(&self.spec, &found.stack, &self.images, facts, items, now);
         view.registry.clone_from(&found.registry);
+        view.router_sources.clone_from(&found.router_sources);
         view.mutual_tls.clone_from(&found.mutual_tls);
         view.can_resize |= found.has_resizer;
         view.texts.clone_from(&self.texts);

@@ -1,6 +1,6 @@
 //! The API's types for setting up and checking mutual TLS from routers to endpoints.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -28,6 +28,10 @@ pub struct ClientCaRotated {
 pub struct EndpointRoutes {
     /// At most 1,000; those without a client certificate come first.
     pub routes: Vec<EndpointRoute>,
+    /// The address from which this router connects to it; absent if its network is unreachable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub source: Option<IpAddr>,
 }
 
 /// A route, from a file or the registry, and one of its endpoints.

@@ -17,6 +17,7 @@ use crate::phases::etcd;
 use crate::phases::etcd::defragment::Defragmentation;
 use crate::pki::rotation::{self, Step};
 use crate::plan::{Plan, View, isolation};
+use crate::planner;
 use crate::site::{KeyStore, Site};
 use crate::survey::{Assessment, Wanted};
 
@@ -62,7 +63,7 @@ pub(super) enum Anew {
 ///
 /// # Errors
 /// Any [`Error`]. A worker that already belongs to the cluster and fails, or whose drain is blocked, is skipped, which ends in
-/// [`Error::Incomplete`].
+/// [`Error::Incomplete`]. After an unreachable master or a failed preflight check, the reachable hosts still get their peer lists.
 pub fn apply(
     wanted: &Wanted,
     options: &ApplyOptions,
@@ -93,8 +94,22 @@ impl<'a> Reconciler<'a> {
         environment: &'a Environment<'a>,
     ) -> Result<Self> {
         report_unfinished_run(wanted, environment);
-        let mut site =
-            Site::connect_skipping_workers(&wanted.spec, Some(&wanted.bundle), environment)?;
+        let (mut site, unreachable) = Site::reach(&wanted.spec, Some(&wanted.bundle), environment)?;
+        if let Err(error) = site.skip_workers(&unreachable) {
+            if site.masters().any(|it| !unreachable.contains_key(it)) {
+                let found = site
+                    .lock_skipping_workers("apply", options.force_lock)
+                    .and_then(|()| wanted.look(&site));
+                let outcome = match found {
+                    Ok(found) => {
+                        update_peer_lists(&site, &options.departures.view(wanted, &found), &options)
+                    }
+                    Err(error) => format!("The peer lists were not updated: {error:#}"),
+                };
+                environment.notice(&outcome);
+            }
+            return Err(error);
+        }
         // Before anything is looked at: what is agreed to is what is done.
         site.lock_skipping_workers("apply", options.force_lock)?;
         Ok(Self::new(wanted, options, site))
@@ -211,9 +226,9 @@ impl<'a> Reconciler<'a> {
                 reported.extend_from_slice(&assessment.problems);
             }
             if assessment.is_blocked() {
-                environment.notice(match journal {
-                    None => "Nothing was changed.",
-                    Some(_) => "The remaining steps were not run.",
+                environment.notice(&match journal {
+                    None => update_peer_lists(site, &view, options),
+                    Some(_) => "The remaining steps were not run.".to_owned(),
                 });
                 wanted.report_blockers(site, &view, &assessment.blockers());
                 return Err(Error::Preflight(assessment.problems));
@@ -285,6 +300,34 @@ impl<'a> Reconciler<'a> {
                 .to_owned(),
         ))
     }
+}
+
+/// Runs [`planner::peer_lists`] in place of a plan that is blocked. Returns what to tell the user.
+fn update_peer_lists(site: &Site<'_>, view: &View<'_>, options: &ApplyOptions) -> String {
+    let (environment, mut view) = (site.environment, view.clone());
+    if options.is_unattended {
+        // The caller approves each removal by its destructive steps, which this plan lacks.
+        view.abandoned.clear();
+    }
+    let plan = planner::peer_lists(&view);
+    if plan.is_empty() || environment.propose(&Proposal::Plan(&plan)).is_err() {
+        return "Nothing was changed.".to_owned();
+    }
+    let run = || {
+        let journal = Journal::begin(&environment.state.journal(&site.spec.name))?;
+        // No host's failure stops the others.
+        let mut setbacks = Setbacks::new(plan.steps.iter().map(|it| it.host.clone()).collect());
+        execute::execute(site, &KeyStore::of(&view), &plan, &journal, &mut setbacks)?;
+        journal.finish()
+    };
+    let mut outcome = match run() {
+        Ok(()) => "Only the peer lists of the reachable hosts were updated.".to_owned(),
+        Err(error) => format!("The peer lists were not all updated: {error:#}"),
+    };
+    for (host, reason) in site.skipped() {
+        outcome += &format!("\n{host} is skipped: {reason}");
+    }
+    outcome
 }
 
 /// What may run of a plan that was declined.

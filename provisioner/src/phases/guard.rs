@@ -1,9 +1,13 @@
 //! The order of doors: a new host enters every guard before it joins, and leaves them after it has gone.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
 use anyhow::{Context as _, Result};
 use config::guard::InboundMode;
 
 use super::{Phase, record, registry, wireguard};
+use crate::edge::throttled;
 use crate::plan::{Action, Change, Plan, Seen, Step, View, difference, isolation};
 use crate::render::nodeguard::{self, CONFIRM_SECONDS};
 use crate::site::Site;
@@ -89,6 +93,27 @@ pub(crate) fn confirm(site: &Site<'_>, host: &str) -> Result<()> {
     let line = nodeguard::command(&["confirm"]);
     site.run(host, &Vec::from_iter(line.iter().map(String::as_str)), "")
         .map(drop)
+}
+
+/// Asks the routers for [`View::router_sources`]. One that is down or too old reports none.
+pub(crate) fn router_sources(site: &Site<'_>) -> BTreeMap<IpAddr, String> {
+    let Some(edge) = &site.edge else {
+        return BTreeMap::new();
+    };
+    let reports = edge.ask_each(async |client| {
+        let mut sources = Vec::new();
+        for (_, host) in site.spec.hosts() {
+            match throttled(async || client.routes_to(host.address).await).await {
+                Ok(report) => sources.extend(report.source),
+                Err(_) => break,
+            }
+        }
+        sources
+    });
+    reports
+        .into_iter()
+        .flat_map(|(url, sources)| sources.into_iter().map(move |it| (it, url.clone())))
+        .collect()
 }
 
 /// Shuts out who has gone. Sick workers follow in the next round.

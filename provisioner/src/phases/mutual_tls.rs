@@ -95,7 +95,7 @@ pub(crate) fn serving<'a>(view: &View<'a>) -> Vec<&'a Host> {
     view.workers().map(|it| it.host).filter(serves).collect()
 }
 
-/// Catches a mistyped address in `routers`.
+/// Catches a mistyped address of a router behind NAT, which preflight cannot.
 pub(super) fn plan_probe(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     if let Some(master) = view.masters().next()
         && view.mutual_tls.now.stage.is_announced()

@@ -141,7 +141,7 @@ fn insert(keys: &mut Keys, name: &str, key: Option<wireguard::PublicKey>) {
     }
 }
 
-fn lacks_keys(seen: &Seen<'_>, known: &Keys) -> bool {
+pub(super) fn lacks_keys(seen: &Seen<'_>, known: &Keys) -> bool {
     let own = keys(seen.facts).unwrap_or_default();
     known.iter().any(|(name, key)| own.get(name) != Some(key))
 }

@@ -159,6 +159,19 @@ pub(crate) fn removed_routers(view: &View<'_>) -> BTreeSet<IpRange> {
         .collect()
 }
 
+/// The routers that the guards admit now, and would block: each one's source address and URL.
+pub(crate) fn blocked_routers<'a>(view: &'a View<'_>) -> Vec<(&'a IpAddr, &'a String)> {
+    let removed = removed_routers(view);
+    let is_blocked = |source: IpAddr| {
+        let mut listed = view.spec.routers.iter().flat_map(|it| &it.addresses);
+        removed.iter().any(|it| it.contains(source)) && !listed.any(|it| it.contains(source))
+    };
+    view.router_sources
+        .iter()
+        .filter(|(source, _)| is_blocked(**source))
+        .collect()
+}
+
 /// The source of this SSH connection to a host, if an enforcing guard would block it.
 pub(crate) fn unlisted_ssh_client(view: &View<'_>, seen: &Seen<'_>) -> Option<IpAddr> {
     let (client, listed) = (

@@ -1,6 +1,7 @@
 //! Everything that a plan is made from.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use config::cluster::{ClusterSpec, Host};
 use serde_json::Value;
@@ -58,6 +59,8 @@ pub(crate) struct View<'a> {
     pub peers: Vec<Peer>,
     /// What the routers' registry holds for this cluster, if there is one.
     pub registry: Option<registry::Held>,
+    /// The addresses from which routers connect to the hosts, each with its router's URL. Empty unless an address has left `routers`.
+    pub router_sources: BTreeMap<IpAddr, String>,
     /// What this round does about mutual TLS to the ingress.
     pub mutual_tls: Decision,
     /// What is known beyond single hosts.
@@ -120,6 +123,7 @@ impl<'a> View<'a> {
             can_resize: !spec.resize.command.is_empty(),
             peers,
             registry: None,
+            router_sources: BTreeMap::new(),
             mutual_tls: Decision::default(),
             known: Known {
                 items,

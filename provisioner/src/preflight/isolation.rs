@@ -17,7 +17,16 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
         })
     };
     let spec = view.spec;
-    for address in isolation::removed_routers(view) {
+    let mut removed = isolation::removed_routers(view);
+    for (source, url) in isolation::blocked_routers(view) {
+        removed.retain(|it| !it.contains(*source));
+        let what = format!(
+            "the router at {url} connects from {source}, which `routers` no longer lists: correct the address or, to retire that \
+             router, remove it from `registry.addresses` too"
+        );
+        report("cluster.yaml", true, what);
+    }
+    for address in removed {
         let what = format!(
             "`routers` no longer lists {address}, so the node guards will block it: make sure that no router still uses it"
         );

@@ -55,7 +55,8 @@ impl<'a> Site<'a> {
         self.skip_workers(&unreachable)
     }
 
-    fn skip_workers(&self, unreachable: &BTreeMap<String, String>) -> Result<()> {
+    /// Skips these hosts. Fails if a master is among them.
+    pub(crate) fn skip_workers(&self, unreachable: &BTreeMap<String, String>) -> Result<()> {
         if !unreachable.keys().all(|it| self.is_worker(it)) {
             refuse(unreachable)?;
         }

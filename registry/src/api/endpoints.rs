@@ -1,6 +1,6 @@
 //! `/v1/endpoints` and `/v1/probes`: how this router uses an endpoint, and whether it can reach it.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -51,7 +51,21 @@ pub(super) async fn routes(
         routes
     });
     let routes = routes.await.map_err(|_| Problem::internal())?;
-    Ok(Json(EndpointRoutes { routes }))
+    let source = source_for(address.to_canonical());
+    Ok(Json(EndpointRoutes { routes, source }))
+}
+
+/// The source address that the kernel chooses for a destination. Connecting a UDP socket sends nothing.
+fn source_for(destination: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr = match destination {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket
+        .connect((destination, config::ports::INGRESS_HTTPS))
+        .ok()?;
+    Some(socket.local_addr().ok()?.ip())
 }
 
 /// Checks whether this router can reach an endpoint over TLS

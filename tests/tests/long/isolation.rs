@@ -9,6 +9,7 @@ use harness::cluster::provisioned::{ClusterPlan, Person, Site, shop};
 use harness::cluster::wait;
 use harness::guard::knock;
 use harness::tool::Tool;
+use serde_json::json;
 
 use crate::shell;
 
@@ -167,6 +168,80 @@ fn a_lockout_is_refused_or_rolled_back(site: &Site) {
     site.apply().unwrap();
 }
 
+fn no_pod_takes_over_a_port_of_the_host(site: &Site) {
+    let kubectl = |line: &str| {
+        site.kubectl("m1", &Vec::from_iter(line.split(' ')))
+            .unwrap()
+    };
+    let address = site.host("w2").host().v4;
+    kubectl(&format!(
+        "expose deploy/shop --name=git --port=22 --external-ip={address}"
+    ));
+    let ports = [22, 9181, 9190].map(|it| json!({"containerPort": it, "hostPort": it}));
+    let spec = json!({"spec": {"nodeName": "w1", "terminationGracePeriodSeconds": 1, "containers": [
+        {"name": "git", "image": "gatehouse.test/web:1", "ports": ports},
+    ]}});
+    kubectl(&format!(
+        "run git --image=gatehouse.test/web:1 --overrides={spec}"
+    ));
+    for (host, rule) in [
+        ("w1", "--dport 9190 -j DNAT"),
+        ("w2", "default/git external IP"),
+    ] {
+        wait::until_true(rule, || {
+            shell(site, host, "iptables-save -t nat").contains(rule)
+        })
+        .unwrap();
+    }
+    run(site, "plan", 0);
+    for port in [9181, 9190] {
+        let page = SocketAddr::new(site.host("w1").host().v4, port);
+        assert!(
+            !knock::is_shut(&site.fleet.client.namespace, page),
+            "{port}"
+        );
+    }
+    kubectl("delete service/git pod/git");
+}
+
+fn a_mistyped_router_address_changes_nothing(site: &Site) {
+    let router = site.fleet.routers[0].host.v4;
+    let [right, wrong] = [router, site.stranger.v4].map(|it| format!("\"{it}\""));
+    site.edit_cluster(&right, &wrong).unwrap();
+    let text = run(site, "apply --yes", 1);
+    assert!(text.contains(&format!("connects from {router}")), "{text}");
+    site.edit_cluster(&wrong, &right).unwrap();
+    run(site, "plan", 0);
+}
+
+/// Adds a router and removes it again, while this master blocks `apply`.
+pub(crate) fn guards_follow_the_routers_despite(site: &Site, master: &str) {
+    let router = format!("\"{}\"", site.fleet.routers[0].host.v4);
+    let both = format!("{router}, \"{}\"", site.stranger.v4);
+    for (old, new) in [(&router, &both), (&both, &router)] {
+        site.edit_cluster(old, new).unwrap();
+        let text = run(site, "apply --yes", 1);
+        assert!(
+            text.contains(master) && text.contains("Only the peer lists"),
+            "{text}"
+        );
+        for (host, port) in [("m1", 8443), ("w1", 31390)] {
+            let to = SocketAddr::new(site.host(host).host().v4, port);
+            assert_eq!(
+                knock::is_shut(&site.stranger.namespace, to),
+                *new == router,
+                "{host}"
+            );
+        }
+    }
+}
+
+fn a_master_that_blocks_apply_holds_back_no_peer_list(site: &Site) {
+    shell(site, "m1", "mv /usr/bin/wireguard-go /root");
+    guards_follow_the_routers_despite(site, "m1");
+    shell(site, "m1", "mv /root/wireguard-go /usr/bin");
+}
+
 fn tunnels_are_repaired(site: &Site, person: &Person) {
     shell(site, "w1", "ip rule add priority 89 table main");
     wait::until_true("the rule to be reported", || {
@@ -293,6 +368,9 @@ fn a_new_cluster_admits_only_what_is_listed() {
     site.add_node_port().unwrap();
 
     let mut checks = Checks::default();
+    checks.run(|| no_pod_takes_over_a_port_of_the_host(&site));
+    checks.run(|| a_mistyped_router_address_changes_nothing(&site));
+    checks.run(|| a_master_that_blocks_apply_holds_back_no_peer_list(&site));
     checks.run(|| each_party_reaches_only_its_ports(&site));
     checks.run(|| pods_reach_kubelets_but_neither_etcd_nor_closed_ranges(&site));
     checks.run(|| assert!(!are_requests_readable(&site, &person)));

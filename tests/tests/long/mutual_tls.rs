@@ -130,19 +130,6 @@ fn status_notices_a_lost_certificate_and_apply_replaces_it(site: &Site) {
     }
 }
 
-fn a_mistyped_router_address_fails_the_apply(site: &Site) {
-    let [right, wrong] =
-        [site.fleet.routers[0].host.v4, site.stranger.v4].map(|it| format!("\"{it}\""));
-    site.edit_cluster(&right, &wrong).unwrap();
-    let text = site.provision(&["apply", "--yes"], 1).unwrap().stderr;
-    assert!(
-        text.contains("no longer lists") && text.contains("cannot reach w1"),
-        "{text}"
-    );
-    site.edit_cluster(&wrong, &right).unwrap();
-    site.apply().unwrap();
-}
-
 fn rotations_lose_no_request(site: &Site, person: &Person) {
     let operator = site.fleet.operator(0);
     operator.succeed("POST", "/v1/client-ca", None).unwrap();
@@ -209,7 +196,6 @@ fn only_routers_reach_the_ingress_and_no_change_loses_a_request() {
     checks.run(|| each_side_verifies_the_other(&site));
     checks.run(|| the_ingress_certificate_is_no_identity_at_the_api_server(&site));
     checks.run(|| forwarded_headers_count_from_routers_only(&site, &person));
-    checks.run(|| a_mistyped_router_address_fails_the_apply(&site));
     checks.run(|| status_notices_a_lost_certificate_and_apply_replaces_it(&site));
 
     site.edit_cluster("ingress: ingress-nginx", "ingress: f5")

@@ -1,5 +1,7 @@
 //! Default deny, WireGuard and peer lists, on new and existing clusters.
 
+use std::collections::BTreeMap;
+
 use config::cluster::ClusterSpec;
 use config::guard::InboundMode;
 use proptest::prelude::*;
@@ -7,7 +9,9 @@ use proptest::test_runner::Config;
 
 use super::world::{World, spec};
 use super::{MOST_ROUNDS, settle, told};
-use crate::render::wireguard::PublicKey;
+use crate::plan::View;
+use crate::render::nodeguard::PEERS;
+use crate::render::wireguard::{KEYS, PublicKey, SETTINGS};
 use crate::survey::sick_workers::assess;
 use crate::{health, planner, preflight};
 
@@ -85,6 +89,31 @@ fn apply(world: &mut World, spec: &ClusterSpec, h12: Worker) {
     apply_while(world, spec, h12, |_| true);
 }
 
+/// Applies while a master is unreachable. Returns the steps.
+fn apply_without(master: &str, world: &mut World, spec: &ClusterSpec) -> String {
+    let plan = world.look(spec, |all| {
+        let reachable = all.hosts.iter().filter(|it| it.host.name != master);
+        let facts =
+            BTreeMap::from_iter(reachable.map(|it| (it.host.name.clone(), it.facts.clone())));
+        let items = all.known.items.clone();
+        let mut view = View::new(
+            all.spec,
+            all.stack,
+            all.images,
+            &facts,
+            items,
+            all.known.now,
+        );
+        view.inventory.clone_from(&all.inventory);
+        view.abandoned.clone_from(&all.abandoned);
+        planner::peer_lists(&view)
+    });
+    for step in &plan.steps {
+        world.simulate(step).unwrap();
+    }
+    plan.steps.iter().map(|it| it.what.clone() + "\n").collect()
+}
+
 fn problems_of_h12(world: &mut World, spec: &ClusterSpec) -> Vec<String> {
     world.look(spec, |view| {
         health::isolation::problems(
@@ -119,6 +148,7 @@ proptest! {
                 assert!(!paths(it).contains(&None), "{:?}", paths(it));
                 steps.next().is_some()
             });
+            prop_assert!(!apply_without("h1", &mut world, &spec).contains("WireGuard peer list"));
         }
         prop_assert_eq!(paths(&world), [Some(last); 12]);
         prop_assert_eq!(world.guard("h12").tunnel.map(|it| it.required), last.then_some(true));
@@ -264,4 +294,84 @@ fn a_router_address_that_will_be_blocked_is_named() {
             .any(|it| it.what.contains("no longer lists 10.0.0.11"));
         assert_eq!(found, is_named, "{listed}");
     }
+}
+
+#[test]
+fn a_list_that_would_block_a_router_never_takes_effect() {
+    let (mut world, mut spec) = (cluster(false), file());
+    spec.routers[0].addresses = vec!["10.0.0.8/29".parse().unwrap()];
+    apply(&mut world, &spec, Worker::Healthy);
+    for (listed, source, is_blocked) in [
+        ("10.0.0.12", "10.0.0.11", true),
+        ("10.0.1.8/29", "10.0.0.11", true),
+        ("10.0.0.11", "10.0.0.11", false),
+        // The router has moved, or is behind NAT.
+        ("10.0.0.21", "10.0.0.21", false),
+        ("10.0.0.21", "192.168.0.1", false),
+    ] {
+        spec.routers[0].addresses = vec![listed.parse().unwrap()];
+        world.look(&spec, |view| {
+            view.router_sources = [(source.parse().unwrap(), "https://edge".to_owned())].into();
+            let problems = preflight::problems(view, 0);
+            let is_refused = problems
+                .iter()
+                .any(|it| it.fatal && it.what.contains(source));
+            assert_eq!(
+                [is_refused, planner::peer_lists(view).is_empty()],
+                [is_blocked; 2],
+                "{listed}"
+            );
+        });
+    }
+}
+
+#[test]
+fn reachable_hosts_get_routers_and_keys_while_a_master_is_dead() {
+    let (mut world, mut spec) = (cluster(false), file());
+    assert_eq!(apply_without("h1", &mut world, &spec), "");
+    spec.routers[0].addresses = vec!["10.0.0.99".parse().unwrap()];
+    let [dead, old, new] = [1, 12, 99].map(|it| String::from(PublicKey([it; 32])));
+    let key = new.clone();
+    world.tamper = Box::new(move |_, facts| {
+        let report = &mut facts.commands.get_mut("wireguard").unwrap().stdout;
+        *report = report.replace(&old, &key);
+    });
+    apply_without("h1", &mut world, &spec);
+    for host in HOSTS {
+        let has = |path, text: &str| world.text(host, path).unwrap().contains(text);
+        assert_eq!(
+            [has(PEERS, "10.0.0.99"), has(KEYS, &new)],
+            [host != "h1"; 2],
+            "{host}"
+        );
+        assert!(has(KEYS, &dead), "{host}");
+    }
+    assert_eq!(apply_without("h1", &mut world, &spec), "");
+}
+
+#[test]
+fn while_a_master_is_dead_no_host_joins_and_only_an_abandoned_worker_leaves() {
+    let mut world = cluster(false);
+    let smaller = spec(&[1, 2], &[11]);
+    let (mut moved, mut renamed) = (file(), file());
+    moved.masters[0].address = "10.0.7.99".parse().unwrap();
+    renamed.workers[0].name = "h99".to_owned();
+    for spec in [&smaller, &spec(&[1, 2, 3], &[11, 12, 13]), &moved, &renamed] {
+        apply_without("h1", &mut world, spec);
+        assert_eq!(paths(&world), [Some(true); 12]);
+        assert_eq!(
+            world.text("h2", PEERS).unwrap().matches("10.0.7.").count(),
+            4
+        );
+    }
+    world.abandoned = ["h12".to_owned()].into();
+    apply_without("h1", &mut world, &smaller);
+    for path in [PEERS, SETTINGS] {
+        assert!(
+            !world.text("h11", path).unwrap().contains("10.0.7.12"),
+            "{path}"
+        );
+    }
+    world.abandoned.clear();
+    assert_eq!(apply_without("h1", &mut world, &smaller), "");
 }
