@@ -14,10 +14,10 @@ pub(crate) mod secrets;
 pub(crate) mod take;
 pub(crate) mod trial;
 
+use agent::layout;
 use anyhow::{Context as _, Result};
 
-use crate::layout;
-use crate::site::Site;
+use crate::host::site::Site;
 
 /// Arguments of etcdctl that ask for the number of all keys; [`counted`] reads the answer.
 /// etcd 3.4 has no `--count-only`, and counts those beyond the limit as well.

@@ -14,6 +14,7 @@ mod lock;
 mod ordered;
 mod plan;
 mod pool;
+mod progress;
 mod reset;
 mod restore;
 mod serve;
@@ -30,7 +31,7 @@ use daemon::cli::Documents;
 use daemon::output;
 
 use self::ordered::ORDERED;
-use crate::input::read_as;
+use crate::model::input::read_as;
 use crate::operations::{Environment, Error, Wanted};
 use crate::service;
 

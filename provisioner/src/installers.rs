@@ -9,13 +9,13 @@ use anyhow::{Context as _, Result};
 use config::cluster::ClusterSpec;
 use serde::Serialize;
 
-use crate::pki::rotation::Step as Rotation;
-use crate::plan::action::AddonChange;
-use crate::plan::{Phase, View};
-use crate::problem::Problem;
-use crate::render::addons::Addon;
-use crate::site::Site;
-use crate::stack::Stack;
+use crate::host::site::Site;
+use crate::model::pki::rotation::Step as Rotation;
+use crate::model::plan::action::AddonChange;
+use crate::model::plan::{Phase, View};
+use crate::model::problem::Problem;
+use crate::model::render::addons::Addon;
+use crate::model::stack::Stack;
 
 /// Their phases run in this order, after the phase `add-ons`.
 pub(crate) const ALL: &[Installer] = &[linkerd::INSTALLER];

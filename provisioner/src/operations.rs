@@ -27,15 +27,15 @@ pub use self::plan::{Departures, Preview, plan};
 pub use self::restore::{RestoreOptions, restore};
 pub use self::status::{NodeState, Status, StatusOptions, status};
 pub use self::verify::{VerifyOptions, verify};
-pub use crate::bundle::Bundle;
-pub use crate::environment::{
+pub use crate::checks::verify::{Check, Outcome};
+pub use crate::host::environment::{
     Approver, CancelToken, Clock, Environment, Event, EventSink, Proposal, Removal, RemovalGate,
     Resizer,
 };
-pub use crate::error::Error;
-pub use crate::plan::{Plan, Step};
-pub use crate::problem::Problem;
-pub use crate::remote::{Client, Connection, Executable, Transport};
-pub use crate::state_home::StateDirectory;
-pub use crate::survey::Wanted;
-pub use crate::verify::{Check, Outcome};
+pub use crate::host::remote::{Client, Connection, Executable, Transport};
+pub use crate::host::state_home::StateDirectory;
+pub use crate::model::bundle::Bundle;
+pub use crate::model::error::Error;
+pub use crate::model::plan::{Plan, Step};
+pub use crate::model::problem::Problem;
+pub use crate::planning::survey::Wanted;

@@ -1,4 +1,4 @@
-//! Everything that happens to a cluster; [`planner`](crate::planner) has the order. Each phase has a file of its own:
+//! Everything that happens to a cluster; [`planner`](crate::planning::planner) has the order. Each phase has a file of its own:
 //! what it finds to do (pure), and how that is done.
 
 pub(crate) mod addons;
@@ -20,7 +20,7 @@ pub(crate) mod sizes;
 pub(crate) mod wireguard;
 pub(crate) mod workers;
 
-use crate::plan::Phase;
+use crate::model::plan::Phase;
 
 /// The last phase.
 pub(crate) const CLOSING: &str = "closing";

@@ -13,14 +13,14 @@ use std::io::{BufReader, Read, Write};
 use std::path::Path;
 
 use age::{Decryptor, Encryptor, IdentityFile, Recipient};
+use agent::component::Shared;
+use agent::layout;
 use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 use tar::{Archive, Builder, Header};
 use zeroize::Zeroizing;
 
-use crate::component::Shared;
-use crate::input::read_as;
-use crate::layout;
+use crate::model::input::read_as;
 
 /// The one that this program writes. A later one may add fields and files.
 pub(super) const FORMAT: u32 = 1;
@@ -218,9 +218,9 @@ mod tests {
     use std::fs;
 
     use age::secrecy::ExposeSecret as _;
+    use agent::sha256;
 
     use super::*;
-    use crate::sha256;
 
     fn backup(snapshot: &[u8]) -> Backup {
         Backup {

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use age::Recipient;
+use agent::component::Shared;
+use agent::layout;
+use agent::protocol::{NewFile, Request, Source};
 use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::archive::{Backup, Keys, Manifest};
 use super::take::{read_keys, save, send};
-use crate::component::Shared;
-use crate::layout;
-use crate::protocol::{NewFile, Request, Source};
-use crate::site::Site;
+use crate::host::site::Site;
 
 const SNAPSHOT: &str = "/var/lib/etcd/before-change.db";
 /// The snapshot's manifest and keys. Without this file there is no kept snapshot.

@@ -11,7 +11,7 @@ use salsa20::cipher::{KeyIvInit as _, StreamCipher as _};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use crate::untrusted;
+use crate::model::untrusted;
 
 /// Where API servers store secrets: `NAMESPACE/NAME` follows.
 pub(super) const PREFIX: &str = "/registry/secrets/";

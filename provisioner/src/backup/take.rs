@@ -4,6 +4,9 @@ use std::io::{self, Cursor, Read, Write};
 use std::time::SystemTime;
 
 use age::Recipient;
+use agent::component::Shared;
+use agent::layout;
+use agent::protocol::{Answer, Request};
 use anyhow::{Context as _, Result, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,11 +18,8 @@ use zeroize::Zeroizing;
 
 use super::archive::{self, Backup, Keys, Manifest};
 use super::{COUNT, counted, snapshot_tool};
-use crate::component::Shared;
-use crate::layout;
-use crate::protocol::{Answer, Request};
-use crate::site::Site;
-use crate::stack;
+use crate::host::site::Site;
+use crate::model::stack;
 
 /// The largest database that etcd recommends.
 const MAX_SINGLE_SNAPSHOT_BYTES: u64 = 8 << 30;

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
+use agent::component::Shared;
 use anyhow::{Context as _, Result, bail, ensure};
 use sandbox::{Process, Sandbox};
 use tokio::time::sleep;
@@ -18,12 +19,11 @@ use tokio::time::sleep;
 use self::client::Client;
 use super::archive::{self, Backup, Manifest};
 use super::secrets::{self, Checker, Tally};
-use crate::bundle::Bundle;
-use crate::component::Shared;
-use crate::environment::CancelToken;
-use crate::pki::Keyring;
-use crate::stack;
-use crate::untrusted;
+use crate::host::environment::CancelToken;
+use crate::model::bundle::Bundle;
+use crate::model::pki::Keyring;
+use crate::model::stack;
+use crate::model::untrusted;
 
 /// For the whole verification.
 const TIMEOUT: Duration = Duration::from_mins(15);

@@ -6,8 +6,8 @@ use clap::Args;
 use super::plan::DepartureArgs;
 use super::terminal::approver;
 use super::{ClusterArgs, exit_code};
+use crate::model::plan::Approval;
 use crate::operations::{self, ApplyOptions};
-use crate::plan::Approval;
 
 #[derive(Debug, Args)]
 pub(super) struct ApplyArgs {

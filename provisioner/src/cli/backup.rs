@@ -9,8 +9,8 @@ use daemon::output;
 
 use super::{ClusterArgs, OK};
 use crate::backup::destination;
-use crate::bundle::Bundle;
-use crate::input::read_as;
+use crate::model::bundle::Bundle;
+use crate::model::input::read_as;
 use crate::operations::backup::{self, BackupOptions, Destination, KeyPair, Manifest, Recipients};
 
 const EXAMPLES: &str = "\

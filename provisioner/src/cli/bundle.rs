@@ -10,9 +10,9 @@ use indicatif::HumanBytes;
 use reqwest::Url;
 use serde_json::json;
 
-use crate::bundle::{self, Bundle, Downloads, Item, LeftOut, Order, Problem};
-use crate::render::addons;
-use crate::stack::official::{Kubernetes, Place, Release};
+use crate::model::bundle::{self, Bundle, Downloads, Item, LeftOut, Order, Problem};
+use crate::model::render::addons;
+use crate::model::stack::official::{Kubernetes, Place, Release};
 
 /// How many files that were left out are named.
 const NAMED: usize = 10;

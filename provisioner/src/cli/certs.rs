@@ -13,8 +13,8 @@ use daemon::{output, table};
 
 use super::terminal::{agreed, approver};
 use super::{ClusterArgs, FAILED, OK, exit_code, ordered};
+use crate::model::plan::Approval;
 use crate::operations::{self, Environment, Error, HostCertificate, Wanted};
-use crate::plan::Approval;
 
 /// Name and help text of the expiry metric, and of its name in earlier releases.
 const METRICS: [(&str, &str); 2] = [

@@ -12,11 +12,12 @@ use config::reader::kinds::PathKind;
 use daemon::files::{self, Lint, check_path};
 use registry_client::Credentials;
 
-use crate::input::read_as;
+use crate::host::remote::key::KeyProblem;
+use crate::model::input::read_as;
+use crate::model::pki;
 use crate::operations::Wanted;
 use crate::operations::backup::Recipients;
-use crate::remote::key::KeyProblem;
-use crate::{pki, service};
+use crate::service;
 
 /// The warnings for a cluster file. They are not errors, because a file may be checked where its secrets are not.
 pub(super) fn cluster(file: &Path, spec: &ClusterSpec) -> Vec<String> {

@@ -5,8 +5,8 @@ use clap::{Args, Subcommand};
 
 use super::terminal::approver;
 use super::{ClusterArgs, exit_code};
+use crate::model::plan::Approval;
 use crate::operations;
-use crate::plan::Approval;
 
 #[derive(Debug, Args)]
 pub(super) struct EtcdArgs {

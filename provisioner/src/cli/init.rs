@@ -12,9 +12,9 @@ use config::net::parse_ip_address;
 use daemon::output;
 
 use super::OK;
-use crate::render::registrar::{api_name, apps_pattern};
-use crate::stack::Stack;
-use crate::survey::read_spec;
+use crate::model::render::registrar::{api_name, apps_pattern};
+use crate::model::stack::Stack;
+use crate::planning::survey::read_spec;
 
 /// Settings that most clusters need sooner or later.
 const OPTIONAL: &str = "\

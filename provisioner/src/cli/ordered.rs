@@ -6,9 +6,9 @@ use std::sync::OnceLock;
 use anyhow::{Result, bail};
 use broker::driver::Target;
 
+use crate::model::plan::Action;
 use crate::operations::credentials::Revoked;
 use crate::operations::{Plan, StateDirectory, Step};
-use crate::plan::Action;
 use crate::service::advice;
 
 /// A process runs one command, so it is set at most once.

@@ -9,11 +9,11 @@ use serde_json::json;
 
 use super::ordered::{self, ORDERED};
 use super::{CHANGES, ClusterArgs, FAILED, OK};
+use crate::cli::progress::told;
+use crate::model::plan::shown;
 use crate::operations::{self, Departures, Preview, Problem, Wanted};
-use crate::plan::shown;
-use crate::progress::told;
+use crate::planning::survey::read_spec;
 use crate::service;
-use crate::survey::read_spec;
 
 #[derive(Debug, Args)]
 pub(super) struct PlanArgs {

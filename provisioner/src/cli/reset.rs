@@ -6,7 +6,7 @@ use clap::Args;
 use super::terminal::agreed;
 use super::{FAILED, OK, SpecArgs};
 use crate::operations::{self, DestroyOptions, Destroyed};
-use crate::survey::read_spec;
+use crate::planning::survey::read_spec;
 
 #[derive(Debug, Args)]
 pub(super) struct ResetArgs {

@@ -8,8 +8,8 @@ use super::exit_code;
 use super::ordered::ORDERED;
 use super::plan::DepartureArgs;
 use super::terminal::approver;
+use crate::model::plan::Approval;
 use crate::operations::{self, Departures, RestoreOptions};
-use crate::plan::Approval;
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {

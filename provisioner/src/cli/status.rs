@@ -7,9 +7,9 @@ use clap::Args;
 use daemon::output;
 
 use super::{ClusterArgs, FAILED, OK, ordered};
+use crate::model::untrusted;
 use crate::operations::status::Checked;
 use crate::operations::{self, Status, StatusOptions};
-use crate::untrusted;
 
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {

@@ -10,11 +10,11 @@ use daemon::output;
 
 use super::SpecArgs;
 use super::ordered::{self, ORDERED};
-use crate::environment::{Approver, CancelToken, Environment, Event, Proposal};
-use crate::plan::{Approval, shown};
-use crate::progress::Display;
-use crate::remote::{Client, Executable};
-use crate::state_home::StateDirectory;
+use crate::cli::progress::Display;
+use crate::host::environment::{Approver, CancelToken, Environment, Event, Proposal};
+use crate::host::remote::{Client, Executable};
+use crate::host::state_home::StateDirectory;
+use crate::model::plan::{Approval, shown};
 
 /// What a defragmentation interrupts.
 const DEFRAGMENT: &str = "Each etcd member pauses in turn, and so does the API server on its host.";

@@ -8,6 +8,9 @@ mod state;
 
 use std::time::Duration;
 
+use agent::layout;
+use agent::protocol::{NewFile, Source};
+use agent::sha256;
 use anyhow::{Context as _, Result, anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,20 +19,17 @@ use serde_json::{Value, json};
 
 use self::state::State;
 use super::Installer;
-use crate::health;
-use crate::kube::{self, Data, Pod, Summary};
-use crate::layout;
+use crate::checks::health;
+use crate::host::site::Site;
+use crate::model::kube::{self, Data, Pod, Summary};
+use crate::model::pki::mesh::Anchors;
+use crate::model::pki::rotation::Step as Rotation;
+use crate::model::plan::action::AddonChange as Change;
+use crate::model::plan::{Action, Phase, Plan, Step, View};
+use crate::model::problem::Problem;
+use crate::model::render::addons::linkerd::ADDON;
+use crate::model::render::ingress;
 use crate::phases::{addons, rollout};
-use crate::pki::mesh::Anchors;
-use crate::pki::rotation::Step as Rotation;
-use crate::plan::action::AddonChange as Change;
-use crate::plan::{Action, Phase, Plan, Step, View};
-use crate::problem::Problem;
-use crate::protocol::{NewFile, Source};
-use crate::render::addons::linkerd::ADDON;
-use crate::render::ingress;
-use crate::sha256;
-use crate::site::Site;
 
 pub(super) const INSTALLER: Installer = Installer {
     addon: ADDON,
@@ -354,7 +354,7 @@ fn remove(site: &Site<'_>) -> Result<()> {
         site.kube().patch("crd", None, &definition.name, &unlabel)?;
     }
     let program = layout::program("linkerd");
-    let kubeconfig = format!("--kubeconfig={}", crate::render::admin::KUBECONFIG);
+    let kubeconfig = format!("--kubeconfig={}", crate::model::render::admin::KUBECONFIG);
     let objects = site.run(&master, &[&program, "uninstall", &kubeconfig], "")?;
     site.kube().delete_listed(&objects)?;
     let slow = kube::names("namespaces,crds").label(&selector);

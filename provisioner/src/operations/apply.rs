@@ -7,19 +7,19 @@ use config::roles::Role;
 
 use super::Departures;
 use super::credentials::{Revoked, accounts};
-use crate::environment::{Environment, Event, Proposal};
-use crate::error::Error;
-use crate::execute::journal::Journal;
-use crate::execute::{self, Setbacks};
-use crate::health;
-use crate::inventory;
+use crate::checks::health;
+use crate::execution::journal::Journal;
+use crate::execution::{self, Setbacks};
+use crate::host::environment::{Environment, Event, Proposal};
+use crate::host::inventory;
+use crate::host::site::{KeyStore, Site};
+use crate::model::error::Error;
+use crate::model::pki::rotation::{self, Step};
+use crate::model::plan::{Plan, View, isolation};
 use crate::phases::etcd;
 use crate::phases::etcd::defragment::Defragmentation;
-use crate::pki::rotation::{self, Step};
-use crate::plan::{Plan, View, isolation};
-use crate::planner;
-use crate::site::{KeyStore, Site};
-use crate::survey::{Assessment, Wanted};
+use crate::planning::planner;
+use crate::planning::survey::{Assessment, Wanted};
 
 /// How often hosts are looked at anew after everything was done. Only what was hidden by a part that did not run, such as
 /// etcd's members while none of them answered, is found later than at first. Migrations take a round for each stage.
@@ -289,7 +289,7 @@ impl<'a> Reconciler<'a> {
                     &environment.state.journal(&wanted.spec.name),
                 )?),
             };
-            execute::execute(site, &keys, &plan, journal, setbacks)?;
+            execution::execute(site, &keys, &plan, journal, setbacks)?;
             if !plan.is_partial {
                 renew_before = None;
             }
@@ -317,7 +317,7 @@ fn update_peer_lists(site: &Site<'_>, view: &View<'_>, options: &ApplyOptions) -
         let journal = Journal::begin(&environment.state.journal(&site.spec.name))?;
         // No host's failure stops the others.
         let mut setbacks = Setbacks::new(plan.steps.iter().map(|it| it.host.clone()).collect());
-        execute::execute(site, &KeyStore::of(&view), &plan, &journal, &mut setbacks)?;
+        execution::execute(site, &KeyStore::of(&view), &plan, &journal, &mut setbacks)?;
         journal.finish()
     };
     let mut outcome = match run() {

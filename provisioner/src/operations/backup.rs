@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use age::secrecy::ExposeSecret as _;
 use age::{Recipient, pq};
+use agent::layout;
 use anyhow::{Context as _, Result};
 use config::cluster::ClusterSpec;
 use zeroize::Zeroizing;
@@ -13,12 +14,11 @@ use zeroize::Zeroizing;
 pub use crate::backup::archive::Manifest;
 pub use crate::backup::secrets::Tally;
 use crate::backup::{destination, kept, take, trial};
-use crate::bundle::Bundle;
-use crate::environment::{CancelToken, Environment};
-use crate::error::Error;
-use crate::layout;
-use crate::render::backup::STAMP;
-use crate::site::Site;
+use crate::host::environment::{CancelToken, Environment};
+use crate::host::site::Site;
+use crate::model::bundle::Bundle;
+use crate::model::error::Error;
+use crate::model::render::backup::STAMP;
 
 /// Options of [`create`].
 pub struct BackupOptions<'a> {

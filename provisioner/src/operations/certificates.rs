@@ -5,15 +5,15 @@
 use anyhow::Result;
 
 use super::apply::{Anew, ApplyOptions, Reconciler, report_unfinished_run};
-use crate::environment::{Environment, Proposal};
-use crate::error::Error;
+use crate::host::environment::{Environment, Proposal};
+use crate::host::site::{KeyStore, Site};
 use crate::installers::rotate_cas;
+use crate::model::error::Error;
+use crate::model::pki::rotation::Step;
+use crate::model::plan::View;
+use crate::model::render;
 use crate::phases::{addons, authorities};
-use crate::pki::rotation::Step;
-use crate::plan::View;
-use crate::render;
-use crate::site::{KeyStore, Site};
-use crate::survey::Wanted;
+use crate::planning::survey::Wanted;
 
 /// Renews every certificate, each with a new key. Like every operation here, it also applies whatever else is pending.
 ///

@@ -15,9 +15,9 @@ use config::net;
 use time::OffsetDateTime;
 
 pub use self::accounts::Held;
-use crate::environment::Environment;
-use crate::error::Error;
-use crate::site::Site;
+use crate::host::environment::Environment;
+use crate::host::site::Site;
+use crate::model::error::Error;
 
 /// Kubernetes issues no shorter ones.
 const SHORTEST: Duration = Duration::from_secs(10 * 60);

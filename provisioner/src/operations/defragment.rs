@@ -1,10 +1,10 @@
 //! Defragments etcd on request.
 
-use crate::environment::{Environment, Proposal};
-use crate::error::Error;
+use crate::host::environment::{Environment, Proposal};
+use crate::host::site::Site;
+use crate::model::error::Error;
 use crate::phases::etcd::defragment::Defragmentation;
-use crate::site::Site;
-use crate::survey::Wanted;
+use crate::planning::survey::Wanted;
 
 /// Shrinks the database of each member in turn, and clears the NOSPACE alarm.
 ///

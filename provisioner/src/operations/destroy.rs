@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use agent::protocol::{Answer, Request};
 use config::cluster::ClusterSpec;
 
-use crate::edge::Edge;
-use crate::environment::Environment;
-use crate::error::Error;
+use crate::host::edge::Edge;
+use crate::host::environment::Environment;
+use crate::host::site::Site;
+use crate::model::error::Error;
 use crate::phases::registry;
-use crate::protocol::{Answer, Request};
-use crate::site::Site;
 
 /// Options of [`destroy`].
 #[derive(Clone, Copy, Debug, Default)]

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use agent::component::{Authority, Shared};
+use agent::layout;
 use serde::{Serialize, Serializer};
 
-use crate::component::{Authority, Shared};
-use crate::environment::Environment;
-use crate::error::Error;
-use crate::layout;
-use crate::pki;
-use crate::plan::View;
-use crate::render;
-use crate::site::Site;
-use crate::survey::Wanted;
+use crate::host::environment::Environment;
+use crate::host::site::Site;
+use crate::model::error::Error;
+use crate::model::pki;
+use crate::model::plan::View;
+use crate::model::render;
+use crate::planning::survey::Wanted;
 
 const DAY: i64 = 24 * 60 * 60;
 /// Authorities are replaced by somebody who has to plan it.

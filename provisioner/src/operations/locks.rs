@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use agent::facts::{LockFact, Query};
 use anyhow::Context as _;
 use config::cluster::ClusterSpec;
 
-use crate::environment::Environment;
-use crate::error::Error;
-use crate::facts::{LockFact, Query};
-use crate::site::Site;
+use crate::host::environment::Environment;
+use crate::host::site::Site;
+use crate::model::error::Error;
 
 /// The locks that are held, by host.
 ///

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::environment::Environment;
-use crate::error::Error;
+use crate::host::environment::Environment;
+use crate::host::site::Site;
+use crate::model::error::Error;
+use crate::model::plan::{Plan, View};
+use crate::model::problem::Problem;
 use crate::phases::etcd::defragment::Defragmentation;
-use crate::plan::{Plan, View};
-use crate::problem::Problem;
-use crate::site::Site;
-use crate::survey::{Found, Wanted};
+use crate::planning::survey::{Found, Wanted};
 
 /// The steps that would make the hosts match the spec, and the preflight problems.
 #[derive(Clone, Debug)]

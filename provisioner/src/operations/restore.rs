@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use agent::facts::{Facts, Query};
 use anyhow::{Context as _, Result};
 
 use super::Departures;
@@ -9,15 +10,14 @@ use super::apply::{Anew, ApplyOptions, Reconciler, report_unfinished_run};
 use super::credentials::{Revoked, accounts};
 use crate::backup::archive::Backup;
 use crate::backup::trial;
-use crate::environment::{Environment, Event, Proposal};
-use crate::error::Error;
-use crate::facts::{Facts, Query};
+use crate::execution::restore::{self, Restore, checks};
+use crate::host::environment::{Environment, Event, Proposal};
+use crate::host::site::Site;
+use crate::model::error::Error;
+use crate::model::plan::View;
+use crate::model::problem::Problem;
 use crate::phases::record;
-use crate::plan::View;
-use crate::problem::Problem;
-use crate::restore::{self, Restore, checks};
-use crate::site::Site;
-use crate::survey::{Found, Wanted};
+use crate::planning::survey::{Found, Wanted};
 
 /// Options of [`restore`](fn@restore).
 #[derive(Clone, Debug)]

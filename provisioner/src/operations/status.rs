@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use serde::{Serialize, Serializer};
 
 use super::{Departures, Preview};
-use crate::environment::Environment;
-use crate::error::Error;
-use crate::health;
+use crate::checks::health;
+use crate::checks::verify::reach;
+use crate::host::environment::Environment;
+use crate::host::site::Site;
 use crate::installers::{self, Report};
-use crate::plan::{Seen, View, names};
-use crate::render;
-use crate::site::Site;
-use crate::state::ClusterState;
-use crate::survey::Wanted;
-use crate::untrusted;
-use crate::verify::reach;
+use crate::model::error::Error;
+use crate::model::plan::{Seen, View, names};
+use crate::model::render;
+use crate::model::state::ClusterState;
+use crate::model::untrusted;
+use crate::planning::survey::Wanted;
 
 /// Options of [`status`].
 #[derive(Clone, Debug, Default)]

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use crate::environment::Environment;
-use crate::error::Error;
-use crate::site::Site;
-use crate::survey::Wanted;
-use crate::verify::{self, Check, Router};
+use crate::checks::verify::{self, Check, Router};
+use crate::host::environment::Environment;
+use crate::host::site::Site;
+use crate::model::error::Error;
+use crate::planning::survey::Wanted;
 
 /// Options of [`verify`](fn@verify).
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,25 +1,24 @@
-//! Applies, repairs and removes the manifests of the [add-ons](crate::render::addons).
+//! Applies, repairs and removes the manifests of the [add-ons](crate::model::render::addons).
 
 pub(crate) mod drift;
 
 use std::time::Duration;
 
+use agent::sha256;
 use anyhow::{Context as _, Result, anyhow};
 use config::cluster::IngressController;
 use serde_json::{Value, json};
 
 use super::{Phase, ingress, rollout};
-use crate::bundle::Bundle;
-use crate::kube::{self, Workload};
-use crate::plan::{Action, Plan, Step, View, names};
-use crate::render;
-use crate::render::ingress::template;
-use crate::sha256;
-use crate::site::Site;
-use crate::stack;
-use crate::state::addons::NOTE;
-
-pub(crate) use crate::render::Manifest;
+use crate::host::site::Site;
+use crate::model::bundle::Bundle;
+use crate::model::kube::{self, Workload};
+use crate::model::plan::{Action, Plan, Step, View, names};
+use crate::model::render;
+pub(crate) use crate::model::render::Manifest;
+use crate::model::render::ingress::template;
+use crate::model::stack;
+use crate::model::state::addons::NOTE;
 
 const CLASS: &str = "IngressClass";
 

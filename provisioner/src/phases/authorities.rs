@@ -1,17 +1,17 @@
 //! Authorities, the key of service accounts and the key that encrypts secrets: made once, the same on every master, and
 //! nowhere else but there.
 
+use agent::component::{Component, Content, File, Shared};
+use agent::layout;
 use anyhow::{Result, bail};
 
 use super::Phase;
-use crate::component::{Component, Content, File, Shared};
-use crate::kube;
-use crate::layout;
-use crate::pki::rotation::encryption_keys;
-use crate::plan::{Plan, View};
-use crate::render;
-use crate::render::etcd::etcdctl;
-use crate::site::{KeyStore, Site};
+use crate::host::site::{KeyStore, Site};
+use crate::model::kube;
+use crate::model::pki::rotation::encryption_keys;
+use crate::model::plan::{Plan, View};
+use crate::model::render;
+use crate::model::render::etcd::etcdctl;
 
 /// How long it may take to write all secrets of a cluster.
 const WRITING_SECONDS: u64 = 3600;

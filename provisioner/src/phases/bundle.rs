@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use agent::layout;
+
 use super::Phase;
-use crate::layout;
-use crate::plan::view::wanted_items;
-use crate::plan::{Action, Plan, Step, View};
-use crate::render;
+use crate::model::plan::view::wanted_items;
+use crate::model::plan::{Action, Plan, Step, View};
+use crate::model::render;
 
 pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     for seen in &view.hosts {

@@ -1,8 +1,8 @@
 //! API server, controller manager and scheduler, on one master after the other: another one answers meanwhile.
 
 use super::Phase;
-use crate::plan::{Action, Plan, Step, View};
-use crate::render::backup::TIMER;
+use crate::model::plan::{Action, Plan, Step, View};
+use crate::model::render::backup::TIMER;
 
 pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let first = plan.steps.len();

@@ -12,21 +12,20 @@ mod snapshot;
 use std::net::IpAddr;
 
 use config::cluster::Host;
-
-use self::data::has_data;
-use super::Phase;
-use crate::backup::kept;
-pub(crate) use crate::plan::action::EtcdChange as Change;
-use crate::plan::{Action, Plan, Seen, Step, View};
-use crate::render::etcd::{DATA, MEMBER, UNIT, WAL, peer_url};
-use crate::state::Record;
-use crate::state::etcd::{Alarm, Member};
-
 pub(crate) use conflicts::conflict;
 pub(crate) use membership::run;
 pub(crate) use snapshot::plan_snapshot;
 
-/// Which accounts: [`access`](crate::render::etcd::access) by number. Other ones get another.
+use self::data::has_data;
+use super::Phase;
+use crate::backup::kept;
+pub(crate) use crate::model::plan::action::EtcdChange as Change;
+use crate::model::plan::{Action, Plan, Seen, Step, View};
+use crate::model::render::etcd::{DATA, MEMBER, UNIT, WAL, peer_url};
+use crate::model::state::Record;
+use crate::model::state::etcd::{Alarm, Member};
+
+/// Which accounts: [`access`](crate::model::render::etcd::access) by number. Other ones get another.
 pub(crate) const ACCOUNTS: &str = "2";
 
 /// Paths that [`plan`] looks at.

@@ -7,11 +7,11 @@ use anyhow::{Context as _, Result};
 use config::guard::InboundMode;
 
 use super::{Phase, record, registry, wireguard};
-use crate::edge::throttled;
-use crate::plan::{Action, Change, Plan, Seen, Step, View, difference, isolation};
-use crate::render::nodeguard::{self, CONFIRM_SECONDS};
-use crate::site::Site;
-use crate::state::isolation::guard;
+use crate::host::edge::throttled;
+use crate::host::site::Site;
+use crate::model::plan::{Action, Change, Plan, Seen, Step, View, difference, isolation};
+use crate::model::render::nodeguard::{self, CONFIRM_SECONDS};
+use crate::model::state::isolation::guard;
 
 /// Lets everybody in who is there or comes: first where a guard is running already.
 pub(crate) fn plan_arrivals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {

@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use agent::facts::Facts;
+use agent::layout;
+use agent::protocol::{Answer, Request};
 use anyhow::{Context as _, Result, bail};
 use config::cluster::{Ingress, IngressController};
 
 use super::{Phase, addons, etcd, mutual_tls};
-use crate::facts::Facts;
-use crate::kube;
-use crate::layout;
-pub(crate) use crate::plan::action::IngressChange as Change;
-use crate::plan::{Action, Step, View};
-use crate::protocol::{Answer, Request};
-use crate::render::ingress::{CLASS, LABEL, NAME, controller, name};
-use crate::site::Site;
-use crate::stack::ingress::{ALL, image};
-use crate::state::addons::{current, ingress_service};
+use crate::host::site::Site;
+use crate::model::kube;
+pub(crate) use crate::model::plan::action::IngressChange as Change;
+use crate::model::plan::{Action, Step, View};
+use crate::model::render::ingress::{CLASS, LABEL, NAME, controller, name};
+use crate::model::stack::ingress::{ALL, image};
+use crate::model::state::addons::{current, ingress_service};
 
 /// How long both may take until they have heard of everything.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -189,10 +189,10 @@ fn answer(site: &Site<'_>, host: &str, pod: SocketAddr, name: &str, path: &str) 
 
 #[cfg(test)]
 mod tests {
+    use agent::facts::FileFact;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::facts::FileFact;
 
     #[test]
     fn every_plain_path_of_the_class_is_asked_for_once() {

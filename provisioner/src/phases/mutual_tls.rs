@@ -4,6 +4,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use agent::component::{Authority, Shared};
+use agent::layout;
 use anyhow::{Context as _, Result, bail, ensure};
 use config::cluster::{ClusterSpec, Host};
 use config::ports::{INGRESS_HTTP, INGRESS_HTTPS};
@@ -13,17 +15,15 @@ use registry_client::{Client, ClientError};
 use serde_json::json;
 
 use super::{Phase, record};
-use crate::component::{Authority, Shared};
-use crate::edge::throttled;
-use crate::layout;
-use crate::plan::action::IngressChange;
-use crate::plan::{Action, Plan, Step, View, isolation};
-use crate::render::ingress_certificate::SERVER_NAME;
-use crate::render::registrar;
-use crate::site::Site;
-use crate::stack::mutual_tls::{MutualTls, Stage, announces_ingress};
-use crate::state::mutual_tls::{RECORD, Router, Routers};
-use crate::untrusted;
+use crate::host::edge::throttled;
+use crate::host::site::Site;
+use crate::model::plan::action::IngressChange;
+use crate::model::plan::{Action, Plan, Step, View, isolation};
+use crate::model::render::ingress_certificate::SERVER_NAME;
+use crate::model::render::registrar;
+use crate::model::stack::mutual_tls::{MutualTls, Stage, announces_ingress};
+use crate::model::state::mutual_tls::{RECORD, Router, Routers};
+use crate::model::untrusted;
 
 /// How long routers may take to follow the workers. A registrar that cannot replace its announcement waits 60 s for it to expire.
 const TIMEOUT: Duration = Duration::from_secs(90);

@@ -6,8 +6,8 @@ use config::cluster::NetworkBackend;
 
 pub(crate) use self::peers::questions;
 use super::{Phase, etcd};
-use crate::plan::{Action, Plan, Step, View};
-use crate::render::flannel;
+use crate::model::plan::{Action, Plan, Step, View};
+use crate::model::render::flannel;
 
 pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let wanted = flannel::network(view.spec);

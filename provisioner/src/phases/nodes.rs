@@ -14,15 +14,15 @@ use serde_json::{Value, json};
 
 use self::drain::vacate;
 use super::{Phase, etcd, removal, workers};
-use crate::error::Error;
-use crate::kube::{self, Node, Pod, Selection};
-pub(crate) use crate::plan::action::NodeChange as Change;
-use crate::plan::{Action, Plan, Seen, Step, View};
-use crate::render::ingress::{self, WITHOUT_INGRESS};
-use crate::render::{MANAGED, VOLUMES_NODE, registrar};
-use crate::site::Site;
-use crate::state::nodes::{LABEL, VACATED};
-use crate::wait::listed;
+use crate::host::site::Site;
+use crate::host::wait::listed;
+use crate::model::error::Error;
+use crate::model::kube::{self, Node, Pod, Selection};
+pub(crate) use crate::model::plan::action::NodeChange as Change;
+use crate::model::plan::{Action, Plan, Seen, Step, View};
+use crate::model::render::ingress::{self, WITHOUT_INGRESS};
+use crate::model::render::{MANAGED, VOLUMES_NODE, registrar};
+use crate::model::state::nodes::{LABEL, VACATED};
 
 /// How long kubelet and pods are waited for when kubelet has begun anew.
 const SETTLE: Duration = Duration::from_secs(30);

@@ -2,14 +2,15 @@
 //!
 //! No host joins or moves, no unit restarts, and WireGuard stays at each host's own stage.
 
+use agent::component::Component;
+use agent::isolation::Isolation;
+
 use super::{Phase, record, wireguard};
-use crate::component::Component;
-use crate::isolation::Isolation;
-use crate::plan::action::WireGuardChange;
-use crate::plan::{Action, Plan, Seen, Step, View, isolation};
-use crate::render::{self, Peer, nodeguard};
-use crate::state::isolation::{peers, tunnel};
-use crate::state::records;
+use crate::model::plan::action::WireGuardChange;
+use crate::model::plan::{Action, Plan, Seen, Step, View, isolation};
+use crate::model::render::{self, Peer, nodeguard};
+use crate::model::state::isolation::{peers, tunnel};
+use crate::model::state::records;
 
 /// Empty if no master has the list of hosts, or the cluster file may be wrong about the peers.
 pub(crate) fn plan(phase: &Phase, view: &View<'_>) -> Plan {

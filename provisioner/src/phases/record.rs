@@ -3,17 +3,17 @@
 
 use std::collections::BTreeMap;
 
+use agent::component::{Component, Content, File};
+use agent::identity;
+use agent::protocol::{NewFile, Source};
 use anyhow::{Context as _, Result};
 use config::cluster::{Runtime, Version};
 
 use super::Phase;
-use crate::component::{Component, Content, File};
-use crate::identity;
-use crate::plan::{Plan, Seen, View};
-use crate::protocol::{NewFile, Source};
-use crate::render;
-use crate::site::Site;
-use crate::state::records::{QUERY, Record, Records, path, remembered};
+use crate::host::site::Site;
+use crate::model::plan::{Plan, Seen, View};
+use crate::model::render;
+use crate::model::state::records::{QUERY, Record, Records, path, remembered};
 
 /// Among the fields that are kept: the release that all API servers have reached.
 const VERSION: &str = "version";

@@ -5,21 +5,21 @@ mod tokens;
 
 use std::collections::BTreeSet;
 
+use agent::facts::FileFact;
+use agent::protocol::{NewFile, Source};
+use agent::sha256;
 use anyhow::{Context as _, Result};
 use config::net::IpRange;
 use registry_client::Precondition;
 use registry_client::types::{Instance, ZoneSpec};
 
 use super::{Phase, mutual_tls, nodes};
-use crate::edge::Edge;
-use crate::facts::FileFact;
-pub(crate) use crate::plan::action::RegistryChange as Change;
-use crate::plan::{Action, Plan, Seen, Step, View};
-use crate::protocol::{NewFile, Source};
-use crate::render::registrar;
-use crate::sha256;
-use crate::site::Site;
-use crate::state::registry::Held;
+use crate::host::edge::Edge;
+use crate::host::site::Site;
+pub(crate) use crate::model::plan::action::RegistryChange as Change;
+use crate::model::plan::{Action, Plan, Seen, Step, View};
+use crate::model::render::registrar;
+use crate::model::state::registry::Held;
 
 impl Held {
     /// Asks the registry.
@@ -240,7 +240,7 @@ pub(crate) fn forget_everything(edge: &Edge, tenant: &str) -> Result<()> {
 
 /// Paths that the plan looks at.
 pub(crate) const PATHS: [&str; 4] = [
-    crate::state::mutual_tls::RECORD,
+    crate::model::state::mutual_tls::RECORD,
     registrar::TOKEN,
     registrar::TOKEN_IN_USE,
     registrar::REGISTRY_CA,

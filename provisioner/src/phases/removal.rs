@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use agent::facts::Query;
 use anyhow::Result;
 use config::roles::Role;
 
-use crate::environment::Removal;
-use crate::facts::Query;
-use crate::site::{self, Site};
-use crate::state::{self, ClusterState, Seen};
+use crate::host::environment::Removal;
+use crate::host::site::{self, Site};
+use crate::model::state::{self, ClusterState, Seen};
 
 /// How long busy masters may take to report. After that the facts are passed on as unknown.
 const TIMEOUT: Duration = Duration::from_secs(30);

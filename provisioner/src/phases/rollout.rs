@@ -2,9 +2,9 @@
 
 use anyhow::Result;
 
-use crate::kube::{self, Event, Node, Pod, Workload};
-use crate::site::Site;
-use crate::untrusted;
+use crate::host::site::Site;
+use crate::model::kube::{self, Event, Node, Pod, Workload};
+use crate::model::untrusted;
 
 /// How long a rollout is waited for before it is checked whether it can finish at all, and how long after that.
 const PERIODS_SECONDS: [u64; 2] = [30, 150];

@@ -4,21 +4,21 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use agent::component::{Component, Content, File};
+use agent::facts::{Facts, FileFact, Query};
+use agent::layout::{self, MASTER_UNITS};
 use anyhow::{Context as _, Result, bail};
 use config::cluster::Host;
 
 use super::Phase;
 use super::nodes;
-use crate::component::{Component, Content, File};
-use crate::facts::{Facts, FileFact, Query};
-use crate::layout::{self, MASTER_UNITS};
-use crate::plan::capacity::{lacks, lacks_for};
-use crate::plan::difference;
-use crate::plan::{Action, Plan, Seen, Step, View};
-use crate::render;
-use crate::render::etcd::etcdctl;
-use crate::site::Site;
-use crate::wait;
+use crate::host::site::Site;
+use crate::host::wait;
+use crate::model::plan::capacity::{lacks, lacks_for};
+use crate::model::plan::difference;
+use crate::model::plan::{Action, Plan, Seen, Step, View};
+use crate::model::render;
+use crate::model::render::etcd::etcdctl;
 
 /// How long a master's parts may take once it is back.
 const START_SECONDS: u64 = 120;

@@ -1,19 +1,21 @@
 //! WireGuard between the hosts: each generates its key, gets the others' public keys, and connects to them.
-//! [`plan::isolation`](crate::plan::isolation) chooses the stage.
+//! [`plan::isolation`](crate::model::plan::isolation) chooses the stage.
 
 use std::time::Duration;
 
+use agent::isolation::{Isolation, Stage};
+use agent::layout;
+use agent::protocol::{NewFile, Request, Source};
 use anyhow::{Context as _, Result, ensure};
 
 use super::Phase;
-use crate::isolation::{Isolation, Stage};
-use crate::layout;
-use crate::plan::action::WireGuardChange as Change;
-use crate::plan::{Action, Plan, Seen, Step, View, difference};
-use crate::protocol::{NewFile, Request, Source};
-use crate::render::wireguard::{self, KEYS, Keys, PORT, REPORT, Report, SETTINGS, STATE, UNIT};
-use crate::site::Site;
-use crate::state::isolation::{keys, tunnel};
+use crate::host::site::Site;
+use crate::model::plan::action::WireGuardChange as Change;
+use crate::model::plan::{Action, Plan, Seen, Step, View, difference};
+use crate::model::render::wireguard::{
+    self, KEYS, Keys, PORT, REPORT, Report, SETTINGS, STATE, UNIT,
+};
+use crate::model::state::isolation::{keys, tunnel};
 
 /// WireGuard repeats a handshake every 5 s.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(40);

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::Phase;
 use super::nodes;
-use crate::plan::{Action, Change, Plan, Seen, Step, View, difference};
-use crate::render::{images, ingress_certificate};
-use crate::stack::Stack;
-use crate::state::nodes::Node;
+use crate::model::plan::{Action, Change, Plan, Seen, Step, View, difference};
+use crate::model::render::{images, ingress_certificate};
+use crate::model::stack::Stack;
+use crate::model::state::nodes::Node;
 
 /// What a worker is asked: which of the bundle's images its runtime has, and whether the ingress has its certificate.
 pub(crate) fn questions(stack: &Stack) -> BTreeMap<String, Vec<String>> {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use broker::model::failure::{Failure, FailureKind};
 
 use super::advice;
+use crate::model::plan::Action;
 use crate::operations::{Error, Event};
-use crate::plan::Action;
 
 /// What an operation's events say about its error.
 #[derive(Default)]

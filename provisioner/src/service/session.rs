@@ -163,8 +163,8 @@ fn log(cluster: &str, event: &Event<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use crate::plan::names::standard;
-    use crate::planner::phases;
+    use crate::model::plan::names::standard;
+    use crate::planning::planner::phases;
 
     #[test]
     fn every_phase_has_words_for_a_tenant() {

@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::{env, fs};
 
 use config::cluster::Host;
+use provisioner::host::remote::Trouble;
 use provisioner::operations::{Client, Connection, Transport};
 use provisioner::protocol::{Answer, Failure, Request, Source, Told};
-use provisioner::remote::Trouble;
 use serde_json::json;
 
 /// A transport or a connection whose calls are recorded.

@@ -43,10 +43,12 @@ fn changed_new_and_deleted_files_select_their_scenarios() {
         let sh = Tool::new("sh").args(["-ec", script]).args([root()]);
         sh.folder(folder.path()).succeed().unwrap();
     };
-    run(r#"mkdir -p tests/tests/long debian provisioner/src/pki
+    run(
+        r#"mkdir -p tests/tests/long debian provisioner/src/model/pki
         cp "$0/x" . && cp -r "$0/tests/host" tests && cp "$0/tests/tests/long/scenarios.txt" tests/tests/long
-        touch README.md debian/control provisioner/src/pki/due.rs
-        git init -q && git add . && git -c user.name=test -c user.email=test@example.org commit -qm first"#);
+        touch README.md debian/control provisioner/src/model/pki/due.rs
+        git init -q && git add . && git -c user.name=test -c user.email=test@example.org commit -qm first"#,
+    );
     for (change, expected) in [
         ("echo text >README.md", ""),
         ("echo text >debian/control", "packages"),

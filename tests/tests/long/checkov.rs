@@ -8,8 +8,8 @@ use config::cluster::{ClusterSpec, Runtime, Version};
 use harness::folder::Folder;
 use harness::tool::Tool;
 use provisioner::component::Content;
-use provisioner::render::{self, Context, Texts};
-use provisioner::stack::Stack;
+use provisioner::model::render::{self, Context, Texts};
+use provisioner::model::stack::Stack;
 use serde_json::{Value, json};
 
 const CLUSTER: &str = include_str!("../../../config/examples/cluster.yaml");

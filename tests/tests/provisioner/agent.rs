@@ -13,8 +13,8 @@ use harness::program;
 use harness::tool::Tool;
 use provisioner::component::{Probe, Trace};
 use provisioner::facts::{Facts, FileFact, Query};
+use provisioner::host::remote::{Client, Executable, Remote, Trouble};
 use provisioner::protocol::{Answer, Command, NewFile, Request, Source, UnitAction};
-use provisioner::remote::{Client, Executable, Remote, Trouble};
 
 /// Whoever reaches the hosts, with a configuration for ssh of its own.
 struct Operator {
@@ -73,7 +73,7 @@ fn ask(remote: &Remote, request: Request) -> Answer {
     remote.call(&request, &mut |_| {}).unwrap()
 }
 
-fn lock(remote: &Remote, holder: &str) -> Result<Answer, provisioner::remote::Failure> {
+fn lock(remote: &Remote, holder: &str) -> Result<Answer, provisioner::host::remote::Failure> {
     let request = Request::Lock {
         cluster: provisioner::identity::Identity::default(),
         holder: holder.into(),

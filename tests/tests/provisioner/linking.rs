@@ -6,7 +6,7 @@ use std::path::Path;
 
 use harness::program;
 use harness::tool::Tool;
-use provisioner::remote::Executable;
+use provisioner::host::remote::Executable;
 
 const CLUSTER: &str = "\
 name: acme

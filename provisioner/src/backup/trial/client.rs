@@ -4,13 +4,13 @@ use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::path::Path;
 
+use agent::component::{Authority, Certificate, Shared};
 use anyhow::{Context as _, Result, bail, ensure};
 use prost::Message;
 use zeroize::Zeroizing;
 
-use crate::component::{Authority, Certificate, Shared};
-use crate::pki::Keyring;
-use crate::untrusted;
+use crate::model::pki::Keyring;
+use crate::model::untrusted;
 
 /// etcd wants a socket's file name to look like a host and a port.
 const SOCKET: &str = "127.0.0.1:2379";

@@ -4,6 +4,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use agent::facts::CommandFact;
+use agent::protocol::{Answer, Request};
 use anyhow::anyhow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,9 +15,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::cli::kubeconfig;
-use crate::facts::CommandFact;
-use crate::protocol::{Answer, Request};
-use crate::scripted;
+use crate::host::scripted;
 
 const CLUSTER: &str = "\
 name: acme-7

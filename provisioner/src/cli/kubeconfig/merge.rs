@@ -9,8 +9,8 @@ use config::document;
 use daemon::files::Replacement;
 use serde_json::{Value, json};
 
-use crate::input::read_as;
-use crate::render::yaml;
+use crate::model::input::read_as;
+use crate::model::render::yaml;
 
 /// The lists of a kubeconfig whose entries have names.
 const LISTS: [&str; 3] = ["clusters", "users", "contexts"];

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 
-use crate::kube::{self, Pod, Summary};
-use crate::site::Site;
-use crate::untrusted;
+use crate::host::site::Site;
+use crate::model::kube::{self, Pod, Summary};
+use crate::model::untrusted;
 
 /// One message for each such pod.
 ///

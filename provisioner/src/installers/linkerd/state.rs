@@ -8,14 +8,14 @@ use certificates::pem;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::{DEPLOYMENTS, NAMESPACE, proxies};
-use crate::health;
+use crate::checks::health;
+use crate::host::site::Site;
 use crate::installers::Report;
-use crate::kube::{self, Selection, Summary, Workload};
+use crate::model::kube::{self, Selection, Summary, Workload};
+use crate::model::plan::View;
+use crate::model::render::ingress;
+use crate::model::state::{Masters, QUERY_SECONDS};
 use crate::phases::addons;
-use crate::plan::View;
-use crate::render::ingress;
-use crate::site::Site;
-use crate::state::{Masters, QUERY_SECONDS};
 
 /// Linkerd's state in the cluster. `None`: no API server reports it.
 #[derive(Debug)]

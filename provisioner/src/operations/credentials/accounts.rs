@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 use super::{Access, Revoked};
-use crate::kube::{self, Data};
-use crate::site::{Site, Token};
+use crate::host::site::{Site, Token};
+use crate::model::kube::{self, Data};
 
 /// Where the accounts of credentials are.
 const NAMESPACE: &str = "gatehouse-credentials";
@@ -30,7 +30,7 @@ pub(super) fn create(access: &Access, now: &str, site: &Site<'_>) -> anyhow::Res
             // Its token is worth nothing any more; the account and its rights are cleared away.
             revoke(&held.name, site)?;
         } else if held.name == name && !held.expires.is_empty() {
-            bail!(crate::error::Error::Invalid(format!(
+            bail!(crate::model::error::Error::Invalid(format!(
                 "the credential {name} already exists and expires at {}: revoke it first, or \
                  choose another name",
                 held.expires

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use crate::render::Manifest;
+use crate::model::render::Manifest;
 
 /// Where `kubectl apply` keeps what it applied.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";

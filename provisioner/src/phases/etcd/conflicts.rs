@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::data::{has_data, has_run};
 use super::own;
-use crate::plan::{Seen, View};
-use crate::render::etcd::DATA;
-use crate::state::etcd::Member;
+use crate::model::plan::{Seen, View};
+use crate::model::render::etcd::DATA;
+use crate::model::state::etcd::Member;
 
 /// Why etcd must not be touched.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,14 +2,14 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use agent::facts::{Facts, FileFact};
+use agent::protocol::{NewFile, Source};
+use agent::sha256;
 use anyhow::Result;
 use daemon::timestamp::rfc3339;
 
-use crate::facts::{Facts, FileFact};
-use crate::protocol::{NewFile, Source};
-use crate::render::etcd::{DATA, MEMBER, SEALED, STATE, UNIT, WAL};
-use crate::sha256;
-use crate::site::Site;
+use crate::host::site::Site;
+use crate::model::render::etcd::{DATA, MEMBER, SEALED, STATE, UNIT, WAL};
 
 const OLD_DATA: &str = "etcd-old-data";
 const LOG_FILE: &str = "etcd-log-file";

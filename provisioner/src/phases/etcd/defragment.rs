@@ -2,15 +2,15 @@
 
 use std::time::UNIX_EPOCH;
 
+use agent::protocol::{NewFile, Request, Source};
 use anyhow::{Context as _, Result, bail, ensure};
 
 use super::data::free_bytes;
 use super::membership::wait_for_member;
-use crate::plan::View;
-use crate::protocol::{NewFile, Request, Source};
-use crate::render::etcd::STATE;
-use crate::site::Site;
-use crate::state::etcd::{Alarm, LocalMember, STILL_FULL, Status};
+use crate::host::site::Site;
+use crate::model::plan::View;
+use crate::model::render::etcd::STATE;
+use crate::model::state::etcd::{Alarm, LocalMember, STILL_FULL, Status};
 
 /// How long one member may take to compact, or to defragment.
 const TIMEOUT_SECONDS: u64 = 900;

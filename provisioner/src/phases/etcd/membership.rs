@@ -8,11 +8,11 @@ use config::roles::Role;
 
 use super::{ACCOUNTS, Change, data};
 use crate::backup::kept;
+use crate::host::site::{KeyStore, Site};
+use crate::model::render::etcd::{UNIT, access, etcdctl, etcdctl_at, peer_url};
+use crate::model::render::flannel;
+use crate::model::state::etcd::{ACCOUNTS_KEY, Member, Report, STATUS};
 use crate::phases::removal;
-use crate::render::etcd::{UNIT, access, etcdctl, etcdctl_at, peer_url};
-use crate::render::flannel;
-use crate::site::{KeyStore, Site};
-use crate::state::etcd::{ACCOUNTS_KEY, Member, Report, STATUS};
 
 /// How long a learner may take to catch up.
 const PROMOTION: Duration = Duration::from_secs(120);

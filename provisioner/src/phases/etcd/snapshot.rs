@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use agent::component::Content;
+use agent::facts::FileFact;
+use agent::layout;
+
 use super::{Change, is_asleep};
 use crate::backup::kept::{DESCRIPTION, IN_PROGRESS};
-use crate::component::Content;
-use crate::facts::FileFact;
-use crate::layout;
-use crate::plan::{Action, Phase, Plan, Step, View};
+use crate::model::plan::{Action, Phase, Plan, Step, View};
 
 /// The components, and binaries, whose versions decide what etcd's data looks like.
 const VERSIONED: [&str; 2] = ["etcd", "kube-apiserver"];

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::plan::Seen;
-use crate::render::flannel::{DEVICE, mac_address};
-use crate::state::etcd::Lease;
+use crate::model::plan::Seen;
+use crate::model::render::flannel::{DEVICE, mac_address};
+use crate::model::state::etcd::Lease;
 
 const QUESTION: &str = "flannel-peers";
 
@@ -59,13 +59,13 @@ pub(super) fn outdated<'a>(hosts: &[Seen<'a>], leases: &[Lease]) -> Vec<(&'a str
 mod tests {
     use std::path::Path;
 
+    use agent::facts::{CommandFact, Facts};
     use config::cluster::ClusterSpec;
     use serde_json::json;
 
     use super::*;
-    use crate::facts::{CommandFact, Facts};
-    use crate::render::flannel;
-    use crate::state::etcd::leases;
+    use crate::model::render::flannel;
+    use crate::model::state::etcd::leases;
 
     /// Three hosts. `wrong_lease` has a random MAC address in etcd, and `wrong_table` has one for its peers.
     fn restarted(wrong_lease: Option<usize>, wrong_table: Option<usize>) -> Vec<String> {

@@ -8,12 +8,12 @@ use serde_json::json;
 
 use super::replacements::{self, Workloads};
 use super::{VACATED, WAS_CORDONED, announces, find, node, patch, take_back};
-use crate::error::Error;
-use crate::kube::{self, Lease};
-use crate::render::registrar;
-use crate::site::Site;
-use crate::untrusted;
-use crate::wait::listed;
+use crate::host::site::Site;
+use crate::host::wait::listed;
+use crate::model::error::Error;
+use crate::model::kube::{self, Lease};
+use crate::model::render::registrar;
+use crate::model::untrusted;
 
 /// How long deleted pods may take to stop, however short `eviction.timeout` is.
 const FORCE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,6 +1,6 @@
 //! What a drain deletes for good: pods that no controller replaces, and data in emptyDir volumes. Pure.
 
-use crate::kube::Pod;
+use crate::model::kube::Pod;
 
 /// How many pods a message names.
 const MOST_NAMED: usize = 20;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::kube::{Pod, Workload};
+use crate::model::kube::{Pod, Workload};
 
 /// The controllers that count. Pods of others, such as Jobs, are not expected to come back ready.
 pub(super) const KINDS: &str = "replicasets,statefulsets,replicationcontrollers";

@@ -4,18 +4,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use agent::facts::FileFact;
+use agent::protocol::{NewFile, Request, Source, UnitAction};
 use anyhow::{Result, bail};
 use config::net::IpRange;
 use registry_client::types::{Scope, Token, TokenSpec};
 
 use super::Held;
-use crate::edge::Edge;
-use crate::facts::FileFact;
-use crate::pki;
-use crate::plan::{Known, Seen};
-use crate::protocol::{NewFile, Request, Source, UnitAction};
-use crate::render::registrar;
-use crate::site::Site;
+use crate::host::edge::Edge;
+use crate::host::site::Site;
+use crate::model::pki;
+use crate::model::plan::{Known, Seen};
+use crate::model::render::registrar;
 
 /// How long a restarted registrar may take to announce.
 const ANNOUNCEMENT: Duration = Duration::from_secs(30);
@@ -138,11 +138,11 @@ pub(super) fn revoke<'a>(edge: &Edge, mut tokens: impl Iterator<Item = &'a Token
 
 #[cfg(test)]
 mod tests {
+    use agent::facts::Facts;
     use config::roles::Role;
 
     use super::*;
-    use crate::facts::Facts;
-    use crate::plan::tests::spec;
+    use crate::model::plan::tests::spec;
 
     /// Why h11 needs a token on a day after `tokens` were issued, given the tokens on its disk and in its registrar.
     fn reason(

@@ -1,0 +1,159 @@
+//! Whether scheduled backups are being taken.
+
+use std::time::Duration;
+
+use agent::layout;
+use serde::Serialize;
+
+use crate::host::site::Site;
+use crate::model::plan::View;
+use crate::model::render::backup::{FOLDER, STAMP, TIMER};
+
+/// Covers the timer's first delay and the time that a backup takes.
+const GRACE_SECONDS: u64 = 900;
+
+/// The state of scheduled backups.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Report {
+    /// Seconds since the last one; `None`: none is known.
+    pub age_seconds: Option<u64>,
+    /// Empty if they are on schedule.
+    pub problems: Vec<String>,
+}
+
+/// What one master knows, in seconds before now by its own clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Ages {
+    backup: Option<u64>,
+    /// Since the timer, or the binary that it runs, was installed.
+    schedule: Option<u64>,
+}
+
+impl Report {
+    /// Asks the masters, if the file configures backups.
+    #[must_use]
+    pub(crate) fn of(site: &Site<'_>, view: &View<'_>) -> Option<Self> {
+        let every = view.spec.backup.as_ref()?.every;
+        let masters: Vec<String> = site.masters().map(str::to_owned).collect();
+        let ages = site.on_all(&masters, |master| ask(site, master));
+        let answers: Vec<_> = masters.iter().map(String::as_str).zip(ages).collect();
+        Some(judge(&answers, every))
+    }
+
+    /// One line.
+    #[must_use]
+    pub(crate) fn summary(&self) -> String {
+        match self.age_seconds {
+            Some(age) => format!("the last one is {} old", span(age)),
+            None if self.problems.is_empty() => "the first one is pending".to_owned(),
+            None => "none is known".to_owned(),
+        }
+    }
+}
+
+fn ask(site: &Site<'_>, master: &str) -> Option<Ages> {
+    const SCRIPT: &str = r#"
+        show() { kind=$1; shift; for path; do [ ! -e "$path" ] || stat --format="$kind %Y" "$path" || exit; done; }
+        show schedule "$1" "$2"
+        show backup "$3" "$4"-*.backup
+        date +'now %s'"#;
+    let timer = format!("{}/{TIMER}", layout::UNITS);
+    let binary = layout::program("provisioner");
+    // Older provisioners leave no stamp, only the backups themselves.
+    let backups = format!("{FOLDER}/{}", site.spec.name);
+    let line = ["sh", "-c", SCRIPT, "sh", &timer, &binary, STAMP, &backups];
+    parse(&site.run_for(master, &line, "", 10).ok()?)
+}
+
+fn parse(answer: &str) -> Option<Ages> {
+    let time = |line| {
+        let (kind, seconds) = str::split_once(line, ' ')?;
+        Some((kind, seconds.parse::<u64>().ok()?))
+    };
+    let times: Vec<(&str, u64)> = answer.lines().map(time).collect::<Option<_>>()?;
+    let of = |kind: &'static str| times.iter().filter(move |it| it.0 == kind).map(|it| it.1);
+    let now = of("now").next()?;
+    // A file from the future would count as new for too long.
+    let age = |kind| of(kind).filter_map(|it| now.checked_sub(it)).min();
+    Some(Ages {
+        backup: age("backup"),
+        schedule: age("schedule"),
+    })
+}
+
+/// Two periods may pass: the lead can move to a master whose timer has just fired.
+fn judge(answers: &[(&str, Option<Ages>)], every: Duration) -> Report {
+    const ADVICE: &str = "see `journalctl --unit gatehouse-backup` on etcd's leader";
+    let limit = every.as_secs().saturating_mul(2) + GRACE_SECONDS;
+    let known = || answers.iter().filter_map(|it| it.1);
+    let age_seconds = known().filter_map(|it| it.backup).min();
+    let scheduled = known().filter_map(|it| it.schedule).max();
+    let silent = answers.iter().filter(|it| it.1.is_none());
+    let silent: Vec<&str> = silent.map(|it| it.0).collect();
+    let problem = match (age_seconds, scheduled) {
+        (Some(age), _) if age <= limit => None,
+        _ if !silent.is_empty() => Some(format!(
+            "the age of the last backup is unknown: no response from {}",
+            silent.join(", ")
+        )),
+        (Some(_), _) => Some(format!(
+            "the last backup is older than {}: {ADVICE}",
+            span(limit)
+        )),
+        (None, Some(age)) if age <= limit => None,
+        (None, Some(age)) => Some(format!(
+            "no backup has succeeded in {}: {ADVICE}",
+            span(age)
+        )),
+        (None, None) => Some("no master has the backup timer: run `provisioner apply`".to_owned()),
+    };
+    Report {
+        age_seconds,
+        problems: problem.into_iter().collect(),
+    }
+}
+
+fn span(seconds: u64) -> String {
+    match seconds / 60 {
+        minutes @ ..120 => format!("{minutes} min"),
+        minutes => format!("{} h", minutes / 60),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The problem with daily backups, given each master's answer. Times are in hours, and it is hour 1000.
+    fn problem(answers: &[&str]) -> String {
+        let seconds = |word: &str| {
+            word.parse()
+                .map_or(word.to_owned(), |it: u64| (it * 3600).to_string())
+        };
+        let line = |it: &str| it.split(' ').map(seconds).collect::<Vec<_>>().join(" ");
+        let ages =
+            |answer: &str| parse(&answer.split(", ").map(line).collect::<Vec<_>>().join("\n"));
+        let answers: Vec<_> = answers.iter().map(|it| ("m1", ages(it))).collect();
+        judge(&answers, Duration::from_secs(86_400))
+            .problems
+            .concat()
+    }
+
+    #[test]
+    fn backups_are_unhealthy_once_the_newest_on_any_master_is_two_periods_old() {
+        let stale = "schedule 1, backup 900, now 1000";
+        assert!(problem(&[stale]).contains("older than 48 h"));
+        assert_eq!(problem(&[stale, "backup 10, backup 960, now 1000"]), "");
+        assert_eq!(problem(&["schedule 1, schedule 990, now 1000"]), "");
+        assert!(problem(&["schedule 1, now 1000"]).contains("no backup has succeeded in 999 h"));
+        assert!(problem(&["backup 900, backup 5000, now 1000"]).contains("older than"));
+    }
+
+    #[test]
+    fn a_missing_or_garbled_answer_is_unknown() {
+        for answer in ["", "backup 999", "backup soon, now 1000"] {
+            let problem = problem(&["schedule 990, now 1000", answer]);
+            assert!(problem.contains("unknown"), "{answer}: {problem}");
+        }
+    }
+}

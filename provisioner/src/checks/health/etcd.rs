@@ -1,0 +1,150 @@
+//! etcd's quorum, alarms and database sizes. Pure.
+
+use serde::{Serialize, Serializer};
+
+use crate::model::plan::{Seen, View};
+use crate::model::state::etcd::Alarm;
+use crate::model::untrusted;
+use crate::phases::etcd;
+use crate::phases::etcd::defragment::{is_full_of_live_data, is_nearly_full};
+
+/// The one problem of etcd that is the tenant's to fix.
+pub(crate) const LIVE_DATA: &str = "the cluster's objects fill most of the quota, at which etcd rejects writes (NOSPACE): delete some";
+
+/// The state of etcd.
+#[derive(Debug, Serialize)]
+pub(crate) struct Report {
+    /// Members with a vote; 0 if no master gives the member list.
+    pub voters: usize,
+    /// How many of them answer.
+    #[serde(flatten, serialize_with = "responding_keys")]
+    pub answering: usize,
+    /// How many more may be lost.
+    pub tolerates: usize,
+    /// The kinds of alarm that are raised; `None`: unknown.
+    pub alarms: Option<Vec<String>>,
+    /// The database of each master that was reached.
+    pub databases: Vec<Database>,
+    /// Empty if it is healthy.
+    pub problems: Vec<String>,
+}
+
+/// `answering` is the key of earlier releases.
+fn responding_keys<S: Serializer>(count: &usize, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map([("responding", count), ("answering", count)])
+}
+
+/// A member's database. `None`: unknown.
+#[derive(Debug, Serialize)]
+pub(crate) struct Database {
+    /// The master.
+    pub host: String,
+    /// The file's size.
+    pub size_bytes: Option<u64>,
+    /// What defragmentation would leave of it.
+    pub used_bytes: Option<u64>,
+    /// The size at which etcd stops accepting writes.
+    pub quota_bytes: Option<u64>,
+}
+
+impl Database {
+    fn of(view: &View<'_>, seen: &Seen<'_>) -> Self {
+        let status = view.etcd_on(seen).status.as_ref();
+        Self {
+            host: seen.host.name.clone(),
+            size_bytes: status.map(|it| it.size_bytes),
+            used_bytes: status.map(|it| it.used_bytes),
+            quota_bytes: view.etcd_on(seen).quota_bytes,
+        }
+    }
+
+    fn problem(&self, can_shrink: bool) -> Option<String> {
+        let host = &self.host;
+        match self.size_bytes.zip(self.quota_bytes) {
+            None => Some(format!("the size or quota of the database on {host} is unknown")),
+            Some((size, quota)) => (can_shrink && is_nearly_full(size, quota)).then(|| {
+                format!("the database on {host} is close to its quota: run `provisioner etcd defragment`")
+            }),
+        }
+    }
+}
+
+impl Report {
+    /// Judges what the masters say.
+    #[must_use]
+    pub(crate) fn of(view: &View<'_>) -> Self {
+        // If masters disagree, the longest list is taken, and only those that give it count as answering.
+        let lists = view
+            .masters()
+            .filter_map(|it| view.etcd_on(it).members.as_deref());
+        let lists: Vec<Vec<u64>> = lists
+            .map(|list| {
+                list.iter()
+                    .filter(|it| !it.learner)
+                    .map(|it| it.id)
+                    .collect()
+            })
+            .map(|mut ids: Vec<u64>| {
+                ids.sort_unstable();
+                ids
+            })
+            .collect();
+        let longest = lists.iter().max_by_key(|it| it.len());
+        let voters = longest.map_or(0, Vec::len);
+        let agreeing = lists.iter().filter(|it| Some(*it) == longest);
+        let answering = agreeing.count().min(voters);
+        let mut alarms = view.cluster.etcd.alarms();
+        alarms.dedup_by(|a, b| a.kind == b.kind);
+        let databases: Vec<Database> = view.masters().map(|it| Database::of(view, it)).collect();
+        let has_status = databases.iter().any(|it| it.size_bytes.is_some());
+
+        let mut problems = Vec::new();
+        problems.extend(etcd::conflict(view).map(|it| format!("{}: {}", it.host, it.what)));
+        if voters == 0 {
+            problems.push("no master returns the member list: run `provisioner apply`".to_owned());
+        } else if answering < voters {
+            problems.push("not every member responds: run `provisioner apply`".to_owned());
+        }
+        let can_shrink = !is_full_of_live_data(view);
+        problems.extend(
+            alarms
+                .iter()
+                .filter(|it| can_shrink || !it.is_no_space())
+                .map(Alarm::advice),
+        );
+        problems.extend(databases.iter().filter_map(|it| it.problem(can_shrink)));
+        problems.extend((!can_shrink).then(|| LIVE_DATA.to_owned()));
+        Self {
+            voters,
+            answering,
+            tolerates: answering.saturating_sub(voters / 2 + 1),
+            alarms: has_status.then(|| alarms.iter().map(|it| untrusted::line(&it.kind)).collect()),
+            databases,
+            problems,
+        }
+    }
+
+    /// One line about the quorum.
+    #[must_use]
+    pub(crate) fn summary(&self) -> String {
+        match (self.answering, self.voters, self.tolerates) {
+            (_, 0, _) => "members unknown".to_owned(),
+            (answering, voters, tolerates) => {
+                format!("{answering} of {voters} members respond; failure tolerance: {tolerates}")
+            }
+        }
+    }
+
+    /// A line for each database whose size is known, then the problems.
+    #[must_use]
+    pub(crate) fn details(&self) -> Vec<String> {
+        let size = |it: &Database| {
+            let [size, used, quota] = [it.size_bytes?, it.used_bytes?, it.quota_bytes?];
+            let [size, used, quota] = [size, used, quota].map(|it| it.div_ceil(1 << 20));
+            let host = &it.host;
+            Some(format!("{host}: {size} of {quota} MiB, {used} MiB in use"))
+        };
+        let sizes = self.databases.iter().filter_map(size);
+        sizes.chain(self.problems.iter().cloned()).collect()
+    }
+}

@@ -1,0 +1,127 @@
+//! Ingress objects that the controller does not serve.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::Result;
+use daemon::timestamp::rfc3339;
+
+use crate::host::site::Site;
+use crate::model::kube::{self, Event, Ingress};
+use crate::model::plan::View;
+use crate::model::render::ingress::CLASS;
+use crate::model::untrusted;
+use crate::phases::addons;
+
+/// How long a controller may take to give an accepted Ingress its address.
+const GRACE_SECONDS: i64 = 120;
+
+/// One message for each such Ingress.
+///
+/// # Errors
+/// If Ingresses or their events cannot be listed.
+pub(crate) fn problems(site: &Site<'_>, master: &str, view: &View<'_>) -> Result<Vec<String>> {
+    let api = site.kube().on(master);
+    let events = api.list(&kube::events().field("involvedObject.kind=Ingress"))?;
+    let old =
+        Duration::from_secs(u64::try_from(view.known.now - GRACE_SECONDS).unwrap_or_default());
+    // A controller that an earlier release configured writes no addresses.
+    let old = addons::is_ingress_current(view).then(|| rfc3339(UNIX_EPOCH + old));
+    Ok(rejected(
+        &api.list(&kube::ingresses())?,
+        &events,
+        old.as_deref(),
+    ))
+}
+
+/// A controller reports a rejection in an event, which expires after an hour; the missing address remains. `old` is the time
+/// before which an Ingress must have been created for that to count.
+fn rejected(ingresses: &[Ingress], events: &[Event], old: Option<&str>) -> Vec<String> {
+    let mut events = Vec::from_iter(events);
+    events.sort_by_key(|it| it.order());
+    let latest: BTreeMap<&String, &Event> = events
+        .into_iter()
+        .filter(|it| it.source.component == "nginx-ingress-controller")
+        .map(|it| (&it.involved_object.uid, it))
+        .collect();
+    let problem = |ingress: &Ingress| {
+        let metadata = &ingress.metadata;
+        let annotation = metadata.annotations.get("kubernetes.io/ingress.class");
+        let class = annotation.or(ingress.spec.ingress_class_name.as_ref());
+        if class.is_some_and(|it| it != CLASS) {
+            return None;
+        }
+        let has_address = !ingress.status.load_balancer.ingress.is_empty();
+        let event = latest.get(&metadata.uid);
+        let refusal = event.filter(|it| {
+            // A warning about, say, a missing TLS secret leaves the Ingress in service.
+            it.severity == "Warning" && it.reason != "AddedOrUpdatedWithWarning"
+        });
+        let reason = match refusal {
+            Some(event) => untrusted::line(&event.message),
+            None if has_address || metadata.creation_timestamp.as_deref()? > old? => return None,
+            None if class.is_none() => format!("it has no class: set `ingressClassName: {CLASS}`"),
+            None => "it has no address: check whether another Ingress has its host".to_owned(),
+        };
+        let name = metadata.full_name();
+        Some(format!("Ingress {name} is rejected: {reason}"))
+    };
+    ingresses.iter().filter_map(problem).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_ingress_is_rejected_by_its_latest_event_or_by_a_missing_address() {
+        let ingress = |name: &str, class: Option<&str>, created: &str, has_address: bool| {
+            let addresses = Vec::from_iter(has_address.then(|| json!({"hostname": "a"})));
+            json!({
+                "metadata": {"namespace": "shop", "name": name, "uid": name, "creationTimestamp": created},
+                "spec": {"ingressClassName": class},
+                "status": {"loadBalancer": {"ingress": addresses}},
+            })
+        };
+        let event = |uid: &str, version: &str, reason: &str| {
+            json!({
+                "metadata": {"resourceVersion": version},
+                "source": {"component": "nginx-ingress-controller"},
+                "involvedObject": {"uid": uid},
+                "type": if reason == "AddedOrUpdated" { "Normal" } else { "Warning" },
+                "reason": reason,
+                "message": "hosts\u{1b}are\ntaken",
+            })
+        };
+        let (old, new, ours) = ("2026-01-01", "2026-03-01", Some(CLASS));
+        let ingresses = json!({"items": [
+            ingress("served", ours, old, true),
+            ingress("new", ours, new, false),
+            ingress("foreign", Some("traefik"), old, false),
+            ingress("repaired", ours, old, true),
+            ingress("warned", ours, old, true),
+            ingress("second", ours, new, false),
+            ingress("expired", ours, old, false),
+            ingress("classless", None, old, false),
+        ]});
+        let events = json!({"items": [
+            event("repaired", "10", "AddedOrUpdated"),
+            event("repaired", "9", "Rejected"),
+            event("warned", "11", "AddedOrUpdatedWithWarning"),
+            event("second", "12", "Rejected"),
+        ]});
+        let ingresses = kube::ingresses().parse(&ingresses.to_string()).unwrap();
+        let events = kube::events().parse(&events.to_string()).unwrap();
+        assert_eq!(
+            rejected(&ingresses, &events, Some("2026-02-01")),
+            [
+                r"Ingress shop/second is rejected: hosts\u001bare taken",
+                "Ingress shop/expired is rejected: it has no address: check whether another Ingress has its host",
+                "Ingress shop/classless is rejected: it has no class: set `ingressClassName: nginx`",
+            ]
+        );
+        assert_eq!(rejected(&ingresses, &events, None).len(), 1);
+    }
+}

@@ -1,0 +1,175 @@
+//! Whether the node guards and tunnels do what the masters have recorded. Pure.
+
+use std::cmp::Reverse;
+
+use agent::isolation::Stage;
+use config::guard::InboundMode;
+use serde::Serialize;
+
+use crate::model::plan::{Seen, View, difference, isolation};
+use crate::model::render::{nodeguard, wireguard};
+use crate::model::state::isolation::{guard, keys, tunnel};
+use crate::phases;
+
+/// How many audited flows are shown; `nodeguard status` has the rest.
+const MAX_FLOWS: usize = 10;
+
+/// The protection that a cluster has.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Report {
+    /// The weakest mode among the guards. `None`: one has no default deny.
+    firewall: Option<InboundMode>,
+    wireguard: bool,
+    /// What `enforce` would drop, busiest first.
+    pub audited: Vec<String>,
+}
+
+impl Report {
+    pub(crate) fn of(view: &View<'_>) -> Self {
+        let (mut modes, mut flows) = (Vec::new(), Vec::new());
+        for seen in &view.hosts {
+            let inbound = guard(seen.facts).and_then(|it| it.inbound);
+            modes.push(inbound.as_ref().map(|it| it.mode));
+            let audit = inbound.filter(|it| it.mode == InboundMode::Audit);
+            flows.extend(
+                audit
+                    .into_iter()
+                    .flat_map(|it| it.audited)
+                    .map(|it| (&seen.host.name, it)),
+            );
+        }
+        flows.sort_by_key(|(_, it)| Reverse(it.packets));
+        let mut audited = Vec::from_iter(flows.iter().take(MAX_FLOWS).map(|(host, flow)| {
+            let port = flow.port.map(|it| format!(" {it}")).unwrap_or_default();
+            format!(
+                "{host} would drop {}{port} from {} (packets: {})",
+                flow.protocol, flow.source, flow.packets
+            )
+        }));
+        if flows.len() > MAX_FLOWS {
+            audited.push(format!(
+                "and {} more: see `nodeguard status` on the hosts",
+                flows.len() - MAX_FLOWS
+            ));
+        }
+        Self {
+            firewall: modes
+                .into_iter()
+                .min_by_key(|it| it.map(|it| it == InboundMode::Enforce))
+                .flatten(),
+            wireguard: isolation::current(view).is_some_and(|it| it.stage == Stage::Require),
+            audited,
+        }
+    }
+
+    pub(crate) fn summary(&self) -> String {
+        let firewall = match self.firewall {
+            Some(InboundMode::Enforce) => "default deny is enforced",
+            Some(InboundMode::Audit) => "default deny is in audit mode",
+            None => "no default deny",
+        };
+        format!(
+            "{firewall}, WireGuard is {}",
+            if self.wireguard { "on" } else { "off" }
+        )
+    }
+
+    /// What is off, and how to switch it on.
+    pub(crate) fn notices(&self, view: &View<'_>) -> Vec<String> {
+        let firewall = match (self.firewall, view.isolation.map(|it| it.firewall)) {
+            _ if !view.spec.components.nodeguard => Some("`components.nodeguard` is off, so the hosts are open".to_owned()),
+            (_, None) => Some(format!("the bundle: {}", isolation::OLD_BINARIES)),
+            (Some(InboundMode::Enforce), _) => None,
+            (Some(_), Some(InboundMode::Audit)) => Some(
+                "the firewall only audits, so NodePorts and the hosts' other ports are open: list what is needed in \
+                 `firewall.expose`, then set `firewall.mode: enforce`"
+                    .to_owned(),
+            ),
+            _ => Some("not every node guard enforces default deny: run `provisioner apply`".to_owned()),
+        };
+        firewall
+            .into_iter()
+            .chain(isolation::wireguard_notice(view))
+            .collect()
+    }
+}
+
+/// What is wrong with one host's guard and tunnel.
+pub(crate) fn problems(view: &View<'_>, seen: &Seen<'_>) -> Vec<String> {
+    let mut problems = Vec::new();
+    if view.spec.components.nodeguard && seen.facts.has_own(nodeguard::UNIT) {
+        problems.extend(guard_problem(view, seen));
+        let change = difference::of(
+            &nodeguard::peer_list(&view.context(seen)),
+            seen.facts,
+            &view.known,
+        );
+        if change.is_some_and(|it| !it.write.is_empty()) {
+            problems.push(
+                "the node guard's list of nodes and routers is stale: run `provisioner apply`"
+                    .to_owned(),
+            );
+        }
+    }
+    problems.extend(tunnel_problem(view, seen));
+    problems
+}
+
+fn guard_problem(view: &View<'_>, seen: &Seen<'_>) -> Option<String> {
+    let Some(guard) = guard(seen.facts) else {
+        return Some(
+            "the node guard does not report whether it enforces: see `nodeguard status` there"
+                .to_owned(),
+        );
+    };
+    let fault = guard.fault().or_else(|| {
+        let enforces = guard
+            .inbound
+            .is_some_and(|it| it.mode == InboundMode::Enforce);
+        let is_weaker = isolation::current(view)?.firewall == InboundMode::Enforce && !enforces;
+        is_weaker.then(|| "the node guard does not enforce default deny".to_owned())
+    });
+    Some(fault? + ": run `provisioner apply`")
+}
+
+fn tunnel_problem(view: &View<'_>, seen: &Seen<'_>) -> Option<String> {
+    let current = isolation::current(view).filter(|it| it.stage != Stage::Off)?;
+    let Some(report) = tunnel(seen.facts) else {
+        return Some(format!(
+            "WireGuard reports no tunnel: see the journal of {}",
+            wireguard::UNIT
+        ));
+    };
+    if !phases::wireguard::known_keys(view).contains_key(&seen.host.name) {
+        let (state, unit) = (wireguard::STATE, wireguard::UNIT);
+        return Some(format!(
+            "it has another host's WireGuard key: delete {state}/private.key, restart {unit}, and apply"
+        ));
+    }
+    let mut stored = view
+        .masters()
+        .filter_map(|it| keys(it.facts)?.remove(&seen.host.name));
+    if stored.any(|it| it != report.public_key) {
+        return Some(
+            "its WireGuard key has changed, which cuts it off: run `provisioner apply`".to_owned(),
+        );
+    }
+    if report.is_bypassed {
+        let table = wireguard::TABLE;
+        return Some(format!(
+            "a routing rule sends traffic for other nodes past WireGuard: in `ip rule`, move it after that of table {table}"
+        ));
+    }
+    if view.isolation == Some(current) && phases::wireguard::is_stale(view, seen) {
+        return Some(
+            "WireGuard's list of peers and keys is stale: run `provisioner apply`".to_owned(),
+        );
+    }
+    let peers = view.hosts.iter().map(|it| it.host.name.as_str());
+    let missing =
+        Vec::from_iter(peers.filter(|it| *it != seen.host.name && !report.connected.contains(*it)));
+    let (names, port) = (missing.join(", "), wireguard::PORT);
+    (!missing.is_empty()).then(|| {
+        format!("no WireGuard handshake with {names}: check that UDP {port} is open between them")
+    })
+}

@@ -1,0 +1,120 @@
+//! Whether the route registry has the routes that the cluster's hosts should announce.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use config::cluster::{ClusterSpec, Ingress};
+use registry_client::types::{Instance, Route};
+
+use crate::host::edge::Edge;
+use crate::host::site::Site;
+use crate::model::render::registrar;
+use crate::phases::registry;
+
+/// How long a registrar that has just started may take to check its endpoint and announce it.
+const GRACE: Duration = Duration::from_secs(12);
+
+/// One message for each route that a host does not announce, or announces with other settings than `edge` has.
+///
+/// # Errors
+/// If the registry does not answer.
+pub(crate) fn problems(site: &Site<'_>, edge: &Edge) -> Result<Vec<String>> {
+    let spec = site.spec;
+    site.poll(&spec.name, "the hosts to announce their routes", GRACE)
+        .remaining(|| {
+            let mut problems = missing(spec, &registry::instances(edge, &spec.name)?);
+            let routes = edge.ask(async |client| client.routes(Some(&spec.name)).await)?;
+            problems.extend(outdated(spec, &routes));
+            Ok(problems)
+        })
+}
+
+fn missing(spec: &ClusterSpec, instances: &[Instance]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (role, host) in spec.hosts() {
+        let api = role.is_master().then(|| registrar::api_name(spec));
+        let apps = (role.is_worker() && spec.components.ingress != Ingress::Off)
+            .then(|| registrar::apps_pattern(spec));
+        let announced = instances.iter().find(|it| it.instance == host.name);
+        for route in api.into_iter().chain(apps) {
+            if !announced.is_some_and(|it| it.hosts.contains(&route)) {
+                let (name, unit) = (&host.name, registrar::UNIT);
+                problems.push(format!(
+                    "{name} does not announce {route}: run `provisioner apply`, or see `journalctl -u {unit}` there"
+                ));
+            }
+        }
+    }
+    problems
+}
+
+/// A registrar from an older bundle rejects the `edge` settings, and goes on announcing the route without them.
+fn outdated(spec: &ClusterSpec, routes: &[Route]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (field, rule, wanted) in [
+        ("api", registrar::api_name(spec), &spec.edge.api),
+        ("apps", registrar::apps_pattern(spec), &spec.edge.apps),
+    ] {
+        let sources = routes
+            .iter()
+            .filter(|it| it.host == rule)
+            .flat_map(|it| &it.sources);
+        let ours = sources.filter(|it| spec.hosts().any(|(_, host)| host.name == it.source));
+        for source in
+            ours.filter(|it| it.passthrough != wanted.passthrough || it.allow != wanted.allow)
+        {
+            problems.push(format!(
+                "{} announces {rule} with other settings than `edge.{field}`: run `provisioner apply` with a bundle that has the current router",
+                source.source
+            ));
+        }
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::plan::tests::spec;
+
+    #[test]
+    fn every_host_must_announce_the_route_of_its_role() {
+        let instance = |name: &str, route: &str| Instance {
+            tenant: "acme".to_owned(),
+            instance: name.to_owned(),
+            ttl: 60,
+            hosts: vec![route.to_owned()],
+            credential: String::new(),
+        };
+        let instances = [
+            instance("h1", "api-acme.k8s.example.org"),
+            instance("h11", "*-apps-acme.k8s.example.org"),
+        ];
+        assert!(missing(&spec(&[1], &[11]), &instances).is_empty());
+        let problems = missing(&spec(&[1], &[11, 12]), &instances[1..]);
+        assert_eq!(problems.len(), 2);
+        assert!(
+            problems[0].starts_with("h1 does not announce api-acme."),
+            "{problems:?}"
+        );
+    }
+
+    #[test]
+    fn a_route_must_have_the_settings_of_the_edge_section() {
+        let source =
+            |name: &str| serde_json::json!({"source": name, "endpoints": [], "protocol": "http1"});
+        let route = serde_json::json!({
+            "host": "api-acme.k8s.example.org", "tenant": "acme", "endpoints": [], "protocol": "http1",
+            "shared": false, "revision": 1, "sources": [source("h1"), source("@api")],
+        });
+        let mut routes: [Route; 1] = [serde_json::from_value(route).unwrap()];
+        let mut spec = spec(&[1], &[11]);
+        assert!(outdated(&spec, &routes).is_empty());
+        spec.edge.api.allow = Some(vec!["192.0.2.0/24".parse().unwrap()]);
+        assert_eq!(outdated(&spec, &routes).len(), 1);
+        routes[0].sources[0].allow.clone_from(&spec.edge.api.allow);
+        assert!(outdated(&spec, &routes).is_empty());
+        spec.edge.api.passthrough = true;
+        assert_eq!(outdated(&spec, &routes).len(), 1);
+    }
+}

@@ -1,0 +1,359 @@
+//! The Kubernetes API, as the cluster's administrator: `kubectl` on a master.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use agent::protocol::Request;
+use anyhow::{Context as _, Result};
+use config::cluster::Version;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{COMMAND_SECONDS, Site};
+use crate::host::wait::Wait;
+use crate::model::error::Error;
+use crate::model::kube::{self, Selection, Summary, Workload};
+use crate::model::render::admin::{self, kubectl};
+
+/// How long API servers may be too busy to answer.
+const API_PATIENCE: Duration = Duration::from_secs(60);
+
+/// How long one run of `kubectl drain` takes at most. Between runs, a drain reports what blocks it and can be cancelled.
+const DRAIN_SLICE: Duration = Duration::from_secs(20);
+
+/// A ServiceAccount's token. It has no `Debug`, which would put it into logs.
+#[derive(Deserialize)]
+pub(crate) struct Token {
+    pub token: String,
+    /// `2026-12-18T01:54:58Z`. An API server may shorten the requested lifetime.
+    #[serde(rename = "expirationTimestamp")]
+    pub expires: String,
+}
+
+/// Every request to the API. Each fails if no API server is ready, or with kubectl's message.
+#[derive(Clone, Copy)]
+pub(crate) struct Kube<'a> {
+    site: &'a Site<'a>,
+    /// `None`: each call looks for one.
+    master: Option<&'a str>,
+}
+
+impl<'a> Kube<'a> {
+    pub(super) fn new(site: &'a Site<'a>) -> Self {
+        Self { site, master: None }
+    }
+
+    /// Uses this master, without waiting for its API server.
+    #[must_use]
+    pub(crate) fn on(self, master: &'a str) -> Self {
+        Self {
+            master: Some(master),
+            ..self
+        }
+    }
+
+    pub(crate) fn list<T>(self, selection: &Selection<T>) -> Result<Vec<T>> {
+        // A caller that has chosen a master wants a quick result.
+        let timeout_seconds = if self.master.is_some() { 10 } else { 60 };
+        let output = self.run_line(&selection.command(timeout_seconds), "", COMMAND_SECONDS)?;
+        selection
+            .parse(&output)
+            .with_context(|| format!("cannot parse kubectl's list of {}", selection.kinds()))
+    }
+
+    /// The selected object, if it exists.
+    pub(crate) fn get<T>(self, selection: &Selection<T>) -> Result<Option<T>> {
+        Ok(self.list(selection)?.pop())
+    }
+
+    /// Creates or updates objects.
+    pub(crate) fn apply(self, objects: &[Value]) -> Result<()> {
+        // kubectl knows the built-in types. Reading the API server's description of them takes longer than all the rest.
+        self.run(
+            &["apply", "--openapi-patch=false", "-f", "-"],
+            &kube::list_text(objects),
+        )
+        .map(drop)
+    }
+
+    /// As [`Kube::apply`], without a copy of each object in an annotation. `file` is on the master, or `-` for `input`.
+    pub(crate) fn apply_server_side(self, file: &str, input: &str) -> Result<()> {
+        self.run(
+            &["apply", "--server-side", "--force-conflicts", "-f", file],
+            input,
+        )
+        .map(drop)
+    }
+
+    pub(crate) fn create(self, objects: &[Value]) -> Result<()> {
+        self.run(
+            &["create", "--validate=false", "-f", "-"],
+            &kube::list_text(objects),
+        )
+        .map(drop)
+    }
+
+    /// Why the API would not create these objects; empty if it would.
+    pub(crate) fn dry_run(self, objects: &[Value]) -> Result<Vec<String>> {
+        let line = kubectl(&["create", "--dry-run=server", "--validate=false", "-f", "-"]);
+        let end = self
+            .site
+            .try_run(&self.master()?, line, &kube::list_text(objects), 60)?;
+        Ok(match end.status {
+            Some(0) => Vec::new(),
+            _ => end
+                .stderr
+                .trim_end()
+                .split('\n')
+                .map(str::to_owned)
+                .collect(),
+        })
+    }
+
+    /// Applies a JSON merge patch, in which `null` removes a key. It becomes an argument, so it must hold no secret.
+    pub(crate) fn patch(
+        self,
+        kind: &str,
+        namespace: Option<&str>,
+        name: &str,
+        patch: &Value,
+    ) -> Result<()> {
+        let patch = patch.to_string();
+        let mut arguments = vec!["patch", kind, name, "--type=merge", "--patch", &patch];
+        arguments.extend(namespace.into_iter().flat_map(|it| ["--namespace", it]));
+        self.run(&arguments, "").map(drop)
+    }
+
+    /// Starts to delete objects, and returns whether there were any.
+    pub(crate) fn delete<T>(self, selection: &Selection<T>) -> Result<bool> {
+        self.delete_with(selection, &[])
+    }
+
+    /// Deletes pods whose kubelet cannot confirm that they have stopped.
+    pub(crate) fn force_delete(self, pods: &Selection<kube::Pod>) -> Result<()> {
+        self.delete_with(pods, &["--force", "--grace-period=0"])
+            .map(drop)
+    }
+
+    /// Starts to delete the objects of a JSON or YAML text.
+    pub(crate) fn delete_listed(self, text: &str) -> Result<()> {
+        self.run(
+            &["delete", "--ignore-not-found", "--wait=false", "-f", "-"],
+            text,
+        )
+        .map(drop)
+    }
+
+    /// As [`Kube::delete`], and waits until they are gone.
+    pub(crate) fn delete_and_wait(
+        self,
+        selection: &Selection<Summary>,
+        wait: Wait<'_>,
+    ) -> Result<bool> {
+        let existed = self.delete(selection)?;
+        if existed {
+            self.wait_until_gone(selection, wait)?;
+        }
+        Ok(existed)
+    }
+
+    /// Waits until none of these objects is terminating, and names the finalizers that hold them.
+    pub(crate) fn wait_until_gone(
+        self,
+        selection: &Selection<Summary>,
+        wait: Wait<'_>,
+    ) -> Result<()> {
+        wait.require(|| {
+            Ok(self
+                .list(selection)?
+                .iter()
+                .filter_map(Summary::deletion_obstacle)
+                .collect())
+        })
+    }
+
+    /// Cordons a node, and evicts its pods as their disruption budgets allow. `is_forced` deletes them instead.
+    pub(crate) fn drain(self, node: &str, timeout: Duration, is_forced: bool) -> Result<()> {
+        let clock = &self.site.environment.clock;
+        let deadline = clock.now() + timeout;
+        let was_cut_short = Cell::new(false);
+        let attempt = || {
+            let start = clock.now();
+            // A very short run would end before kubectl learns what blocks it.
+            let slice = (deadline - start).clamp(timeout.min(DRAIN_SLICE / 2), DRAIN_SLICE);
+            let seconds = slice.as_secs_f64().ceil().max(1.0) as u64;
+            let limit = format!("--timeout={seconds}s");
+            let mut arguments = vec![
+                "drain",
+                node,
+                "--ignore-daemonsets",
+                "--force",
+                "--delete-emptydir-data",
+                &limit,
+            ];
+            if is_forced {
+                arguments.extend(["--disable-eviction", "--grace-period=30"]);
+            }
+            let result = self.run_line(&kubectl(&arguments), "", seconds + 60);
+            was_cut_short.set((clock.now() - start).as_secs() >= seconds);
+            result.map(drop)
+        };
+        self.site
+            .poll(node, "its pods to leave", timeout)
+            .retry_if(|_| was_cut_short.get(), attempt)?
+    }
+
+    /// Starts to replace a workload's pods.
+    pub(crate) fn restart(self, workload: &Workload) -> Result<()> {
+        self.run(
+            &[
+                "rollout",
+                "restart",
+                &workload.reference(),
+                "--namespace",
+                &workload.metadata.namespace,
+            ],
+            "",
+        )
+        .map(drop)
+    }
+
+    /// Waits until all pods of a workload are current and ready.
+    pub(crate) fn wait_for_rollout(self, workload: &Workload, seconds: u64) -> Result<()> {
+        let name = workload.reference();
+        let line = kubectl(&[
+            "rollout",
+            "status",
+            &name,
+            "--namespace",
+            &workload.metadata.namespace,
+            "--timeout=4s",
+        ]);
+        self.site.wait(
+            &self.master()?,
+            &format!("{name} to be ready"),
+            line,
+            seconds,
+        )
+    }
+
+    /// Runs a command in a container, and returns its output.
+    pub(crate) fn exec(
+        self,
+        [namespace, pod, container]: [&str; 3],
+        command: &[&str],
+        seconds: u64,
+    ) -> Result<String> {
+        let exec = [
+            "exec",
+            "--namespace",
+            namespace,
+            pod,
+            "--container",
+            container,
+            "--",
+        ];
+        self.run_line(&kubectl(&[&exec, command].concat()), "", seconds)
+    }
+
+    /// Issues a token for a ServiceAccount. `kubectl create token` needs Kubernetes 1.24.
+    pub(crate) fn token(self, namespace: &str, account: &str, lifetime: Duration) -> Result<Token> {
+        #[derive(Deserialize)]
+        struct Response {
+            status: Token,
+        }
+        let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token");
+        let spec = json!({"expirationSeconds": lifetime.as_secs()});
+        let request =
+            json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
+        let response = self.run(&["create", "--raw", &path, "-f", "-"], &request.to_string())?;
+        // serde's error may quote the token.
+        let response = serde_json::from_str::<Response>(&response).ok();
+        Ok(response
+            .context("the API server returned an unexpected response to a TokenRequest")?
+            .status)
+    }
+
+    /// Checks that a GET of this path succeeds within 3 seconds.
+    pub(crate) fn probe(self, path: &str) -> Result<()> {
+        self.run_line(
+            &kubectl(&["get", "--request-timeout=3s", "--raw", path]),
+            "",
+            10,
+        )
+        .map(drop)
+    }
+
+    /// The API server's version, if it responds.
+    pub(crate) fn version(self) -> Option<Version> {
+        admin::version(&self.run(&admin::VERSION, "").ok()?)
+    }
+
+    /// The cluster's CA bundle, as PEM.
+    pub(crate) fn cluster_ca(self) -> Result<String> {
+        admin::cluster_ca(&self.run(&admin::CLUSTER_CA, "")?)
+    }
+
+    /// Stores every Secret again. Their contents do not leave the master.
+    pub(crate) fn rewrite_secrets(self, seconds: u64) -> Result<()> {
+        const SCRIPT: &str =
+            r#""$@" get secrets --all-namespaces --output=json | "$@" replace --filename=-"#;
+        let shell = ["sh", "-c", SCRIPT, "sh"].map(str::to_owned).to_vec();
+        self.run_line(&[shell, kubectl(&[])].concat(), "", seconds)
+            .map(drop)
+    }
+
+    fn delete_with<T>(self, selection: &Selection<T>, flags: &[&str]) -> Result<bool> {
+        let mut line = [kubectl(&["delete"]), selection.arguments()].concat();
+        line.extend(
+            ["--wait=false", "--output=name"]
+                .iter()
+                .chain(flags)
+                .map(|&it| it.to_owned()),
+        );
+        // Without a match, it prints a sentence instead of KIND/NAME.
+        Ok(self.run_line(&line, "", COMMAND_SECONDS)?.contains('/'))
+    }
+
+    fn run(self, arguments: &[&str], input: &str) -> Result<String> {
+        self.run_line(&kubectl(arguments), input, COMMAND_SECONDS)
+    }
+
+    fn run_line(self, line: &[String], input: &str, seconds: u64) -> Result<String> {
+        let line = Vec::from_iter(line.iter().map(String::as_str));
+        self.site.run_for(&self.master()?, &line, input, seconds)
+    }
+
+    /// A master whose API server answers. One on a busy host is waited for.
+    ///
+    /// # Errors
+    /// If none does in time.
+    pub(crate) fn master(self) -> Result<String> {
+        if let Some(master) = self.master {
+            return Ok(master.to_owned());
+        }
+        // Looked at once: another master may answer.
+        let asked = Request::Wait {
+            what: "its API server".to_owned(),
+            probe: admin::api_answers(),
+            unit: None,
+            seconds: 0,
+        };
+        let first = self.site.masters().next().context("there is no master")?;
+        let probe = |master: &str| {
+            self.site
+                .call(master, asked.clone())
+                .map(|_| master.to_owned())
+        };
+        let any = || {
+            self.site
+                .masters()
+                .skip(1)
+                .fold(probe(first), |found, it| found.or_else(|_| probe(it)))
+        };
+        self.site
+            .poll(first, "an API server", API_PATIENCE)
+            .retry(any)?
+            .context(Error::Unreachable("no API server is ready".to_owned()))
+    }
+}

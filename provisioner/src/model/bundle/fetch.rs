@@ -1,0 +1,218 @@
+//! Official releases, from their makers into a bundle.
+
+mod downloads;
+mod image;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use config::cluster::Version;
+use flate2::read::GzDecoder;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde_json::Value;
+
+pub(crate) use self::downloads::Downloads;
+use super::create::{Created, create};
+use super::manifest::check_word;
+use crate::model::render::addons;
+use crate::model::stack::official::{self, Download, Kubernetes, Place, Release};
+
+/// How many files come at once.
+const AT_ONCE: usize = 4;
+
+/// Which releases.
+#[derive(Clone, Debug)]
+pub(crate) struct Order {
+    /// What the others go with.
+    pub kubernetes: Kubernetes,
+    /// Versions of other components, in place of those that are known to go with it.
+    pub versions: BTreeMap<String, String>,
+}
+
+/// Brings the releases here, with our own programs beside them, and packs them.
+///
+/// # Errors
+/// A version does not exist, a file is missing or is not what its makers published, or the bundle cannot be written.
+pub(crate) fn fetch(order: &Order, downloads: &Downloads, output: &Path) -> Result<Created> {
+    super::create::check_output(output)?;
+    for version in order.versions.values() {
+        check_word(version).map_err(|reason| anyhow!("the version {version:?} {reason}"))?;
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let kubernetes = runtime.block_on(patch(downloads, order.kubernetes))?;
+    let mut releases = addons::releases(Kubernetes::Patch(kubernetes), &order.versions)
+        .map_err(anyhow::Error::msg)?;
+    releases.retain(|it| {
+        !addons::is_on_request(it.component) || order.versions.contains_key(it.component)
+    });
+    let folder = downloads.room()?;
+    own_programs(folder.path())?;
+    runtime.block_on(
+        stream::iter(&releases)
+            .map(|release| bring(downloads, release, folder.path()))
+            .buffer_unordered(AT_ONCE)
+            .try_collect::<()>(),
+    )?;
+    Ok(create(folder.path(), output)?)
+}
+
+/// The version that is meant.
+async fn patch(downloads: &Downloads, kubernetes: Kubernetes) -> Result<Version> {
+    let address = match kubernetes {
+        Kubernetes::Patch(version) => return Ok(version),
+        Kubernetes::Minor(minor) => official::newest(minor),
+    };
+    let text = downloads.text(&address).await?;
+    let newest = text.trim();
+    Version::parse(newest)
+        .map_err(|_| anyhow!("{address}: returned {newest:?}, which is not a version"))
+}
+
+/// A release, as a folder that bundles are made of.
+async fn bring(downloads: &Downloads, release: &Release, folder: &Path) -> Result<()> {
+    let place = folder.join(release.component).join(&release.version);
+    for item in release.items {
+        fs::create_dir_all(place.join(item).parent().unwrap_or(&place))?;
+    }
+    fs::write(place.join("LICENSE"), release.licence)?;
+    match &release.place {
+        Place::Files(files) => {
+            let mut wanted: Vec<&str> = release.items.to_vec();
+            for (index, file) in files.iter().enumerate() {
+                let path = checked(downloads, file).await?;
+                if path.extension().is_some_and(|it| it == "gz" || it == "tgz") {
+                    unpack(&path, &mut wanted, &place)
+                        .with_context(|| path.display().to_string())?;
+                } else if let Some(item) = release.items.get(index) {
+                    link(&path, &place.join(item))?;
+                    wanted.retain(|it| it != item);
+                }
+            }
+            if !wanted.is_empty() {
+                let (component, version) = (release.component, &release.version);
+                bail!("{component} {version} has no {}", wanted.join(", "));
+            }
+        }
+        Place::Image(reference) => {
+            let path = image::save(downloads, reference).await?;
+            for item in release.items {
+                link(&path, &place.join(item))?;
+            }
+        }
+        Place::ProgramOfImage(reference) => {
+            let path = image::save(downloads, reference).await?;
+            for item in release.items {
+                image::program(&path, item, &place.join(item))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A file that is what its makers say.
+async fn checked(downloads: &Downloads, file: &Download) -> Result<PathBuf> {
+    let [host, sums_host] =
+        [&file.address, &file.sums].map(|it| it.split('/').nth(2).unwrap_or_default());
+    let is_mirrored = |host| {
+        downloads
+            .internet()
+            .is_some_and(|it| it.mirrors.contains_key(host))
+    };
+    let sums = match downloads.text(&file.sums).await {
+        Err(error) if is_mirrored(host) && !is_mirrored(sums_host) => {
+            bail!(
+                "{error:#}\nThe checksum of {} is on another host: add --mirror {sums_host}=URL",
+                file.address
+            )
+        }
+        sums => sums?,
+    };
+    let name = file.address.rsplit('/').next().unwrap_or_default();
+    let sha256 = sum_of(&sums, name)
+        .with_context(|| format!("{}: lists no SHA-256 for {name}", file.sums))?;
+    downloads.file(&file.address, &sha256).await
+}
+
+/// A file's SHA-256 in what `sha256sum` wrote, in a file that holds nothing else, or in what GitHub says of a release.
+fn sum_of(sums: &str, name: &str) -> Option<String> {
+    let is_sum =
+        |it: &&str| it.len() == 64 && it.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
+    if sums.trim_start().starts_with('{') {
+        let release: Value = serde_json::from_str(sums).ok()?;
+        let mut assets = release["assets"].as_array()?.iter();
+        let digest = assets.find(|it| it["name"] == name)?["digest"].as_str()?;
+        let sum = digest.strip_prefix("sha256:").filter(is_sum);
+        return sum.map(str::to_owned);
+    }
+    let mut words = sums.split_whitespace();
+    if let (Some(only), None) = (words.next(), words.next()) {
+        return Some(only).filter(is_sum).map(str::to_owned);
+    }
+    sums.lines().find_map(|line| {
+        let (sum, of) = line.split_once(' ')?;
+        let of = of
+            .trim_start()
+            .trim_start_matches('*')
+            .trim_start_matches("./");
+        let sum = Some(sum).filter(|it| of.trim_end() == name && is_sum(it));
+        sum.map(str::to_owned)
+    })
+}
+
+/// Takes the wanted programs out of an archive. They lie in folders that differ from release to release.
+fn unpack(archive: &Path, wanted: &mut Vec<&str>, place: &Path) -> Result<()> {
+    let mut archive = tar::Archive::new(GzDecoder::new(File::open(archive)?));
+    for entry in archive.entries()? {
+        let mut entry = entry?;
+        if !entry.header().entry_type().is_file() {
+            continue;
+        }
+        let path = entry.path()?.into_owned();
+        let found = wanted
+            .iter()
+            .position(|it| path.file_name() == Path::new(it).file_name());
+        if let Some(index) = found {
+            let item = wanted.swap_remove(index);
+            io::copy(&mut entry, &mut File::create_new(place.join(item))?)?;
+        }
+    }
+    Ok(())
+}
+
+/// They are in the same folder, so that this takes no room.
+fn link(from: &Path, to: &Path) -> Result<()> {
+    fs::hard_link(from, to)
+        .or_else(|_| fs::copy(from, to).map(drop))
+        .with_context(|| to.display().to_string())
+}
+
+/// This program, and those that were installed with it.
+fn own_programs(folder: &Path) -> Result<()> {
+    let own = std::env::current_exe()?;
+    let place = folder.join("gatehouse").join(env!("CARGO_PKG_VERSION"));
+    fs::create_dir_all(&place)?;
+    fs::write(place.join("LICENSE"), env!("CARGO_PKG_LICENSE"))?;
+    link(&own, &place.join("provisioner"))?;
+    if let Some(agent) = agent::binary::next_to(&own) {
+        fs::write(place.join(agent::binary::NAME), agent)?;
+    }
+    for name in ["nodeguard", "router"] {
+        let beside = own.with_file_name(name);
+        if !beside.is_file() {
+            bail!(
+                "{} is missing: install Gatehouse's {name} in the same directory as the \
+                 provisioner",
+                beside.display()
+            );
+        }
+        link(&beside, &place.join(name))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,163 @@
+//! Kubernetes objects as types, and the `kubectl` arguments that select them. Pure: [`Kube`](crate::host::site::Kube) runs them.
+//!
+//! The types have only the fields that the provisioner reads. Tenants control most of their text.
+
+mod objects;
+mod rows;
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+pub(crate) use self::objects::{
+    Data, Event, Ingress, Lease, Node, Service, WebhookConfiguration, Workload,
+};
+pub(crate) use self::rows::{Pod, Summary};
+use crate::model::render::admin::kubectl;
+
+/// Some objects of one type. It covers all namespaces unless one is set.
+pub(crate) struct Selection<T> {
+    kinds: String,
+    namespace: Option<String>,
+    labels: Vec<String>,
+    fields: Vec<String>,
+    /// The value of `--output`, and its parser.
+    format: (String, Parser<T>),
+}
+
+type Parser<T> = fn(&str) -> Option<Vec<T>>;
+
+pub(crate) fn nodes() -> Selection<Node> {
+    objects("nodes")
+}
+
+pub(crate) fn pods() -> Selection<Pod> {
+    Selection::new("pods", Pod::format())
+}
+
+pub(crate) fn deployments() -> Selection<Workload> {
+    objects("deployments")
+}
+
+pub(crate) fn services() -> Selection<Service> {
+    objects("services")
+}
+
+pub(crate) fn ingresses() -> Selection<Ingress> {
+    objects("ingresses")
+}
+
+pub(crate) fn events() -> Selection<Event> {
+    objects("events")
+}
+
+/// Whole objects of these kinds, which commas separate.
+pub(crate) fn objects<T: DeserializeOwned>(kinds: &str) -> Selection<T> {
+    #[derive(Deserialize)]
+    struct List<T> {
+        items: Vec<T>,
+    }
+    // serde's error is dropped because it may quote a secret.
+    let parse = |text: &str| Some(serde_json::from_str::<List<T>>(text).ok()?.items);
+    Selection::new(kinds, ("json".to_owned(), parse))
+}
+
+/// Only the names and the deletion state of objects.
+pub(crate) fn names(kinds: &str) -> Selection<Summary> {
+    Selection::new(kinds, Summary::format(&[]))
+}
+
+/// As [`names`], with the value at a path such as `["data", "tls.crt"]`.
+pub(crate) fn values(kinds: &str, path: &[&str]) -> Selection<Summary> {
+    Selection::new(kinds, Summary::format(path))
+}
+
+/// The Services that have a ready endpoint, as `NAMESPACE/NAME`.
+pub(crate) fn ready_services() -> Selection<String> {
+    Selection::new("endpointslices", rows::ready_services())
+}
+
+/// The disruption budgets that allow no eviction now, as `NAMESPACE/NAME`.
+pub(crate) fn blocking_budgets() -> Selection<String> {
+    Selection::new("poddisruptionbudgets", rows::blocking_budgets())
+}
+
+/// Objects as the input of kubectl.
+pub(crate) fn list_text(objects: &[Value]) -> String {
+    json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string()
+}
+
+impl<T> Selection<T> {
+    fn new(kinds: &str, format: (String, Parser<T>)) -> Self {
+        Self {
+            kinds: kinds.to_owned(),
+            namespace: None,
+            labels: Vec::new(),
+            fields: Vec::new(),
+            format,
+        }
+    }
+
+    pub(crate) fn namespace(mut self, namespace: &str) -> Self {
+        self.namespace = Some(namespace.to_owned());
+        self
+    }
+
+    /// The result is still a list, so a missing object is never confused with a failure.
+    pub(crate) fn name(self, name: &str) -> Self {
+        self.field(&format!("metadata.name={name}"))
+    }
+
+    /// Adds a label selector.
+    pub(crate) fn label(mut self, selector: &str) -> Self {
+        self.labels.push(selector.to_owned());
+        self
+    }
+
+    /// Adds a field selector.
+    pub(crate) fn field(mut self, selector: &str) -> Self {
+        self.fields.push(selector.to_owned());
+        self
+    }
+
+    pub(crate) fn kinds(&self) -> &str {
+        &self.kinds
+    }
+
+    /// The arguments that follow kubectl's verb.
+    pub(crate) fn arguments(&self) -> Vec<String> {
+        let scope = self
+            .namespace
+            .as_ref()
+            .map_or("--all-namespaces".to_owned(), |it| {
+                format!("--namespace={it}")
+            });
+        let mut arguments = vec![self.kinds.clone(), scope];
+        for (flag, selectors) in [("selector", &self.labels), ("field-selector", &self.fields)] {
+            if !selectors.is_empty() {
+                arguments.push(format!("--{flag}={}", selectors.join(",")));
+            }
+        }
+        arguments
+    }
+
+    /// The command that lists them on a master.
+    pub(crate) fn command(&self, timeout_seconds: u64) -> Vec<String> {
+        let flags = vec![
+            format!("--request-timeout={timeout_seconds}s"),
+            format!("--output={}", self.format.0),
+        ];
+        [kubectl(&["get"]), self.arguments(), flags].concat()
+    }
+
+    /// Parses the output of that command.
+    pub(crate) fn parse(&self, output: &str) -> Option<Vec<T>> {
+        (self.format.1)(output)
+    }
+}
+
+impl Selection<Pod> {
+    pub(crate) fn on_node(self, node: &str) -> Self {
+        self.field(&format!("spec.nodeName={node}"))
+    }
+}

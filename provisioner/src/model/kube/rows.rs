@@ -1,0 +1,195 @@
+//! Objects that are listed as one line each. The agent caps a command's output at 16 MiB, and a meshed pod takes 30 kB as JSON.
+
+use std::net::IpAddr;
+
+use super::Parser;
+
+/// A pod.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Pod {
+    pub namespace: String,
+    pub name: String,
+    /// Empty until it is scheduled.
+    pub node: String,
+    pub is_running: bool,
+    /// Whether it has succeeded or failed.
+    pub is_finished: bool,
+    pub is_terminating: bool,
+    pub finalizers: Vec<String>,
+    /// Empty for a bare pod.
+    pub controller_kind: String,
+    pub controller_uid: String,
+    pub is_host_network: bool,
+    /// Including init containers.
+    pub containers: Vec<String>,
+    /// The first container's port with the name `http`.
+    pub http_port: Option<u16>,
+    pub empty_dirs: Vec<String>,
+    /// The quantities of all containers, of the pod itself, and of its overhead.
+    pub cpu_requests: Vec<String>,
+    pub memory_requests: Vec<String>,
+    pub address: Option<IpAddr>,
+    pub is_ready: bool,
+    pub is_unschedulable: bool,
+    /// Why a container does not start: `ImagePullBackOff`.
+    pub waiting_reason: Option<String>,
+}
+
+/// The JSONPath of a column, and where its text goes.
+type Column<T> = (&'static str, fn(&mut T, &str));
+
+/// Free text is last, where a tab or a line break in it cannot shift other columns.
+#[rustfmt::skip]
+const POD: &[Column<Pod>] = &[
+    ("{.metadata.namespace}", |pod, it| pod.namespace = it.into()),
+    ("{.metadata.name}", |pod, it| pod.name = it.into()),
+    ("{.spec.nodeName}", |pod, it| pod.node = it.into()),
+    ("{.spec.containers[*].resources.requests.cpu} {.spec.initContainers[*].resources.requests.cpu} \
+      {.spec.resources.requests.cpu} {.spec.overhead.cpu}", |pod, it| pod.cpu_requests = words(it)),
+    ("{.spec.containers[*].resources.requests.memory} {.spec.initContainers[*].resources.requests.memory} \
+      {.spec.resources.requests.memory} {.spec.overhead.memory}", |pod, it| pod.memory_requests = words(it)),
+    ("{.metadata.deletionTimestamp}", |pod, it| pod.is_terminating = !it.is_empty()),
+    ("{.metadata.finalizers[*]}", |pod, it| pod.finalizers = words(it)),
+    ("{.spec.hostNetwork}", |pod, it| pod.is_host_network = it == "true"),
+    ("{.spec.containers[*].name} {.spec.initContainers[*].name}", |pod, it| pod.containers = words(it)),
+    (r#"{.spec.containers[0].ports[?(@.name=="http")].containerPort}"#, |pod, it| pod.http_port = it.parse().ok()),
+    ("{.spec.volumes[?(@.emptyDir)].name}", |pod, it| pod.empty_dirs = words(it)),
+    ("{.status.podIP}", |pod, it| pod.address = it.parse().ok()),
+    ("{.status.phase}", |pod, it| (pod.is_running, pod.is_finished) = (it == "Running", matches!(it, "Succeeded" | "Failed"))),
+    (r#"{.status.conditions[?(@.type=="Ready")].status}"#, |pod, it| pod.is_ready = it == "True"),
+    (r#"{.status.conditions[?(@.type=="PodScheduled")].reason}"#, |pod, it| pod.is_unschedulable = it == "Unschedulable"),
+    ("{.metadata.ownerReferences[?(@.controller==true)].kind}", |pod, it| pod.controller_kind = it.into()),
+    ("{.metadata.ownerReferences[?(@.controller==true)].uid}", |pod, it| pod.controller_uid = it.into()),
+    ("{.status.containerStatuses[*].state.waiting.reason}", |pod, it| pod.waiting_reason = words(it).into_iter().next()),
+];
+
+impl Pod {
+    /// `shop/web-1`
+    pub(crate) fn full_name(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+
+    pub(super) fn format() -> (String, Parser<Self>) {
+        (template(POD.iter().map(|it| it.0)), |text| {
+            Some(parse(POD, text))
+        })
+    }
+}
+
+/// Any object, with at most one of its values.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Summary {
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
+    pub is_terminating: bool,
+    pub finalizers: Vec<String>,
+    /// The first line of the value; empty if the object lacks it.
+    pub value: String,
+}
+
+#[rustfmt::skip]
+const SUMMARY: &[Column<Summary>] = &[
+    ("{.kind}", |row, it| row.kind = it.into()),
+    ("{.metadata.namespace}", |row, it| row.namespace = it.into()),
+    ("{.metadata.name}", |row, it| row.name = it.into()),
+    ("{.metadata.deletionTimestamp}", |row, it| row.is_terminating = !it.is_empty()),
+    ("{.metadata.finalizers[*]}", |row, it| row.finalizers = words(it)),
+    (VALUE, |row, it| row.value = it.into()),
+];
+const VALUE: &str = "VALUE";
+
+impl Summary {
+    /// Why it still exists, if it has been deleted.
+    pub(crate) fn deletion_obstacle(&self) -> Option<String> {
+        let Self { kind, name, .. } = self;
+        self.is_terminating.then(|| match self.finalizers.is_empty() {
+            true => format!("{kind} {name} is terminating"),
+            false => format!(
+                "{kind} {name} is held by the finalizer {}: repair its controller, or remove the finalizer with `kubectl edit`",
+                self.finalizers.join(", ")
+            ),
+        })
+    }
+
+    pub(super) fn format(path: &[&str]) -> (String, Parser<Self>) {
+        let keys = Vec::from_iter(path.iter().map(|it| it.replace('.', r"\.")));
+        let value = if keys.is_empty() {
+            String::new()
+        } else {
+            format!("{{.{}}}", keys.join("."))
+        };
+        (
+            template(SUMMARY.iter().map(|it| it.0)).replace(VALUE, &value),
+            |text| Some(parse(SUMMARY, text)),
+        )
+    }
+}
+
+pub(super) fn ready_services() -> (String, Parser<String>) {
+    let name = r"{.metadata.namespace}/{.metadata.labels.kubernetes\.io/service-name}";
+    (
+        template([name, "{.endpoints[*].conditions.ready}"]),
+        |text| Some(names_where(text, |ready| ready.contains("true"))),
+    )
+}
+
+pub(super) fn blocking_budgets() -> (String, Parser<String>) {
+    let columns = [
+        "{.metadata.namespace}/{.metadata.name}",
+        "{.status.disruptionsAllowed} of {.status.expectedPods}",
+    ];
+    (template(columns), |text| {
+        Some(names_where(text, |it| {
+            it.starts_with("0 of") && it != "0 of 0"
+        }))
+    })
+}
+
+fn template(columns: impl IntoIterator<Item = &'static str>) -> String {
+    let row = Vec::from_iter(columns).join(r#"{"\t"}"#);
+    format!(r#"jsonpath={{range .items[*]}}{row}{{"\n"}}{{end}}"#)
+}
+
+/// A line without a tab continues free text.
+fn parse<T: Default>(columns: &[Column<T>], text: &str) -> Vec<T> {
+    let row = |line: &str| {
+        let mut row = T::default();
+        for ((_, store), cell) in columns.iter().zip(line.split('\t')) {
+            store(&mut row, cell);
+        }
+        row
+    };
+    text.lines()
+        .filter(|it| it.contains('\t'))
+        .map(row)
+        .collect()
+}
+
+fn names_where(text: &str, is_wanted: fn(&str) -> bool) -> Vec<String> {
+    let rows = text.lines().filter_map(|it| it.split_once('\t'));
+    rows.filter(|it| is_wanted(it.1))
+        .map(|it| it.0.to_owned())
+        .collect()
+}
+
+fn words(text: &str) -> Vec<String> {
+    text.split_whitespace().map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::model::kube;
+
+    #[test]
+    fn only_services_with_a_ready_endpoint_and_budgets_that_protect_pods_are_listed() {
+        assert_eq!(
+            kube::ready_services()
+                .parse("a/up\tfalse true\na/down\tfalse\n")
+                .unwrap(),
+            ["a/up"]
+        );
+        let budgets = "a/full\t0 of 2\na/unused\t0 of 0\na/loose\t10 of 20\n";
+        assert_eq!(kube::blocking_budgets().parse(budgets).unwrap(), ["a/full"]);
+    }
+}

@@ -1,0 +1,180 @@
+//! What a step does, as data. The phase that plans an action also runs it.
+
+use std::net::IpAddr;
+
+use agent::component::Component;
+use config::cluster::IngressController;
+use config::roles::Role;
+
+use super::Change;
+use crate::model::render::Manifest;
+use crate::model::render::wireguard::Keys;
+use crate::model::stack::mutual_tls::{MutualTls, Stage};
+
+/// What is done in a step. Each phase executes its own.
+#[derive(Clone, Debug)]
+pub(crate) enum Action {
+    /// Items of the bundle go into the host's store.
+    Send(Vec<String>),
+    /// A component is brought up to date and started.
+    Component(Box<Component>, Change),
+    /// A unit is stopped, and starts at boot no more.
+    Stop(&'static str),
+    /// A unit is restarted.
+    Restart(&'static str),
+    /// The node guard keeps its new rules, if a new SSH connection gets through them.
+    ConfirmGuard,
+    /// The host's tunnel changes.
+    WireGuard(WireGuardChange),
+    /// The membership of etcd changes.
+    Etcd(EtcdChange),
+    /// Objects are applied to the cluster.
+    Manifest(Manifest),
+    /// They are deleted.
+    RemoveManifest(Manifest),
+    /// Another ingress controller takes over.
+    Ingress(IngressChange),
+    /// The add-on of this name is installed or removed by its own installer.
+    Addon(&'static str, AddonChange),
+    /// Something happens to a node of the cluster.
+    Node(NodeChange),
+    /// The host gets the size that the file says.
+    Resize,
+    /// Names are leased, or a token is made.
+    Registry(RegistryChange),
+    /// The host, which had this role, is made what it was before.
+    Reset(Role),
+}
+
+/// What happens to a host's tunnel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum WireGuardChange {
+    /// It gets the nodes' public keys.
+    Keys {
+        /// Those that the plan knows.
+        known: Keys,
+        /// The hosts that are asked for theirs.
+        new: Vec<String>,
+    },
+    /// Its handshakes with these nodes are awaited.
+    Connect(Vec<String>),
+    /// It is removed, with its private key.
+    Remove,
+}
+
+/// What happens to etcd's membership.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum EtcdChange {
+    /// The host is the first member of a new cluster.
+    Begin,
+    /// The member of a host that leaves is started: the others cannot do without its vote yet.
+    Start,
+    /// The shared keys are read from the masters, for the steps that follow.
+    ReadKeys,
+    /// Members that are there are waited for.
+    Wake,
+    /// The host is added as a learner.
+    Join,
+    /// The learner gets its vote.
+    Promote,
+    /// The others reach its member at another address from now on.
+    Move {
+        /// Its number.
+        id: u64,
+    },
+    /// All voters are waited for, since the next one is about to restart.
+    Settle,
+    /// What etcd holds is kept on the host's disk.
+    Keep,
+    /// The change that the kept snapshot precedes is complete.
+    Complete,
+    /// The member may start only from its own data from now on.
+    Seal,
+    /// These old data directories are deleted.
+    Prune(Vec<String>),
+    /// Alarms of members that no longer exist are cleared.
+    Disarm,
+    /// The host's member leaves.
+    Leave {
+        /// Its number.
+        id: u64,
+        /// Whether it does not take part any more.
+        lost: bool,
+    },
+    /// etcd asks everybody who they are; flannel may touch nothing but its own keys.
+    Accounts,
+    /// The subnet of flannel's that was leased to the host's old address becomes that of its new one.
+    Subnet {
+        /// Where the host was.
+        old: IpAddr,
+    },
+    /// The value of a key that other components read.
+    Put {
+        /// The key.
+        key: &'static str,
+        /// Its value.
+        value: String,
+    },
+}
+
+/// What happens to ingress controllers.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum IngressChange {
+    /// It has to answer like the one that gets the requests.
+    Compare(IngressController),
+
+    /// The routers are checked at this stage of mutual TLS, and the masters record the next.
+    Advance(Stage, MutualTls),
+    /// The routers must reach these workers by mutual TLS.
+    Probe(Vec<String>),
+}
+
+/// What happens to an add-on that has its own installer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum AddonChange {
+    /// It is installed, or brought up to date, with these arguments. The sum stands for its version.
+    Install(Vec<String>, String),
+    /// It goes.
+    Remove,
+}
+
+/// What happens to a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum NodeChange {
+    /// Waited for until Kubernetes takes it for ready, and labelled with its role.
+    Ready,
+    /// Its pods are waited for after kubelet has begun anew.
+    Settle,
+    /// Its ingress pod is waited for before routers learn of it.
+    Serve,
+    /// Its pods go elsewhere for a while.
+    Vacate,
+    /// It takes pods again.
+    Return,
+    /// Its pods go elsewhere, and it is deleted.
+    Drain,
+    /// It is deleted: nobody is there who could end its pods.
+    Delete,
+    /// Every node that is not in the cluster file is deleted.
+    DeleteUnlisted,
+}
+
+/// What happens at the registry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RegistryChange {
+    /// These names may lead to these addresses, and to no others.
+    Lease {
+        /// `*-apps-7.k8s.example.org`
+        pattern: String,
+        /// The hosts behind it.
+        addresses: Vec<String>,
+    },
+    /// The host gets a token.
+    Token,
+    /// The host's registrar changes to its new token, and the old one is revoked.
+    SwitchToken,
+    /// The host gets the authorities by which it knows the registries.
+    Authorities,
+    /// Tokens of a host that has gone end.
+    Forget,
+}

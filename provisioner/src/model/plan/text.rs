@@ -1,0 +1,31 @@
+//! A plan as `provisioner plan` prints it.
+
+use std::fmt::Write as _;
+
+use super::{Plan, names};
+use crate::model::untrusted::line;
+
+/// A plan for people.
+#[must_use]
+pub(crate) fn shown(plan: &Plan) -> String {
+    if plan.is_empty() {
+        return "Nothing to do: every host matches the cluster file.\n".to_owned();
+    }
+    let mut text = String::new();
+    let mut phase = "";
+    for step in &plan.steps {
+        if step.phase != phase {
+            phase = step.phase;
+            let _ = writeln!(text, "{}", names::standard(phase));
+        }
+        let _ = writeln!(text, "  {:16} {}", line(&step.host), line(&step.what));
+        for reason in &step.reasons {
+            let _ = writeln!(text, "  {:16}   because {}", "", line(reason));
+        }
+        if let Some(interrupted) = &step.interrupts {
+            let _ = writeln!(text, "  {:16}   interrupts {}", "", line(interrupted));
+        }
+    }
+    let _ = writeln!(text, "{} steps", plan.steps.len());
+    text
+}

@@ -1,0 +1,274 @@
+//! Everything that a plan is made from.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use agent::component::{Component, Content, Shared};
+use agent::facts::{Facts, FileFact};
+use agent::identity::Identity;
+use agent::isolation::Isolation;
+use agent::layout;
+use config::cluster::{ClusterSpec, Host};
+use serde_json::Value;
+
+use super::difference::Known;
+use super::{isolation, reserved};
+use crate::model::pki;
+use crate::model::render::{self, CgroupDriver, Context, Peer, Texts};
+use crate::model::stack::Stack;
+use crate::model::state::etcd::LocalMember;
+use crate::model::state::mutual_tls::Decision;
+use crate::model::state::{ClusterState, Record, Seen, records, registry};
+
+/// What should be, beside what is.
+#[derive(Clone, Debug)]
+pub(crate) struct View<'a> {
+    /// What should be.
+    pub spec: &'a ClusterSpec,
+    /// What it is made of.
+    pub stack: &'a Stack,
+    /// References of the bundle's images, by item.
+    pub images: &'a BTreeMap<String, String>,
+    /// Files of the operator.
+    pub texts: Texts,
+    /// The hosts of the file, masters first.
+    pub hosts: Vec<Seen<'a>>,
+    /// Workers that respond but are skipped, and so are not among `hosts`. They still learn whom to admit.
+    pub sick: Vec<Seen<'a>>,
+    /// The default deny and WireGuard settings of this round. `None` if the bundle's binaries have neither.
+    pub isolation: Option<Isolation>,
+    /// What the masters report about the cluster.
+    pub cluster: ClusterState,
+    /// Hosts that belonged to the cluster and are in its file no more.
+    pub leaving: Vec<Record>,
+    /// Hosts that have got another address, with the old one.
+    pub moving: Vec<Record>,
+    /// Hosts that the operator's side knows from earlier versions of the file.
+    pub inventory: Vec<Record>,
+    /// What hosts store about their cluster.
+    pub identity: Identity,
+    /// Names of those among the leaving that are given up: nothing is done on them.
+    pub abandoned: BTreeSet<String>,
+    /// Whether nodes and route registry tokens of hosts outside the file are deleted, even if no master lists those hosts.
+    pub deletes_unlisted: bool,
+    /// Whether an ingress controller may take over that answers otherwise.
+    pub accepts_answers: bool,
+    /// Whether a command or a callback resizes hosts.
+    pub can_resize: bool,
+    /// Whom guards let in.
+    pub peers: Vec<Peer>,
+    /// What the routers' registry holds for this cluster, if there is one.
+    pub registry: Option<registry::Held>,
+    /// The addresses from which routers connect to the hosts, each with its router's URL. Empty unless an address has left `routers`.
+    pub router_sources: BTreeMap<IpAddr, String>,
+    /// What this round does about mutual TLS to the ingress.
+    pub mutual_tls: Decision,
+    /// What is known beyond single hosts.
+    pub known: Known,
+}
+
+impl<'a> View<'a> {
+    /// Puts together what the hosts say.
+    #[must_use]
+    pub(crate) fn new(
+        spec: &'a ClusterSpec,
+        stack: &'a Stack,
+        images: &'a BTreeMap<String, String>,
+        facts: &'a BTreeMap<String, Facts>,
+        items: BTreeMap<String, String>,
+        now: i64,
+    ) -> Self {
+        let hosts: Vec<Seen<'a>> = spec
+            .hosts()
+            .filter_map(|(role, host)| {
+                let facts = facts.get(&host.name)?;
+                Some(Seen { role, host, facts })
+            })
+            .collect();
+        let shared = hosts
+            .iter()
+            .filter(|seen| seen.role.is_master())
+            .find_map(|seen| complete_keys(seen.facts))
+            .unwrap_or_default();
+        let cluster = ClusterState::parse(&hosts);
+        let leaving = records::leaving(spec, &cluster.records);
+        let moving = records::moving(spec, &cluster.records);
+        let mut peers = render::peers(spec);
+        peers.extend(leaving.iter().chain(&moving).map(Record::peer));
+        let is_upgrade = hosts.iter().any(|seen| {
+            ["kube-apiserver", "kubelet"].iter().any(|name| {
+                let wanted = items.get(*name).map(|it| FileFact::Link(layout::item(it)));
+                let found = seen.facts.files.get(&layout::program(name));
+                found
+                    .zip(wanted)
+                    .is_some_and(|(found, wanted)| *found != wanted)
+            })
+        });
+        let mut view = Self {
+            spec,
+            stack,
+            images,
+            texts: Texts::default(),
+            hosts,
+            sick: Vec::new(),
+            isolation: None,
+            cluster,
+            leaving,
+            moving,
+            inventory: Vec::new(),
+            identity: Identity::default(),
+            abandoned: BTreeSet::new(),
+            deletes_unlisted: false,
+            accepts_answers: false,
+            can_resize: !spec.resize.command.is_empty(),
+            peers,
+            registry: None,
+            router_sources: BTreeMap::new(),
+            mutual_tls: Decision::default(),
+            known: Known {
+                items,
+                shared,
+                now,
+                // Not those of the last day: an upgrade that is resumed has just issued them.
+                renew_before: is_upgrade.then_some(now - pki::DAY),
+            },
+        };
+        view.isolation = isolation::decide(&view);
+        view
+    }
+
+    /// Moves these hosts to [`View::sick`].
+    pub(crate) fn skip(&mut self, is_skipped: impl Fn(&str) -> bool) {
+        self.sick
+            .extend(self.hosts.extract_if(.., |it| is_skipped(&it.host.name)));
+        self.isolation = isolation::decide(self);
+    }
+
+    /// All hosts that have reported, sick ones last.
+    pub(crate) fn inspected(&self) -> impl Iterator<Item = &Seen<'a>> {
+        self.hosts.iter().chain(&self.sick)
+    }
+
+    /// Masters.
+    pub(crate) fn masters(&self) -> impl Iterator<Item = &Seen<'a>> {
+        self.hosts.iter().filter(|seen| seen.role.is_master())
+    }
+
+    /// Workers.
+    pub(crate) fn workers(&self) -> impl Iterator<Item = &Seen<'a>> {
+        self.hosts.iter().filter(|seen| seen.role.is_worker())
+    }
+
+    /// What the etcd member on a host reports.
+    #[must_use]
+    pub(crate) fn etcd_on(&self, seen: &Seen<'_>) -> &LocalMember {
+        self.cluster.etcd.on(&seen.host.name)
+    }
+
+    /// The operator's own record of a host that masters list.
+    #[must_use]
+    pub(crate) fn confirmed(&self, listed: &Record) -> Option<&Record> {
+        self.inventory.iter().find(|it| it.is_same_host(listed))
+    }
+
+    /// The operator's records of hosts that leave, and of the old addresses of those that move.
+    pub(crate) fn former_hosts(&self) -> impl Iterator<Item = &Record> {
+        let listed = self.leaving.iter().chain(&self.moving);
+        listed.filter_map(|it| self.confirmed(it))
+    }
+
+    /// The leaving hosts to connect to, as the operator's side knows them.
+    #[must_use]
+    pub(crate) fn hosts_to_reset(&self) -> Vec<Host> {
+        let leaving = self
+            .leaving
+            .iter()
+            .filter(|it| !self.abandoned.contains(&it.name));
+        leaving
+            .filter_map(|it| Some(self.confirmed(it)?.host()))
+            .collect()
+    }
+
+    /// Whether the cluster has an API server, and its nodes or add-ons could not be read. Nothing that depends on them is
+    /// planned then.
+    #[must_use]
+    pub(crate) fn is_api_unknown(&self) -> bool {
+        let unit = format!("{}/kube-apiserver.service", layout::UNITS);
+        self.masters().any(|it| it.facts.files.contains_key(&unit))
+            && (self.cluster.nodes.is_none() || self.cluster.applied.is_none())
+    }
+
+    /// Those that still have their old address beside the new one, from which they go on to speak to the others.
+    pub(crate) fn between_addresses(&self) -> impl Iterator<Item = &Record> {
+        let has = |seen: &Seen<'_>, record: &Record| {
+            seen.host.name == record.name && seen.facts.machine.addresses.contains(&record.address)
+        };
+        let moving = self.moving.iter();
+        moving.filter(move |record| self.hosts.iter().any(|seen| has(seen, record)))
+    }
+
+    /// The same once everybody has gone who leaves; `None`: nobody does, and every host is where it was.
+    #[must_use]
+    pub(crate) fn after_departures(&self) -> Option<Self> {
+        let moving: Vec<_> = self.between_addresses().cloned().collect();
+        if self.leaving.is_empty() && moving.len() == self.moving.len() {
+            return None;
+        }
+        let mut peers = render::peers(self.spec);
+        peers.extend(moving.iter().map(Record::peer));
+        Some(Self {
+            leaving: Vec::new(),
+            moving,
+            peers,
+            ..self.clone()
+        })
+    }
+
+    /// What [`render`] takes for a host.
+    #[must_use]
+    pub(crate) fn context<'b>(&'b self, seen: &Seen<'b>) -> Context<'b> {
+        Context {
+            spec: self.spec,
+            stack: self.stack,
+            images: self.images,
+            texts: &self.texts,
+            peers: &self.peers,
+            old_vxlan_port: old_vxlan_port(self),
+            isolation: self.isolation,
+            ssh_ports: &seen.facts.setup.ssh_ports,
+            name_servers: &seen.facts.setup.name_servers,
+            role: seen.role,
+            host: seen.host,
+            cgroup_driver: CgroupDriver::of(self.spec.version, &seen.facts.receipt),
+            reserved: reserved::size(self, seen),
+        }
+    }
+}
+
+/// The VXLAN port in etcd, if `cluster.yaml` names another. Guards keep it closed until flannel has left it.
+fn old_vxlan_port(view: &View<'_>) -> Option<u16> {
+    let network: Value = serde_json::from_str(view.cluster.etcd.network.as_deref()?).ok()?;
+    let port = u16::try_from(network["Backend"]["Port"].as_u64()?).ok()?;
+    // Workers of an older cluster can write this key, and must not make guards close a privileged port.
+    (port >= 1024 && port != view.spec.networks.vxlan_port).then_some(port)
+}
+
+/// Hashes of the key material that masters share, if this one has all of it.
+fn complete_keys(facts: &Facts) -> Option<BTreeMap<Shared, String>> {
+    Shared::ALL
+        .iter()
+        .map(|shared| match facts.files.get(layout::shared(*shared)) {
+            Some(FileFact::File { sha256, .. }) => Some((*shared, sha256.clone())),
+            _ => None,
+        })
+        .collect()
+}
+
+/// Names of the bundle's items that these components are made of; some more than once.
+pub(crate) fn wanted_items(components: &[Component]) -> impl Iterator<Item = &str> {
+    let files = components.iter().flat_map(|component| &component.files);
+    files.filter_map(|file| match &file.content {
+        Content::Item(item) => Some(item.as_str()),
+        Content::Text(_) | Content::Shared(_) => None,
+    })
+}

@@ -1,0 +1,301 @@
+//! From `cluster.yaml` to what each part of a cluster needs on each host. Pure: the same cluster gives the same text.
+
+pub(crate) mod addons;
+pub mod admin;
+mod api_server;
+pub mod backup;
+mod cgroups;
+mod containerd;
+mod controller_manager;
+mod docker;
+pub mod etcd;
+pub mod flannel;
+mod image_pulls;
+pub mod images;
+pub(crate) mod ingress_certificate;
+mod kube_proxy;
+mod kubeconfig;
+mod kubelet;
+mod manifest;
+mod masters;
+pub(crate) mod name_servers;
+pub mod nodeguard;
+pub mod registrar;
+pub mod reserved;
+mod scheduler;
+mod unit;
+pub mod volumes;
+pub(crate) mod wireguard;
+pub(crate) mod yaml;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+pub use addons::volumes::NODE as VOLUMES_NODE;
+pub use addons::{ingress, manifests};
+use agent::component::{Authority, Certificate, Component, Content, File, Probe, Shared};
+use agent::isolation::{Isolation, Stage};
+use agent::layout;
+pub use cgroups::CgroupDriver;
+use config::cluster::{ClusterSpec, Host};
+use config::net::IpRange;
+use config::plans::Size;
+use config::roles::Role;
+pub use manifest::{MANAGED, Manifest};
+
+use crate::model::stack::{Part, Stack};
+
+/// Which address of the Services' network is that of the cluster's DNS.
+const DNS_SERVICE: u32 = 10;
+
+/// When memory runs out, the kernel kills every pod before a unit with this. Guaranteed pods have -997.
+const OUTLIVES_PODS: &str = "OOMScoreAdjust=-999";
+
+/// Files of the operator that hosts have copies of.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Texts {
+    /// `cluster.yaml`
+    pub cluster: String,
+    /// Who may read backups. Empty unless masters take some.
+    pub recipients: String,
+    /// The CAs of `image_pulls.ca`, in PEM. Empty without any.
+    pub pull_ca: String,
+}
+
+/// What a component is rendered from.
+#[derive(Clone, Copy, Debug)]
+pub struct Context<'a> {
+    /// What the cluster should be.
+    pub spec: &'a ClusterSpec,
+    /// The versions that it runs.
+    pub stack: &'a Stack,
+    /// Files of the operator.
+    pub texts: &'a Texts,
+    /// Names of the images in the bundle, by item: `images/pause.tar`.
+    pub images: &'a BTreeMap<String, String>,
+    /// Who is let in by the node guard. During a change they are more than `spec` says.
+    pub peers: &'a [Peer],
+    /// The VXLAN port that hosts use now, while it differs from the one in `spec`.
+    pub old_vxlan_port: Option<u16>,
+    /// Default deny and WireGuard. `None` if the bundle's binaries have neither.
+    pub isolation: Option<Isolation>,
+    /// The ports of the host's SSH server.
+    pub ssh_ports: &'a [u16],
+    /// The host's upstream name servers.
+    pub name_servers: &'a [IpAddr],
+    /// What the host is for.
+    pub role: Role,
+    /// The host.
+    pub host: &'a Host,
+    /// Who makes the control groups of its pods.
+    pub cgroup_driver: CgroupDriver,
+    /// The size whose [reservations](reserved) its kubelet has, if any.
+    pub reserved: Option<Size>,
+}
+
+impl Context<'_> {
+    fn stage(&self) -> Stage {
+        self.isolation.map_or(Stage::Off, |it| it.stage)
+    }
+}
+
+/// A node that belongs to the cluster, or still does.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Peer {
+    /// Its name.
+    pub name: String,
+    /// What it is for.
+    pub role: Role,
+    /// Its address.
+    pub address: IpAddr,
+}
+
+/// The nodes that `cluster.yaml` names.
+#[must_use]
+pub fn peers(spec: &ClusterSpec) -> Vec<Peer> {
+    spec.hosts()
+        .map(|(role, host)| Peer {
+            name: host.name.clone(),
+            role,
+            address: host.address,
+        })
+        .collect()
+}
+
+/// Everything that one host needs.
+#[must_use]
+pub fn components(context: &Context<'_>) -> Vec<Component> {
+    context
+        .stack
+        .parts(context.spec, context.role)
+        .map(|part| component(part, context))
+        .chain(addon_binaries(context))
+        .chain(wireguard::component(context))
+        .collect()
+}
+
+fn addon_binaries(context: &Context<'_>) -> impl Iterator<Item = Component> {
+    let all = addons::enabled(context.spec, context.stack).map(|it| Component {
+        files: it.binaries().map(item).collect(),
+        ..empty(it.name)
+    });
+    all.filter(|it| context.role.is_master() && !it.files.is_empty())
+}
+
+fn component(part: &Part, context: &Context<'_>) -> Component {
+    match part.name {
+        "nodeguard" => nodeguard::component(context),
+        "etcd" => etcd::component(context),
+        "kube-apiserver" => api_server::component(context),
+        "admin" => admin::component(),
+        "kube-controller-manager" => controller_manager::component(context),
+        "kube-scheduler" => scheduler::component(context),
+        "backup" => backup::component(context),
+        "masters" => masters::api_servers(context),
+        "masters-etcd" => masters::etcd(context),
+        "flannel" => flannel::component(context),
+        "containerd" => containerd::component(context),
+        "docker" => docker::component(context),
+        "images" => images::component(context),
+        "volumes" => volumes::component(context),
+        "ingress-certificate" => ingress_certificate::component(),
+        "kubelet" => cgroups::complete(context, kubelet::component(context)),
+        "kube-proxy" => kube_proxy::component(context),
+        "registrar" => registrar::component(context),
+        _ => unreachable!("a test renders every part of the table"),
+    }
+}
+
+/// A component without anything.
+pub(crate) fn empty(name: &'static str) -> Component {
+    Component {
+        name,
+        files: Vec::new(),
+        prunes: None,
+        certificates: Vec::new(),
+        sysctls: &[],
+        commands: Vec::new(),
+        unit: None,
+        ready: None,
+        interrupts: None,
+        leaves: Vec::new(),
+    }
+}
+
+/// A program or image of the bundle.
+fn item(name: &str) -> File {
+    File {
+        path: layout::program(name),
+        mode: 0o755,
+        owner: None,
+        content: Content::Item(name.to_owned()),
+        live: false,
+    }
+}
+
+/// Configuration that anybody on the host may read: it holds no secret.
+fn text(path: impl Into<String>, text: impl Into<String>) -> File {
+    File {
+        path: path.into(),
+        mode: 0o644,
+        owner: None,
+        content: Content::Text(text.into()),
+        live: false,
+    }
+}
+
+/// Configuration that its program follows by itself.
+fn live(path: impl Into<String>, content: impl Into<String>) -> File {
+    File {
+        live: true,
+        ..text(path, content)
+    }
+}
+
+/// The text of a unit.
+fn unit_file(name: &str, content: String) -> File {
+    text(format!("{}/{name}", layout::UNITS), content)
+}
+
+/// Key material that masters share.
+fn shared(shared: Shared) -> File {
+    let public = matches!(
+        shared,
+        Shared::AuthorityCertificate(_) | Shared::ServiceAccountPublic
+    );
+    File {
+        path: layout::shared(shared).to_owned(),
+        mode: if public { 0o644 } else { 0o600 },
+        owner: None,
+        content: Content::Shared(shared),
+        live: false,
+    }
+}
+
+/// Path of an authority's certificate on every host that needs it.
+fn authority(authority: Authority) -> &'static str {
+    layout::shared(Shared::AuthorityCertificate(authority))
+}
+
+/// A client's certificate.
+fn client(stem: &str, authority: Authority, user: &str, group: Option<&str>) -> Certificate {
+    Certificate {
+        stem: stem.to_owned(),
+        authority,
+        common_name: user.to_owned(),
+        organization: group.map(str::to_owned),
+        names: Vec::new(),
+        server: false,
+        client: true,
+        owner: None,
+    }
+}
+
+/// A certificate that its owner also shows to its own clients, under the host's names.
+fn server(certificate: Certificate, host: &Host) -> Certificate {
+    Certificate {
+        names: vec![
+            "localhost".to_owned(),
+            "127.0.0.1".to_owned(),
+            host.name.clone(),
+            host.address.to_string(),
+        ],
+        server: true,
+        ..certificate
+    }
+}
+
+/// The nth address of a network: services have fixed places in theirs.
+fn nth(network: &IpRange, n: u32) -> IpAddr {
+    match network.base() {
+        IpAddr::V4(base) => IpAddr::V4((u32::from(base) + n).into()),
+        IpAddr::V6(base) => IpAddr::V6((u128::from(base) + u128::from(n)).into()),
+    }
+}
+
+/// An address as it stands in a URL, with a port.
+fn at(address: IpAddr, port: u16) -> String {
+    std::net::SocketAddr::new(address, port).to_string()
+}
+
+/// Where everything on a host finds an API server: its own, or whichever answers.
+fn api() -> String {
+    format!("https://127.0.0.1:{}", config::ports::API_SERVER)
+}
+
+/// Whether it answers there. No certificate is needed for that.
+fn api_answers() -> Probe {
+    Probe::Get {
+        url: format!("{}/readyz", api()),
+        ca: Some(authority(Authority::Cluster).to_owned()),
+        identity: None,
+    }
+}
+
+/// Where everything on a host finds etcd.
+fn etcd_endpoint() -> String {
+    format!("https://127.0.0.1:{}", config::ports::ETCD_CLIENT)
+}

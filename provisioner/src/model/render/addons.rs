@@ -1,0 +1,187 @@
+//! The add-ons: what runs in the cluster itself. Each is one file with an [`Addon`], and an entry in [`ALL`].
+//!
+//! Its switch, downloads, images, installation, repair, health check and removal all follow from that.
+
+mod access;
+mod dns;
+#[cfg(test)]
+mod example;
+pub mod ingress;
+pub(crate) mod linkerd;
+pub(super) mod volumes;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use config::cluster::ClusterSpec;
+
+use super::Manifest;
+use crate::model::stack::Stack;
+use crate::model::stack::official::{self, Kubernetes, Release, Row};
+
+/// In the order in which they are applied.
+const ALL: &[Addon] = &[
+    access::ADDON,
+    dns::ADDON,
+    ingress::INGRESS_NGINX,
+    ingress::F5,
+    ingress::SERVICE_PORTS,
+    volumes::ADDON,
+    linkerd::ADDON,
+    #[cfg(test)]
+    example::ADDON,
+];
+
+/// The descriptor of an add-on.
+pub(crate) struct Addon {
+    /// Its key under `addons` in `cluster.yaml`, if it has a switch.
+    pub name: &'static str,
+    enabled: Enabled,
+    /// Its upstream releases. While it is enabled, workers get their images and masters their binaries.
+    releases: &'static [Row],
+    /// Its objects. `None`: it has [its own installer](crate::installers).
+    manifest: fn(&Input<'_>) -> Option<Manifest>,
+}
+
+/// When a cluster has an add-on.
+enum Enabled {
+    Always,
+    /// Other settings decide, and their phase removes it.
+    When(fn(&ClusterSpec, &Stack) -> bool),
+    /// `addons.NAME` decides, and switching it off removes it. One that is on by default is off with a bundle that lacks it.
+    /// One that is off by default is downloaded only on request.
+    Switch {
+        default: bool,
+    },
+}
+
+/// What a manifest is rendered from.
+struct Input<'a> {
+    spec: &'a ClusterSpec,
+    stack: &'a Stack,
+    images: &'a BTreeMap<String, String>,
+}
+
+impl Input<'_> {
+    /// The reference of the image in a bundle item.
+    fn image(&self, item: &str) -> &str {
+        self.images.get(item).map_or("", String::as_str)
+    }
+}
+
+impl Addon {
+    pub(crate) fn is_enabled(&self, spec: &ClusterSpec, stack: &Stack) -> bool {
+        match self.enabled {
+            Enabled::Always => true,
+            Enabled::When(condition) => condition(spec, stack),
+            Enabled::Switch { default } => spec.addon(self.name).unwrap_or_else(|| {
+                default && self.items().all(|it| stack.versions.contains_key(it))
+            }),
+        }
+    }
+
+    /// Its bundle items.
+    pub(crate) fn items(&self) -> impl Iterator<Item = &'static str> {
+        self.releases.iter().flat_map(|it| it.items).copied()
+    }
+
+    pub(super) fn images(&self) -> impl Iterator<Item = &'static str> {
+        self.items().filter(|it| it.starts_with("images/"))
+    }
+
+    pub(super) fn binaries(&self) -> impl Iterator<Item = &'static str> {
+        self.items().filter(|it| !it.starts_with("images/"))
+    }
+}
+
+impl Manifest {
+    /// Whether it belongs to the ingress.
+    #[must_use]
+    pub fn is_ingress(&self) -> bool {
+        let mut objects = self.objects.iter();
+        objects.any(|it| it["metadata"]["namespace"] == ingress::NAME)
+    }
+}
+
+pub(crate) fn enabled(spec: &ClusterSpec, stack: &Stack) -> impl Iterator<Item = &'static Addon> {
+    ALL.iter().filter(|it| it.is_enabled(spec, stack))
+}
+
+fn switchable() -> impl Iterator<Item = &'static Addon> {
+    ALL.iter()
+        .filter(|it| matches!(it.enabled, Enabled::Switch { .. }))
+}
+
+/// Everything that is put into the cluster. `images` has the names of the bundle's images, by item: `images/dns.tar`.
+#[must_use]
+pub fn manifests(
+    spec: &ClusterSpec,
+    stack: &Stack,
+    images: &BTreeMap<String, String>,
+) -> Vec<Manifest> {
+    let input = Input {
+        spec,
+        stack,
+        images,
+    };
+    enabled(spec, stack)
+        .filter_map(|it| (it.manifest)(&input))
+        .collect()
+}
+
+/// The manifests of the add-ons that are switched off, without their images.
+pub(crate) fn switched_off(spec: &ClusterSpec, stack: &Stack) -> Vec<Manifest> {
+    let input = Input {
+        spec,
+        stack,
+        images: &BTreeMap::new(),
+    };
+    switchable()
+        .filter(|it| !it.is_enabled(spec, stack))
+        .filter_map(|it| (it.manifest)(&input))
+        .collect()
+}
+
+/// The kinds of the enabled add-ons' objects, as kubectl takes them: `deployment.apps,service`.
+pub(crate) fn kinds(spec: &ClusterSpec, stack: &Stack) -> String {
+    let objects = manifests(spec, stack, &BTreeMap::new())
+        .into_iter()
+        .flat_map(|it| it.objects);
+    let kinds = objects.filter_map(|object| {
+        let kind = object["kind"].as_str()?.to_lowercase();
+        Some(match object["apiVersion"].as_str()?.split_once('/') {
+            Some((group, _)) => format!("{kind}.{group}"),
+            None => kind,
+        })
+    });
+    Vec::from_iter(BTreeSet::from_iter(kinds)).join(",")
+}
+
+/// Rejects a key under `addons` that switches nothing.
+pub(crate) fn check_switches(spec: &ClusterSpec) -> Result<(), String> {
+    let known = Vec::from_iter(switchable().map(|it| it.name));
+    match spec.addons.keys().find(|it| !known.contains(&it.as_str())) {
+        Some(name) => Err(format!(
+            "addons.{name}: no such add-on has a switch: use one of {}",
+            known.join(", ")
+        )),
+        None => Ok(()),
+    }
+}
+
+/// The upstream releases of Kubernetes and of all add-ons. See [`official::releases`].
+pub(crate) fn releases(
+    kubernetes: Kubernetes,
+    chosen: &BTreeMap<String, String>,
+) -> Result<Vec<Release>, String> {
+    official::releases(kubernetes, ALL.iter().flat_map(|it| it.releases), chosen)
+}
+
+/// Whether a component is downloaded only if its version is named.
+pub(crate) fn is_on_request(component: &str) -> bool {
+    let optional = ALL
+        .iter()
+        .filter(|it| matches!(it.enabled, Enabled::Switch { default: false }));
+    optional
+        .flat_map(|it| it.releases)
+        .any(|it| it.component == component)
+}

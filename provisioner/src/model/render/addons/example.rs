@@ -1,0 +1,42 @@
+//! A template for new add-ons. Only tests compile it.
+
+use serde_json::json;
+
+use super::{Addon, Enabled, Input};
+use crate::model::render::manifest::{Manifest, object};
+use crate::model::stack::official::{Row, Template};
+
+const NAME: &str = "example";
+const IMAGE: &str = "images/example.tar";
+
+pub(super) const ADDON: Addon = Addon {
+    name: NAME,
+    enabled: Enabled::Switch { default: true },
+    releases: &[Row {
+        component: NAME,
+        version: "1.0.0",
+        tested: None,
+        licence: "Apache-2.0",
+        items: &[IMAGE],
+        place: Template::Image("registry.example.org/example:v{version}"),
+    }],
+    manifest: |input| Some(manifest(input)),
+};
+
+fn manifest(input: &Input<'_>) -> Manifest {
+    let labels = json!({"app": NAME});
+    let pod = json!({"containers": [{"name": NAME, "image": input.image(IMAGE)}]});
+    let set = json!({"spec": {
+        "selector": {"matchLabels": labels},
+        "template": {"metadata": {"labels": labels}, "spec": pod},
+    }});
+    Manifest {
+        name: NAME,
+        objects: vec![object(
+            ["apps/v1", "StatefulSet"],
+            Some("kube-system"),
+            NAME,
+            set,
+        )],
+    }
+}

@@ -1,0 +1,173 @@
+//! F5's NGINX Ingress Controller (nginx/kubernetes-ingress, 5.5). It serves Ingress objects alone: its own kinds of objects
+//! would have to be declared to the API first.
+
+pub mod template;
+
+use config::cluster::{ClusterSpec, IngressController};
+use serde_json::{Value, json};
+
+use super::{
+    CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, NAMESPACE, class, daemon_set, field,
+    forwarded, mutual_tls, objects,
+};
+use crate::model::render::manifest::{CONFIG_MAP, Manifest, object, rule};
+use crate::model::render::registrar::api_name;
+use crate::model::stack::{self, Stack};
+
+pub(super) const NAME: &str = "nginx-ingress";
+const CONTROLLER: &str = "nginx.org/ingress-controller";
+/// The ConfigMap with the patched template, and where it is mounted.
+const TEMPLATE: &str = "nginx-ingress-template";
+const TEMPLATE_DIRECTORY: &str = "/etc/gatehouse";
+const SNIPPETS: &str = "http-snippets";
+/// The key of the sources that may set the client's address.
+pub(super) const TRUSTED: &str = "set-real-ip-from";
+/// Servers of Ingress objects listen there, whatever its flags say of the default one.
+const HTTP: u16 = 80;
+const HTTPS: u16 = 443;
+const READY: u16 = 8081;
+
+pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manifest {
+    let roles = [everywhere(), at_home()];
+    let mut objects = objects(NAME, roles, config(spec, stack), Some(class(CONTROLLER)));
+    // Filled in when it is applied: extracting the template from the image is too slow for every plan.
+    let empty = json!({"data": {template::FILE: ""}});
+    objects.push(object(CONFIG_MAP, NAMESPACE, TEMPLATE, empty));
+    let mut set = daemon_set(
+        NAME,
+        stack,
+        &spec.ingress_config.f5,
+        &container(stack, image),
+    );
+    let pod = &mut set["spec"]["template"];
+    pod["spec"]["volumes"] = json!([{"name": "template", "configMap": {"name": TEMPLATE}}]);
+    // It reads the template only at startup.
+    pod["metadata"]["annotations"]["gatehouse/template"] = template::revision().into();
+    objects.extend(mutual_tls::with_listener(set, NAME, stack, HTTP));
+    Manifest {
+        name: "F5 ingress controller",
+        objects,
+    }
+}
+
+/// Limits and timeouts that match the router's defaults, and the operator's own keys.
+fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
+    let mut defaults = json!({
+        // The router terminates TLS and redirects plain HTTP. `ssl-redirect` looks at NGINX's own connection and would loop;
+        // `redirect-to-https` makes X-Forwarded-Proto https.
+        "ssl-redirect": "false",
+        "redirect-to-https": "true",
+        "stream-snippets": mutual_tls::stream_snippet(),
+        "client-max-body-size": "0",
+        "proxy-buffering": "false",
+        "proxy-buffer-size": HEAD_SIZE,
+        "proxy-buffers": format!("4 {HEAD_SIZE}"),
+        "proxy-connect-timeout": format!("{CONNECT_SECONDS}s"),
+        // NGINX answers 502 while all pods of a Service count as failed, so the default turns a short outage into one of 10 s.
+        "fail-timeout": "3s",
+        "proxy-read-timeout": format!("{IDLE_SECONDS}s"),
+        "proxy-send-timeout": format!("{IDLE_SECONDS}s"),
+        "keepalive": "64",
+        "worker-connections": "16384",
+        // The name that resolves to the routers in every cluster.
+        "external-status-address": api_name(spec),
+    });
+    let passthrough = stack.mutual_tls.stage.is_passthrough(spec);
+    let mut snippets = format!(
+        "{}large_client_header_buffers 4 {HEAD_SIZE};\n\
+         proxy_request_buffering off;\n\
+         proxy_socket_keepalive on;\n\
+         underscores_in_headers on;\n\
+         ignore_invalid_headers off;\n\
+         absolute_redirect off;\n",
+        template::variables(passthrough)
+    );
+    // With passthrough, no router removes the headers that a client sends.
+    if !passthrough {
+        defaults["real-ip-header"] = "X-Forwarded-For".into();
+        defaults["real-ip-recursive"] = "true".into();
+        defaults[TRUSTED] = forwarded::sources(spec).join(",").into();
+        defaults["server-snippets"] = forwarded::SERVER_SNIPPET.into();
+        snippets += &forwarded::http_snippet(spec);
+    }
+    if stack.linkerd {
+        // Linkerd's proxy accepts every connection and reports a dead pod by status. An application may send the same
+        // statuses, so they must not mark its pods as failed.
+        snippets += "proxy_next_upstream error timeout http_502 http_503 http_504;\nproxy_next_upstream_tries 3;\n";
+        defaults["max-fails"] = "0".into();
+    }
+    defaults[SNIPPETS] = snippets.into();
+    super::config(defaults, &spec.ingress_config.f5)
+}
+
+/// What it has to see of the whole cluster.
+fn everywhere() -> Vec<Value> {
+    let read = ["get", "list", "watch"];
+    let networking = "networking.k8s.io";
+    vec![
+        rule("", &["namespaces", "pods", "secrets", "services"], &read),
+        rule("discovery.k8s.io", &["endpointslices"], &read),
+        rule(networking, &["ingresses", "ingressclasses"], &read),
+        rule(networking, &["ingresses/status"], &["update"]),
+        rule("", &["events"], &["create", "patch", "list"]),
+    ]
+}
+
+/// Its configuration, and the labels with which it notes its version on its own pods.
+fn at_home() -> Vec<Value> {
+    vec![
+        rule("", &["configmaps"], &["get", "list", "watch"]),
+        rule("", &["pods"], &["update"]),
+        rule("apps", &["daemonsets"], &["get"]),
+    ]
+}
+
+fn container(stack: &Stack, image: &str) -> Value {
+    let mut container = json!({
+        "name": "controller",
+        "image": image,
+        "imagePullPolicy": "IfNotPresent",
+        "args": [
+            format!("-nginx-configmaps=$(POD_NAMESPACE)/{NAME}"),
+            format!("-ingress-class={CLASS}"),
+            format!("-ingress-template-path={TEMPLATE_DIRECTORY}/{}", template::FILE),
+            "-report-ingress-status=true",
+            "-enable-custom-resources=false",
+            // All of them write the same address, so a dead leader would only delay it.
+            "-enable-leader-election=false",
+            "-enable-telemetry-reporting=false",
+            "-nginx-status=false",
+            // Pods have no addresses of IPv6.
+            "-disable-ipv6=true",
+            "-health-status=true",
+            "-health-status-uri=/healthz",
+            format!("-ready-status-port={READY}"),
+        ],
+        "env": [
+            field("POD_NAME", "metadata.name"),
+            field("POD_NAMESPACE", "metadata.namespace"),
+        ],
+        "ports": mutual_tls::ports(stack, HTTP, HTTPS),
+        "volumeMounts": [{"name": "template", "mountPath": TEMPLATE_DIRECTORY, "readOnly": true}],
+        // Until every worker's kube-proxy has heard that it goes.
+        "lifecycle": {"preStop": {"exec": {"command": ["/bin/sleep", "5"]}}},
+        "readinessProbe": {
+            "httpGet": {"path": "/nginx-ready", "port": READY},
+            "periodSeconds": 1,
+        },
+        "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}},
+        "securityContext": {
+            "allowPrivilegeEscalation": false,
+            "capabilities": {"add": ["NET_BIND_SERVICE"], "drop": ["ALL"]},
+            "runAsNonRoot": true,
+            "runAsUser": 101,
+        },
+    });
+    let version = stack.version(stack::ingress::image(IngressController::F5));
+    if let Some(arguments) = container["args"].as_array_mut()
+        && version.is_none_or(|it| it >= stack::at(5, 5, 0))
+    {
+        arguments.push("-allow-empty-ingress-host=true".into());
+    }
+    container
+}

@@ -1,0 +1,106 @@
+//! Changes to the template from which F5's controller generates NGINX's configuration. No ConfigMap key enables WebSockets for
+//! all Ingresses or passes the router's forwarded headers on, so the image's own template is patched.
+
+/// The template's name, in the root directory of the image and in the ConfigMap that holds the patched copy.
+pub const FILE: &str = "nginx.ingress.tmpl";
+
+/// One replacement, made wherever `old` occurs.
+struct Patch {
+    purpose: &'static str,
+    old: &'static str,
+    new: &'static str,
+}
+
+const PATCHES: [Patch; 5] = [
+    Patch {
+        purpose: "enable WebSockets",
+        old: "if $location.Websocket",
+        new: "if true",
+    },
+    Patch {
+        purpose: "reuse connections to pods",
+        old: "Connection $connection_upgrade;",
+        new: "Connection $gatehouse_connection;",
+    },
+    Patch {
+        purpose: "pass on the client's address",
+        old: "X-Forwarded-For $proxy_add_x_forwarded_for;",
+        new: "X-Forwarded-For $gatehouse_forwarded_for;",
+    },
+    Patch {
+        purpose: "pass on the router's port",
+        old: "X-Forwarded-Port $server_port;",
+        new: "X-Forwarded-Port $gatehouse_forwarded_port;",
+    },
+    Patch {
+        purpose: "keep the port in the Host header",
+        old: "Host $host;",
+        new: "Host $gatehouse_host;",
+    },
+];
+
+/// Defines the variables that the patches use. `$gatehouse_untrusted` is 0 for requests from routers.
+const VARIABLES: &str = "\
+map $http_upgrade $gatehouse_connection { default upgrade; '' ''; }
+map $gatehouse_untrusted$http_x_forwarded_for $gatehouse_forwarded_for { default $remote_addr; ~^0. $http_x_forwarded_for; }
+map $http_x_forwarded_port $gatehouse_forwarded_port { default $http_x_forwarded_port; '' $server_port; }
+map $http_host $gatehouse_host { default $http_host; '' $host; }
+";
+
+/// The same where requests come from clients directly, whose forwarded headers are untrusted.
+const PASSTHROUGH_VARIABLES: &str = "\
+map $http_upgrade $gatehouse_connection { default upgrade; '' ''; }
+map $remote_addr $gatehouse_forwarded_for { default $remote_addr; }
+map $server_port $gatehouse_forwarded_port { default $server_port; }
+map $http_host $gatehouse_host { default $http_host; '' $host; }
+";
+
+/// The definitions for a cluster whose applications use TLS passthrough, or do not.
+pub(super) fn variables(passthrough: bool) -> &'static str {
+    match passthrough {
+        true => PASSTHROUGH_VARIABLES,
+        false => VARIABLES,
+    }
+}
+
+/// Changes whenever the patches do.
+pub(super) fn revision() -> String {
+    agent::sha256::of(PATCHES.map(|it| [it.old, it.new].concat()).concat())
+}
+
+/// Patches the image's template.
+///
+/// # Errors
+/// Names the first patch that does not apply.
+pub fn patch(template: &str) -> Result<String, String> {
+    let mut text = template.to_owned();
+    for Patch { purpose, old, new } in PATCHES {
+        if !text.contains(old) {
+            return Err(format!(
+                "/{FILE} does not contain `{old}`, so it cannot be patched to {purpose}"
+            ));
+        }
+        text = text.replace(old, new);
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_patch_applies_everywhere_or_is_named() {
+        let template = PATCHES.map(|it| it.old).join("\n").repeat(2);
+        let patched = patch(&template).unwrap();
+        for Patch { purpose, old, new } in PATCHES {
+            assert_eq!(patched.matches(new).count(), 2, "{purpose}");
+            let error = patch(&template.replace(old, "")).unwrap_err();
+            assert!(error.contains(purpose), "{error}");
+        }
+        let used = patched.split([' ', ';']).filter(|it| it.starts_with('$'));
+        for variable in used {
+            assert!(VARIABLES.contains(&format!("{variable} {{")), "{variable}");
+        }
+    }
+}

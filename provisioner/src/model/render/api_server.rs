@@ -1,0 +1,223 @@
+//! kube-apiserver.
+
+use agent::component::{Authority, Component, Shared, Trace};
+use agent::layout;
+use config::ports::API_SERVER;
+use serde_json::{Value, json};
+
+use super::unit::{self, CommandLine};
+use super::{
+    Context, api_answers, authority, client, empty, etcd_endpoint, item, nth, server, shared, text,
+    unit_file, yaml,
+};
+
+/// As whom API servers call kubelets. `manifests` gives this user its rights there.
+pub(super) const USER: &str = "kube-apiserver";
+
+/// Subresources that lead into pods and nodes.
+const WAYS_IN: [&str; 6] = [
+    "pods/exec",
+    "pods/attach",
+    "pods/portforward",
+    "pods/proxy",
+    "nodes/proxy",
+    "services/proxy",
+];
+
+const AUDIT_POLICY: &str = "/etc/kubernetes/audit-policy.yaml";
+const READINESS_POLICY: &str = "/etc/kubernetes/readiness-policy.jsonl";
+
+pub(super) fn component(context: &Context<'_>) -> Component {
+    const SERVER: &str = "/etc/kubernetes/pki/apiserver";
+    const ETCD: &str = "/etc/kubernetes/pki/apiserver-etcd";
+    const KUBELET: &str = "/etc/kubernetes/pki/apiserver-kubelet";
+    const PROXY: &str = "/etc/kubernetes/pki/front-proxy";
+    let (spec, host) = (context.spec, context.host);
+    let domain = &spec.dns.cluster_domain;
+    let any = if host.address.is_ipv4() {
+        "0.0.0.0"
+    } else {
+        "::"
+    };
+    let command = CommandLine::new(context.stack, "kube-apiserver")
+        .flag("advertise-address", host.address)
+        .flag("bind-address", any)
+        .flag("secure-port", API_SERVER)
+        .flag("tls-cert-file", format!("{SERVER}.crt"))
+        .flag("tls-private-key-file", format!("{SERVER}.key"))
+        .flag("tls-min-version", "VersionTLS12")
+        // Only this host's member: when masters come and go, no other API server has to know.
+        .flag("etcd-servers", etcd_endpoint())
+        .flag("etcd-cafile", authority(Authority::Etcd))
+        .flag("etcd-certfile", format!("{ETCD}.crt"))
+        .flag("etcd-keyfile", format!("{ETCD}.key"))
+        .flag(
+            "encryption-provider-config",
+            layout::shared(Shared::Encryption),
+        )
+        .flag("client-ca-file", authority(Authority::Cluster))
+        .flag("authorization-mode", "Node,RBAC,ABAC")
+        .flag("authorization-policy-file", READINESS_POLICY)
+        .flag(
+            "enable-admission-plugins",
+            "NamespaceLifecycle,NodeRestriction,ServiceAccount",
+        )
+        .flag("allow-privileged", true)
+        .flag("profiling", false)
+        .flag(
+            "kubelet-certificate-authority",
+            authority(Authority::Cluster),
+        )
+        .flag("kubelet-client-certificate", format!("{KUBELET}.crt"))
+        .flag("kubelet-client-key", format!("{KUBELET}.key"))
+        // Masters know no names of nodes.
+        .flag("kubelet-preferred-address-types", "InternalIP")
+        .flag(
+            "requestheader-client-ca-file",
+            authority(Authority::FrontProxy),
+        )
+        .flag("requestheader-allowed-names", "front-proxy")
+        .flag("requestheader-extra-headers-prefix", "X-Remote-Extra-")
+        .flag("requestheader-group-headers", "X-Remote-Group")
+        .flag("requestheader-username-headers", "X-Remote-User")
+        .flag("proxy-client-cert-file", format!("{PROXY}.crt"))
+        .flag("proxy-client-key-file", format!("{PROXY}.key"))
+        // No kube-proxy runs on masters: Services are reached by the addresses of their pods.
+        .flag("enable-aggregator-routing", true)
+        .flag(
+            "service-account-issuer",
+            format!("https://kubernetes.default.svc.{domain}"),
+        )
+        .flag(
+            "service-account-key-file",
+            layout::shared(Shared::ServiceAccountPublic),
+        )
+        .flag(
+            "service-account-signing-key-file",
+            layout::shared(Shared::ServiceAccountKey),
+        )
+        .flag("service-account-lookup", true)
+        .flag("service-cluster-ip-range", spec.networks.services)
+        // For so long it says that it is not ready and serves on, so that balancers lead their clients elsewhere.
+        .flag("shutdown-delay-duration", "3s")
+        .flag("audit-policy-file", AUDIT_POLICY)
+        .flag("audit-log-path", "/var/log/kubernetes/audit.log")
+        .flag("audit-log-maxage", 30)
+        .flag("audit-log-maxbackup", 10)
+        .flag("audit-log-maxsize", 100);
+    let own = [
+        "LogsDirectory=kubernetes",
+        "LogsDirectoryMode=0700",
+        "LimitNOFILE=65536",
+        super::OUTLIVES_PODS,
+        // It would wait a minute for watches, which never end by themselves. Three seconds of it are the delay above.
+        "TimeoutStopSec=8",
+    ];
+    let mut certificate = server(client(SERVER, Authority::Cluster, USER, None), host);
+    certificate.names.extend([
+        "kubernetes".to_owned(),
+        "kubernetes.default".to_owned(),
+        "kubernetes.default.svc".to_owned(),
+        format!("kubernetes.default.svc.{domain}"),
+        nth(&spec.networks.services, 1).to_string(),
+        format!("api-{}.{}", spec.name, spec.dns.zone),
+    ]);
+    Component {
+        files: vec![
+            item("kube-apiserver"),
+            shared(Shared::AuthorityCertificate(Authority::Cluster)),
+            shared(Shared::AuthorityCertificate(Authority::Etcd)),
+            shared(Shared::AuthorityCertificate(Authority::FrontProxy)),
+            shared(Shared::AuthorityKey(Authority::FrontProxy)),
+            shared(Shared::ServiceAccountKey),
+            shared(Shared::ServiceAccountPublic),
+            shared(Shared::Encryption),
+            text(READINESS_POLICY, readiness_policy()),
+            text(AUDIT_POLICY, yaml::document(&audit_policy())),
+            unit_file(
+                "kube-apiserver.service",
+                unit::service(
+                    "Kubernetes API server",
+                    "etcd.service",
+                    &command,
+                    &[&own, unit::CONFINED],
+                ),
+            ),
+        ],
+        certificates: vec![
+            certificate,
+            client(ETCD, Authority::Etcd, "kube-apiserver", None),
+            client(KUBELET, Authority::Cluster, USER, None),
+            client(PROXY, Authority::FrontProxy, "front-proxy", None),
+        ],
+        unit: Some("kube-apiserver.service"),
+        ready: Some(api_answers()),
+        interrupts: Some("requests to this API server"),
+        leaves: vec![Trace::Folder("/var/log/kubernetes".to_owned())],
+        ..empty("kube-apiserver")
+    }
+}
+
+/// Registrars and the workers' balancers request `/readyz` without a certificate. A tenant can remove any RBAC binding that
+/// allows this, but cannot edit a file on a master.
+fn readiness_policy() -> String {
+    let rule = json!({
+        "apiVersion": "abac.authorization.kubernetes.io/v1beta1",
+        "kind": "Policy",
+        "spec": {"group": "system:unauthenticated", "readonly": true, "nonResourcePath": "/readyz"},
+    });
+    format!("{rule}\n")
+}
+
+/// Who changed what, without what stands in secrets; who read secrets; and who entered a pod or used a proxy. Not what the
+/// cluster's own parts look at all day long.
+fn audit_policy() -> Value {
+    json!({
+        "apiVersion": "audit.k8s.io/v1",
+        "kind": "Policy",
+        "omitStages": ["RequestReceived"],
+        "rules": [
+            // First, since their verb is `get` when they come as WebSockets.
+            {
+                "level": "Metadata",
+                "resources": [{"group": "", "resources": WAYS_IN}],
+            },
+            {
+                "level": "None",
+                "resources": [
+                    {"group": "", "resources": ["events"]},
+                    {"group": "events.k8s.io", "resources": ["events"]},
+                    {"group": "coordination.k8s.io", "resources": ["leases"]},
+                ],
+            },
+            {
+                "level": "None",
+                "userGroups": ["system:nodes"],
+                "verbs": ["get", "list", "watch"],
+            },
+            {
+                "level": "None",
+                "users": [
+                    "system:kube-controller-manager",
+                    "system:kube-scheduler",
+                    "system:kube-proxy",
+                    "system:apiserver",
+                ],
+                "verbs": ["get", "list", "watch"],
+            },
+            {
+                "level": "None",
+                "nonResourceURLs": ["/healthz*", "/livez*", "/readyz*", "/version", "/openapi*"],
+            },
+            {
+                "level": "Metadata",
+                "resources": [
+                    {"group": "", "resources": ["secrets", "serviceaccounts/token"]},
+                    {"group": "authentication.k8s.io", "resources": ["tokenreviews"]},
+                ],
+            },
+            {"level": "None", "verbs": ["get", "list", "watch"]},
+            {"level": "Metadata"},
+        ],
+    })
+}

@@ -1,0 +1,272 @@
+//! flannel, by which pods of all hosts reach each other, and API servers reach pods.
+
+use std::net::IpAddr;
+
+use agent::component::{Authority, Component, File, Probe, Shared, Trace};
+use agent::isolation::Stage;
+use agent::layout;
+use config::cluster::{ClusterSpec, NetworkBackend};
+use serde_json::json;
+
+use super::unit::{self, CommandLine};
+use super::{
+    Context, authority, client, empty, etcd_endpoint, item, shared, text, unit_file, wireguard,
+};
+
+/// Its unit.
+pub const UNIT: &str = "flanneld.service";
+
+/// Its VXLAN device.
+pub const DEVICE: &str = layout::FLANNEL_DEVICE;
+
+/// Where flannel's network stands in etcd. It waits until somebody has written it.
+pub const NETWORK_KEY: &str = "/coreos.com/network/config";
+
+/// Below it stand the hosts' subnets, each leased to an address.
+pub const SUBNETS: &str = "/coreos.com/network/subnets/";
+
+/// What flannel tells of this host's subnet.
+pub const SUBNET: &str = layout::FLANNEL_SUBNET;
+/// Belongs to flanneld's user and exists while the unit runs.
+const RUNTIME: &str = "/run/flanneld";
+/// flanneld's own copy of [`SUBNET`]. Root does not trust it.
+const OWN_SUBNET: &str = "/run/flanneld/subnet.env";
+const LOCK_SCRIPT: &str = "/etc/flannel/share-iptables-lock";
+const TEMPLATE: &str = "/etc/cni/net.d/10-gatehouse.template";
+const CNI: &str = "/etc/cni/net.d/10-gatehouse.conflist";
+const SCRIPT: &str = "/etc/flannel/configure-cni";
+const DEVICE_SCRIPT: &str = "/etc/flannel/create-device";
+const SYSCTL: &str = "/etc/sysctl.d/90-gatehouse.conf";
+const SYSCTLS: [(&str, &str); 2] = [
+    ("net.ipv4.ip_forward", "1"),
+    ("net.bridge.bridge-nf-call-iptables", "1"),
+];
+
+/// What stands there.
+#[must_use]
+pub fn network(spec: &ClusterSpec) -> String {
+    let backend = match spec.networks.backend {
+        NetworkBackend::Vxlan => {
+            json!({"Type": "vxlan", "VNI": 1, "Port": spec.networks.vxlan_port})
+        }
+        NetworkBackend::HostGw => json!({"Type": "host-gw"}),
+    };
+    let network = spec.networks.pods.to_string();
+    json!({"Network": network, "SubnetLen": 24, "Backend": backend}).to_string()
+}
+
+/// The MAC address of a host's VXLAN device.
+///
+/// flannel would pick a random one at each boot. Its peers miss such a change if etcd was compacted while they were
+/// disconnected, because they then compare leases by subnet only. Leases belong to addresses, so this follows the address.
+#[must_use]
+pub fn mac_address(address: IpAddr) -> String {
+    let [a, b, c, d] = match address {
+        IpAddr::V4(address) => address.octets(),
+        IpAddr::V6(address) => std::array::from_fn(|index| address.octets()[12 + index]),
+    };
+    // Unicast, locally administered.
+    format!("02:67:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
+}
+
+pub(super) fn component(context: &Context<'_>) -> Component {
+    const STEM: &str = "/etc/flannel/etcd";
+    let pods = context.spec.networks.pods.to_string();
+    let command = CommandLine::new(context.stack, "flanneld")
+        // A master's own member, or whichever a worker's balancer finds: no host has to know when masters change.
+        .flag("etcd-endpoints", etcd_endpoint())
+        .flag("etcd-prefix", NETWORK_KEY.trim_end_matches("/config"))
+        .flag("etcd-cafile", format!("/run/credentials/{UNIT}/ca.crt"))
+        .flag("etcd-certfile", format!("/run/credentials/{UNIT}/etcd.crt"))
+        .flag("etcd-keyfile", format!("/run/credentials/{UNIT}/etcd.key"))
+        .flag("iface", context.host.address)
+        .flag("ip-masq", true)
+        .flag("subnet-file", OWN_SUBNET);
+    let create = format!("ExecStartPre=+{DEVICE_SCRIPT}");
+    let is_vxlan = context.spec.networks.backend == NetworkBackend::Vxlan;
+    let device: &[&str] = if is_vxlan { &[&create] } else { &[] };
+    // It parses what workers write to etcd, so it is not root: even without capabilities, root could read a master's keys
+    // and give orders to systemd. Commands with `+` run unconfined.
+    let own = [
+        "Type=notify",
+        // After a compacted watch it ignores SIGTERM for about 100 s. It has nothing to save.
+        "TimeoutStopSec=2",
+        "OOMScoreAdjust=-999",
+        "DynamicUser=yes",
+        "CapabilityBoundingSet=CAP_NET_ADMIN CAP_NET_RAW",
+        "AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW",
+        "RuntimeDirectory=flanneld",
+        &format!("LoadCredential=ca.crt:{}", authority(Authority::Etcd)),
+        &format!("LoadCredential=etcd.crt:{STEM}.crt"),
+        &format!("LoadCredential=etcd.key:{STEM}.key"),
+        "ExecStartPre=-+/sbin/modprobe -a br_netfilter vxlan",
+        &format!("ExecStartPre=-+/lib/systemd/systemd-sysctl {SYSCTL}"),
+        &format!("ExecStartPre=+{LOCK_SCRIPT}"),
+        // If its lease is gone, it asks for the subnet in this file again.
+        &format!("ExecStartPre=/bin/sh -c '[ ! -e {SUBNET} ] || cp {SUBNET} {OWN_SUBNET}'"),
+        &format!("ExecStartPost=+{SCRIPT}"),
+    ];
+    let is_encrypted = context.stage() >= Stage::Send;
+    let mut after = "etcd.service gatehouse-masters-etcd.service".to_owned();
+    if is_encrypted {
+        // No pod's packet leaves unencrypted after a boot.
+        after = format!("{after} {}", wireguard::UNIT);
+    }
+    let mut component = Component {
+        files: vec![
+            item("flanneld"),
+            shared(Shared::AuthorityCertificate(Authority::Etcd)),
+            text(SYSCTL, sysctls()),
+            text(TEMPLATE, template()),
+            File {
+                mode: 0o755,
+                ..text(SCRIPT, script(is_encrypted))
+            },
+            File {
+                mode: 0o755,
+                ..text(LOCK_SCRIPT, lock_script())
+            },
+            unit_file(
+                UNIT,
+                unit::service(
+                    "flannel, the network of pods",
+                    &after,
+                    &command,
+                    &[unit::CONFINED, &own, device],
+                ),
+            ),
+        ],
+        certificates: vec![client(STEM, Authority::Etcd, "flannel", None)],
+        sysctls: &SYSCTLS,
+        unit: Some(UNIT),
+        ready: Some(Probe::Command(
+            ["/usr/bin/test", "-s", CNI].map(str::to_owned).into(),
+        )),
+        interrupts: Some("traffic of its pods to other hosts, briefly, if its device changes"),
+        leaves: vec![
+            Trace::Device(DEVICE.to_owned()),
+            Trace::Device("cni0".to_owned()),
+            Trace::Folder("/run/flannel".to_owned()),
+            Trace::Folder(CNI.to_owned()),
+            Trace::Folder("/var/lib/cni".to_owned()),
+            Trace::Chains("FLANNEL-".to_owned()),
+            Trace::Rules(pods.clone()),
+            Trace::Routes(pods),
+        ],
+        ..empty("flannel")
+    };
+    if is_vxlan {
+        component.files.push(File {
+            mode: 0o755,
+            ..text(DEVICE_SCRIPT, device_script(context))
+        });
+    }
+    component
+}
+
+/// flanneld keeps an existing device that has the right VNI, addresses and port (`pkg/backend/vxlan/device.go`).
+fn device_script(context: &Context<'_>) -> String {
+    let (address, port) = (context.host.address, context.spec.networks.vxlan_port);
+    let mac = mac_address(address);
+    format!(
+        r#"#!/bin/sh
+# Creates flannel's VXLAN device with a MAC address that survives reboots. Run by {UNIT}.
+set -eu
+uplink=$(ip -o address show to {address} | awk '{{ print $2; exit }}')
+[ -n "$uplink" ] || {{ echo "no device has the address {address}" >&2; exit 1; }}
+case $(ip -details -o link show dev {DEVICE} 2>/dev/null) in
+    *"vxlan id 1 local {address} dev $uplink "*"dstport {port} "*) ;;
+    # In place, so that its routes stay.
+    *"vxlan id 1 "*" dev $uplink "*"dstport {port} "*) ip link set {DEVICE} type vxlan local {address} ;;
+    *)
+        ip link delete {DEVICE} 2>/dev/null || :
+        ip link add {DEVICE} address {mac} type vxlan id 1 local {address} dev "$uplink" dstport {port} nolearning ;;
+esac
+# Setting it flushes the neighbour table, even if it does not change.
+ip -o link show dev {DEVICE} | grep -q {mac} || ip link set {DEVICE} address {mac}
+# flanneld would do this itself, but may not change sysctls. The file is absent without IPv6.
+echo 0 2>/dev/null >/proc/sys/net/ipv6/conf/{DEVICE}/accept_ra || :
+"#
+    )
+}
+
+/// The legacy backend of iptables loads modules and takes a lock that only root can open. The nft backend does neither.
+fn lock_script() -> String {
+    format!(
+        r#"#!/bin/sh
+# Lets flanneld's user take the lock of iptables-legacy. Run by {UNIT}.
+set -eu
+case $(iptables --version) in *nf_tables*) exit 0 ;; esac
+for table in filter nat; do iptables --wait --table $table --list-rules OUTPUT >/dev/null; done
+chgrp --reference={RUNTIME} /run/xtables.lock
+chmod g+r /run/xtables.lock
+"#
+    )
+}
+
+fn sysctls() -> String {
+    let why = "# Packets of pods are forwarded, and Services work between pods of one host.\n";
+    let lines = SYSCTLS.map(|(name, value)| format!("{name} = {value}\n"));
+    why.to_owned() + &lines.concat()
+}
+
+/// CNI's configuration but for the subnet and what a packet may hold.
+fn template() -> String {
+    let network = json!({
+        "cniVersion": "0.3.1",
+        "name": "gatehouse",
+        "plugins": [
+            {
+                "type": "bridge",
+                "bridge": "cni0",
+                "isDefaultGateway": true,
+                "hairpinMode": true,
+                "mtu": "@MTU@",
+                "ipam": {"type": "host-local", "ranges": [[{"subnet": "@SUBNET@"}]]},
+            },
+            {"type": "portmap", "capabilities": {"portMappings": true}},
+        ],
+    });
+    format!("{network:#}\n")
+}
+
+/// Fills it in once flannel has a subnet. The runtimes look at files of other names only, and never see half a file.
+///
+/// A host may get another subnet: after a restore, with another address, or after a day without flannel. The bridge keeps
+/// the old one, and CNI's plugin then refuses every new pod.
+fn script(is_encrypted: bool) -> String {
+    // flannel derives its MTU from the uplink, and does not know of the tunnel.
+    let lower_mtu = match is_encrypted {
+        true => format!(
+            " | awk -F = -v OFS== '$1 == \"FLANNEL_MTU\" {{ $2 -= {} }} 1'",
+            wireguard::OVERHEAD_BYTES
+        ),
+        false => String::new(),
+    };
+    format!(
+        "#!/bin/sh\n\
+         # Tells CNI's plugins which subnet flannel has leased for this host. Run by flanneld.service.\n\
+         set -eu\n\
+         # Only plain assignments are taken from the file that flanneld wrote.\n\
+         mkdir -p /run/flannel\n\
+         grep -Ex 'FLANNEL_[A-Z0-9_]+=[0-9a-z./]+' {OWN_SUBNET}{lower_mtu} >{SUBNET}.new\n\
+         mv {SUBNET}.new {SUBNET}\n\
+         . {SUBNET}\n\
+         network=${{FLANNEL_SUBNET%.*}}.0/24\n\
+         sed -e \"s|@SUBNET@|$network|\" -e \"s|\\\"@MTU@\\\"|$FLANNEL_MTU|\" {TEMPLATE} >{CNI}.new\n\
+         if cmp -s {CNI}.new {CNI}; then rm {CNI}.new; else mv {CNI}.new {CNI}; fi\n\
+         bridge=$(ip -4 -o address show dev cni0 2>/dev/null) || exit 0\n\
+         case \"$bridge \" in *\" $FLANNEL_SUBNET \"*) exit 0 ;; esac\n\
+         echo \"the subnet is new: $FLANNEL_SUBNET; kubelet starts this host's pods anew\"\n\
+         ip link delete cni0\n\
+         grep -ls kubepods /proc/[0-9]*/cgroup | cut -d / -f 3 | xargs -r kill -KILL || :\n"
+    )
+}
+
+/// Where CNI's plugins are.
+pub(super) fn plugins() -> String {
+    layout::program("cni")
+}
+
+/// The folder of CNI's configuration.
+pub(super) const CNI_FOLDER: &str = "/etc/cni/net.d";

@@ -1,0 +1,168 @@
+//! Images that no host downloads: they come with the bundle, and the runtime takes them in.
+
+use std::collections::BTreeSet;
+
+use agent::component::{Component, File};
+use agent::layout;
+use config::cluster::Runtime;
+
+use super::{Context, addons, empty, item};
+use crate::model::stack::Stack;
+
+/// What an image is called, by its item in the bundle. Empty if the bundle does not say.
+pub(super) fn reference<'a>(context: &Context<'a>, item: &str) -> &'a str {
+    context.images.get(item).map_or("", String::as_str)
+}
+
+/// Keeps kubelet's garbage collection from deleting an image. Docker has no equivalent.
+const PINNED: &str = "io.cri-containerd.pinned";
+/// A worker chooses how many it lists.
+const MOST_UNPINNED: usize = 32;
+/// Marks the images that we have pinned.
+const OURS: &str = "gatehouse";
+
+fn items(context: &Context<'_>) -> Vec<&'static str> {
+    let of_addons = addons::enabled(context.spec, context.stack).flat_map(addons::Addon::images);
+    ["images/pause.tar"].into_iter().chain(of_addons).collect()
+}
+
+pub(super) fn component(context: &Context<'_>) -> Component {
+    let names = items(context);
+    Component {
+        commands: names.iter().flat_map(|it| load(context, it)).collect(),
+        files: names
+            .iter()
+            .map(|name| File {
+                mode: 0o644,
+                ..item(name)
+            })
+            .collect(),
+        ..empty("images")
+    }
+}
+
+fn load(context: &Context<'_>, item: &str) -> Vec<Vec<String>> {
+    let mut import = import(context.stack);
+    import.push(layout::program(item));
+    let image = full_name(reference(context, item));
+    let pin =
+        (context.stack.runtime == Runtime::Containerd).then(|| label(&image, ["pinned", "bundle"]));
+    [import].into_iter().chain(pin).collect()
+}
+
+/// Sets [`PINNED`] and [`OURS`]; an empty value removes a label.
+fn label(image: &str, [pinned, ours]: [&str; 2]) -> Vec<String> {
+    ctr(&[
+        "label",
+        "--",
+        image,
+        &format!("{PINNED}={pinned}"),
+        &format!("{OURS}={ours}"),
+    ])
+}
+
+fn ctr(arguments: &[&str]) -> Vec<String> {
+    let program = layout::program("ctr");
+    let line = [
+        &[program.as_str(), "--namespace=k8s.io", "images"],
+        arguments,
+    ]
+    .concat();
+    line.into_iter().map(str::to_owned).collect()
+}
+
+/// The command that lists images for [`repair`].
+#[must_use]
+pub fn list(stack: &Stack) -> Vec<String> {
+    match stack.runtime {
+        Runtime::Containerd => ctr(&["list", "--quiet", &format!("labels.{OURS}==bundle")]),
+        Runtime::Docker => {
+            let format = "--format={{.Repository}}:{{.Tag}}";
+            vec![
+                layout::program("docker"),
+                "images".to_owned(),
+                format.to_owned(),
+            ]
+        }
+    }
+}
+
+/// The component with just the commands that a runtime with the `listed` images needs, and the reason. `None`: it needs none.
+#[must_use]
+pub fn repair(context: &Context<'_>, listed: &str) -> Option<(Component, String)> {
+    let mut surplus: BTreeSet<String> = listed.lines().map(full_name).collect();
+    let mut missing = items(context);
+    missing.retain(|it| !surplus.remove(&full_name(reference(context, it))));
+    let mut commands: Vec<_> = missing.iter().flat_map(|it| load(context, it)).collect();
+    if context.stack.runtime == Runtime::Containerd {
+        commands.extend(
+            surplus
+                .iter()
+                .take(MOST_UNPINNED)
+                .map(|it| label(it, ["", ""])),
+        );
+    }
+    let reason = match missing.is_empty() {
+        true => "images of an earlier bundle are still pinned".to_owned(),
+        false => format!(
+            "the runtime lacks, or has not pinned, {}",
+            missing.join(", ")
+        ),
+    };
+    (!commands.is_empty()).then(|| {
+        (
+            Component {
+                commands,
+                ..component(context)
+            },
+            reason,
+        )
+    })
+}
+
+/// A reference as containerd stores it: `nginx:1` is `docker.io/library/nginx:1`.
+fn full_name(reference: &str) -> String {
+    match reference.split_once('/') {
+        Some(("docker.io", rest)) => full_name(rest),
+        Some((registry, _)) if registry.contains(['.', ':']) || registry == "localhost" => {
+            reference.to_owned()
+        }
+        Some(_) => format!("docker.io/{reference}"),
+        None => format!("docker.io/library/{reference}"),
+    }
+}
+
+/// The command that takes an image in, but for its file.
+pub fn import(stack: &Stack) -> Vec<String> {
+    let containerd = stack.version("ctr");
+    let (program, arguments): (_, &[&str]) = match stack.runtime {
+        Runtime::Docker => ("docker", &["load", "--input"]),
+        // Else it goes through the transfer service, which takes half as long again. Before 2.0 that is not the default.
+        Runtime::Containerd if containerd.is_some_and(|it| it.major >= 2) => (
+            "ctr",
+            &["--namespace=k8s.io", "images", "import", "--local"],
+        ),
+        Runtime::Containerd => ("ctr", &["--namespace=k8s.io", "images", "import"]),
+    };
+    let mut line = vec![layout::program(program)];
+    line.extend(arguments.iter().map(|&it| it.to_owned()));
+    line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_references_are_completed_as_containerd_does() {
+        for (short, full) in [
+            ("nginx:1", "docker.io/library/nginx:1"),
+            ("docker.io/nginx:1", "docker.io/library/nginx:1"),
+            ("nginx/nginx-ingress:5", "docker.io/nginx/nginx-ingress:5"),
+            ("registry.k8s.io/pause:3", "registry.k8s.io/pause:3"),
+            ("localhost/a:1", "localhost/a:1"),
+        ] {
+            assert_eq!([full_name(short), full_name(full)], [full; 2]);
+        }
+    }
+}

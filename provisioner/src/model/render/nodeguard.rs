@@ -1,0 +1,200 @@
+//! The node guard, which keeps strangers from the cluster's ports.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use agent::component::{Component, Probe, Trace};
+use agent::isolation::Stage;
+use agent::layout;
+use config::cluster::Monitoring;
+use config::guard::InboundMode;
+use config::ports::{API_SERVER, FLANNEL_VXLAN, KUBELET};
+use serde_json::{Value, json};
+
+use super::{Context, at, empty, item, live, registrar, unit, unit_file, wireguard, yaml};
+
+/// Its unit.
+pub const UNIT: &str = "nodeguard.service";
+pub(crate) const CONFIG: &str = "/etc/nodeguard/nodeguard.yaml";
+pub(crate) const PEERS: &str = "/etc/nodeguard/peers.d/cluster.yaml";
+/// How long a guard waits for a new SSH connection before it rolls a change back.
+pub(crate) const CONFIRM_SECONDS: u64 = 60;
+/// The isolated ports that pods may reach. Both servers authenticate their clients.
+pub(crate) const POD_PORTS: [u16; 2] = [API_SERVER, KUBELET];
+
+/// The guard's program, with this host's configuration.
+#[must_use]
+pub fn command(arguments: &[&str]) -> Vec<String> {
+    let mut line = vec![layout::program("nodeguard")];
+    line.extend(arguments.iter().map(|&it| it.to_owned()));
+    line.extend(["--config", CONFIG].map(str::to_owned));
+    line
+}
+
+pub(super) fn component(context: &Context<'_>) -> Component {
+    let (spec, host) = (context.spec, context.host);
+    let mut config = json!({
+        "cluster": spec.name,
+        "node": host.name,
+        "role": context.role.as_str(),
+        "addresses": addresses(context, &host.name),
+        "pods": {"ranges": [spec.networks.pods.to_string()]},
+    });
+    // The guard isolates the default port by itself.
+    let vxlan_ports = context.old_vxlan_port.into_iter();
+    let extra: Vec<Value> = vxlan_ports
+        .chain([spec.networks.vxlan_port])
+        .filter(|port| *port != FLANNEL_VXLAN)
+        .map(|port| json!({"port": port, "protocol": "udp", "name": format!("vxlan-{port}")}))
+        .collect();
+    if !extra.is_empty() {
+        config["extra_ports"] = extra.into();
+    }
+    // The guard would refuse a list that has lost most of its peers, but this one comes from the cluster file.
+    let mut reload = vec!["reload", "--force"];
+    if let Some(isolation) = context.isolation {
+        config["inbound"] = inbound(context, isolation.firewall);
+        config["pods"] = pods(context);
+        reload.push("--retry");
+    }
+    if context.stage() != Stage::Off {
+        let required = context.stage() == Stage::Require;
+        config["tunnel"] =
+            json!({"device": wireguard::DEVICE, "port": wireguard::PORT, "required": required});
+    }
+    if let Some(monitoring) = &spec.monitoring {
+        config["metrics"] = at(host.address, Monitoring::GUARD_PORT).into();
+        config["metrics_allow"] = json!(monitoring.from);
+    }
+    Component {
+        files: vec![
+            item("nodeguard"),
+            live(CONFIG, yaml::document(&config)),
+            live(PEERS, peers(context)),
+            unit_file(
+                "nodeguard-boot.service",
+                unit::ours(include_str!(
+                    "../../../../nodeguard/systemd/nodeguard-boot.service"
+                )),
+            ),
+            unit_file(
+                UNIT,
+                // Enabled and disabled together.
+                unit::ours(include_str!(
+                    "../../../../nodeguard/systemd/nodeguard.service"
+                )) + "Also=nodeguard-boot.service\n",
+            ),
+        ],
+        unit: Some(UNIT),
+        // It succeeds once the files are active; `nodeguard status` also minds what could be better.
+        ready: Some(Probe::Command(command(&reload))),
+        leaves: vec![
+            Trace::Undo(command(&["teardown"])),
+            Trace::Folder("/var/lib/nodeguard".to_owned()),
+            Trace::Folder("/run/nodeguard".to_owned()),
+        ],
+        ..empty("nodeguard")
+    }
+}
+
+/// Only the peers, which a guard of any version can read.
+pub(crate) fn peer_list(context: &Context<'_>) -> Component {
+    Component {
+        files: vec![live(PEERS, peers(context))],
+        commands: vec![command(&["reload", "--force"])],
+        ..empty("peer list")
+    }
+}
+
+fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
+    let spec = context.spec;
+    let mut router_ports = Vec::from_iter(context.role.is_master().then_some(API_SERVER));
+    if context.role.is_worker() {
+        router_ports.extend(registrar::ingress_ports(context));
+    }
+    let mut ssh =
+        json!({"ports": if context.ssh_ports.is_empty() { &[22] } else { context.ssh_ports }});
+    if let Some(from) = &spec.firewall.ssh_from {
+        ssh["from"] = json!(from);
+    }
+    let scrapers = spec
+        .monitoring
+        .iter()
+        .map(|it| json!({"ports": [Monitoring::REGISTRAR_PORT], "from": it.from}));
+    let expose = spec.firewall.expose.iter().map(|it| json!(it));
+    json!({
+        "mode": mode,
+        "services": [spec.networks.services],
+        "router_ports": router_ports,
+        "ssh": ssh,
+        "expose": Vec::from_iter(expose.chain(scrapers)),
+        "confirm_within": format!("{CONFIRM_SECONDS}s"),
+    })
+}
+
+/// Cluster DNS runs in pods, and must reach its upstream servers even where those are link-local, as on several clouds.
+fn pods(context: &Context<'_>) -> Value {
+    let (spec, egress) = (context.spec, &context.spec.firewall.pods);
+    let is_closed = |server: &SocketAddr| {
+        matches!(server.ip(), IpAddr::V4(it) if it.is_link_local())
+            || egress.deny.iter().any(|it| it.contains(server.ip()))
+    };
+    let own = context
+        .name_servers
+        .iter()
+        .map(|it| SocketAddr::new(*it, 53));
+    let (mut allow, mut name_servers) = (egress.allow.clone(), BTreeSet::new());
+    for server in own
+        .chain(spec.dns.name_servers.iter().copied())
+        .filter(is_closed)
+    {
+        match server.port() {
+            53 => drop(name_servers.insert(server.ip())),
+            _ => allow.push(config::net::IpRange::single(server.ip())),
+        }
+    }
+    json!({
+        "ranges": [spec.networks.pods],
+        "ports": POD_PORTS,
+        "deny": egress.deny,
+        "allow": allow,
+        "name_servers": name_servers,
+    })
+}
+
+/// All addresses of a node: two while it moves from one to the other.
+fn addresses(context: &Context<'_>, name: &str) -> Vec<String> {
+    let own = context.peers.iter().filter(|peer| peer.name == name);
+    own.map(|peer| peer.address.to_string()).collect()
+}
+
+/// Who is let in.
+fn peers(context: &Context<'_>) -> String {
+    let mut names = BTreeSet::new();
+    let nodes: Vec<Value> = context
+        .peers
+        .iter()
+        .filter(|peer| names.insert(&peer.name))
+        .map(|peer| {
+            json!({
+                "name": peer.name,
+                "role": peer.role.as_str(),
+                "addresses": addresses(context, &peer.name),
+            })
+        })
+        .collect();
+    let routers: Vec<Value> = context
+        .spec
+        .routers
+        .iter()
+        .map(|router| {
+            let addresses: Vec<String> = router.addresses.iter().map(ToString::to_string).collect();
+            json!({"name": router.name, "addresses": addresses})
+        })
+        .collect();
+    yaml::document(&json!({
+        "cluster": context.spec.name,
+        "nodes": nodes,
+        "routers": routers,
+    }))
+}

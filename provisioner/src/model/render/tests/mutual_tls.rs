@@ -1,0 +1,86 @@
+//! Registrars and controllers at each stage of mutual TLS.
+
+use serde_json::Value;
+
+use super::*;
+use crate::model::stack::ingress::ALL;
+use crate::model::stack::mutual_tls::Stage;
+
+fn cluster(stage: Stage, more: &str) -> Cluster {
+    let registry = "registry: {addresses: ['https://edge'], credentials: {token: token}}";
+    let mut cluster = Cluster::new(&format!("{SINGLE}{registry}\n{more}\n"), 34, None);
+    cluster.stack.mutual_tls.stage = stage;
+    cluster
+}
+
+/// The first object of this kind, for ingress-nginx and for F5's controller.
+fn objects(cluster: &Cluster, kind: &str) -> [Value; 2] {
+    ALL.map(|it| {
+        let objects = ingress::controller(it, &cluster.spec, &cluster.stack, "image").objects;
+        objects.into_iter().find(|it| it["kind"] == kind).unwrap()
+    })
+}
+
+#[test]
+fn the_route_moves_after_the_listener_is_there_and_passthrough_after_it_is_gone() {
+    for (stage, more, port, is_mutual) in [
+        (Stage::Listening, "", 31380, false),
+        (
+            Stage::Listening,
+            "edge: {apps: {passthrough: true}}",
+            31380,
+            false,
+        ),
+        (Stage::Announced, "", 31390, true),
+        (Stage::Enforced, "", 31390, true),
+    ] {
+        let cluster = cluster(stage, more);
+        let hosts = cluster.hosts();
+        let text = texts(&hosts[0].2)["/etc/gatehouse/registrar.yaml"];
+        let route = RegistrarConfig::parse(text, Path::new("/registrar.yaml"))
+            .unwrap()
+            .routes
+            .remove(0);
+        assert_eq!(
+            (route.endpoint.port(), route.protocol.label()),
+            (port, "http1")
+        );
+        assert_eq!(route.tls.is_some_and(|it| it.client_certificate), is_mutual);
+    }
+}
+
+#[test]
+fn old_pods_can_load_the_config_map_and_pods_are_replaced_only_once() {
+    let at = |stage, kind| objects(&cluster(stage, ""), kind);
+    assert_eq!(
+        at(Stage::Off, "ConfigMap"),
+        at(Stage::Enforced, "ConfigMap")
+    );
+    assert_eq!(
+        at(Stage::Listening, "DaemonSet"),
+        at(Stage::Enforced, "DaemonSet")
+    );
+}
+
+#[test]
+fn the_operators_keys_cannot_drop_the_listener_or_the_trust_in_it() {
+    let more = "ingress_config: {f5: {stream-snippets: x, set-real-ip-from: 192.0.2.1}, \
+                ingress-nginx: {stream-snippet: x, proxy-real-ip-cidr: 192.0.2.1}}";
+    for config in objects(&cluster(Stage::Enforced, more), "ConfigMap") {
+        for kept in [r"*.conf;\nx", "127.0.0.2,10.0.0.0/29,192.0.2.1"] {
+            assert!(config.to_string().contains(kept), "{config}");
+        }
+    }
+}
+
+#[test]
+fn mutual_tls_cannot_be_required_together_with_passthrough() {
+    let text = format!("{SINGLE}edge: {{mutual_tls: true, apps: {{passthrough: true}}}}\n");
+    let error = ClusterSpec::parse(&text, Path::new("/cluster.yaml"))
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("cannot be used with `apps.passthrough`"),
+        "{error}"
+    );
+}

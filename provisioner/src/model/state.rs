@@ -1,0 +1,259 @@
+//! The cluster's state as its masters report it: the queries, and their output parsed once into types.
+//!
+//! `None` always means unknown: no master responded, or its output cannot be parsed. It must never be treated as empty.
+
+pub(crate) mod addons;
+pub(crate) mod etcd;
+pub(crate) mod isolation;
+pub(crate) mod mutual_tls;
+pub(crate) mod nodes;
+pub(crate) mod records;
+pub(crate) mod registry;
+mod requests;
+mod volumes;
+
+use std::collections::BTreeMap;
+
+use agent::facts::Facts;
+use config::cluster::{Host, IngressController, Version};
+use config::roles::Role;
+use serde_json::Value;
+
+use self::etcd::EtcdState;
+use self::nodes::Node;
+pub(crate) use self::records::Record;
+use self::records::Records;
+use self::requests::Requests;
+use self::volumes::Volume;
+use crate::model::kube::{self, Pod, Selection};
+use crate::model::render::admin;
+
+/// How long an API server may take to respond to a query.
+pub(crate) const QUERY_SECONDS: u64 = 5;
+
+/// The query for an API server's version.
+const VERSION: &str = "version";
+
+/// What the masters report about the cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct ClusterState {
+    /// The nodes, by name.
+    pub nodes: Option<BTreeMap<String, Node>>,
+    /// All pods.
+    pub pods: Option<Vec<Pod>>,
+    /// Disruption budgets that currently allow no eviction: `shop/web`.
+    pub blocking_budgets: Option<Vec<String>>,
+    /// The volumes that have, or had, a claim.
+    pub volumes: Option<Vec<Volume>>,
+    /// The resources that pods request.
+    pub requests: Option<Requests>,
+    /// The recorded version of each applied add-on, by key.
+    pub applied: Option<BTreeMap<String, String>>,
+    /// The live objects of the manifests.
+    pub objects: Option<Vec<Value>>,
+    /// The ingress controller behind the NodePorts. `Some(None)`: there is none.
+    pub ingress: Option<Option<IngressController>>,
+    /// etcd.
+    pub etcd: EtcdState,
+    /// The host list of each master that has a valid one.
+    pub records: Vec<Records>,
+    /// The version of each API server that responds, by master.
+    pub versions: BTreeMap<String, Version>,
+    /// The first master whose API server listed the nodes.
+    pub api_master: Option<String>,
+    /// The queries about nodes and add-ons that failed on every master.
+    pub unanswered: Vec<String>,
+}
+
+/// A host and what it says.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Seen<'a> {
+    /// What it is for.
+    pub role: Role,
+    /// What should be.
+    pub host: &'a Host,
+    /// What is.
+    pub facts: &'a Facts,
+}
+
+/// The commands that each master runs for [`ClusterState::parse`], by name.
+#[must_use]
+pub(crate) fn queries(addon_kinds: &str) -> BTreeMap<String, Vec<String>> {
+    let mut queries = etcd::questions();
+    queries.extend(nodes::questions());
+    queries.extend(mutual_tls::questions());
+    queries.extend([
+        (
+            addons::APPLIED.to_owned(),
+            addons::note().command(QUERY_SECONDS),
+        ),
+        (
+            addons::OBJECTS.to_owned(),
+            addons::objects(addon_kinds).command(QUERY_SECONDS),
+        ),
+        (
+            addons::INGRESS.to_owned(),
+            addons::ingress_service().command(QUERY_SECONDS),
+        ),
+        (
+            records::QUERY.to_owned(),
+            vec!["cat".to_owned(), records::path()],
+        ),
+        (VERSION.to_owned(), admin::kubectl(&admin::VERSION)),
+    ]);
+    queries
+}
+
+/// Those that [`ClusterState::is_up`] and [`ClusterState::bound_claims`] need.
+pub(crate) fn removal_queries() -> BTreeMap<String, Vec<String>> {
+    let mut queries = etcd::questions();
+    queries.extend(nodes::questions());
+    queries.retain(|name, _| {
+        [nodes::NODES, nodes::CLAIMS, "etcd-members", "etcd-health"].contains(&name.as_str())
+    });
+    queries
+}
+
+impl ClusterState {
+    /// Parses the masters' facts. Workers are not trusted to report on the cluster.
+    #[must_use]
+    pub(crate) fn parse(hosts: &[Seen<'_>]) -> Self {
+        let masters = Masters(hosts);
+        let version = |seen: &Seen<'_>| {
+            let version = admin::version(seen.facts.answer(VERSION)?)?;
+            Some((seen.host.name.clone(), version))
+        };
+        let records =
+            |seen: &Seen<'_>| serde_json::from_str(seen.facts.answer(records::QUERY)?).ok();
+        let api_master = masters
+            .iter()
+            .find(|it| it.facts.answer(nodes::NODES).is_some());
+        let required = nodes::questions()
+            .into_keys()
+            .chain([addons::OBJECTS, addons::APPLIED].map(str::to_owned));
+        let pods = masters.list(nodes::PODS, &kube::pods());
+        Self {
+            nodes: masters.list(nodes::NODES, &kube::nodes()).map(nodes::nodes),
+            requests: pods.as_deref().map(Requests::sum),
+            pods,
+            blocking_budgets: masters.list(nodes::BUDGETS, &kube::blocking_budgets()),
+            volumes: masters
+                .list(nodes::CLAIMS, &nodes::volumes())
+                .map(|it| it.iter().filter_map(Volume::parse).collect()),
+            applied: masters
+                .list(addons::APPLIED, &addons::note())
+                .map(|mut it| it.pop().unwrap_or_default().data),
+            objects: masters.list(addons::OBJECTS, &addons::objects("")),
+            ingress: masters
+                .list(addons::INGRESS, &addons::ingress_service())
+                .map(|it| addons::current(&it)),
+            etcd: EtcdState::parse(masters),
+            records: masters.iter().filter_map(records).collect(),
+            versions: masters.iter().filter_map(version).collect(),
+            api_master: api_master.map(|it| it.host.name.clone()),
+            unanswered: required.filter(|it| masters.output(it).is_none()).collect(),
+        }
+    }
+
+    /// A node. `None` if it does not exist or the nodes are unknown.
+    #[must_use]
+    pub(crate) fn node(&self, name: &str) -> Option<&Node> {
+        self.nodes.as_ref()?.get(name)
+    }
+
+    /// Whether a worker's Node is Ready, or a master's etcd member is healthy.
+    pub(crate) fn is_up(&self, role: Role, host: &str) -> Option<bool> {
+        match role.is_worker() {
+            true => Some(self.nodes.as_ref()?.get(host).is_some_and(|it| it.is_up)),
+            false => self.etcd.is_healthy(host),
+        }
+    }
+
+    /// The volumes that may have data on a host.
+    pub(crate) fn volumes_on(&self, host: &str) -> Option<impl Iterator<Item = &Volume>> {
+        let nodes = self.nodes.as_ref()?;
+        Some(
+            self.volumes
+                .as_ref()?
+                .iter()
+                .filter(move |it| it.is_on(host, nodes)),
+        )
+    }
+
+    /// The claims that are bound to them. A dedicated master runs no pod, whatever a tenant's volume says.
+    pub(crate) fn bound_claims(&self, role: Role, host: &str) -> Option<Vec<String>> {
+        if !role.is_worker() {
+            return Some(Vec::new());
+        }
+        let bound = self.volumes_on(host)?.filter(|it| it.is_bound);
+        Some(bound.map(|it| it.claim.clone()).collect())
+    }
+}
+
+/// The output of the queries on the masters among these hosts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Masters<'a>(pub &'a [Seen<'a>]);
+
+impl<'a> Masters<'a> {
+    fn iter(self) -> impl Iterator<Item = &'a Seen<'a>> {
+        self.0.iter().filter(|seen| seen.role.is_master())
+    }
+
+    /// The output on the first master where the query succeeded.
+    #[must_use]
+    pub(crate) fn output(self, query: &str) -> Option<&'a str> {
+        self.iter().find_map(|seen| seen.facts.answer(query))
+    }
+
+    /// The objects of the first Kubernetes list that can be parsed.
+    #[must_use]
+    pub(crate) fn list<T>(self, query: &str, selection: &Selection<T>) -> Option<Vec<T>> {
+        self.iter()
+            .find_map(|seen| selection.parse(seen.facts.answer(query)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use agent::facts::CommandFact;
+
+    use super::*;
+    use crate::model::plan::tests::spec;
+
+    fn parsed(role: Role, status: i32, nodes: &str, applied: &str) -> ClusterState {
+        let fact = |(name, stdout): (&str, &str)| {
+            let (status, stdout, stderr) = (Some(status), stdout.to_owned(), String::new());
+            (
+                name.to_owned(),
+                CommandFact {
+                    status,
+                    stdout,
+                    stderr,
+                },
+            )
+        };
+        let facts = &Facts {
+            commands: [(nodes::NODES, nodes), (addons::APPLIED, applied)]
+                .map(fact)
+                .into(),
+            ..Facts::default()
+        };
+        let host = &spec(&[1], &[11]).masters[0];
+        ClusterState::parse(&[Seen { role, host, facts }])
+    }
+
+    #[test]
+    fn an_empty_cluster_is_known_and_a_failed_garbled_or_workers_report_is_not() {
+        const EMPTY: &str = r#"{"items": []}"#;
+        let empty = parsed(Role::Master, 0, EMPTY, EMPTY);
+        assert_eq!(empty.nodes, Some(BTreeMap::new()));
+        assert_eq!(empty.applied, Some(BTreeMap::new()));
+        for unknown in [
+            parsed(Role::Master, 1, EMPTY, EMPTY),
+            parsed(Role::Master, 0, "{}", "{"),
+            parsed(Role::Worker, 0, EMPTY, EMPTY),
+        ] {
+            assert_eq!((unknown.nodes, unknown.applied), (None, None));
+        }
+    }
+}

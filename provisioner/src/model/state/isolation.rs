@@ -1,0 +1,99 @@
+//! What a host's node guard and WireGuard unit report about themselves. `None` means that there is no usable report.
+
+use std::net::IpAddr;
+
+use agent::facts::Facts;
+use config::guard::{InboundMode, PeerFile};
+use serde::Deserialize;
+
+use crate::model::render::nodeguard;
+use crate::model::render::wireguard::{self, Keys, Report};
+
+pub(crate) const GUARD: &str = "guard";
+pub(crate) const PEERS: &str = "guard-peers";
+pub(crate) const TUNNEL: &str = "wireguard";
+pub(crate) const KEYS: &str = "wireguard-keys";
+
+/// The commands that every host runs, by name.
+pub(crate) fn queries() -> [(String, Vec<String>); 4] {
+    let cat = |path| ["cat", path].map(str::to_owned).into();
+    [
+        (GUARD, nodeguard::command(&["status", "--json"])),
+        (PEERS, cat(nodeguard::PEERS)),
+        (TUNNEL, cat(wireguard::REPORT)),
+        (KEYS, cat(wireguard::KEYS)),
+    ]
+    .map(|(name, line)| (name.to_owned(), line))
+}
+
+pub(crate) fn peers(facts: &Facts) -> Option<PeerFile> {
+    PeerFile::parse(facts.answer(PEERS)?, nodeguard::PEERS.as_ref()).ok()
+}
+
+pub(crate) fn tunnel(facts: &Facts) -> Option<Report> {
+    serde_json::from_str(facts.answer(TUNNEL)?).ok()
+}
+
+pub(crate) fn keys(facts: &Facts) -> Option<Keys> {
+    serde_json::from_str(facts.answer(KEYS)?).ok()
+}
+
+pub(crate) fn guard(facts: &Facts) -> Option<Guard> {
+    // The exit status is its health.
+    serde_json::from_str(&facts.commands.get(GUARD)?.stdout).ok()
+}
+
+/// A part of `nodeguard status --json`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Guard {
+    health: String,
+    daemon: Option<Daemon>,
+    /// `None`: it filters only the isolated ports.
+    pub inbound: Option<Inbound>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Daemon {
+    refused: Vec<String>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Inbound {
+    pub mode: InboundMode,
+    confirmation: String,
+    #[serde(default)]
+    pub audited: Vec<Audited>,
+}
+
+/// Traffic that `enforce` would drop.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Audited {
+    pub source: IpAddr,
+    pub protocol: String,
+    pub port: Option<u16>,
+    pub packets: u64,
+}
+
+impl Guard {
+    /// Why the guard's files are not permanently active, if they are not.
+    pub(crate) fn fault(&self) -> Option<String> {
+        let confirmation = self.inbound.as_ref().map(|it| it.confirmation.as_str());
+        let refused = self.daemon.as_ref().map(|it| it.refused.first());
+        let fault = match (self.health.as_str(), refused, confirmation) {
+            ("ok" | "degraded", Some(None), None | Some("confirmed")) => return None,
+            ("ok" | "degraded", Some(None), Some("pending")) => {
+                "has a change that is not confirmed"
+            }
+            ("ok" | "degraded", Some(None), _) => {
+                "rolled back a change that no SSH connection confirmed"
+            }
+            ("ok" | "degraded", Some(Some(reason)), _) => &format!(
+                "refuses its files ({})",
+                crate::model::untrusted::line(reason)
+            ),
+            ("ok" | "degraded", None, _) => "is not running, so it follows no changes",
+            _ => "is not enforcing",
+        };
+        Some(format!("the node guard {fault}"))
+    }
+}

@@ -1,0 +1,137 @@
+//! Persistent volumes whose data is on a node's disk, whoever created them.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::nodes::Node;
+
+/// A volume that has, or had, a claim.
+#[derive(Clone, Debug)]
+pub(crate) struct Volume {
+    /// `namespace/name`
+    pub claim: String,
+    /// Whether the claim still exists.
+    pub is_bound: bool,
+    /// Whether it is a path on a node. A CSI volume may or may not be.
+    is_local: bool,
+    /// Its node affinity. One term must match.
+    terms: Vec<Value>,
+}
+
+impl Volume {
+    pub(super) fn parse(item: &Value) -> Option<Self> {
+        let spec = &item["spec"];
+        let claim = spec.get("claimRef")?;
+        let text = |field: &str| claim[field].as_str().unwrap_or_default();
+        Some(Self {
+            claim: crate::model::untrusted::line(&format!(
+                "{}/{}",
+                text("namespace"),
+                text("name")
+            )),
+            is_bound: !matches!(
+                item["status"]["phase"].as_str(),
+                Some("Released" | "Failed")
+            ),
+            is_local: spec["local"].is_object() || spec["hostPath"].is_object(),
+            terms: list(&spec["nodeAffinity"]["required"]["nodeSelectorTerms"]).to_vec(),
+        })
+    }
+
+    /// Whether it may have data on this host, whose Node may be gone. A path that several nodes can serve counts for each.
+    pub(crate) fn is_on(&self, host: &str, nodes: &BTreeMap<String, Node>) -> bool {
+        let names_it =
+            |it: &Value| it["operator"] == "In" && list(&it["values"]).iter().any(|it| it == host);
+        let is_only_one = || {
+            !self.terms.is_empty()
+                && nodes
+                    .iter()
+                    .filter(|(name, node)| self.admits(name, node))
+                    .count()
+                    == 1
+        };
+        self.terms.iter().flat_map(requirements).any(names_it)
+            || nodes.get(host).is_some_and(|it| self.admits(host, it))
+                && (self.is_local || is_only_one())
+    }
+
+    fn admits(&self, name: &str, node: &Node) -> bool {
+        let holds = |requirement: &Value| {
+            let value = match requirement["key"].as_str().unwrap_or_default() {
+                "metadata.name" => Some(name),
+                label => node.labels.get(label).map(String::as_str),
+            };
+            let is_listed = value
+                .is_some_and(|value| list(&requirement["values"]).iter().any(|it| it == value));
+            match requirement["operator"].as_str() {
+                Some("In") => is_listed,
+                Some("NotIn") => !is_listed,
+                Some("DoesNotExist") => value.is_none(),
+                // `Gt` and `Lt` count as `Exists`, which errs towards keeping the host.
+                _ => value.is_some(),
+            }
+        };
+        self.terms.is_empty() || self.terms.iter().any(|it| requirements(it).all(holds))
+    }
+}
+
+fn requirements(term: &Value) -> impl Iterator<Item = &Value> {
+    list(&term["matchExpressions"])
+        .iter()
+        .chain(list(&term["matchFields"]))
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_volume_is_on_every_host_that_may_have_its_data() {
+        let node = |disk: &str| Node {
+            labels: [("disk", disk), ("zone", "a")]
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .into(),
+            ..Node::default()
+        };
+        let nodes = [
+            ("w1".to_owned(), node("ssd")),
+            ("w2".to_owned(), node("hdd")),
+        ]
+        .into();
+        for (source, affinity, expected) in [
+            ("local", "kubernetes.io/hostname In w2", "w2"),
+            ("local", "kubernetes.io/hostname In gone", "gone"),
+            ("local", "disk In ssd", "w1"),
+            ("local", "disk NotIn ssd", "w2"),
+            ("local", "metadata.name NotIn w2", "w1"),
+            ("local", "zone In a", "w1 w2"),
+            ("hostPath", "", "w1 w2"),
+            ("csi", "disk In hdd", "w2"),
+            ("csi", "zone In a", ""),
+            ("nfs", "", ""),
+        ] {
+            let mut item =
+                json!({"spec": {source: {}, "claimRef": {"namespace": "shop", "name": "db"}}});
+            if let [key, operator, value] = Vec::from_iter(affinity.split(' '))[..] {
+                let term = json!({"matchExpressions": [{"key": key, "operator": operator, "values": [value]}]});
+                item["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
+            }
+            let volume = Volume::parse(&item).unwrap();
+            let hosts = ["w1", "w2", "gone"]
+                .into_iter()
+                .filter(|it| volume.is_on(it, &nodes));
+            assert_eq!(
+                Vec::from_iter(hosts).join(" "),
+                expected,
+                "{source}: {affinity}"
+            );
+        }
+    }
+}

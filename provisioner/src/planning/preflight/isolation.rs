@@ -1,0 +1,86 @@
+//! What stands in the way of the firewall and WireGuard settings.
+
+use agent::isolation::Isolation;
+use config::cluster::Firewall;
+use config::guard::{InboundMode, Protocol};
+
+use super::Problem;
+use crate::model::plan::{View, isolation};
+
+pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let mut report = |host: &str, fatal, what| {
+        problems.push(Problem {
+            host: host.to_owned(),
+            what,
+            fatal,
+        })
+    };
+    let spec = view.spec;
+    let mut removed = isolation::removed_routers(view);
+    for (source, url) in isolation::blocked_routers(view) {
+        removed.retain(|it| !it.contains(*source));
+        let what = format!(
+            "the router at {url} connects from {source}, which `routers` no longer lists: correct the address or, to retire that \
+             router, remove it from `registry.addresses` too"
+        );
+        report("cluster.yaml", true, what);
+    }
+    for address in removed {
+        let what = format!(
+            "`routers` no longer lists {address}, so the node guards will block it: make sure that no router still uses it"
+        );
+        report("cluster.yaml", false, what);
+    }
+    let Some(wanted) = view.isolation else {
+        let is_needed = spec.firewall != Firewall::default()
+            || spec.monitoring.is_some()
+            || spec.networks.wireguard == Some(true)
+            || isolation::current(view)
+                .is_some_and(|it| it != Isolation::settled(InboundMode::Audit, false));
+        report("the bundle", is_needed, isolation::OLD_BINARIES.to_owned());
+        return problems;
+    };
+    let is_planned = |place| view.sick.iter().all(|it| it.host.name != place);
+    for (place, fix) in isolation::obstacles(view) {
+        if wanted.wireguard && is_planned(place) {
+            report(
+                place,
+                true,
+                format!("for WireGuard it {fix}; otherwise set `networks.wireguard: false`"),
+            );
+        }
+    }
+    if let Some(notice) = isolation::wireguard_notice(view)
+        && (spec.networks.wireguard != Some(false) || wanted.is_switching())
+    {
+        report("the cluster", false, notice);
+    }
+    for seen in &view.hosts {
+        let is_exposed = |port: &&u16| {
+            spec.firewall
+                .expose
+                .iter()
+                .any(|it| it.covers(Protocol::Tcp, **port))
+        };
+        if spec.firewall.ssh_from.is_some()
+            && let Some(port) = seen.facts.setup.ssh_ports.iter().find(is_exposed)
+        {
+            let what = format!(
+                "`firewall.expose` includes its SSH port {port}, which bypasses `firewall.ssh_from`: leave that port out"
+            );
+            report(&seen.host.name, false, what);
+        }
+        if let Some(client) = isolation::unlisted_ssh_client(view, seen) {
+            let what = format!(
+                "this SSH connection comes from {client}, which the firewall would block: add it to `firewall.ssh_from`"
+            );
+            report(
+                &seen.host.name,
+                wanted.firewall == InboundMode::Enforce,
+                what,
+            );
+        }
+    }
+    problems
+}

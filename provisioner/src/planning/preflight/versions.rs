@@ -1,0 +1,94 @@
+//! What keeps a running cluster from the versions that the file and the bundle say.
+
+use agent::facts::FileFact;
+use agent::layout;
+use config::cluster::IngressController;
+
+use super::Problem;
+use crate::model::plan::View;
+use crate::model::stack::{at, ingress, steps};
+use crate::phases::record;
+
+/// Since this minor release control groups of version 1 are a thing of the past for Kubernetes.
+const WITHOUT_CGROUP_V1: u16 = 35;
+/// The newest minor release whose flags and removals the rendered configuration was checked against.
+const NEWEST_CHECKED: u16 = 37;
+
+pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let mut wrong = |host: &str, fatal: bool, what: String| {
+        problems.push(Problem {
+            host: host.to_owned(),
+            what,
+            fatal,
+        });
+    };
+    let wanted = view.spec.version;
+    let reached = record::reached(view);
+    if let Some(reason) = reached.and_then(|it| steps::kubernetes(it, wanted.minor)) {
+        wrong(
+            "cluster.yaml",
+            true,
+            format!("`version` is {wanted}: {reason}"),
+        );
+    }
+    if wanted.minor > NEWEST_CHECKED {
+        let what = format!(
+            "Kubernetes {wanted} is newer than 1.{NEWEST_CHECKED}, the newest version that this \
+             provisioner knows: try it on a spare cluster first, or use a newer provisioner"
+        );
+        wrong("cluster.yaml", false, what);
+    }
+    if let Some(version) = view.stack.versions.get("etcd")
+        && !steps::etcd_restores(version)
+    {
+        // A cluster that already runs it has to stay manageable.
+        let is_installed = view.masters().any(|seen| {
+            let link = seen.facts.files.get(&layout::program("etcd"));
+            let item = view.known.items.get("etcd").map(|it| layout::item(it));
+            link.is_some() && link == item.map(FileFact::Link).as_ref()
+        });
+        let what = format!("etcd {version} cannot restore backups: use 3.5.26 or newer");
+        wrong("the bundle", !is_installed, what);
+    }
+    if view
+        .stack
+        .version("flanneld")
+        .is_some_and(|it| it < at(0, 28, 9))
+    {
+        let what = "flannel before 0.28.9 misses changes to other hosts after etcd is compacted: use \
+             0.28.9 or newer";
+        wrong("the bundle", false, what.to_owned());
+    }
+    let retired = IngressController::IngressNginx;
+    if view.stack.ingress.contains(&retired) && wanted.minor > ingress::NEWEST_FOR_INGRESS_NGINX {
+        let what = format!(
+            "ingress-nginx does not support Kubernetes {wanted}: switch with `components: {{ingress: f5}}`"
+        );
+        wrong("cluster.yaml", false, what);
+    }
+    for seen in &view.hosts {
+        let host = &seen.host.name;
+        let change = view
+            .etcd_on(seen)
+            .status
+            .as_ref()
+            .zip(view.stack.versions.get("etcd"));
+        if let Some(reason) = change.and_then(|(from, to)| steps::etcd(&from.version, to)) {
+            wrong(host, true, format!("its etcd: {reason}"));
+        }
+        let is_old = seen.role.is_worker() && seen.facts.machine.cgroups == 1;
+        if is_old && wanted.minor >= WITHOUT_CGROUP_V1 && !view.spec.allow_cgroup_v1 {
+            wrong(
+                host,
+                true,
+                format!(
+                    "it uses cgroup v1, which Kubernetes {wanted} no longer supports: boot it \
+                     with cgroup v2 (systemd.unified_cgroup_hierarchy=1), or set \
+                     `allow_cgroup_v1: true`"
+                ),
+            );
+        }
+    }
+    problems
+}

@@ -1,0 +1,483 @@
+//! Looks at everything that a plan is made from: the files here, the hosts, the registry.
+
+mod retry;
+pub(crate) mod sick_workers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use agent::facts::{Facts, Query};
+use agent::identity::Identity;
+use agent::isolation::Isolation;
+use anyhow::{Context as _, Result, bail};
+use config::cluster::{ClusterSpec, IngressController};
+use config::guard::InboundMode;
+pub(crate) use sick_workers::Assessment;
+
+use crate::host::environment::Event;
+use crate::host::inventory;
+use crate::host::site::Site;
+use crate::model::bundle::{Bundle, Checked};
+use crate::model::error::Error;
+use crate::model::input::read_as;
+use crate::model::pki;
+use crate::model::plan::{Action, Plan, Step, View, isolation, view};
+use crate::model::problem::Problem;
+use crate::model::render::{self, CgroupDriver, Context, Peer, Texts};
+use crate::model::stack::{self, Stack};
+use crate::model::state;
+use crate::model::state::Record;
+use crate::model::state::mutual_tls::{Decision, Routers};
+use crate::model::state::registry::Held;
+use crate::phases::{addons, guard, ingress};
+use crate::planning::planner;
+use crate::planning::preflight;
+
+/// How long a question may take that is asked by itself.
+const RETRY_SECONDS: u64 = 15;
+
+/// What should be, and what it is made of.
+pub struct Wanted {
+    /// `cluster.yaml`.
+    pub spec: ClusterSpec,
+    /// Everything that is installed.
+    pub bundle: Bundle,
+    /// The versions, and how they are configured.
+    pub stack: Stack,
+    texts: Texts,
+    items: BTreeMap<String, String>,
+    images: BTreeMap<String, String>,
+    peers: Vec<Peer>,
+    /// The hosts of an earlier `cluster.yaml` that the operator has named.
+    previous: Vec<Record>,
+}
+
+/// What is.
+pub(crate) struct Found {
+    stack: Stack,
+    facts: BTreeMap<String, Facts>,
+    registry: Option<Held>,
+    router_sources: BTreeMap<IpAddr, String>,
+    mutual_tls: Decision,
+    identity: Identity,
+    inventory: Vec<Record>,
+    now_ms: i64,
+    checked: Checked,
+    has_resizer: bool,
+}
+
+impl Wanted {
+    /// Reads `cluster.yaml` and the bundle's manifest; `bundle` counts before the one that the file names.
+    ///
+    /// # Errors
+    /// Everything that is wrong with the file; a bundle that cannot be read, lacks something, or holds versions that do
+    /// not go together.
+    pub fn read(file: &Path, bundle: Option<&Path>) -> Result<Self, Error> {
+        let text = read_as(file, |text, _| Ok(text.to_owned())).map_err(Error::invalid)?;
+        Self::parse(&text, file, bundle)
+    }
+
+    /// As [`Wanted::read`], from the text of `cluster.yaml`. `file` need not exist: errors name it, and relative paths are
+    /// resolved against its directory.
+    ///
+    /// # Errors
+    /// As [`Wanted::read`].
+    pub fn parse(text: &str, file: &Path, bundle: Option<&Path>) -> Result<Self, Error> {
+        let spec = ClusterSpec::parse(text, file)
+            .map_err(|errors| Error::Invalid(errors.report().trim_end().to_owned()))?;
+        render::addons::check_switches(&spec)
+            .map_err(|it| Error::Invalid(format!("{}: {it}", file.display())))?;
+        Self::new(spec, text.to_owned(), bundle).map_err(Error::invalid)
+    }
+
+    fn new(spec: ClusterSpec, cluster: String, bundle: Option<&Path>) -> Result<Self> {
+        let recipients = match &spec.backup {
+            Some(backup) => read_as(&backup.recipients, |text, _| Ok(text.to_owned()))?,
+            None => String::new(),
+        };
+        let pull_ca = spec.image_pulls.ca.as_deref().map(pki::read_ca);
+        let pull_ca = pull_ca.transpose()?.unwrap_or_default();
+        let place = bundle.map(Path::to_owned).or(spec.bundle.clone()).context(
+            "no bundle is specified: use --bundle, or set `bundle:` in the cluster file \
+             (`provisioner bundle create --help` explains how to create one)",
+        )?;
+        let bundle = Bundle::open(&place)?;
+        let versions = bundle.items().iter();
+        let versions = versions.map(|item| (item.name.clone(), item.version.clone()));
+        let mut stack = Stack::choose(&spec, &versions.collect()).map_err(|reasons| {
+            if Stack::choose(&spec, &BTreeMap::new()).err().as_ref() == Some(&reasons) {
+                // The cause is in the cluster file, and no other bundle would help.
+                return anyhow::anyhow!(reasons.join("\n"));
+            }
+            let place = place.display();
+            anyhow::anyhow!(
+                "{place} cannot be used for this cluster:\n  {}",
+                reasons.join("\n  ")
+            )
+        })?;
+        stack.has_old_binaries = bundle.has_old_binaries();
+        let items = bundle
+            .items()
+            .iter()
+            .map(|item| (item.name.clone(), item.sha256.clone()))
+            .collect();
+        let images = bundle.images();
+        let wanted = Self {
+            peers: render::peers(&spec),
+            previous: Vec::new(),
+            spec,
+            texts: Texts {
+                cluster,
+                recipients,
+                pull_ca,
+            },
+            bundle,
+            stack,
+            items,
+            images,
+        };
+        let missing = wanted.missing_items(&wanted.stack);
+        if !missing.is_empty() {
+            bail!(
+                "{} lacks {}",
+                place.display(),
+                wanted.bundle.describe_missing(&missing)
+            );
+        }
+        Ok(wanted)
+    }
+
+    /// Also knows the hosts of an earlier spec, so that those that were removed since can be drained and reset.
+    ///
+    /// # Errors
+    /// If that spec is another cluster's.
+    pub fn with_previous(mut self, earlier: &ClusterSpec) -> Result<Self, Error> {
+        if earlier.name != self.spec.name {
+            return Err(Error::Invalid(format!(
+                "the previous spec describes the cluster {}, not {}",
+                earlier.name, self.spec.name
+            )));
+        }
+        self.previous.extend(Record::all(earlier));
+        Ok(self)
+    }
+
+    /// What the bundle lacks for this stack.
+    fn missing_items(&self, stack: &Stack) -> Vec<String> {
+        let mut missing: Vec<String> = Vec::new();
+        for (role, host) in self.spec.hosts() {
+            let context = self.context(stack, role, host);
+            let components = render::components(&context);
+            let names = view::wanted_items(&components).filter(|it| !self.items.contains_key(*it));
+            missing.extend(names.map(str::to_owned));
+        }
+        missing.sort();
+        missing.dedup();
+        missing
+    }
+
+    fn context<'a>(
+        &'a self,
+        stack: &'a Stack,
+        role: config::roles::Role,
+        host: &'a config::cluster::Host,
+    ) -> Context<'a> {
+        Context {
+            spec: &self.spec,
+            stack,
+            texts: &self.texts,
+            images: &self.images,
+            peers: &self.peers,
+            old_vxlan_port: None,
+            // Whether the cluster has WireGuard is yet to be seen, so hosts are asked as if it had.
+            isolation: Some(Isolation::settled(
+                InboundMode::Enforce,
+                !self.spec.workers.is_empty(),
+            )),
+            ssh_ports: &[],
+            name_servers: &[],
+            role,
+            host,
+            // The host is yet to be asked, and neither items nor questions depend on it.
+            cgroup_driver: CgroupDriver::default(),
+            reserved: Some(host.size),
+        }
+    }
+
+    /// The stack of a cluster in which this ingress controller gets the requests.
+    fn stack_of(&self, current: Option<IngressController>) -> Stack {
+        let controllers = stack::ingress::choose(&self.spec, &self.stack.versions, current);
+        Stack {
+            ingress: controllers,
+            ..self.stack.clone()
+        }
+    }
+
+    /// Asks all hosts that are connected, and the registry. A worker that does not answer is [skipped](Site::skipped).
+    ///
+    /// # Errors
+    /// If a master or the registry does not answer.
+    pub(crate) fn look(&self, site: &Site<'_>) -> Result<Found> {
+        // Which of them the cluster has is asked at the same time.
+        let any = Stack {
+            ingress: stack::ingress::ALL.to_vec(),
+            ..self.stack.clone()
+        };
+        let libraries = preflight::binaries::query(&self.bundle.linkage());
+        let queries = self
+            .spec
+            .hosts()
+            .filter(|(_, host)| site.host(&host.name).is_ok() && site.is_usable(&host.name))
+            .map(|(role, host)| {
+                let mut query = planner::query(&self.context(&any, role, host), &self.items);
+                query.ports = preflight::ports(role);
+                query.commands.extend(libraries.clone());
+                (host.name.clone(), query)
+            })
+            .collect();
+        let registry = match &site.edge {
+            Some(edge) if self.spec.components.registrar => Some(Held::of(edge, &self.spec.name)?),
+            _ => None,
+        };
+        let now_ms = now_ms();
+        let facts = ask(site, &queries)?;
+        let current = facts.values().find_map(state::addons::current_of);
+        let mut stack = self.stack_of(current.or_else(|| ingress::installed(&facts)));
+        let mutual_tls = Decision::new(
+            &self.spec,
+            stack.has_old_binaries,
+            &facts,
+            Routers::ask(site),
+        );
+        stack.mutual_tls.clone_from(&mutual_tls.now);
+        let missing = self.missing_items(&stack);
+        if !missing.is_empty() {
+            let missing = missing.join(", ");
+            bail!("the bundle lacks {missing}, the cluster's current ingress controller");
+        }
+        let mut found = Found {
+            stack,
+            facts,
+            registry,
+            router_sources: BTreeMap::new(),
+            mutual_tls,
+            identity: site.identity.clone(),
+            inventory: [
+                &self.previous[..],
+                &inventory::read(&site.environment.state.inventory(&site.identity))?,
+            ]
+            .concat(),
+            now_ms,
+            checked: site.environment.state.checked(),
+            has_resizer: site.environment.resize.is_some(),
+        };
+        if !isolation::removed_routers(&self.view(&found)).is_empty() {
+            found.router_sources = guard::router_sources(site);
+        }
+        Ok(found)
+    }
+
+    /// What has to be done, and everything that speaks against it.
+    #[must_use]
+    pub(crate) fn plan(&self, view: &View<'_>, found: &Found) -> (Plan, Vec<Problem>) {
+        let plan = planner::plan(view);
+        let mut problems = preflight::problems(view, found.now_ms());
+        problems.extend(preflight::obstacles(view, &plan));
+        problems.extend(preflight::members::problems(view));
+        let bytes = |item: &str| self.bundle.item(item).map_or(0, |it| it.bytes);
+        problems.extend(preflight::host_problems(view, &plan, &bytes));
+        let (items, linkage) = (self.bundle.items(), self.bundle.linkage());
+        problems.extend(preflight::binaries::problems(view, &plan, items, &linkage));
+        problems.extend(self.damages(&plan, &found.checked));
+        problems.extend(self.unusable_template(&plan));
+        (plan, problems)
+    }
+
+    /// As [`Wanted::plan`], without the workers that have a fatal problem of their own. `skipped` are the hosts that could not
+    /// be asked, with the reasons.
+    #[must_use]
+    pub(crate) fn assess(
+        &self,
+        view: &mut View<'_>,
+        found: &Found,
+        skipped: &BTreeMap<String, String>,
+    ) -> Assessment {
+        sick_workers::assess(view, skipped, |view| self.plan(view, found))
+    }
+
+    /// Tells the caller which problems stop an operation, and which hosts are at fault.
+    pub(crate) fn report_blockers(&self, site: &Site<'_>, view: &View<'_>, blockers: &[Problem]) {
+        let bytes = |item: &str| self.bundle.item(item).map_or(0, |it| it.bytes);
+        let unfit = &preflight::unfit(view, &planner::plan(view), blockers, &bytes);
+        site.environment
+            .emit(&Event::PreflightFailed { blockers, unfit });
+    }
+
+    /// Why F5's template cannot be patched, if the plan needs it: before the first host is changed.
+    fn unusable_template(&self, plan: &Plan) -> Option<Problem> {
+        let error = plan.steps.iter().find_map(|step| match &step.action {
+            Action::Manifest(manifest) => addons::complete(manifest, &self.bundle).err(),
+            _ => None,
+        })?;
+        Some(Problem {
+            host: "the bundle".to_owned(),
+            what: format!("{error:#}"),
+            fatal: true,
+        })
+    }
+
+    /// What is wrong with the bundle, if anything has to be sent from it: before the first host is changed.
+    fn damages(&self, plan: &Plan, checked: &Checked) -> Vec<Problem> {
+        let sent = |step: &Step| match &step.action {
+            Action::Send(items) => items.clone(),
+            _ => Vec::new(),
+        };
+        let sent: BTreeSet<String> = plan.steps.iter().flat_map(sent).collect();
+        if sent.is_empty() {
+            return Vec::new();
+        }
+        let damages = self
+            .bundle
+            .verify_those(|it| sent.contains(&it.name), checked);
+        damages
+            .into_iter()
+            .map(|damage| Problem {
+                host: "the bundle".to_owned(),
+                what: damage.to_string(),
+                fatal: true,
+            })
+            .collect()
+    }
+
+    /// Both beside each other.
+    #[must_use]
+    pub(crate) fn view<'a>(&'a self, found: &'a Found) -> View<'a> {
+        let now = found.now_ms / 1000;
+        let items = self.items.clone();
+        let facts = &found.facts;
+        let mut view = View::new(&self.spec, &found.stack, &self.images, facts, items, now);
+        view.registry.clone_from(&found.registry);
+        view.router_sources.clone_from(&found.router_sources);
+        view.mutual_tls.clone_from(&found.mutual_tls);
+        view.can_resize |= found.has_resizer;
+        view.texts.clone_from(&self.texts);
+        view.identity.clone_from(&found.identity);
+        view.inventory.clone_from(&found.inventory);
+        view
+    }
+}
+
+impl Found {
+    /// The clock here when the hosts were asked.
+    #[must_use]
+    pub(crate) fn now_ms(&self) -> i64 {
+        self.now_ms
+    }
+}
+
+/// What hosts say, also those that are busy.
+fn ask(site: &Site<'_>, queries: &BTreeMap<String, Query>) -> Result<BTreeMap<String, Facts>> {
+    let hosts: Vec<String> = queries.keys().cloned().collect();
+    let answers = site.on_all(&hosts, |host| {
+        let query = &queries[host];
+        let mut facts = requested(site.facts(host, query.clone())?, query);
+        let ask = |line: &[String]| site.try_run(host, line.to_vec(), "", RETRY_SECONDS);
+        let again = retry::failed(query, &facts, ask)?;
+        facts.commands.extend(again);
+        anyhow::Ok(facts)
+    });
+    let mut all = BTreeMap::new();
+    for (host, answer) in hosts.into_iter().zip(answers) {
+        match answer {
+            Ok(facts) => drop(all.insert(host, facts)),
+            Err(error) if site.is_worker(&host) => site.give_up(&host, &format!("{error:#}")),
+            Err(error) => return Err(error.context(host)),
+        }
+    }
+    Ok(all)
+}
+
+/// Drops what a host was not asked for: a worker could otherwise answer the questions that are put to masters.
+fn requested(mut facts: Facts, query: &Query) -> Facts {
+    facts
+        .commands
+        .retain(|name, _| query.commands.contains_key(name));
+    facts
+        .certificates
+        .retain(|stem, _| query.certificates.contains(stem));
+    facts.units.retain(|name, _| query.units.contains(name));
+    facts.ports.retain(|port, _| query.ports.contains(port));
+    facts
+}
+
+/// Reads `cluster.yaml`.
+///
+/// # Errors
+/// Everything that is wrong with it, with line and column.
+pub(crate) fn read_spec(file: &Path) -> Result<ClusterSpec> {
+    read_as(file, ClusterSpec::parse)
+}
+
+fn now_ms() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    since.map_or(0, |it| i64::try_from(it.as_millis()).unwrap_or(i64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn answers_to_questions_that_were_not_asked_are_dropped() {
+        let answer = agent::facts::CommandFact {
+            status: Some(0),
+            stdout: String::new(),
+            stderr: String::new(),
+        };
+        let facts = Facts {
+            commands: ["hosts", "images", "ingress"]
+                .map(|it| (it.to_owned(), answer.clone()))
+                .into(),
+            ..Facts::default()
+        };
+        let query = Query {
+            commands: [("images".to_owned(), Vec::new())].into(),
+            ..Query::default()
+        };
+        assert!(requested(facts, &query).commands.keys().eq(["images"]));
+    }
+
+    #[test]
+    fn a_bundle_of_another_version_is_refused_whatever_its_components_are_called() {
+        const SINGLE: &str = include_str!("../../../config/examples/cluster-single.yaml");
+        let folder = tempfile::tempdir().unwrap();
+        let (file, bundle) = (
+            folder.path().join("cluster.yaml"),
+            folder.path().join("bundle"),
+        );
+        fs::write(&file, SINGLE).unwrap();
+        fs::create_dir(&bundle).unwrap();
+        let item = serde_json::json!({
+            "name": "kubelet",
+            "component": "kubernetes",
+            "version": "1.19.7",
+            "licence": "Apache-2.0",
+            "bytes": 0,
+            "sha256": "0".repeat(64),
+        });
+        let manifest = serde_json::json!({"format": 1, "items": [item]});
+        fs::write(bundle.join("bundle.json"), manifest.to_string()).unwrap();
+        let refused = Wanted::read(&file, Some(&bundle))
+            .err()
+            .unwrap()
+            .to_string();
+        assert!(
+            refused.contains("the bundle's kubelet is 1.19.7"),
+            "{refused}"
+        );
+    }
+}

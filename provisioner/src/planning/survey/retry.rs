@@ -1,0 +1,99 @@
+//! A master is asked a dozen questions at once, and a busy one lets some of them run out of time. A plan would take what they
+//! ask for as missing, so they are asked again, one after the other.
+
+use agent::facts::{CommandFact, Facts, Query};
+use agent::layout;
+use anyhow::Result;
+
+/// Who asks, and the unit that answers.
+const SERVERS: [(&str, &str); 2] = [
+    ("etcdctl", "etcd.service"),
+    ("kubectl", "kube-apiserver.service"),
+];
+
+/// New answers to the questions that have failed although their server runs, by name.
+pub(super) fn failed(
+    query: &Query,
+    facts: &Facts,
+    mut ask: impl FnMut(&[String]) -> Result<CommandFact>,
+) -> Result<Vec<(String, CommandFact)>> {
+    let mut answers = Vec::new();
+    for (client, unit) in SERVERS {
+        if !facts.is_active(unit) {
+            continue;
+        }
+        let client = layout::program(client);
+        for (name, line) in &query.commands {
+            if line.first() != Some(&client) || facts.answer(name).is_some() {
+                continue;
+            }
+            let answer = ask(line)?;
+            // This server is more than busy, and every further question would be waited for in vain.
+            if answer.status != Some(0) && answer.stdout.is_empty() {
+                break;
+            }
+            answers.push((name.clone(), answer));
+        }
+    }
+    Ok(answers)
+}
+
+#[cfg(test)]
+mod tests {
+    use agent::facts::UnitFact;
+
+    use super::*;
+
+    fn ended(status: Option<i32>, stdout: &str) -> CommandFact {
+        CommandFact {
+            status,
+            stdout: stdout.to_owned(),
+            stderr: String::new(),
+        }
+    }
+
+    /// What a master is asked again that has told nothing but its nodes, and how many answers that brings.
+    fn asked(state: &str, answer: &CommandFact) -> (String, usize) {
+        let (mut query, mut facts) = (Query::default(), Facts::default());
+        for (client, name, status) in [
+            ("etcdctl", "health", Some(1)),
+            ("etcdctl", "members", None),
+            ("kubectl", "budgets", None),
+            ("kubectl", "claims", Some(1)),
+            ("kubectl", "nodes", Some(0)),
+        ] {
+            let line = vec![layout::program(client), name.to_owned()];
+            query.commands.insert(name.to_owned(), line);
+            facts.commands.insert(name.to_owned(), ended(status, ""));
+        }
+        for (_, unit) in SERVERS {
+            let fact = UnitFact {
+                state: state.to_owned(),
+                enabled: true,
+                since: 1,
+            };
+            facts.units.insert(unit.to_owned(), fact);
+        }
+        let mut asked = Vec::new();
+        let answers = failed(&query, &facts, |line| {
+            asked.push(line[1].clone());
+            Ok(answer.clone())
+        });
+        (asked.join(" "), answers.unwrap().len())
+    }
+
+    #[test]
+    fn a_busy_server_is_asked_again_what_it_has_not_answered() {
+        let all = ("health members budgets claims".to_owned(), 4);
+        assert_eq!(asked("active", &ended(Some(0), "")), all);
+        // etcdctl fails if one member is not well, and says which.
+        assert_eq!(asked("active", &ended(Some(1), "[]")), all);
+    }
+
+    #[test]
+    fn a_silent_server_is_waited_for_once_and_a_stopped_one_not_at_all() {
+        let silence = ended(None, "");
+        assert_eq!(asked("active", &silence), ("health budgets".to_owned(), 0));
+        assert_eq!(asked("inactive", &silence), (String::new(), 0));
+    }
+}
