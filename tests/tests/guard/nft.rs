@@ -137,7 +137,7 @@ fn a_table_of_any_kind_is_replaced() {
 
 #[test]
 fn a_kernel_that_rejects_nat_still_gets_the_filters() {
-    let config = "{cluster: acme, node: this, role: worker, addresses: [10.0.0.11, 'fd00::11'], inbound: {services: []}}";
+    let config = "{cluster: acme, node: this, role: worker, addresses: [10.0.0.11, 'fd00::11'], pods: {ranges: [10.244.0.0/16]}, inbound: {services: []}}";
     let mut ruleset = compile(&crate::cases::policy(config), &Surroundings::default());
     // Every kernel rejects NAT before connection tracking.
     let bases = ruleset.chains.iter_mut().flat_map(|it| &mut it.base);
