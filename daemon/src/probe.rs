@@ -1,8 +1,9 @@
-//! HTTP health checks: a GET on a connection that the caller has opened. The response's body is not read.
+//! HTTP health checks: a GET on a connection that the caller has opened.
 
 use bytes::Bytes;
-use http::{Request, StatusCode, header};
+use http::{Request, Response, StatusCode, header};
 use http_body_util::Empty;
+use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -33,6 +34,20 @@ pub async fn http1(
     path: &str,
     user_agent: &str,
 ) -> Result<(), Error> {
+    read_http1(stream, host, path, user_agent, judge).await?
+}
+
+/// Requests `path` over HTTP/1.1, and passes the response to `read`, whatever its status is.
+///
+/// # Errors
+/// There is no response.
+pub async fn read_http1<F: Future>(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    host: &str,
+    path: &str,
+    user_agent: &str,
+    read: impl FnOnce(Response<Incoming>) -> F,
+) -> Result<F::Output, Error> {
     let request = get(path, user_agent)
         .header(header::HOST, host)
         .header(header::CONNECTION, "close")
@@ -41,7 +56,8 @@ pub async fn http1(
         .max_buf_size(MAX_HEAD_BYTES as usize)
         .handshake(TokioIo::new(stream))
         .await?;
-    check(sender.send_request(request), connection).await
+    let response = sender.send_request(request);
+    drive(async { Ok(read(response.await?).await) }, connection).await
 }
 
 /// Requests `url` over HTTP/2.
@@ -59,7 +75,7 @@ pub async fn http2(
         .max_header_list_size(MAX_HEAD_BYTES)
         .handshake(TokioIo::new(stream))
         .await?;
-    check(sender.send_request(request), connection).await
+    judge(drive(sender.send_request(request), connection).await?).await
 }
 
 fn get(target: &str, user_agent: &str) -> http::request::Builder {
@@ -68,21 +84,22 @@ fn get(target: &str, user_agent: &str) -> http::request::Builder {
         .header(header::ACCEPT, "*/*")
 }
 
-/// Drives the connection until the response's head has arrived.
-async fn check<B>(
-    response: impl Future<Output = hyper::Result<http::Response<B>>>,
+/// Drives the connection until the exchange is complete.
+async fn drive<T>(
+    exchange: impl Future<Output = hyper::Result<T>>,
     connection: impl Future<Output = hyper::Result<()>>,
-) -> Result<(), Error> {
-    tokio::pin!(response);
-    let status = tokio::select! {
+) -> Result<T, Error> {
+    tokio::pin!(exchange);
+    Ok(tokio::select! {
         biased;
-        response = &mut response => response?.status(),
-        closed = connection => {
-            closed?;
-            // The connection may have delivered the response as it closed.
-            response.await?.status()
-        }
-    };
+        result = &mut exchange => result?,
+        // The connection may have delivered the response as it closed.
+        closed = connection => exchange.await.map_err(|error| closed.err().unwrap_or(error))?,
+    })
+}
+
+async fn judge(response: Response<Incoming>) -> Result<(), Error> {
+    let status = response.status();
     match status.as_u16() {
         200..=399 => Ok(()),
         _ => Err(Error::Status(status)),

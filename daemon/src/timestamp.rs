@@ -12,6 +12,12 @@ pub fn rfc3339(time: SystemTime) -> String {
     format!("{date}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z")
 }
 
+/// `2026-11-23T20:27:53Z`, as Kubernetes writes it.
+#[must_use]
+pub fn rfc3339_seconds(time: SystemTime) -> String {
+    format!("{:.19}Z", rfc3339(time))
+}
+
 /// `2026-11-23`, in UTC.
 #[must_use]
 pub fn date(time: SystemTime) -> String {
@@ -34,6 +40,12 @@ pub fn unix_seconds(time: SystemTime) -> u64 {
 #[must_use]
 pub fn signed_unix_seconds(time: SystemTime) -> i64 {
     unix_seconds(time).try_into().unwrap_or(i64::MAX)
+}
+
+/// Milliseconds since 1970.
+#[must_use]
+pub fn unix_millis(time: SystemTime) -> i64 {
+    since_epoch(time).as_millis().try_into().unwrap_or(i64::MAX)
 }
 
 /// The time that is `seconds` after 1970, or the nearest one that can be represented.

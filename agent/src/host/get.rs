@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use certificates::pem;
-use http_body_util::{BodyExt as _, Empty};
-use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1;
-use hyper::header::{CONNECTION, HOST, LOCATION};
-use hyper::{Request, Response, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
+use daemon::probe::read_http1;
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::header::LOCATION;
+use hyper::{Response, StatusCode, Uri};
 use rustls::ClientConfig;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
+
+const USER_AGENT: &str = "gatehouse-agent";
 
 /// A body is not read beyond this size.
 const MAX_BODY_BYTES: usize = 16 << 10;
@@ -107,27 +107,29 @@ async fn exchange(
     limit: Duration,
 ) -> Result<Response<String>> {
     let deadline = Instant::now() + limit;
-    let response = timeout_at(deadline, request(url, host, trust)).await.ok();
-    let (head, mut body) = response
-        .context("timed out waiting for a response")??
-        .into_parts();
+    let response = timeout_at(deadline, request(url, host, trust, deadline))
+        .await
+        .ok();
+    response.context("timed out waiting for a response")?
+}
+
+async fn with_body(response: Response<Incoming>, deadline: Instant) -> Response<String> {
+    let (head, mut body) = response.into_parts();
     let mut bytes = Vec::new();
     while bytes.len() < MAX_BODY_BYTES
         && let Ok(Some(Ok(frame))) = timeout_at(deadline, body.frame()).await
     {
         bytes.extend(frame.into_data().unwrap_or_default());
     }
-    Ok(Response::from_parts(
-        head,
-        String::from_utf8_lossy(&bytes).into_owned(),
-    ))
+    Response::from_parts(head, String::from_utf8_lossy(&bytes).into_owned())
 }
 
 async fn request(
     url: &str,
     host: Option<&str>,
     trust: Option<&Trust>,
-) -> Result<Response<Incoming>> {
+    deadline: Instant,
+) -> Result<Response<String>> {
     let uri: Uri = url
         .parse()
         .with_context(|| format!("`{url}` is not a URL"))?;
@@ -135,34 +137,32 @@ async fn request(
     let address: SocketAddr = authority
         .parse()
         .with_context(|| format!("`{authority}` is not an address with a port"))?;
-    let request = Request::get(uri.path_and_query().map_or("/", |it| it.as_str()))
-        .header(HOST, host.unwrap_or(authority))
-        .header(CONNECTION, "close")
-        .body(Empty::new())?;
+    let (host, path) = (
+        host.unwrap_or(authority),
+        uri.path_and_query().map_or("/", |it| it.as_str()),
+    );
+    let read = |response| with_body(response, deadline);
     let connected = timeout(CONNECT, TcpStream::connect(address)).await;
     let stream = connected
         .unwrap_or_else(|elapsed| Err(elapsed.into()))
         .with_context(|| format!("connect to {address}"))?;
     match (uri.scheme_str(), trust) {
-        (Some("http"), _) => send(stream, request).await,
+        (Some("http"), _) => Ok(read_http1(stream, host, path, USER_AGENT, read).await?),
         (Some("https"), Some(trust)) => {
             let connector = TlsConnector::from(Arc::clone(&trust.0));
             let stream = connector.connect(address.ip().into(), stream).await;
-            send(stream.context("TLS handshake")?, request).await
+            Ok(read_http1(
+                stream.context("TLS handshake")?,
+                host,
+                path,
+                USER_AGENT,
+                read,
+            )
+            .await?)
         }
         (Some("https"), None) => bail!("{url}: no CA certificate is configured"),
         _ => bail!("{url} is neither http nor https"),
     }
-}
-
-async fn send(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    request: Request<Empty<Bytes>>,
-) -> Result<Response<Incoming>> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // It ends when the response, or the wait for it, is dropped.
-    tokio::spawn(connection);
-    sender.send_request(request).await.context("no response")
 }
 
 /// What `readyz` says of a failure stands at its end.

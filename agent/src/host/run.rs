@@ -1,16 +1,12 @@
 //! Running commands: no shell, a deadline, and no more output than is of use.
 
-use std::io::{Read, Write};
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::io::{self, Read, Write};
+use std::process::Command;
+use std::sync::mpsc::{Receiver, channel};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use nix::errno::Errno;
-use nix::sys::signal::{Signal, killpg};
-use nix::sys::wait::{Id, WaitPidFlag, waitid};
-use nix::unistd::Pid;
+use daemon::process::{self, Background, Outcome};
 
 use crate::facts::CommandFact;
 use crate::layout;
@@ -24,60 +20,34 @@ const MOST_COMPLAINT: usize = 16 << 10;
 /// Where the host's own programs are.
 pub(crate) const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// How often it is looked whether a command may go on.
-const LOOK: Duration = Duration::from_millis(50);
-
 /// Runs a command to its end, its deadline, or until `stop` says so. Whatever it has started ends with it.
-pub(crate) fn run(command: &protocol::Command, mut stop: impl FnMut() -> bool) -> CommandFact {
-    let begun = Instant::now();
-    let limit = Duration::from_secs(command.seconds);
-    let mut child = match start(command) {
-        Ok(child) => child,
-        Err(error) => return not_run(format!("cannot be run: {error}")),
+pub(crate) fn run(command: &protocol::Command, stop: impl FnMut() -> bool) -> CommandFact {
+    try_run(command, stop).unwrap_or_else(|error| not_run(format!("cannot be run: {error}")))
+}
+
+fn try_run(command: &protocol::Command, stop: impl FnMut() -> bool) -> io::Result<CommandFact> {
+    let mut child = prepare(command)?;
+    let (mut stdin, stdout, stderr) = (io::pipe()?, io::pipe()?, io::pipe()?);
+    child.stdin(stdin.0).stdout(stdout.1).stderr(stderr.1);
+    let input = command.input.clone().into_bytes();
+    // On a thread of its own: a command may write much before it reads. One that reads nothing is no failure.
+    thread::spawn(move || stdin.1.write_all(&input));
+    let stdout = collect(stdout.0, MOST_OUTPUT, false);
+    let stderr = collect(stderr.0, MOST_COMPLAINT, true);
+    let timeout = Duration::from_secs(command.seconds);
+    let outcome = process::run(child, Background::Kill, timeout, stop)?;
+    let (stdout, stderr) = (text(&stdout), text(&stderr));
+    let killed = |why: &str| (None, format!("{stderr}\n{why}").trim_start().to_owned());
+    let (status, stderr) = match outcome {
+        Outcome::Exited(status) => (status.code(), stderr),
+        Outcome::TimedOut => killed(&format!("timed out after {} s", command.seconds)),
+        Outcome::Stopped => killed("was stopped because the lock was lost"),
     };
-    if let Some(mut stdin) = child.stdin.take() {
-        let input = command.input.clone().into_bytes();
-        // On a thread of its own: a command may write much before it reads. One that reads nothing is no failure.
-        thread::spawn(move || stdin.write_all(&input));
-    }
-    let stdout = child
-        .stdout
-        .take()
-        .map(|it| collect(it, MOST_OUTPUT, false));
-    let stderr = child
-        .stderr
-        .take()
-        .map(|it| collect(it, MOST_COMPLAINT, true));
-    let group = Pid::from_raw(child.id().cast_signed());
-    let (ends, end) = channel::<()>();
-    let watch = thread::spawn(move || {
-        wait_for_end(group);
-        drop(ends);
-    });
-    let mut cut = None;
-    while end.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
-        if begun.elapsed() >= limit {
-            cut = Some(format!("timed out after {} s", command.seconds));
-        } else if stop() {
-            cut = Some("was stopped because the provisioner disconnected".to_owned());
-        }
-        if cut.is_some() {
-            break;
-        }
-    }
-    // Its process has not been waited for yet, so that the number cannot be another group's.
-    let _ = killpg(group, Signal::SIGKILL);
-    let _ = watch.join();
-    let status = child.wait().ok().and_then(|it| it.code());
-    let mut fact = CommandFact {
-        status: if cut.is_some() { None } else { status },
-        stdout: text(stdout),
-        stderr: text(stderr),
-    };
-    if let Some(cut) = cut {
-        fact.stderr = format!("{}\n{cut}", fact.stderr).trim_start().to_owned();
-    }
-    fact
+    Ok(CommandFact {
+        status,
+        stdout,
+        stderr,
+    })
 }
 
 /// A short command of the system. Its standard output, or what it complained of.
@@ -111,12 +81,13 @@ pub(crate) fn complaint(fact: &CommandFact) -> String {
     }
 }
 
-fn start(command: &protocol::Command) -> std::io::Result<Child> {
+fn prepare(command: &protocol::Command) -> io::Result<Command> {
     let Some((program, arguments)) = command.line.split_first() else {
-        return Err(std::io::Error::other("the command line is empty"));
+        return Err(io::Error::other("the command line is empty"));
     };
     let path = format!("{}:{SYSTEM_PATH}", layout::BIN);
-    Command::new(program)
+    let mut child = Command::new(program);
+    child
         .args(arguments)
         // What sudo or a login left behind has no part in this.
         .env_clear()
@@ -124,18 +95,8 @@ fn start(command: &protocol::Command) -> std::io::Result<Child> {
         .env("HOME", "/root")
         .env("LANG", "C.UTF-8")
         .envs(&command.environment)
-        .current_dir("/")
-        .process_group(0)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-}
-
-/// Returns once a child has ended. It is left to be waited for.
-fn wait_for_end(child: Pid) {
-    let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;
-    while waitid(Id::Pid(child), flags) == Err(Errno::EINTR) {}
+        .current_dir("/");
+    Ok(child)
 }
 
 /// Reads to the end and keeps so many bytes of the beginning, or of the end.
@@ -165,9 +126,9 @@ fn collect(mut from: impl Read + Send + 'static, most: usize, end: bool) -> Rece
 }
 
 /// What was collected. A process that left the group may keep the pipe open: then there is nothing.
-fn text(collected: Option<Receiver<Vec<u8>>>) -> String {
+fn text(collected: &Receiver<Vec<u8>>) -> String {
     let patience = Duration::from_secs(2);
-    let bytes = collected.and_then(|it| it.recv_timeout(patience).ok());
+    let bytes = collected.recv_timeout(patience);
     String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
 }
 
@@ -181,6 +142,8 @@ fn not_run(stderr: String) -> CommandFact {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
     use super::*;
 
     fn command(line: &[&str], seconds: u64) -> protocol::Command {

@@ -1,7 +1,6 @@
 //! The kernel's WireGuard, over generic netlink, so that hosts need no `wg`.
 
 use std::fmt::Debug;
-use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
 use netlink_packet_core::{
@@ -85,7 +84,7 @@ impl Device for Kernel {
                     match field {
                         Field::PublicKey(it) => key = Some(PublicKey(it)),
                         Field::LastHandshake(it) => {
-                            time = Some(UNIX_EPOCH + Duration::from_secs(it.seconds.unsigned_abs()))
+                            time = Some(daemon::timestamp::from_unix_seconds(it.seconds))
                         }
                         _ => {}
                     }

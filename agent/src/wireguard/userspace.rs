@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
 use std::thread;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use registry_client::hex::{from_hex, to_hex};
@@ -59,9 +59,9 @@ impl Device for Userspace {
                     peer = Some(PublicKey(from_hex(key).context("a public key is invalid")?))
                 }
                 Some(("last_handshake_time_sec", seconds)) => {
-                    handshakes.extend(
-                        peer.zip(UNIX_EPOCH.checked_add(Duration::from_secs(seconds.parse()?))),
-                    );
+                    handshakes.extend(peer.zip(Some(daemon::timestamp::from_unix_seconds(
+                        seconds.parse::<u64>()?,
+                    ))));
                 }
                 _ => {}
             }

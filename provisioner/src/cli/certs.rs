@@ -2,13 +2,12 @@
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
 use daemon::files::Replacement;
 use daemon::prometheus::{Kind, Page};
-use daemon::timestamp::rfc3339;
+use daemon::timestamp::{date, from_unix_seconds};
 use daemon::{output, table};
 
 use super::terminal::{agreed, approver};
@@ -158,11 +157,7 @@ fn status(args: &StatusArgs) -> Result<u8> {
 }
 
 fn shown(held: &[HostCertificate]) -> String {
-    let day = |seconds: i64| {
-        let seconds = u64::try_from(seconds).unwrap_or_default();
-        let text = rfc3339(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
-        text.split('T').next().unwrap_or_default().to_owned()
-    };
+    let day = |seconds: i64| date(from_unix_seconds(seconds));
     let rows = held.iter().map(|it| {
         [
             it.host.clone(),

@@ -3,19 +3,19 @@
 #[cfg(test)]
 mod tests;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use config::cluster::ClusterSpec;
 use config::net;
+use daemon::timestamp::rfc3339_seconds;
 use daemon::{output, table};
-use time::OffsetDateTime;
 
 use super::kubeconfig::FileArgs;
 use super::ordered;
 use crate::operations::Environment;
-use crate::operations::credentials::accounts::{moment, undone};
+use crate::operations::credentials::accounts::undone;
 use crate::operations::credentials::{
     Access, Held, Role, check_label, check_lifetime, check_name, create, list, revoke,
 };
@@ -87,7 +87,7 @@ pub(super) fn run(
         CredentialsCommand::List => {
             output::print(&table(
                 &list(cluster, environment)?,
-                &moment(OffsetDateTime::now_utc()),
+                &rfc3339_seconds(SystemTime::now()),
             ))?;
             Ok(0)
         }

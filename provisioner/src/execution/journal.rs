@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
@@ -96,9 +96,8 @@ impl Journal {
     }
 
     fn note(&self, state: &str, step: Option<&Step>) -> Result<()> {
-        let at = SystemTime::now().duration_since(UNIX_EPOCH);
         let entry = Entry {
-            at: at.map_or(0, |it| it.as_secs()),
+            at: daemon::timestamp::unix_seconds(SystemTime::now()),
             state: state.to_owned(),
             phase: step.map_or_else(String::new, |step| step.phase.to_owned()),
             host: step.map_or_else(String::new, |step| step.host.clone()),

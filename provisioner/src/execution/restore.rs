@@ -8,14 +8,14 @@ pub(crate) mod checks;
 
 use std::io::Read;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use agent::component::{Shared, Trace};
 use agent::layout;
 use agent::protocol::{NewFile, Request, Source};
 use agent::sha256;
 use anyhow::{Context as _, Result, bail, ensure};
-use daemon::timestamp::rfc3339;
+use daemon::timestamp::{rfc3339, since_epoch};
 
 use crate::backup::archive::{self, Backup};
 use crate::backup::kept;
@@ -71,7 +71,7 @@ impl Restore<'_> {
     /// A master lacks space, or cannot unpack the snapshot. The cluster is then unchanged.
     pub(crate) fn stage(&self, seen: Option<i64>) -> Result<()> {
         let now = SystemTime::now();
-        let micros = i64::try_from(now.duration_since(UNIX_EPOCH)?.as_micros())?;
+        let micros = i64::try_from(since_epoch(now).as_micros())?;
         let bump = checks::bump(self.backup.manifest.revision, seen, micros);
         let mut peers = Vec::new();
         for master in self.site.masters() {

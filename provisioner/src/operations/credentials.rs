@@ -6,13 +6,13 @@
 pub(crate) mod accounts;
 pub(crate) mod kubeconfig;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 use clap::ValueEnum;
 use config::cluster::ClusterSpec;
 use config::net;
-use time::OffsetDateTime;
+use daemon::timestamp::rfc3339_seconds;
 
 pub use self::accounts::Held;
 use crate::host::environment::Environment;
@@ -137,7 +137,7 @@ pub fn revoke(
 
 /// `ca`: the PEM that the kubeconfig trusts.
 fn issue(site: &Site<'_>, access: &Access, ca: Option<&str>) -> Result<Credential> {
-    let now = accounts::moment(OffsetDateTime::now_utc());
+    let now = rfc3339_seconds(SystemTime::now());
     let issued = accounts::create(access, &now, site)?;
     Ok(Credential {
         kubeconfig: kubeconfig::text(site.spec, ca, access, &issued.token),

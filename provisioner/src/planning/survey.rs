@@ -6,7 +6,7 @@ pub(crate) mod sick_workers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use agent::facts::{Facts, Query};
 use agent::identity::Identity;
@@ -241,7 +241,7 @@ impl Wanted {
             Some(edge) if self.spec.components.registrar => Some(Held::of(edge, &self.spec.name)?),
             _ => None,
         };
-        let now_ms = now_ms();
+        let now_ms = daemon::timestamp::unix_millis(SystemTime::now());
         let facts = ask(site, &queries)?;
         let current = facts.values().find_map(state::addons::current_of);
         let mut stack = self.stack_of(current.or_else(|| ingress::installed(&facts)));
@@ -418,11 +418,6 @@ fn requested(mut facts: Facts, query: &Query) -> Facts {
 /// Everything that is wrong with it, with line and column.
 pub(crate) fn read_spec(file: &Path) -> Result<ClusterSpec> {
     read_as(file, ClusterSpec::parse)
-}
-
-fn now_ms() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |it| i64::try_from(it.as_millis()).unwrap_or(i64::MAX))
 }
 
 #[cfg(test)]

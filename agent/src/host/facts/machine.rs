@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::IpAddr;
 use std::thread;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use nix::ifaddrs::getifaddrs;
 use nix::sys::statvfs::statvfs;
@@ -26,7 +26,7 @@ pub(super) fn look(tree: &Tree) -> Machine {
         part.to_string_lossy().into_owned()
     };
     let free = tree.at("/var/lib").ok().and_then(|it| statvfs(&it).ok());
-    let clock = SystemTime::now().duration_since(UNIX_EPOCH);
+    let clock_ms = daemon::timestamp::unix_millis(SystemTime::now());
     Machine {
         name: kernel(|it| it.nodename()),
         architecture: kernel(|it| it.machine()),
@@ -36,7 +36,7 @@ pub(super) fn look(tree: &Tree) -> Machine {
         memory_bytes: memory(&text("/proc/meminfo"), "MemTotal:"),
         free_bytes: free.map_or(0, |it| it.blocks_available() * it.fragment_size()),
         swap_bytes: swap(&text("/proc/swaps")),
-        clock_ms: clock.map_or(0, |it| i64::try_from(it.as_millis()).unwrap_or(0)),
+        clock_ms,
         boot: text("/proc/sys/kernel/random/boot_id").trim().to_owned(),
         cgroups: cgroups(&text("/proc/cgroups")),
         lacks: kernel::lacks(tree),

@@ -1,10 +1,9 @@
 //! Ingress objects that the controller does not serve.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Result;
-use daemon::timestamp::rfc3339;
+use daemon::timestamp::{from_unix_seconds, rfc3339};
 
 use crate::host::site::Site;
 use crate::model::kube::{self, Event, Ingress};
@@ -23,10 +22,9 @@ const GRACE_SECONDS: i64 = 120;
 pub(crate) fn problems(site: &Site<'_>, master: &str, view: &View<'_>) -> Result<Vec<String>> {
     let api = site.kube().on(master);
     let events = api.list(&kube::events().field("involvedObject.kind=Ingress"))?;
-    let old =
-        Duration::from_secs(u64::try_from(view.known.now - GRACE_SECONDS).unwrap_or_default());
+    let old = from_unix_seconds(view.known.now - GRACE_SECONDS);
     // A controller that an earlier release configured writes no addresses.
-    let old = addons::is_ingress_current(view).then(|| rfc3339(UNIX_EPOCH + old));
+    let old = addons::is_ingress_current(view).then(|| rfc3339(old));
     Ok(rejected(
         &api.list(&kube::ingresses())?,
         &events,

@@ -311,7 +311,7 @@ fn the_list_says_what_has_ended() {
         namespace: namespace.to_owned(),
         expires: expires.to_owned(),
     };
-    let now = moment(OffsetDateTime::from_unix_timestamp(1_798_000_000).unwrap());
+    let now = rfc3339_seconds(daemon::timestamp::from_unix_seconds(1_798_000_000));
     assert_eq!(now, "2026-12-23T04:26:40Z");
     let all = [
         held("jane", "", "2026-12-23T04:26:41Z"),

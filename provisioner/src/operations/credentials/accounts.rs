@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Error, bail};
 use serde_json::{Value, json};
-use time::OffsetDateTime;
 
 use super::{Access, Revoked};
 use crate::host::site::{Site, Token};
@@ -180,18 +179,4 @@ pub(crate) fn list(site: &Site<'_>) -> anyhow::Result<Vec<Held>> {
         }
     };
     Ok(accounts.into_iter().map(held).collect())
-}
-
-/// A moment as Kubernetes writes it, so that two of them compare as texts.
-pub(crate) fn moment(time: OffsetDateTime) -> String {
-    let (date, clock) = (time.date(), time.time());
-    format!(
-        "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}Z",
-        date.year(),
-        u8::from(date.month()),
-        date.day(),
-        clock.hour(),
-        clock.minute(),
-        clock.second()
-    )
 }

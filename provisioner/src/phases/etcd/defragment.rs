@@ -1,6 +1,6 @@
 //! Shrinks etcd's database files, one member at a time, and clears the NOSPACE alarm.
 
-use std::time::UNIX_EPOCH;
+use std::time::SystemTime;
 
 use agent::protocol::{NewFile, Request, Source};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -170,7 +170,10 @@ fn record(site: &Site<'_>, host: &str, is_still_full: bool) -> Result<()> {
     if !is_still_full {
         return site.call(host, Request::Remove(vec![path])).map(drop);
     }
-    let source = Source::Text(format!("{}\n", UNIX_EPOCH.elapsed()?.as_secs()));
+    let source = Source::Text(format!(
+        "{}\n",
+        daemon::timestamp::unix_seconds(SystemTime::now())
+    ));
     site.write(
         host,
         vec![NewFile {
