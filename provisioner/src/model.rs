@@ -4,6 +4,7 @@
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
 pub(crate) mod input;
+pub(crate) mod parallel;
 pub(crate) mod problem;
 pub mod stack;
 pub(crate) mod untrusted;

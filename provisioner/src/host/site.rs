@@ -9,7 +9,6 @@ mod kube;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
 
 use agent::facts::{Facts, Query};
 use agent::identity::Identity;
@@ -25,6 +24,7 @@ use crate::host::environment::{Environment, Event};
 use crate::host::remote::{Connection, Failure};
 use crate::model::bundle::Bundle;
 use crate::model::error::Error;
+pub(crate) use crate::model::parallel::all;
 use crate::model::plan::Step;
 use crate::model::untrusted;
 
@@ -379,20 +379,4 @@ fn refuse(unreachable: &BTreeMap<String, String>) -> Result<()> {
         .map(|(host, reason)| format!("{host}: {reason}"))
         .collect();
     bail!(Error::Unreachable(lines.join("\n")))
-}
-
-/// Does something with each of them at the same time; results in their order.
-pub(crate) fn all<T: Sync, R: Send>(items: &[T], action: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    thread::scope(|scope| {
-        let action = &action;
-        let threads: Vec<_> = items
-            .iter()
-            .map(|item| scope.spawn(move || action(item)))
-            .collect();
-        let ends = threads.into_iter().map(|thread| match thread.join() {
-            Ok(end) => end,
-            Err(panic) => std::panic::resume_unwind(panic),
-        });
-        ends.collect()
-    })
 }

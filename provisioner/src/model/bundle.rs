@@ -37,6 +37,9 @@ use place::{Held, Place};
 pub(crate) use releases::LeftOut;
 use serde::Serialize;
 
+/// How many items are hashed at a time.
+const MAX_THREADS: usize = 32;
+
 /// A bundle whose manifest was read and understood. Its items may still be damaged: [`Bundle::verify`].
 #[derive(Debug)]
 pub struct Bundle {
@@ -184,11 +187,15 @@ impl Bundle {
     fn problems(
         &self,
         are_wanted: impl Fn(&Item) -> bool,
-        sha256: impl Fn(&Item) -> io::Result<String>,
+        sha256: impl Fn(&Item) -> io::Result<String> + Sync,
     ) -> Vec<Problem> {
         let mut problems = Vec::new();
-        for item in self.items.iter().filter(|it| are_wanted(it)) {
-            let reason = match sha256(item) {
+        let wanted = Vec::from_iter(self.items.iter().filter(|it| are_wanted(it)));
+        let sums = wanted
+            .chunks(MAX_THREADS)
+            .flat_map(|items| super::parallel::all(items, |it| sha256(it)));
+        for (item, sum) in wanted.iter().zip(sums) {
+            let reason = match sum {
                 Ok(found) if found == item.sha256 => continue,
                 Ok(found) => format!("has the SHA-256 {found}, not {}", item.sha256),
                 Err(error) => error.to_string(),
