@@ -44,7 +44,8 @@ impl Documents {
                 clap_complete::generate(*shell, &mut command, name, &mut script);
                 output::print(&String::from_utf8_lossy(&script))
             }
-            Self::ManPages { folder } => clap_mangen::generate_to(command, folder),
+            Self::ManPages { folder } => clap_mangen::generate_to(command, folder)
+                .map_err(|error| io::Error::other(format!("{}: {error}", folder.display()))),
         }
     }
 }

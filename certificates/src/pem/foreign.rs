@@ -12,7 +12,8 @@ const PKCS12: &str =
 /// The form of a text, if it is one that cannot be read. Text of any language is none.
 pub(super) fn form(text: &[u8]) -> Option<&'static str> {
     match text {
-        [0x30, 0x80..=0x84, ..] => return Some(binary(text)),
+        // The second is a key of under 128 bytes, P-256 or Ed25519: a short length, then its version.
+        [0x30, 0x80..=0x84, ..] | [0x30, _, 2, 1, ..] => return Some(binary(text)),
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, b'-', ..] | [b'-', 0, ..] => {
             return Some("is saved as UTF-16: save it as UTF-8 (PowerShell: -Encoding ascii)");
         }
@@ -58,7 +59,7 @@ fn in_base64(text: &[u8]) -> Option<&'static str> {
         }
         [0x30, 0x80..=0x84, ..] if der::is_pkcs7(&head) => Some(PKCS7),
         [0x30, 0x80..=0x84, ..] if der::is_pkcs12(&head) => Some(PKCS12),
-        [0x30, 0x80..=0x84, ..] => Some(
+        [0x30, 0x80..=0x84, ..] | [0x30, _, 2, 1, ..] => Some(
             "is base64 without BEGIN and END lines: add them, or decode it with base64 -d and \
              convert the DER with openssl",
         ),

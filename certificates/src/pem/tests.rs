@@ -142,6 +142,12 @@ fn other_forms_are_named() {
     for (text, word) in [
         (chain[0].to_vec(), "is DER"),
         (key.secret_der().to_vec(), "is DER"),
+        (
+            KeyPair::generate_for(&rcgen::PKCS_ED25519)
+                .unwrap()
+                .serialize_der(),
+            "is DER",
+        ),
         (utf16, "UTF-16"),
         (with_mark, "UTF-16"),
         (pkcs12.clone(), "PKCS#12"),

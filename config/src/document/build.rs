@@ -456,6 +456,8 @@ fn syntax(error: &ScanError, text: &str, position: Position) -> InvalidValue {
             0 => advice,
             _ => format!("in line {}, {advice}", position.line - above),
         })
+    } else if line.starts_with("```") {
+        reason.help("remove the Markdown code fence")
     } else if line.trim_start_matches(' ').starts_with('\t') {
         reason.help("indent with spaces, not with tabs")
     } else if line.contains("[:") || line.contains("]:") {

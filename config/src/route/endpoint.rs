@@ -67,7 +67,13 @@ impl EndpointAddress {
         if is_numeric || host.starts_with('[') || value.parse::<IpAddr>().is_ok() {
             return parse_socket_address(value).map(Self::Ip);
         }
-        let name = HostName::parse(host)?;
+        let name = match HostName::parse(host) {
+            // An address was meant, and its parser has the better advice.
+            Err(_) if host.contains('@') || !host.contains(char::is_alphabetic) => {
+                return parse_socket_address(value).map(Self::Ip);
+            }
+            name => name?,
+        };
         match port.parse() {
             Ok(number @ 1..) if !port.starts_with('+') => Ok(Self::Name(name, number)),
             _ => {
