@@ -66,6 +66,7 @@ impl LogFile {
 fn exists(path: &Path) -> io::Result<bool> {
     match fs::metadata(path) {
         Ok(metadata) if !metadata.is_file() => Err(io::Error::other("it is not a regular file")),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         found => Ok(found.is_ok()),
     }
 }
