@@ -136,10 +136,12 @@ impl Recording {
         }
     }
 
-    /// The next recorded response to this call, or else the last one.
+    /// The next recorded response to this call, or else the last one. Immediate repetitions are recorded only once.
     fn respond(&self, key: &str, position: &mut usize) -> Answer {
-        let matches = |index: &usize| self.calls[*index].0 == key;
-        let index = (*position..self.calls.len())
+        let matches = |index: &usize| self.calls.get(*index).is_some_and(|it| it.0 == key);
+        let index = [*position, position.saturating_sub(1)]
+            .into_iter()
+            .chain(*position..self.calls.len())
             .find(matches)
             .or_else(|| (0..*position).rfind(matches));
         let index = index.unwrap_or_else(|| {
