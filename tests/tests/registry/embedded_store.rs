@@ -346,7 +346,6 @@ async fn damage_is_found_when_the_file_is_opened() {
 async fn kill_9_at_any_moment_loses_nothing_that_was_reported_and_leaves_no_half() {
     const ROUNDS: u64 = 120;
     let folder = Folder::new("store").unwrap();
-    let mut reported_in_all = 0;
     for round in 0..ROUNDS {
         // Half of them are killed while they make a new file, or soon after.
         let (name, longest) = match round % 2 {
@@ -358,18 +357,19 @@ async fn kill_9_at_any_moment_loses_nothing_that_was_reported_and_leaves_no_half
         writer.arg(&state);
         let log = format!("round-{round}");
         let mut writer = Process::start(&log, writer, None, folder.path()).unwrap();
+        if round % 2 == 1 {
+            // However slow the machine is, these are killed while they write.
+            wait::until_true("the first write", || !writer.log().is_empty()).unwrap();
+        }
         tokio::time::sleep(Duration::from_micros(round * 7_919 % longest)).await;
         assert!(writer.ended().is_none(), "{}", writer.log());
         writer.crash();
         let reported = reports(&writer.log());
-        reported_in_all += writer.log().lines().count();
         // The killed one may not have come as far as making the folder.
         if state.join(FILE_NAME).exists() || !reported.is_empty() {
             check(&state, &reported).await;
         }
     }
-    // Else it was never killed while it wrote.
-    assert!(reported_in_all > 500, "{reported_in_all}");
 }
 
 /// Number and revision of the last transaction that each writer reported.
