@@ -51,7 +51,7 @@ jobs:
       - *checkout
       - *trust
       - name: Build the three binaries
-        run: ./x test docs references::
+        run: "./x test docs references::"
       - name: Create a bundle of the upstream releases
         run: |
           target/debug/provisioner bundle create --kubernetes 1.34.3 --with linkerd=edge-26.8.3 --output target/official.tar

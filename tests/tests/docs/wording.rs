@@ -97,7 +97,7 @@ fn every_command_quoted_in_running_text_exists() {
 /// In tables of messages and reasons, the first column quotes the source; `…` stands for a variable part.
 #[test]
 fn every_quoted_message_is_in_the_source() {
-    let crates = "broker certificates config daemon listener nodeguard provisioner registry registry-client router sandbox store";
+    let crates = "agent broker certificates config daemon listener nodeguard provisioner registry registry-client router sandbox store";
     let directories = crates.split(' ').map(|it| root().join(it).join("src"));
     let source: String = directories.map(|it| source_below(&it)).collect();
     let page = read("docs/troubleshooting.md");
