@@ -36,16 +36,21 @@ fn try_run(command: &protocol::Command, stop: impl FnMut() -> bool) -> io::Resul
     let stderr = collect(stderr.0, MOST_COMPLAINT, true);
     let timeout = Duration::from_secs(command.seconds);
     let outcome = process::run(child, Background::Kill, timeout, stop)?;
-    let (stdout, stderr) = (text(&stdout), text(&stderr));
+    let (stdout, stderr) = (text(&stdout), text(&stderr).unwrap_or_default());
     let killed = |why: &str| (None, format!("{stderr}\n{why}").trim_start().to_owned());
     let (status, stderr) = match outcome {
-        Outcome::Exited(status) => (status.code(), stderr),
+        // Missing or partial output must not pass for a short result.
+        Outcome::Exited(status) => match &stdout {
+            None => killed("its output could not be read in time"),
+            Some(text) if text.len() >= MOST_OUTPUT => killed("its output is too large"),
+            Some(_) => (status.code(), stderr),
+        },
         Outcome::TimedOut => killed(&format!("timed out after {} s", command.seconds)),
         Outcome::Stopped => killed("was stopped because the lock was lost"),
     };
     Ok(CommandFact {
         status,
-        stdout,
+        stdout: stdout.unwrap_or_default(),
         stderr,
     })
 }
@@ -126,10 +131,9 @@ fn collect(mut from: impl Read + Send + 'static, most: usize, end: bool) -> Rece
 }
 
 /// What was collected. A process that left the group may keep the pipe open: then there is nothing.
-fn text(collected: &Receiver<Vec<u8>>) -> String {
-    let patience = Duration::from_secs(2);
-    let bytes = collected.recv_timeout(patience);
-    String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
+fn text(collected: &Receiver<Vec<u8>>) -> Option<String> {
+    let bytes = collected.recv_timeout(Duration::from_secs(5)).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn not_run(stderr: String) -> CommandFact {
@@ -190,8 +194,12 @@ mod tests {
     fn what_is_kept_of_endless_output_is_bounded() {
         let noise = "head -c 40000000 /dev/zero | tr '\\0' a; head -c 1000000 /dev/zero | tr '\\0' b >&2; echo end >&2";
         let fact = run(&command(&["sh", "-c", noise], 60), || false);
-        assert_eq!((fact.status, fact.stdout.len()), (Some(0), MOST_OUTPUT));
-        assert_eq!(fact.stderr.len(), MOST_COMPLAINT);
-        assert!(fact.stderr.ends_with("b\nend\n") || fact.stderr.ends_with("bend\n"));
+        assert_eq!((fact.status, fact.stdout.len()), (None, MOST_OUTPUT));
+        let stderr = fact
+            .stderr
+            .strip_suffix("\nits output is too large")
+            .unwrap();
+        assert_eq!(stderr.len(), MOST_COMPLAINT);
+        assert!(stderr.ends_with("bend\n"));
     }
 }

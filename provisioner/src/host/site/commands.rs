@@ -143,6 +143,6 @@ fn output(binary: &str, end: CommandFact) -> Result<String> {
     match end.status {
         Some(0) => Ok(end.stdout),
         Some(status) => bail!("{binary} exited with status {status}: {stderr}"),
-        None => bail!("{binary} timed out: {stderr}"),
+        None => bail!("{binary} did not complete: {stderr}"),
     }
 }

@@ -35,6 +35,20 @@ pub(super) fn failed(
             answers.push((name.clone(), answer));
         }
     }
+    // Local commands time out too. A file that was not read in time is not damaged.
+    for (name, line) in query
+        .commands
+        .iter()
+        .filter(|it| it.1.first().is_some_and(|it| it == "cat"))
+    {
+        if facts
+            .commands
+            .get(name)
+            .is_some_and(|it| it.status.is_none())
+        {
+            answers.push((name.clone(), ask(line)?));
+        }
+    }
     Ok(answers)
 }
 
@@ -88,6 +102,23 @@ mod tests {
         assert_eq!(asked("active", &ended(Some(0), "")), all);
         // etcdctl fails if one member is not well, and says which.
         assert_eq!(asked("active", &ended(Some(1), "[]")), all);
+    }
+
+    #[test]
+    fn a_file_is_read_again_after_a_timeout_and_not_if_it_is_missing() {
+        for (status, retries) in [(None, 1), (Some(1), 0)] {
+            let (mut query, mut facts) = (Query::default(), Facts::default());
+            query
+                .commands
+                .insert("hosts".to_owned(), vec!["cat".to_owned()]);
+            facts.commands.insert("hosts".to_owned(), ended(status, ""));
+            assert_eq!(
+                failed(&query, &facts, |_| Ok(ended(Some(0), "{}")))
+                    .unwrap()
+                    .len(),
+                retries
+            );
+        }
     }
 
     #[test]
