@@ -112,6 +112,15 @@ fn a_cluster_of_the_first_release_is_taken_over_restored_and_destroyed() {
     );
 
     site.program = None;
+    // The old bundle's provisioner takes the scheduled backups, and does not know weeks.
+    let weekly = ClusterPlan {
+        more: "backup: {recipients: backup.pub, every: 1w}\n".to_owned(),
+        ..ClusterPlan::new(1, 1)
+    };
+    site.write_cluster(&weekly).unwrap();
+    let error = run(&site, "apply --yes", 1).stderr;
+    assert!(error.contains("cannot read the cluster file"), "{error}");
+
     site.bundle = bundle.folder().to_owned();
     site.write_cluster(&plan).unwrap();
     run(&site, "plan", 2);

@@ -14,6 +14,13 @@ pub const FOLDER: &str = "/var/backups/gatehouse";
 /// Touched after each scheduled backup that succeeds.
 pub const STAMP: &str = "/var/lib/etcd/last-backup";
 
+/// Fails if the provisioner `$1` cannot parse the cluster file `$2`. Not every release has `check`, but each parses the cluster
+/// file before it opens the recipients file.
+const CAN_PARSE: &str = r#"output=$("$1" backup create --file "$2" --recipients /dev/null/missing 2>&1)
+case $output in */dev/null/missing*) exit 0 ;; esac
+printf '%s\n' "$output" "scheduled backups fail, because the bundle's provisioner cannot read the cluster file: create a bundle with this version, or undo the edit" >&2
+exit 1"#;
+
 pub(super) fn component(context: &Context<'_>) -> Component {
     let backup = context.spec.backup.as_ref();
     let every = backup.map_or(0, |it| it.every.as_secs().max(1));
@@ -62,6 +69,11 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             live(RECIPIENTS, context.texts.recipients.clone()),
             unit_file("gatehouse-backup.service", service),
             unit_file(TIMER, timer),
+        ],
+        commands: vec![
+            ["sh", "-c", CAN_PARSE, "sh", &program, CLUSTER]
+                .map(str::to_owned)
+                .into(),
         ],
         unit: Some(TIMER),
         ready: Some(unit::active(TIMER)),
