@@ -7,7 +7,8 @@ set -euo pipefail
 runtime=$1
 shift
 
-on() { ssh -F ssh_config -l root "$@"; }
+# With the cipher that the provisioner prefers.
+on() { ssh -F ssh_config -c aes256-gcm@openssh.com -l root "$@"; }
 
 step() {
     local host=$1 what=$2 began=$EPOCHREALTIME

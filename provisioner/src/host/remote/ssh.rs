@@ -32,6 +32,8 @@ pub(super) struct Route {
     pub(super) key: Option<String>,
     bastion: Option<String>,
     config: Option<String>,
+    /// See [`faster_ciphers`].
+    ciphers: Option<String>,
 }
 
 /// The shell that starts the agent on this machine.
@@ -56,11 +58,13 @@ impl Route {
         let text = |it: &Path| it.to_string_lossy().into_owned();
         let address = host.ssh.address.clone();
         let address = address.unwrap_or_else(|| host.address.to_string());
+        let settings = settings(&address, host.ssh.user.as_deref(), config).unwrap_or_default();
+        let setting = |prefix| settings.lines().find_map(|it| it.strip_prefix(prefix));
         let user = host
             .ssh
             .user
             .clone()
-            .or_else(|| configured_user(&address, config));
+            .or_else(|| setting("user ").map(str::to_owned));
         Self {
             name: host.name.clone(),
             address,
@@ -71,6 +75,9 @@ impl Route {
             key: host.ssh.key.as_deref().map(text),
             bastion: host.ssh.bastion.clone(),
             config: config.map(text),
+            ciphers: setting("ciphers ")
+                .filter(|_| has_aes())
+                .and_then(faster_ciphers),
         }
     }
 
@@ -98,6 +105,7 @@ impl Route {
             ]
             .map(str::to_owned),
         );
+        arguments.extend(self.ciphers.iter().map(|it| format!("-oCiphers={it}")));
         if !self.may_share {
             arguments.push("-oControlPath=none".to_owned());
         }
@@ -211,8 +219,23 @@ impl Route {
     }
 }
 
-/// The `User` that the SSH configuration has for a host, or root. By itself, ssh would fall back to the local user's name.
-fn configured_user(address: &str, config: Option<&Path>) -> Option<String> {
+/// Moves AES-GCM ahead of OpenSSH's first choice, ChaCha20, whose CPU time limits uploads. No cipher is added or removed.
+fn faster_ciphers(configured: &str) -> Option<String> {
+    let mut ciphers: Vec<&str> = configured.split(',').collect();
+    ciphers.sort_by_key(|it| *it != "aes256-gcm@openssh.com");
+    configured
+        .starts_with("chacha20")
+        .then(|| ciphers.join(","))
+}
+
+/// Whether this CPU has AES instructions, without which ChaCha20 is faster.
+fn has_aes() -> bool {
+    fs::read_to_string("/proc/cpuinfo")
+        .is_ok_and(|it| it.split_whitespace().any(|flag| flag == "aes"))
+}
+
+/// The output of `ssh -G` for a host. `User` defaults to root, where ssh would use the local user's name.
+fn settings(address: &str, user: Option<&str>, config: Option<&Path>) -> Option<String> {
     // It has no name, so a kill leaves nothing behind.
     let wrap = || -> io::Result<fs::File> {
         let mut wrapper = tempfile::tempfile()?;
@@ -226,7 +249,7 @@ fn configured_user(address: &str, config: Option<&Path>) -> Option<String> {
         Ok(wrapper)
     };
     let Ok(wrapper) = wrap() else {
-        return Some("root".to_owned());
+        return Some("user root".to_owned());
     };
     let mut ssh = Command::new("ssh");
     let output = ssh
@@ -234,14 +257,11 @@ fn configured_user(address: &str, config: Option<&Path>) -> Option<String> {
         .arg("-F")
         .arg("/dev/stdin")
         .stdin(wrapper)
+        .args(user.iter().flat_map(|it| ["-l", it]))
         .args(["--", address])
         .output()
         .ok()?;
-    let settings = String::from_utf8(output.stdout).ok()?;
-    settings
-        .lines()
-        .find_map(|it| it.strip_prefix("user "))
-        .map(str::to_owned)
+    String::from_utf8(output.stdout).ok()
 }
 
 /// User, host and port of `ann@bastion:2200`.
@@ -312,6 +332,17 @@ mod tests {
     use config::plans::Size;
 
     use super::*;
+
+    #[test]
+    fn ciphers_are_only_reordered_and_only_if_chacha20_comes_first() {
+        let (chacha, gcm) = ("chacha20-poly1305@openssh.com", "aes256-gcm@openssh.com");
+        assert_eq!(
+            faster_ciphers(&format!("{chacha},aes128-ctr,{gcm}")),
+            Some(format!("{gcm},{chacha},aes128-ctr"))
+        );
+        assert_eq!(faster_ciphers(chacha).as_deref(), Some(chacha));
+        assert_eq!(faster_ciphers(&format!("aes128-ctr,{gcm}")), None);
+    }
 
     fn host(user: &str, port: u16, bastion: Option<&str>) -> Host {
         Host {
