@@ -19,7 +19,7 @@ pub(crate) use sick_workers::Assessment;
 use crate::host::environment::Event;
 use crate::host::inventory;
 use crate::host::site::Site;
-use crate::model::bundle::{Bundle, Checked};
+use crate::model::bundle::{Bundle, Checked, Linkage};
 use crate::model::error::Error;
 use crate::model::input::read_as;
 use crate::model::pki;
@@ -49,6 +49,7 @@ pub struct Wanted {
     texts: Texts,
     items: BTreeMap<String, String>,
     images: BTreeMap<String, String>,
+    linkage: BTreeMap<String, Linkage>,
     peers: Vec<Peer>,
     /// The hosts of an earlier `cluster.yaml` that the operator has named.
     previous: Vec<Record>,
@@ -127,6 +128,7 @@ impl Wanted {
         let wanted = Self {
             peers: render::peers(&spec),
             previous: Vec::new(),
+            linkage: bundle.linkage(),
             spec,
             texts: Texts {
                 cluster,
@@ -225,7 +227,7 @@ impl Wanted {
             ingress: stack::ingress::ALL.to_vec(),
             ..self.stack.clone()
         };
-        let libraries = preflight::binaries::query(&self.bundle.linkage());
+        let libraries = preflight::binaries::query(&self.linkage);
         let queries = self
             .spec
             .hosts()
@@ -288,8 +290,13 @@ impl Wanted {
         problems.extend(preflight::members::problems(view));
         let bytes = |item: &str| self.bundle.item(item).map_or(0, |it| it.bytes);
         problems.extend(preflight::host_problems(view, &plan, &bytes));
-        let (items, linkage) = (self.bundle.items(), self.bundle.linkage());
-        problems.extend(preflight::binaries::problems(view, &plan, items, &linkage));
+
+        problems.extend(preflight::binaries::problems(
+            view,
+            &plan,
+            self.bundle.items(),
+            &self.linkage,
+        ));
         problems.extend(self.damages(&plan, &found.checked));
         problems.extend(self.unusable_template(&plan));
         (plan, problems)

@@ -24,11 +24,11 @@ pub(crate) struct Linkage {
 
 impl Bundle {
     /// The dynamically linked items, by name. [`Bundle::verify`] reports those that cannot be read.
-    pub(crate) fn linkage(&self) -> BTreeMap<&str, Linkage> {
+    pub(crate) fn linkage(&self) -> BTreeMap<String, Linkage> {
         let read = |item: &Item| Linkage::read(self.reader(item).ok()?).ok()?;
         let items = self.items.iter().filter(|it| it.is_program());
         items
-            .filter_map(|it| Some((it.name.as_str(), read(it)?)))
+            .filter_map(|it| Some((it.name.clone(), read(it)?)))
             .collect()
     }
 }

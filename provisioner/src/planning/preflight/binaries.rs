@@ -15,7 +15,7 @@ const SCRIPT: &str =
     r#"getconf GNU_LIBC_VERSION; ldconfig -p | cut -d ' ' -f 1; ls -dL -- "$@"; :"#;
 
 /// The command that asks a host for what these binaries need, with its name.
-pub(crate) fn query(linkage: &BTreeMap<&str, Linkage>) -> Option<(String, Vec<String>)> {
+pub(crate) fn query(linkage: &BTreeMap<String, Linkage>) -> Option<(String, Vec<String>)> {
     let interpreters: BTreeSet<&str> = linkage.values().map(|it| &*it.interpreter).collect();
     let line = ["sh", "-c", SCRIPT, "sh"].into_iter().chain(interpreters);
     (!linkage.is_empty()).then(|| (QUERY.to_owned(), line.map(str::to_owned).collect()))
@@ -25,7 +25,7 @@ pub(crate) fn problems(
     view: &View<'_>,
     plan: &Plan,
     items: &[Item],
-    linkage: &BTreeMap<&str, Linkage>,
+    linkage: &BTreeMap<String, Linkage>,
 ) -> Vec<Problem> {
     let mut problems = Vec::new();
     for seen in &view.hosts {
