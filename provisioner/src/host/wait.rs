@@ -97,18 +97,31 @@ impl<'a> Wait<'a> {
     /// As [`Wait::remaining`], but a timeout is an error that names the obstacles.
     pub(crate) fn require(self, obstacles: impl FnMut() -> Result<Vec<String>>) -> Result<()> {
         let left = self.remaining(obstacles)?;
-        let (seconds, what) = (self.timeout.as_secs(), self.what);
-        ensure!(
-            left.is_empty(),
-            "timed out after {seconds} s waiting for {what}{}",
-            listed(&left)
-        );
+        ensure!(left.is_empty(), self.timed_out(&left));
         Ok(())
+    }
+
+    /// As [`Wait::remaining`], but a timeout is only reported.
+    pub(crate) fn best_effort(self, obstacles: impl FnMut() -> Result<Vec<String>>) -> Result<()> {
+        let left = self.remaining(obstacles)?;
+        if !left.is_empty() {
+            let (host, text) = (self.host, &format!("continuing: {}", self.timed_out(&left)));
+            self.environment.emit(&Event::Progress { host, text });
+        }
+        Ok(())
+    }
+
+    fn timed_out(self, obstacles: &[String]) -> String {
+        let (seconds, what) = (self.timeout.as_secs(), self.what);
+        format!(
+            "timed out after {seconds} s waiting for {what}{}",
+            listed(obstacles)
+        )
     }
 
     /// Returns whether the condition became true in time.
     pub(crate) fn until(self, mut is_true: impl FnMut() -> Result<bool>) -> Result<bool> {
-        let left = self.remaining(|| Ok(Vec::from_iter((!is_true()?).then(String::new))))?;
+        let left = self.remaining(|| is_true().map(unless))?;
         Ok(left.is_empty())
     }
 
@@ -134,6 +147,11 @@ impl<'a> Wait<'a> {
         })?;
         Ok(last.expect("a wait checks at least once"))
     }
+}
+
+/// An obstacle without a name, unless the condition is true.
+pub(crate) fn unless(is_true: bool) -> Vec<String> {
+    Vec::from_iter((!is_true).then(String::new))
 }
 
 /// `: first; second`, or nothing.

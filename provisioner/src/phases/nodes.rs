@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use self::drain::vacate;
 use super::{Phase, etcd, removal, workers};
 use crate::host::site::Site;
-use crate::host::wait::listed;
+use crate::host::wait::unless;
 use crate::model::error::Error;
 use crate::model::kube::{self, Node, Pod, Selection};
 pub(crate) use crate::model::plan::action::NodeChange as Change;
@@ -254,25 +254,16 @@ fn hear(site: &Site<'_>, host: &str) -> Result<()> {
     const BEGAN: &str = "export TZ=UTC LC_ALL=C; date --date=\"$(systemctl show --value --property=ActiveEnterTimestamp kubelet.service)\" +%FT%TZ";
     let began = site.run(host, &["sh", "-c", BEGAN], "")?;
     let heard = || node(site, host).map(|it| it.readiness()?.last_heartbeat_time.clone());
-    if !site
-        .poll(host, "kubelet's heartbeat", SETTLE)
-        .until(|| Ok(heard()?.as_deref() >= Some(began.trim())))?
-    {
-        site.say(
-            host,
-            "continuing, although kubelet has not sent a heartbeat yet",
-        );
-    }
-    Ok(())
+    site.poll(host, "kubelet's heartbeat", SETTLE)
+        .best_effort(|| Ok(unless(heard()?.as_deref() >= Some(began.trim()))))
 }
 
 /// Some pods may never be ready, which is their owner's business: nobody waits for them for long.
 fn settle(site: &Site<'_>, host: &str) -> Result<()> {
     // What kubelet says of pods comes a moment after its first word.
     site.environment.clock.sleep(Duration::from_secs(3));
-    let unready = site
-        .poll(host, "its pods to be ready", SETTLE)
-        .remaining(|| {
+    site.poll(host, "its pods to be ready", SETTLE)
+        .best_effort(|| {
             Ok(match site.kube().list(&kube::pods().on_node(host)) {
                 Ok(pods) => pods
                     .iter()
@@ -281,17 +272,7 @@ fn settle(site: &Site<'_>, host: &str) -> Result<()> {
                     .collect(),
                 Err(error) => vec![format!("{error:#}")],
             })
-        })?;
-    if !unready.is_empty() {
-        site.say(
-            host,
-            &format!(
-                "continuing, although pods are not ready{}",
-                listed(&unready)
-            ),
-        );
-    }
-    Ok(())
+        })
 }
 
 fn ingress_pods(host: &str) -> Selection<Pod> {
@@ -305,17 +286,8 @@ pub(super) fn ingress_leaves(site: &Site<'_>, host: &str) -> Result<()> {
         host,
         &json!({"metadata": {"labels": {WITHOUT_INGRESS: "yes"}}}),
     )?;
-    let have_left = || Ok(site.kube().list(&ingress_pods(host))?.is_empty());
-    if !site
-        .poll(host, "its ingress pod to terminate", SETTLE)
-        .until(have_left)?
-    {
-        site.say(
-            host,
-            "continuing, although its ingress pod has not terminated yet",
-        );
-    }
-    Ok(())
+    site.poll(host, "its ingress pod to terminate", SETTLE)
+        .best_effort(|| Ok(unless(site.kube().list(&ingress_pods(host))?.is_empty())))
 }
 
 /// A worker's NodePorts drop routers' connections until its own ingress pod is ready. The registrar cannot tell: kube-proxy
@@ -346,24 +318,14 @@ fn replicas_return(site: &Site<'_>, host: &str) -> Result<()> {
         kube::deployments().label(MANAGED),
         kube::deployments().namespace("linkerd"),
     ] {
-        let lacking = site
-            .poll(host, "the add-ons' replicas", START)
-            .remaining(|| {
+        site.poll(host, "the add-ons' replicas", START)
+            .best_effort(|| {
                 let all = site.kube().list(&ours)?.into_iter();
                 Ok(all
                     .filter(|it| it.status.unavailable_replicas > 0)
                     .map(|it| it.reference())
                     .collect())
             })?;
-        if !lacking.is_empty() {
-            site.say(
-                host,
-                &format!(
-                    "continuing, although a replica is not ready{}",
-                    listed(&lacking)
-                ),
-            );
-        }
     }
     Ok(())
 }
