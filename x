@@ -20,7 +20,7 @@ NEEDS_ETCD='etcd-server:etcd etcd-client:etcdctl'
 NEEDS_EDGE='iproute2:ip nginx:nginx curl:curl openssl:openssl nghttp2-client:h2load'
 NEEDS_HOSTS='debootstrap:debootstrap util-linux:nsenter openssh-client:ssh nftables:nft'
 NEEDS_QEMU='qemu-system-x86:qemu-system-x86_64 e2fsprogs:mkfs.ext4'
-NEEDS_GUARD='iproute2:ip iptables:iptables nftables:nft bpftool:bpftool procps:sysctl curl:curl openssl:openssl'
+NEEDS_GUARD='iproute2:ip iptables:iptables nftables:nft bpftool:bpftool conntrack:conntrack procps:sysctl curl:curl openssl:openssl'
 NEEDS_CONDA='curl:curl libarchive-tools:bsdtar'
 # Debian's Rust beside whichever builds the rest: it alone has core for BPF compiled.
 NEEDS_BPF='rustc-web:/usr/bin/rustc libstd-rust-web-dev-bpf:/usr/lib/rustlib/bpfel-unknown-none/lib

@@ -21,7 +21,7 @@ mod sets;
 use config::guard::Protocol;
 use config::net::IpRange;
 
-pub use inbound::{AUDIT_COUNTER, DENIALS};
+pub use inbound::{AUDIT_COUNTER, DENIALS, pinned};
 pub use sets::TOLD_SETS;
 
 use crate::policy::Policy;

@@ -5,6 +5,7 @@
 
 mod events;
 mod fast;
+mod flows;
 mod idle;
 mod report;
 mod trial;
@@ -18,6 +19,7 @@ use std::time::{Instant, SystemTime};
 use config::guard::GuardConfig;
 use daemon::files::Ignored;
 
+use self::flows::keeping_connections;
 use crate::audit::Audit;
 use crate::bpf::Tables;
 use crate::compile::{compile, depends_on_routes};
@@ -27,11 +29,10 @@ use crate::drops::{Drops, Plane};
 use crate::load::{load, load_config};
 use crate::lock::Lock;
 use crate::nft::drift::Integrity;
-use crate::nft::{Done, Nft, NftError, conntrack};
+use crate::nft::{Done, Nft, NftError};
 use crate::policy::Policy;
 use crate::ruleset::Ruleset;
 use crate::safeguard::objections;
-use crate::sockets;
 use crate::state::Store;
 use crate::surroundings::Surroundings;
 use events::EventLog;
@@ -392,15 +393,6 @@ impl Guard {
         }
     }
 
-    /// Lets flows that an earlier ruleset labelled use the cache again.
-    pub fn clear_labels(&mut self) {
-        if self.policy.inbound.is_some()
-            && let Err(error) = self.nft.clear_labels()
-        {
-            tracing::warn!(%error, "cannot clear conntrack labels: open connections cost more CPU time");
-        }
-    }
-
     /// Looks whether BPF is still attached where it should be, and mends it if not.
     pub fn mend_bpf(&mut self) {
         if self.fast.is_behind() {
@@ -537,18 +529,4 @@ impl Guard {
     fn repaired(&mut self, what: &str) {
         *self.repairs.entry(what.to_owned()).or_default() += 1;
     }
-}
-
-/// Makes a change to nftables that may start connection tracking, without losing open connections.
-fn keeping_connections<T>(starts_tracking: bool, change: impl FnOnce() -> T) -> T {
-    let track = || {
-        if starts_tracking && let Err(error) = conntrack::track(&sockets::connections()) {
-            tracing::warn!(%error, "cannot track existing connections: outgoing ones may stall");
-        }
-    };
-    track();
-    let result = change();
-    // For connections that were opened meanwhile.
-    track();
-    result
 }

@@ -97,7 +97,7 @@ async fn run(guard: Guard) -> anyhow::Result<()> {
                 let mut guard = lock(&guard);
                 guard.roll_back_if_due();
                 guard.mend_nftables();
-                guard.clear_labels();
+                guard.sweep_flows();
                 guard.mend_bpf();
                 guard.log_events();
             }

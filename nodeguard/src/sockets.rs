@@ -1,5 +1,6 @@
 //! The sockets of this network namespace, from `/proc`.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, SocketAddr};
@@ -42,18 +43,32 @@ pub fn list(table: &str) -> impl Iterator<Item = Socket> + use<> {
 /// The client and the server of every established TCP connection with another host.
 #[must_use]
 pub fn connections() -> Vec<(SocketAddr, SocketAddr)> {
-    let all = list("tcp").chain(list("tcp6"));
-    let all = all.filter(|it| !it.local.ip().is_loopback());
-    let (listeners, others): (Vec<_>, Vec<_>) = all.partition(|it| it.state == LISTENING);
-    let ends = |it: &Socket| match listeners
-        .iter()
-        .any(|listener| listener.local.port() == it.local.port())
-    {
+    let ends = |(it, is_incoming): (Socket, bool)| match is_incoming {
         true => (it.remote, it.local),
         false => (it.local, it.remote),
     };
-    let is_open = |it: &&Socket| it.state == ESTABLISHED && it.local.ip() != it.remote.ip();
-    others.iter().filter(is_open).map(ends).collect()
+    established().map(ends).collect()
+}
+
+/// Those [`connections`] whose server is this host.
+#[must_use]
+pub fn incoming() -> BTreeSet<(SocketAddr, SocketAddr)> {
+    established()
+        .filter_map(|(it, is_incoming)| is_incoming.then_some((it.remote, it.local)))
+        .collect()
+}
+
+/// Each with whether its local port has a listener.
+fn established() -> impl Iterator<Item = (Socket, bool)> {
+    let all = list("tcp").chain(list("tcp6"));
+    let all = all.filter(|it| !it.local.ip().is_loopback());
+    let (listeners, others): (Vec<_>, Vec<_>) = all.partition(|it| it.state == LISTENING);
+    let ports: BTreeSet<u16> = listeners.iter().map(|it| it.local.port()).collect();
+    let is_open = |it: &Socket| it.state == ESTABLISHED && it.local.ip() != it.remote.ip();
+    others
+        .into_iter()
+        .filter(is_open)
+        .map(move |it| (it, ports.contains(&it.local.port())))
 }
 
 /// Parses `0100007F:1F90`.

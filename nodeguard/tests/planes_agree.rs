@@ -301,7 +301,7 @@ fn without_any_one_rule_of_default_deny_a_verdict_differs() {
         );
         let is_new = |it: &&Rule| basic.rules().all(|(_, old)| old.name != it.name);
         // The cache and the hosts' ports are tested on the kernel.
-        let others = ["-way-", "cache", "host-port", "pin-"];
+        let others = ["-way-", "cache", "host-port", "master-port", "pin-"];
         let is_judging = |it: &&Rule| {
             it.remembers.is_none() && !others.iter().any(|part| it.name.contains(part))
         };

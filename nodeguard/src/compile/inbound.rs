@@ -9,6 +9,7 @@ mod sets;
 
 use config::guard::{Expose, Protocol, Tunnel};
 
+pub use host_ports::pinned;
 pub(super) use sets::sets;
 
 use super::{by_ways, chain, goto, in_set, is_numbered, is_to_loopback, port_in, rule};

@@ -1,4 +1,4 @@
-//! Adds existing TCP connections to connection tracking, and clears labels.
+//! Adds existing TCP connections to connection tracking, corrects faulty entries, and clears labels.
 //!
 //! When tracking starts in mid-connection, the kernel takes the sender of the next packet for the client. Default deny would
 //! then drop the responses on an outgoing connection, and accept an incoming one as replies.
@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use config::guard::Protocol;
 
 use super::NftError;
-use super::attributes::Writer;
+use super::attributes::{Attributes, Writer};
 use super::channel::{Channel, Question};
 use super::message;
 use super::uapi::{NESTED, conntrack as ct, family, flag};
@@ -24,16 +24,81 @@ const TIMEOUT_SECONDS: u32 = 432_000;
 pub fn track(connections: &[(SocketAddr, SocketAddr)]) -> Result<(), NftError> {
     let mut channel = Channel::open()?;
     for (client, server) in connections {
-        match channel.command(&entry(*client, *server)) {
-            Err(NftError::Io(error)) if error.raw_os_error() == Some(libc::EEXIST) => {}
-            result => result?,
-        }
+        command(&mut channel, &entry(*client, *server), libc::EEXIST)?;
     }
     Ok(())
 }
 
-/// Clears the bits of [`Label::MASK`] in every entry of the default zone, which no rule can do.
-pub(super) fn clear_labels(queries: &mut Channel) -> Result<(), NftError> {
+/// An entry of connection tracking.
+#[derive(Clone, Copy, Debug)]
+pub struct Flow {
+    /// Its protocol.
+    pub protocol: Protocol,
+    /// The sender of the first packet that the kernel saw.
+    pub client: SocketAddr,
+    /// That packet's destination, before DNAT.
+    pub server: SocketAddr,
+    /// Whether DNAT has changed the destination.
+    pub is_redirected: bool,
+    /// Whether it is a TCP connection whose handshake the kernel may have missed.
+    pub is_midstream: bool,
+}
+
+/// Why an entry would let a flow escape the policy.
+#[derive(Clone, Copy, Debug)]
+pub enum Fault {
+    /// It has a DNAT that the rules now prevent, and is deleted.
+    Redirected,
+    /// It takes a TCP server for the client, and is replaced.
+    Reversed,
+}
+
+impl Flow {
+    /// `None` for protocols without ports.
+    fn parse<'a>(find: impl Fn(&[u16]) -> Option<&'a [u8]>) -> Option<Self> {
+        let end = |tuple, index: usize| {
+            let address = |kinds: [u16; 2]| find(&[tuple, ct::TUPLE_IP, kinds[index]]);
+            let address: IpAddr = match address(ct::IP_V4) {
+                Some(bytes) => <[u8; 4]>::try_from(bytes).ok()?.into(),
+                None => <[u8; 16]>::try_from(address(ct::IP_V6)?).ok()?.into(),
+            };
+            let port = find(&[tuple, ct::TUPLE_PROTO, ct::PROTO_PORT[index]])?;
+            Some(SocketAddr::new(
+                address,
+                u16::from_be_bytes(port.try_into().ok()?),
+            ))
+        };
+        let protocol = find(&[ct::TUPLE_ORIG, ct::TUPLE_PROTO, ct::PROTO_NUM])?;
+        let flags = find(&[ct::PROTOINFO, ct::PROTOINFO_TCP, ct::TCP_FLAGS[0]]);
+        let server = end(ct::TUPLE_ORIG, 1)?;
+        Some(Self {
+            protocol: Protocol::ALL
+                .into_iter()
+                .find(|it| protocol == [it.number()])?,
+            client: end(ct::TUPLE_ORIG, 0)?,
+            server,
+            is_redirected: end(ct::TUPLE_REPLY, 0)? != server,
+            is_midstream: matches!(flags, Some([flags, ..]) if flags & ct::BE_LIBERAL != 0),
+        })
+    }
+}
+
+/// The payload of a nested attribute.
+fn find<'a>(mut attributes: Attributes<'a>, path: &[u16]) -> Option<&'a [u8]> {
+    let mut payload = None;
+    for kind in path {
+        let found = attributes.flatten().find(|it| it.kind == *kind)?;
+        (payload, attributes) = (Some(found.payload), found.nested());
+    }
+    payload
+}
+
+/// Corrects the faulty entries of the default zone, and clears the bits of [`Label::MASK`] in the others, which no rule can do.
+/// Returns whether to sweep again, because a packet may have recreated a reversed entry.
+pub(super) fn sweep(
+    queries: &mut Channel,
+    fault: impl Fn(Flow) -> Option<Fault>,
+) -> Result<bool, NftError> {
     let question = Question {
         kind: ct::GET,
         family: family::UNSPEC,
@@ -41,24 +106,47 @@ pub(super) fn clear_labels(queries: &mut Channel) -> Result<(), NftError> {
         what: "the list of connections",
         fill: &|_| {},
     };
-    let mut updates = Channel::open()?;
+    let (mut updates, mut again) = (Channel::open()?, false);
     queries.ask_subsystem(ct::SUBSYSTEM, &question, |entry| {
-        let find = |kind| entry.attributes().flatten().find(|it| it.kind == kind);
-        // An empty label is not listed. Other zones belong to programs such as Open vSwitch, which use the whole label.
-        let [Some(_), None, Some(tuple)] = [ct::LABELS, ct::ZONE, ct::TUPLE_ORIG].map(find) else {
+        let find = |path: &[u16]| find(entry.attributes(), path);
+        // Other zones belong to programs such as Open vSwitch, which use the whole label.
+        let (None, Some(tuple)) = (find(&[ct::ZONE]), find(&[ct::TUPLE_ORIG])) else {
             return Ok(());
         };
-        let update = message::subsystem_request(ct::NEW, entry.family, flag::ACK, 1, |writer| {
-            writer.raw(ct::TUPLE_ORIG | NESTED, tuple.payload);
-            writer.raw(ct::LABELS, &[0; 16]);
-            writer.raw(ct::LABELS_MASK, &Label::MASK.to_ne_bytes());
+        let faulty = Flow::parse(find).and_then(|it| Some((it, fault(it)?)));
+        let kind = if faulty.is_some() {
+            ct::DELETE
+        } else if find(&[ct::LABELS]).is_some() {
+            ct::NEW
+        } else {
+            return Ok(());
+        };
+        let update = message::subsystem_request(kind, entry.family, flag::ACK, 1, |writer| {
+            writer.raw(ct::TUPLE_ORIG | NESTED, tuple);
+            if kind == ct::NEW {
+                writer.raw(ct::LABELS, &[0; 16]);
+                writer.raw(ct::LABELS_MASK, &Label::MASK.to_ne_bytes());
+            }
         });
-        match updates.command(&update) {
-            Err(NftError::Io(error)) if error.raw_os_error() == Some(libc::ENOENT) => Ok(()),
-            result => result,
+        command(&mut updates, &update, libc::ENOENT)?;
+        if let Some((flow, Fault::Reversed)) = faulty {
+            again = true;
+            command(
+                &mut updates,
+                &self::entry(flow.server, flow.client),
+                libc::EEXIST,
+            )?;
         }
+        Ok(())
     })?;
-    Ok(())
+    Ok(again)
+}
+
+fn command(channel: &mut Channel, request: &[u8], ignored: i32) -> Result<(), NftError> {
+    match channel.command(request) {
+        Err(NftError::Io(error)) if error.raw_os_error() == Some(ignored) => Ok(()),
+        result => result,
+    }
 }
 
 fn entry(client: SocketAddr, server: SocketAddr) -> Vec<u8> {

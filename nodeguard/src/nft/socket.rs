@@ -4,7 +4,7 @@ use std::io;
 
 use super::NftError;
 use super::channel::{Channel, Mode};
-use super::conntrack;
+use super::conntrack::{self, Fault, Flow};
 use super::counts::{self, Counts};
 use super::drift::{self, Integrity};
 use super::forerunners::{dismissal, forerunners};
@@ -57,8 +57,8 @@ pub struct Nft {
     flags: Flags,
     /// The generation at which the table was found to be as meant.
     intact_at: Option<u32>,
-    /// Whether the table has changed since [`Nft::clear_labels`].
-    has_old_labels: bool,
+    /// Whether the table has changed since [`Nft::sweep_flows`].
+    needs_sweep: bool,
 }
 
 impl Nft {
@@ -86,7 +86,7 @@ impl Nft {
             queries,
             flags,
             intact_at: None,
-            has_old_labels: false,
+            needs_sweep: false,
         })
     }
 
@@ -266,20 +266,20 @@ impl Nft {
         told::read(&mut self.queries, ruleset)
     }
 
-    /// Clears the guard's label of every flow, once after each change of the table. That includes the current label, which a
-    /// flow may have got during a transaction or while the table was tampered with.
+    /// Corrects faulty flows and clears the guard's label, once after each change of the table. That includes the current label,
+    /// which a flow may have got during a transaction or while the table was tampered with.
     ///
     /// # Errors
     /// If the kernel does not list or update its flows.
-    pub fn clear_labels(&mut self) -> Result<(), NftError> {
-        match std::mem::take(&mut self.has_old_labels) {
-            true => conntrack::clear_labels(&mut self.queries),
-            false => Ok(()),
+    pub fn sweep_flows(&mut self, fault: impl Fn(Flow) -> Option<Fault>) -> Result<(), NftError> {
+        if std::mem::take(&mut self.needs_sweep) {
+            self.needs_sweep = conntrack::sweep(&mut self.queries, fault)?;
         }
+        Ok(())
     }
 
     fn commit(&mut self, batch: &Batch) -> Result<(), NftError> {
-        self.has_old_labels = true;
+        self.needs_sweep = true;
         self.intact_at = None;
         let result = self.owner.transact(batch, Mode::Commit);
         if let Err(NftError::Refused { error, .. }) = &result

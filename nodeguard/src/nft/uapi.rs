@@ -272,6 +272,8 @@ pub(super) mod conntrack {
     pub(crate) const NEW: u16 = SUBSYSTEM << 8;
     /// `IPCTNL_MSG_CT_GET`.
     pub(crate) const GET: u8 = 1;
+    /// `IPCTNL_MSG_CT_DELETE`.
+    pub(crate) const DELETE: u16 = SUBSYSTEM << 8 | 2;
     pub(crate) const ZONE: u16 = 18;
     pub(crate) const LABELS: u16 = 22;
     pub(crate) const LABELS_MASK: u16 = 23;

@@ -172,7 +172,7 @@ fn the_cache_changes_no_verdict_on_another_device_in_reverse_or_after_a_change()
             (&other, "eth0", false),
         ] {
             table.replace(&first).unwrap();
-            node.run(|| table.clear_labels()).unwrap();
+            node.run(|| table.sweep_flows(|_| None)).unwrap();
             passed(None, false);
             let second = compile(next, &around);
             let done = table.update(&first, &second).unwrap();

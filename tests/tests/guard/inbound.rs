@@ -80,12 +80,12 @@ pub(crate) fn ip(namespace: &Namespace, commands: &str) {
 }
 
 /// Whether a SYN gets any response.
-fn reaches(from: &Namespace, to: &str) -> bool {
+pub(crate) fn reaches(from: &Namespace, to: &str) -> bool {
     knock::send(from, to.parse().unwrap(), Type::STREAM) != Response::Silence
 }
 
 /// A namespace at `NETWORK.2`, behind a new device of the host at `NETWORK.1`.
-fn behind(host: &Host, device: &str, network: &str) -> Namespace {
+pub(crate) fn behind(host: &Host, device: &str, network: &str) -> Namespace {
     let inner = Namespace::new().unwrap();
     let far = inner.path();
     ip(
@@ -107,7 +107,11 @@ fn behind(host: &Host, device: &str, network: &str) -> Namespace {
 }
 
 /// The client's end, the server's end and the listener.
-fn connect(client: &Host, server: &Host, to: (IpAddr, u16)) -> (TcpStream, TcpStream, TcpListener) {
+pub(crate) fn connect(
+    client: &Host,
+    server: &Host,
+    to: (IpAddr, u16),
+) -> (TcpStream, TcpStream, TcpListener) {
     let listener = server.namespace.run(|| TcpListener::bind(to)).unwrap();
     let stream = client
         .namespace
@@ -116,7 +120,7 @@ fn connect(client: &Host, server: &Host, to: (IpAddr, u16)) -> (TcpStream, TcpSt
 }
 
 #[track_caller]
-fn assert_carries(mut from: &TcpStream, mut to: &TcpStream) {
+pub(crate) fn assert_carries(mut from: &TcpStream, mut to: &TcpStream) {
     from.write_all(b"x").unwrap();
     to.set_read_timeout(Some(wait::PATIENCE)).unwrap();
     to.read_exact(&mut [0]).unwrap();

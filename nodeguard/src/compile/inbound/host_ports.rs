@@ -4,8 +4,9 @@
 //! before kube-proxy's and translate the destination to itself.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
-use config::guard::Protocol::{Tcp, Udp};
+use config::guard::Protocol::{self, Tcp, Udp};
 use config::ports;
 
 use super::super::sets::port_set;
@@ -18,7 +19,30 @@ use crate::ruleset::{Base, Chain, Family, Hook, Kind, Match, Set, Verdict};
 /// After connection tracking (-200), and before the DNAT of iptables (-100) and of kube-proxy's nftables mode.
 const PRIORITY: i32 = -150;
 
+/// What a worker uses on the masters. On the worker itself, pods may claim these ports.
+const MASTER_PORTS: [(Protocol, u16); 2] = [(Tcp, ports::ETCD_CLIENT), (Tcp, ports::API_SERVER)];
+
 pub(super) fn set(policy: &Policy, inbound: &Inbound) -> Set {
+    port_set("host_ports", &host_ports(policy, inbound))
+}
+
+pub(super) fn master_set() -> Set {
+    port_set("control_plane_ports", &MASTER_PORTS.into())
+}
+
+/// Tells whether a destination is a node's, and a new connection to it would be protected from DNAT.
+pub fn pinned(policy: &Policy, inbound: &Inbound) -> impl Fn(Protocol, SocketAddr) -> bool {
+    let host_ports = host_ports(policy, inbound);
+    move |protocol, to| {
+        let port = (protocol, to.port());
+        let is_remote = || policy.own_addresses().all(|it| it != to.ip());
+        policy.role.is_worker()
+            && (host_ports.contains(&port) || MASTER_PORTS.contains(&port) && is_remote())
+            && policy.node_at(to.ip()).is_some()
+    }
+}
+
+fn host_ports(policy: &Policy, inbound: &Inbound) -> BTreeSet<(Protocol, u16)> {
     let kubernetes = ports::of(policy.role).map(|it| it.port);
     let kubernetes =
         kubernetes.filter(|it| ![ports::INGRESS_HTTP, ports::INGRESS_HTTPS].contains(it));
@@ -31,7 +55,7 @@ pub(super) fn set(policy: &Policy, inbound: &Inbound) -> Set {
     let mut all = BTreeSet::from_iter(tcp.copied().chain(kubernetes).map(|it| (Tcp, it)));
     all.extend([DHCP_PORT, DHCPV6_PORT, ports::FLANNEL_VXLAN].map(|it| (Udp, it)));
     all.extend(inbound.tunnel.as_ref().map(|it| (Udp, it.port)));
-    port_set("host_ports", &all)
+    all
 }
 
 pub(super) fn chains() -> [Chain; 4] {
@@ -59,7 +83,7 @@ pub(super) fn chains() -> [Chain; 4] {
             goto("pin"),
         ),
     ]);
-    let base = |name, hook| {
+    let base = |name, to_master, hook| {
         let base = Base {
             kind: Kind::Nat,
             hook,
@@ -68,13 +92,24 @@ pub(super) fn chains() -> [Chain; 4] {
         chain(
             name,
             Some(base),
-            vec![rule(name, [port_in("host_ports")], goto("host-port"))],
+            vec![
+                rule(name, [port_in("host_ports")], goto("host-port")),
+                rule(
+                    to_master,
+                    [port_in("control_plane_ports"), Match::DestinationIsForeign],
+                    goto("host-port"),
+                ),
+            ],
         )
     };
     [
         chain("pin", None, pin),
         chain("host-port", None, rules),
-        base("prerouting-host-port", Hook::Prerouting),
-        base("output-host-port", Hook::Output),
+        base(
+            "prerouting-host-port",
+            "prerouting-master-port",
+            Hook::Prerouting,
+        ),
+        base("output-host-port", "output-master-port", Hook::Output),
     ]
 }

@@ -49,6 +49,7 @@ pub(in super::super) fn sets(
         internal_devices(&inbound.internal_devices),
         port_set("router_ports", &router_ports.collect()),
         super::host_ports::set(policy, inbound),
+        super::host_ports::master_set(),
         port_set("dns_ports", &dns_ports.into()),
         protocols("icmp_protocols", &[IpProtocol::ICMP, IpProtocol::ICMPV6]),
         protocols("with_ports", &Protocol::ALL.map(Into::into)),
