@@ -11,6 +11,7 @@ use super::NftError;
 use super::attributes::{Attributes, Writer};
 use super::channel::{Channel, Question};
 use super::message;
+use super::reply::Object;
 use super::uapi::{NESTED, conntrack as ct, family, flag};
 use crate::ruleset::Label;
 
@@ -55,7 +56,8 @@ pub enum Fault {
 
 impl Flow {
     /// `None` for protocols without ports.
-    fn parse<'a>(find: impl Fn(&[u16]) -> Option<&'a [u8]>) -> Option<Self> {
+    pub(super) fn parse(entry: &Object<'_>) -> Option<Self> {
+        let find = |path: &[u16]| find(entry.attributes(), path);
         let end = |tuple, index: usize| {
             let address = |kinds: [u16; 2]| find(&[tuple, ct::TUPLE_IP, kinds[index]]);
             let address: IpAddr = match address(ct::IP_V4) {
@@ -113,7 +115,7 @@ pub(super) fn sweep(
         let (None, Some(tuple)) = (find(&[ct::ZONE]), find(&[ct::TUPLE_ORIG])) else {
             return Ok(());
         };
-        let faulty = Flow::parse(find).and_then(|it| Some((it, fault(it)?)));
+        let faulty = Flow::parse(entry).and_then(|it| Some((it, fault(it)?)));
         let kind = if faulty.is_some() {
             ct::DELETE
         } else if find(&[ct::LABELS]).is_some() {

@@ -1,6 +1,7 @@
 //! What must hold for any bytes that claim to come from the kernel. The fuzz target
 //! `netlink_reply` and the test that replays its corpus call this; it panics on a violation.
 
+use super::conntrack::Flow;
 use super::reply::{Body, Object, Replies};
 use super::seen::{self, SeenChain, SeenObject, SeenRule, SeenSet, SeenTable};
 
@@ -26,6 +27,7 @@ fn read(object: &Object<'_>, limit: usize) {
     let _ = SeenTable::read(object);
     let _ = SeenChain::read(object);
     let _ = SeenObject::read(object);
+    let _ = Flow::parse(object);
     let _ = seen::generation(object);
     if let Ok(rule) = SeenRule::read(object) {
         let bytes = rule.expressions.iter().flat_map(|it| &it.attributes);
