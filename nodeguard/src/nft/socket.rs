@@ -57,7 +57,7 @@ pub struct Nft {
     flags: Flags,
     /// The generation at which the table was found to be as meant.
     intact_at: Option<u32>,
-    /// Whether the table has changed since [`Nft::sweep_flows`].
+    /// Whether [`Nft::sweep_flows`] is due: at the start, and after each change of the table.
     needs_sweep: bool,
 }
 
@@ -86,7 +86,7 @@ impl Nft {
             queries,
             flags,
             intact_at: None,
-            needs_sweep: false,
+            needs_sweep: true,
         })
     }
 
