@@ -64,6 +64,8 @@ pub struct Guard {
     deadline: Deadline,
     /// Why the metrics page is not served, if so.
     page_problem: Option<String>,
+    /// Why the last conntrack sweep failed, if it did.
+    sweep_problem: Option<String>,
     log: EventLog,
     repairs: BTreeMap<String, u64>,
     followed: BTreeMap<String, u64>,
@@ -155,6 +157,7 @@ impl Guard {
             audit: Audit::default(),
             deadline: Deadline::load(&config.runtime),
             page_problem: None,
+            sweep_problem: None,
             log: EventLog::new(Instant::now()),
             repairs: BTreeMap::new(),
             followed: BTreeMap::new(),

@@ -11,6 +11,7 @@ impl Guard {
     /// After a change, subjects existing flows to the new rules and lets them use the cache again.
     pub fn sweep_flows(&mut self) {
         let Some(inbound) = &self.policy.inbound else {
+            self.sweep_problem = None;
             return;
         };
         let is_pinned = pinned(&self.policy, inbound);
@@ -23,9 +24,13 @@ impl Guard {
             (flow.is_midstream && incoming.contains(&(flow.server, flow.client)))
                 .then_some(Fault::Reversed)
         };
-        if let Err(error) = self.nft.sweep_flows(fault) {
-            tracing::warn!(%error, "cannot update conntrack entries: open connections may keep their DNAT, and cost more CPU time");
+        let problem = self.nft.sweep_flows(fault).err().map(|error| {
+            format!("cannot update conntrack entries, so open connections may bypass the policy: {error}")
+        });
+        if let (None, Some(problem)) = (&self.sweep_problem, &problem) {
+            tracing::error!("{problem}");
         }
+        self.sweep_problem = problem;
     }
 }
 

@@ -155,6 +155,7 @@ impl Guard {
         if self.policy.inbound.as_ref().map(Confirmation::of) == Some(Confirmation::RolledBack) {
             problems.push(ROLLED_BACK.to_owned());
         }
+        problems.extend(self.sweep_problem.clone());
         problems.extend(self.page_problem.clone());
         let refused = self.reloads.reasons.iter();
         problems.extend(refused.map(|reason| format!("rejected: {reason}")));

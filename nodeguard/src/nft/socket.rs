@@ -270,9 +270,9 @@ impl Nft {
     /// which a flow may have got during a transaction or while the table was tampered with.
     ///
     /// # Errors
-    /// If the kernel does not list or update its flows.
+    /// If the kernel does not list or update its flows. The next call tries again.
     pub fn sweep_flows(&mut self, fault: impl Fn(Flow) -> Option<Fault>) -> Result<(), NftError> {
-        if std::mem::take(&mut self.needs_sweep) {
+        if self.needs_sweep {
             self.needs_sweep = conntrack::sweep(&mut self.queries, fault)?;
         }
         Ok(())

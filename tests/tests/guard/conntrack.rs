@@ -1,21 +1,35 @@
 //! Connection tracking entries that contradict the policy: older DNAT, and connections that were picked up after a flush.
 
 use std::io::{Read as _, Write as _};
-use std::net::UdpSocket;
+use std::net::{TcpStream, UdpSocket};
 use std::time::Duration;
 
+use harness::clients::http1::Connection;
 use harness::guard::nftables::script;
+use harness::guard::page;
 use harness::hosts::namespace::Namespace;
 use harness::tool::Tool;
 use harness::wait;
 
-use crate::inbound::{Site, assert_carries, behind, connect, reaches};
+use crate::site::{Site, assert_carries, behind, connect, reaches};
 
 fn conntrack(site: &Site, arguments: &str) -> String {
     let tool = Tool::new("conntrack").args(arguments.split(' '));
     tool.namespace(Some(&site.node.namespace))
         .succeed()
         .unwrap()
+}
+
+#[track_caller]
+fn assert_cut_off(mut client: &TcpStream, mut server: &TcpStream) {
+    server
+        .set_read_timeout(Some(Duration::from_secs(1)))
+        .unwrap();
+    wait::until_true("the connection to be cut off", || {
+        client.write_all(b"x").unwrap();
+        server.read_exact(&mut [0]).is_err()
+    })
+    .unwrap();
 }
 
 /// Redirects new IPv4 flows for any host to a pod that drops them.
@@ -95,16 +109,56 @@ fn a_removed_source_is_cut_off_although_the_server_sent_first_after_a_flush() {
         assert_carries(&allowed.1, &allowed.0);
         assert_carries(&outgoing.0, &outgoing.1);
         site.apply("ssh: {from: [10.77.0.4]}", "");
-        removed
-            .1
-            .set_read_timeout(Some(Duration::from_secs(1)))
-            .unwrap();
-        wait::until_true("the connection to be cut off", || {
-            (&removed.0).write_all(b"x").unwrap();
-            (&removed.1).read_exact(&mut [0]).is_err()
-        })
-        .unwrap();
+        assert_cut_off(&removed.0, &removed.1);
         assert_carries(&allowed.0, &allowed.1);
         assert_carries(&outgoing.1, &outgoing.0);
     }
+}
+
+#[test]
+fn a_restart_cuts_off_a_connection_that_a_flush_has_revived() {
+    let mut site = Site::new("worker");
+    site.apply("", "");
+    let (client, server, _listener) = connect(&site.neighbour, &site.node, (site.node.v4, 22));
+    site.apply("ssh: {from: [10.77.0.4]}", "");
+    site.guard.kill();
+    conntrack(&site, "-F");
+    assert_carries(&server, &client);
+    assert_carries(&client, &server);
+    site.guard.start().unwrap();
+    assert_cut_off(&client, &server);
+}
+
+#[test]
+fn a_failed_sweep_is_reported_and_retried() {
+    const PROBLEM: &str = "cannot update conntrack entries";
+    let mut site = Site::new("worker");
+    let pid = site.guard.process().pid();
+    let limit_files = |count: u32| {
+        Tool::new("prlimit")
+            .args([format!("--pid={pid}"), format!("--nofile={count}:")])
+            .succeed()
+            .unwrap();
+    };
+    site.apply("ssh: {from: [10.77.0.4]}", "");
+    // A rollback changes the rules without opening a file.
+    site.apply("ssh: {from: [10.77.0.5]}, confirm_within: 5s", "");
+    let mut page = site
+        .node
+        .namespace
+        .run(|| Connection::plain(page()))
+        .unwrap();
+    site.guard.page("/").unwrap();
+    limit_files(0);
+    let (client, server, _listener) = connect(&site.neighbour, &site.node, (site.node.v4, 22));
+    conntrack(&site, "-F");
+    assert_carries(&server, &client);
+    site.guard.wait_for_log(&[PROBLEM]).unwrap();
+    let status = page
+        .exchange("GET /status HTTP/1.1\r\nHost: 127.0.0.1:9901\r\n\r\n")
+        .unwrap();
+    assert!(status.text().contains(PROBLEM), "{}", status.text());
+    limit_files(1024);
+    assert_cut_off(&client, &server);
+    assert!(!site.guard.page("/status").unwrap().contains(PROBLEM));
 }

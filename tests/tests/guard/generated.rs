@@ -21,7 +21,7 @@ use nodeguard::surroundings::Surroundings;
 use nodeguard::verdict::{Stage, Verdict, judge};
 
 use crate::cases::{self, ADDRESSES, Case, DEVICES, ROUTES, Random, bpf_must_drop};
-use crate::inbound::ip;
+use crate::site::ip;
 
 /// Records what has passed the guard, by the case's number in its source MAC address. Nothing gets further.
 /// The `ct` rule makes every role reassemble fragments.

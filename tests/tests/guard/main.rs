@@ -19,5 +19,6 @@ mod isolation;
 mod mends;
 mod nft;
 mod rollback;
+mod site;
 mod tc;
 mod tells;

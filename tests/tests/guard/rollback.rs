@@ -4,7 +4,7 @@ use harness::wait;
 use nodeguard::status::Confirmation::{self, Confirmed, Pending, RolledBack};
 use nodeguard::status::Health;
 
-use crate::inbound::Site;
+use crate::site::Site;
 
 const OPERATOR: &str = "ssh: {from: [10.77.0.4]}, confirm_within: 1h";
 
