@@ -2,6 +2,7 @@
 //! control groups of version 2. The processor is emulated, so that it runs wherever the tests do, and slowly.
 
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
@@ -72,5 +73,6 @@ impl Qemu {
         let words: Vec<String> = command.iter().map(quoted).collect();
         keys.ssh(host.v4, &words.join(" "))
             .namespace(Some(&self.from))
+            .patience(Duration::from_secs(600))
     }
 }

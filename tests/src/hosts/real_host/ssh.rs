@@ -56,7 +56,8 @@ impl Keys {
             "BatchMode=yes",
             "StrictHostKeyChecking=yes",
             "GlobalKnownHostsFile=/dev/null",
-            "ConnectTimeout=10",
+            // An emulated host can take that long to send its banner.
+            "ConnectTimeout=60",
             "LogLevel=ERROR",
             &format!("UserKnownHostsFile={}", path("known_hosts")),
         ] {
