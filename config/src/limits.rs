@@ -1,5 +1,6 @@
 //! Limits on the traffic of a tenant or an upstream.
 
+use crate::net::kinds::{SizeKind, size};
 use crate::reader::kinds::{integer, mapping};
 use crate::reader::{Fields, Mapping};
 
@@ -59,6 +60,11 @@ impl TenantLimits {
             per_upstream: self.per_upstream.or(fallback.per_upstream),
         }
     }
+}
+
+/// A field that limits the size of a request body.
+pub(crate) fn body_size() -> SizeKind {
+    size(1, 1 << 40).usually(1 << 10, 1 << 40)
 }
 
 impl Mapping for TrafficLimits {

@@ -8,6 +8,8 @@ pub mod kinds;
 pub mod url;
 
 pub use address::{parse_ip_address, parse_socket_address};
-pub use amount::{DAY, HOUR, MINUTE, SECOND, YEAR, parse_duration, parse_size};
+pub use amount::{
+    DAY, HOUR, MINUTE, SECOND, YEAR, format_duration, format_size, parse_duration, parse_size,
+};
 pub use host_name::HostName;
 pub use ip_range::IpRange;

@@ -183,6 +183,20 @@ pub fn read<T: Mapping>(text: &str, file: &Path) -> Result<T, ConfigErrors> {
     }
 }
 
+/// Reads JSON by the rules of a file, and returns the first error with the name of its field.
+pub(crate) fn read_json<T: Mapping>(json: &serde_json::Value) -> Result<T, InvalidValue> {
+    let mut reader = Reader::new(Path::new(""), Vec::new());
+    let value = kinds::mapping::<T>().read(&Node::from_json(json, Position::START), &mut reader);
+    match reader.faults.into_iter().next() {
+        None => value.ok_or_else(|| InvalidValue::new("is invalid")),
+        Some(Fault { field, reason, .. }) if field.is_empty() => Err(reason),
+        Some(Fault { field, reason, .. }) => Err(InvalidValue {
+            message: format!("{field}: {}", reason.message),
+            ..reason
+        }),
+    }
+}
+
 /// The warnings and paths of a file of one type, as far as it can be read.
 #[must_use]
 pub fn notes<T: Mapping>(text: &str, file: &Path) -> Notes {

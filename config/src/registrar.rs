@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::error::ConfigErrors;
 use crate::net::IpRange;
 use crate::reader;
-use crate::route::{HostMatch, UpstreamProtocol, UpstreamTls};
+use crate::route::{HostMatch, RoutePolicy, UpstreamProtocol, UpstreamTls};
 
 /// Everything in `registrar.yaml`. Relative paths are resolved against the file's folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,8 +65,8 @@ pub struct Announcement {
     pub tls: Option<UpstreamTls>,
     /// Whether other tenants may hold narrower names beneath a suffix. Off.
     pub shared: bool,
-    /// The clients that may use the route; all when absent.
-    pub allow: Option<Vec<IpRange>>,
+    /// The route's options.
+    pub policy: RoutePolicy,
     /// The endpoint's share of requests. 1.
     pub weight: u16,
     /// When the endpoint counts as healthy.

@@ -4,18 +4,22 @@
 //! are interchangeable). Route files stand beside `router.yaml`; step 3's registry delivers the
 //! same values over HTTP.
 
-mod allow_list;
+mod address_list;
 mod endpoint;
 mod fields;
+pub(crate) mod header_rules;
 mod host_match;
 mod owners;
+mod policy;
 mod protocol;
 
 use std::path::{Path, PathBuf};
 
-pub use allow_list::AllowList;
+pub use address_list::AddressList;
 pub use endpoint::{Endpoint, EndpointAddress};
+pub use header_rules::HeaderRules;
 pub use owners::{Claim, Conflict, conflicts, owners};
+pub use policy::{RouteOptions, RoutePolicy};
 pub use protocol::UpstreamProtocol;
 pub(crate) use protocol::not_with_passthrough;
 
@@ -73,8 +77,8 @@ pub struct Route {
     /// Whether other tenants may own narrower names beneath a suffix. Off by default: a narrower
     /// name of somebody else would take this tenant's traffic.
     pub shared: bool,
-    /// The clients that may use the route; all when absent.
-    pub allow: Option<AllowList>,
+    /// The route's options.
+    pub policy: RoutePolicy,
     /// Where the rule stands, for messages about two owners of one name.
     pub position: Position,
 }

@@ -1,6 +1,8 @@
 //! `router.yaml`: the edge's own settings.
 
 mod acme;
+mod cdn;
+mod error_page;
 mod fields;
 mod registry;
 mod tracing;
@@ -12,6 +14,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use acme::{AcmeConfig, AcmeDns, AcmeLimits, ChallengeKind, ExternalAccount};
+pub use cdn::TrustedCdn;
+pub use error_page::ErrorPage;
 pub use registry::{EtcdStore, EtcdTls, RegistryApi, RegistryConfig, RegistryStore};
 pub(crate) use registry::{StoreKind, StoreUser};
 pub use tracing::Tracing;
@@ -37,6 +41,10 @@ pub struct RouterConfig {
     pub routes: Vec<PathBuf>,
     /// Peers whose `X-Forwarded-*` and `Forwarded` are kept and appended to. Empty by default.
     pub trusted_proxies: Vec<IpRange>,
+    /// Peers that report the client's address in a header. Empty by default.
+    pub trusted_cdns: Vec<TrustedCdn>,
+    /// Bodies for the router's own error responses. Empty by default.
+    pub error_pages: Vec<ErrorPage>,
     /// Peers that begin each connection with a PROXY protocol header. Empty by default.
     pub proxy_protocol: Vec<IpRange>,
     /// DNS servers for endpoints that are given by name. Empty by default: those of the system.
@@ -198,6 +206,8 @@ pub struct Limits {
     pub head_bytes: usize,
     /// Fields in a head. 100.
     pub head_fields: usize,
+    /// Bytes of a request body. No limit.
+    pub max_body_size: Option<u64>,
     /// Client connections per worker. 20,000.
     pub connections: usize,
     /// Unused upstream connections kept per worker and endpoint. Fewer than the usual number of

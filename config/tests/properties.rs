@@ -165,7 +165,7 @@ fn file(tenant: u8, rules: &[(String, bool)], first_line: usize) -> RouteFile {
         .iter()
         .enumerate()
         .map(|(index, (host, shared))| Route {
-            allow: None,
+            policy: Default::default(),
             host: HostMatch::parse(host).unwrap(),
             upstream: "u".into(),
             shared: *shared,

@@ -24,7 +24,7 @@ fn announcement() -> Announcement {
             shared: false,
             passthrough: false,
             proxy_protocol: false,
-            allow: None,
+            policy: Default::default(),
             weight: None,
         }],
     }

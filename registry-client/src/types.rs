@@ -3,13 +3,15 @@
 //!
 //! Fields that the API does not know are refused: a misspelt `ttl` would otherwise be no ttl. In answers
 //! they are passed over: a newer registry may say more.
+//!
+//! The schema of each `policy` is a placeholder, which the registry's OpenAPI document replaces with the options.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use config::error::InvalidValue;
 use config::net::IpRange;
-use config::route::{HostMatch, UpstreamProtocol};
+use config::route::{HostMatch, RoutePolicy, UpstreamProtocol};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -49,10 +51,10 @@ pub struct RouteSpec {
     /// With `passthrough`: send the client's address in a PROXY protocol version 2 header.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub proxy_protocol: bool,
-    /// Client addresses or CIDR ranges that may use the route. Default: all clients.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Vec<String>>, min_items = 1, max_items = 256, example = json!(["192.0.2.0/24"]))]
-    pub allow: Option<Vec<IpRange>>,
+    /// The route's options.
+    #[serde(flatten)]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub policy: RoutePolicy,
     /// Each endpoint's share of requests, 1 to 1000, by `address:port`. An endpoint that is not listed has 1.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, u16>)]
@@ -95,10 +97,10 @@ pub struct Route {
     /// Whether passthrough connections begin with a PROXY protocol version 2 header.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub proxy_protocol: bool,
-    /// The clients that may use the route: those that every source allows. Absent: all clients.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Vec<String>>)]
-    pub allow: Option<Vec<IpRange>>,
+    /// The route's options.
+    #[serde(flatten, deserialize_with = "RoutePolicy::deserialize_reported")]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub policy: RoutePolicy,
 }
 
 /// What one source contributes to a route.
@@ -126,10 +128,10 @@ pub struct Source {
     /// Whether passthrough connections begin with a PROXY protocol version 2 header.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub proxy_protocol: bool,
-    /// The clients that this source allows. Absent: all clients.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Vec<String>>)]
-    pub allow: Option<Vec<IpRange>>,
+    /// The route's options.
+    #[serde(flatten, deserialize_with = "RoutePolicy::deserialize_reported")]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub policy: RoutePolicy,
     /// Each endpoint's share of requests, 1 to 1000, by `address:port`. An endpoint that is not listed has 1.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, u16>)]
@@ -210,10 +212,10 @@ pub struct AnnouncedRoute {
     /// With `passthrough`: send the client's address in a PROXY protocol version 2 header.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub proxy_protocol: bool,
-    /// Client addresses or CIDR ranges that may use the route. Default: all clients.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Vec<String>>, min_items = 1, max_items = 256, example = json!(["192.0.2.0/24"]))]
-    pub allow: Option<Vec<IpRange>>,
+    /// The route's options.
+    #[serde(flatten)]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub policy: RoutePolicy,
     /// The endpoint's share of requests. Default: 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 1000)]

@@ -10,7 +10,7 @@
 //!   so that they replace nothing of it ([`is_newer`]) and take nothing away on account of it.
 //! - **A limit** is no such field: older programs would not keep to it. In a token it goes into `scope`,
 //!   where what is not known makes the token void. Elsewhere the record is written without a field
-//!   that is required, and older programs leave it out.
+//!   that is required, and older programs leave it out. For route options, see `route_format`.
 //! - **Left out** is told of and stops no other record. It stays in the store, where its key holds the
 //!   name against other tenants; a zone that is left out allows no new claim and ends no old one.
 //! - Fields and values that format 1 has keep their meaning for ever, and programs go on reading them:
@@ -23,7 +23,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use config::net::IpRange;
-use config::route::UpstreamProtocol;
+use config::route::{RoutePolicy, UpstreamProtocol};
 // As the API has them: what is stored of them has to stay readable.
 use registry_client::limits::Traffic;
 use registry_client::tolerant;
@@ -87,9 +87,9 @@ pub struct RouteSource {
     /// Whether those begin with a PROXY protocol header.
     #[serde(default, skip_serializing_if = "is_default")]
     pub proxy_protocol: bool,
-    /// The clients that may use the route; all when absent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub allow: Option<Vec<IpRange>>,
+    /// The route's options.
+    #[serde(flatten, with = "route_format")]
+    pub policy: RoutePolicy,
     /// The weights of the endpoints that have another one than 1.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub weights: BTreeMap<SocketAddr, u16>,
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn a_newer_record_is_read_as_far_as_it_is_understood() {
-        let newer = r#"{"format":4,"zone":7,"endpoints":["10.0.0.1:1"],"protocol":"http2",
+        let newer = r#"{"format":5,"zone":7,"endpoints":["10.0.0.1:1"],"protocol":"http2",
             "tls":{"server_name":"a","trust":"system","alpn":["h2"]},
             "check":{"path":"/","interval":5,"timeout":2,"failures":3,"status":[200]}}"#;
         let read: RouteSource = serde_json::from_str(newer).unwrap();

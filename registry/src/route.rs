@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use config::route::{AllowList, HostMatch, UpstreamProtocol};
+use config::route::{HostMatch, RoutePolicy, UpstreamProtocol};
 
 use super::record::Tls;
 
@@ -22,8 +22,8 @@ pub struct RegistryRoute {
     pub endpoints: Vec<RegistryEndpoint>,
     /// How routers check the endpoints, if nobody else does.
     pub check: Option<super::record::Check>,
-    /// The clients that may use it; all when absent.
-    pub allow: Option<AllowList>,
+    /// The route's options.
+    pub policy: RoutePolicy,
 }
 
 /// One endpoint of a route.

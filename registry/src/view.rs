@@ -8,10 +8,10 @@ mod usage;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use aws_lc_rs::digest::{SHA256, digest};
-use config::route::HostMatch;
+use config::route::{HostMatch, RoutePolicy};
 use registry_client::hex::to_hex;
 
 use super::keys::{self, Key};
@@ -32,6 +32,8 @@ const REMEMBERED: usize = 16_384;
 pub struct View {
     revision: Revision,
     routes: BTreeMap<Arc<HostKey>, Vec<Source>>,
+    /// The merged policy of each route that has options, made on first use. Long lists from many sources are costly to merge.
+    policies: HashMap<HostMatch, OnceLock<RoutePolicy>>,
     /// Names by tenant: a tenant's list must not cost a walk over everybody's.
     held: BTreeMap<Arc<str>, BTreeSet<Arc<HostKey>>>,
     usages: Usages,
@@ -126,7 +128,10 @@ impl View {
     /// The route under a rule, if there is one.
     pub fn route(&self, host: &HostMatch) -> Option<RegistryRoute> {
         let sources = self.routes.get(&HostKey(host.clone()))?;
-        resolve(host, sources)
+        match self.policies.get(host) {
+            Some(merged) => source::resolve_cached(host, sources, merged),
+            None => resolve(host, sources),
+        }
     }
 
     /// What has to be told of a rule that changed.
@@ -453,6 +458,14 @@ impl View {
         if spec.endpoints.is_empty() {
             return Err("has no endpoint".to_owned());
         }
+        if spec
+            .policy
+            .allow
+            .as_ref()
+            .is_some_and(|it| it.ranges().is_empty())
+        {
+            tracing::warn!(%host, "route has an unknown option and rejects all clients; upgrade this router");
+        }
         let (tls, ca) = spec.tls.take().map(|tls| self.shared_tls(tls)).unzip();
         let source = Source {
             tenant: self.name(tenant),
@@ -473,7 +486,12 @@ impl View {
         let sources = self.routes.entry(Arc::clone(&key)).or_default();
         self.usages.add(&tenant, 0, source.bytes);
         let same = |it: &Source| (&it.tenant, &it.name) == (&source.tenant, &source.name);
-        match sources.iter().position(same) {
+        let place = sources.iter().position(same);
+        let same_policy = match place {
+            Some(place) => sources[place].spec.policy == source.spec.policy,
+            None => source.spec.policy.is_empty(),
+        };
+        match place {
             Some(place) => {
                 self.usages.take(&tenant, 0, sources[place].bytes);
                 sources[place] = source;
@@ -483,6 +501,7 @@ impl View {
                 sources.shrink_to_fit();
             }
         }
+        self.expire_policy(&key, &tenant, same_policy);
         let held = self.held.entry(Arc::clone(&tenant)).or_default();
         held.insert(Arc::clone(&key));
         self.remember(entry.modified, tenant, &key, changes);
@@ -552,7 +571,12 @@ impl View {
         else {
             return;
         };
-        let Source { tenant, bytes, .. } = sources.remove(place);
+        let Source {
+            tenant,
+            bytes,
+            spec,
+            ..
+        } = sources.remove(place);
         self.usages.take(&tenant, 0, bytes);
         if !sources.iter().any(theirs)
             && let Some(held) = self.held.get_mut(&tenant)
@@ -565,7 +589,21 @@ impl View {
         if sources.is_empty() {
             self.routes.remove(&key);
         }
+        self.expire_policy(&key, &tenant, spec.policy.is_empty());
         self.remember(revision, tenant, &key, changes);
+    }
+
+    /// After a source of `tenant` changed: drops the route's merged policy, unless it still holds.
+    fn expire_policy(&mut self, host: &HostKey, tenant: &str, same_policy: bool) {
+        if same_policy && !self.policies.contains_key(&host.0) {
+            return;
+        }
+        let sources = self.routes.get(host).map_or(&[][..], Vec::as_slice);
+        if sources.iter().all(|it| it.spec.policy.is_empty()) {
+            self.policies.remove(&host.0);
+        } else if !same_policy || sources.iter().any(|it| *it.tenant != *tenant) {
+            self.policies.insert(host.0.clone(), OnceLock::new());
+        }
     }
 
     fn remember(

@@ -308,7 +308,7 @@ mod tests {
                 weight: 1,
             }],
             check: None,
-            allow: None,
+            policy: Default::default(),
         }))
     }
 
@@ -394,7 +394,7 @@ mod tests {
                     weight: 1,
                 }],
                 check: None,
-                allow: None,
+                policy: Default::default(),
             })]));
         let (status, text) = ask(&admin, "/explain?url=https%3A%2F%2Fapp.example.org%2F");
         assert_eq!(status, StatusCode::OK);

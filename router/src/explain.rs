@@ -10,12 +10,14 @@ mod question;
 mod tests;
 mod text;
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::SystemTime;
 
 use bytes::BytesMut;
 use config::net::IpRange;
+use config::route::RoutePolicy;
 use config::router::RedirectStatus;
 use serde::Serialize;
 
@@ -25,12 +27,16 @@ pub use question::{InvalidQuestion, Question};
 use daemon::timestamp::{date, from_unix_seconds, signed_unix_seconds};
 
 use crate::control::listing::EndpointOptions;
-use crate::forward::{Answer, Ids, allowed_upgrade, check_client, decide, passthrough_route};
+use crate::forward::{
+    Answer, Edits, Ids, Message, allowed_upgrade, decide, passthrough_route, policy,
+    reported_client,
+};
 use crate::host::Host;
 use crate::http1::FieldSlots;
-use crate::http1::head::{RequestHead, parse_request};
+use crate::http1::head::{Framing, RequestHead, parse_request};
 use crate::http1::rewrite::{Forwarding, request_head};
 use crate::route::{Origin, RouteTarget};
+use crate::settings::Settings;
 use crate::snapshot::Snapshot;
 use crate::tls::CertEntry;
 
@@ -50,6 +56,18 @@ pub struct Explanation {
     /// The rule's allow list, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub allow: Option<AllowCheck>,
+    /// The client's address, if a trusted CDN reports it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reported_client: Option<IpAddr>,
+    /// The rule's options.
+    #[serde(skip_serializing_if = "RoutePolicy::is_empty")]
+    pub options: RoutePolicy,
+    /// The operator's bounds that apply in place of an option.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub capped: BTreeMap<&'static str, String>,
+    /// The operator's page for the outcome's status.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error_page: Option<PathBuf>,
     /// Where requests go.
     pub upstream: Option<UpstreamChoice>,
     /// What is changed in the request's fields on the way.
@@ -182,10 +200,20 @@ pub fn explain(snapshot: &Snapshot, question: &Question, now: SystemTime) -> Exp
         candidates: Vec::new(),
         rule: None,
         allow: None,
+        reported_client: None,
+        options: RoutePolicy::default(),
+        capped: BTreeMap::new(),
+        error_page: None,
         upstream: None,
         fields: None,
     };
     explanation.outcome = explanation.steps(snapshot, question, now);
+    if question.https
+        && let Outcome::Refused { status, .. } = explanation.outcome
+    {
+        let page = snapshot.settings.error_pages.get(status);
+        explanation.error_page = page.map(|(page, _)| page.file.clone());
+    }
     explanation
 }
 
@@ -204,10 +232,10 @@ impl Explanation {
                 && let Some(target) = passthrough_route(snapshot, sni)
             {
                 self.find_candidates(snapshot, sni);
-                return match self.routed(target, question.client) {
+                return match self.routed(target, settings, question.client, Framing::None) {
                     Ok(()) => Outcome::PassedThrough,
-                    Err(_) => Outcome::HandshakeRefused {
-                        why: NOT_ALLOWED.to_owned(),
+                    Err(answer) => Outcome::HandshakeRefused {
+                        why: why_refused(answer, sni),
                     },
                 };
             }
@@ -235,26 +263,38 @@ impl Explanation {
             return redirected(snapshot, &request);
         };
         self.find_candidates(snapshot, request.host.name);
-        let decided = decide(snapshot, &entry, request.host.name);
-        if let Err(answer) = decided.and_then(|target| self.routed(target, question.client)) {
+        let reported = reported_client(
+            &settings.trusted_cdns,
+            question.client,
+            request.all_fields(),
+        );
+        self.reported_client = reported.ok().flatten();
+        let client = self.reported_client.unwrap_or(question.client);
+        let decided = reported.and_then(|_| decide(snapshot, &entry, request.host.name));
+        if let Err(answer) =
+            decided.and_then(|target| self.routed(target, settings, client, request.framing))
+        {
             let why = why_refused(answer, request.host.name);
             return refused(answer.status, answer.reason, why);
         }
         let upgrade = allowed_upgrade(&request, &settings.upgrades);
+        let trusted = settings.trusts(question.client);
         let forwarding = Forwarding {
-            client: question.client,
+            client: if trusted { question.client } else { client },
             host: request.host.text,
             port: question.port,
-            trusted: settings.trusts(question.client),
+            trusted,
         };
         let mut head = BytesMut::new();
         request_head(&request, &forwarding, upgrade, &mut head);
         // Real ones are random.
         let example = || std::array::from_fn(|at| at as u8);
         let fields = request.end_to_end_fields();
-        if let Some(ids) = Ids::new(settings.tracing, forwarding.trusted, fields, example) {
-            ids.put_in_head(&mut head, 0);
-        }
+        let edits = Edits {
+            ids: Ids::new(settings.tracing, trusted, fields, example).map(Into::into),
+            policy: self.options.clone(),
+        };
+        edits.apply_to_head(Message::Request, &mut head, 0);
         self.fields = Some(changes(&bytes, &head, forwarding.trusted));
         Outcome::Forwarded {
             upgrade: upgrade.map(str::to_owned),
@@ -267,14 +307,23 @@ impl Explanation {
         }
     }
 
-    /// Notes the rule that matched, and applies its allow list.
-    fn routed(&mut self, target: &RouteTarget, client: IpAddr) -> Result<(), Answer> {
-        let checked = check_client(target, client);
+    /// Notes the rule that matched, and applies its options.
+    fn routed(
+        &mut self,
+        target: &RouteTarget,
+        settings: &Settings,
+        client: IpAddr,
+        framing: Framing,
+    ) -> Result<(), Answer> {
+        let checked = policy::check(&target.policy, settings, client, framing);
+        self.options = target.policy.clone();
+        self.capped
+            .extend(target.policy.capped(&settings.timeouts, &settings.limits));
         self.rule = Some(rule(target));
-        self.allow = target.allow.as_ref().map(|list| AllowCheck {
+        self.allow = target.policy.allow.as_ref().map(|list| AllowCheck {
             ranges: list.ranges().to_vec(),
             client,
-            allowed: checked.is_ok(),
+            allowed: list.contains(client),
         });
         self.upstream = checked.is_ok().then(|| upstream(target));
         checked
@@ -294,7 +343,14 @@ fn refused(status: u16, reason: &str, why: String) -> Outcome {
 
 fn why_refused(answer: Answer, host: &str) -> String {
     match answer.status {
+        400 if answer.reason == "invalid-client-address" => {
+            "the trusted CDN's header does not end with an IP address".to_owned()
+        }
+        403 if answer.reason == "client-denied" => {
+            "the client is in the route's deny list".to_owned()
+        }
         403 => NOT_ALLOWED.to_owned(),
+        413 => "Content-Length exceeds the route's or the router's `max_body_size`".to_owned(),
         421 if answer.reason == "host-is-passthrough" => format!(
             "{host} is a passthrough route: the client must open another connection with that name as SNI"
         ),

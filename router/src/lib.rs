@@ -10,6 +10,7 @@
 
 pub mod limits;
 
+pub mod error_pages;
 pub(crate) mod fairness;
 pub mod host;
 pub mod hpack;

@@ -5,6 +5,7 @@
 //! a resource only while it holds less than is still free ([`is_within_share`]).
 
 mod budget;
+pub(crate) mod clients;
 mod tenant;
 mod usage;
 

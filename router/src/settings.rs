@@ -3,8 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 
 use config::net::IpRange;
-use config::router::{Limits, RedirectStatus, Timeouts, Tracing};
+use config::router::{Limits, RedirectStatus, Timeouts, Tracing, TrustedCdn};
 
+use crate::error_pages::ErrorPages;
 use crate::http1::head::HeadLimits;
 
 /// Settings that may change while connections live.
@@ -18,6 +19,10 @@ pub struct Settings {
     pub http2: bool,
     /// Peers whose forwarding headers are kept.
     pub trusted_proxies: Vec<IpRange>,
+    /// Peers that report the client's address in a header.
+    pub trusted_cdns: Vec<TrustedCdn>,
+    /// Bodies for the router's own error responses.
+    pub error_pages: ErrorPages,
     /// Peers that send a PROXY protocol header.
     pub proxy_protocol: Vec<IpRange>,
     /// DNS servers for endpoints that are given by name; empty for those of the system.

@@ -189,7 +189,7 @@ fn source(route: &RegistryRoute, name: &str, endpoints: Vec<SocketAddr>) -> Put 
         credential: None,
         passthrough: false,
         proxy_protocol: false,
-        allow: None,
+        policy: Default::default(),
         weights: Default::default(),
     };
     Put {

@@ -270,7 +270,7 @@ fn served(backend: SocketAddr) -> Result<RegistryRoute> {
             weight: 1,
         }],
         check: None,
-        allow: None,
+        policy: Default::default(),
     })
 }
 

@@ -130,7 +130,7 @@ pub(crate) fn route(at: u32, version: u16) -> Result<RegistryRoute> {
         protocol: UpstreamProtocol::Http1,
         endpoints: (0..WORKERS).map(endpoint).collect(),
         check: None,
-        allow: None,
+        policy: Default::default(),
     })
 }
 

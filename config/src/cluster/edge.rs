@@ -10,7 +10,7 @@ use crate::net::IpRange;
 use crate::net::kinds::socket_address;
 use crate::reader::kinds::{Boolean, list, mapping};
 use crate::reader::{Fields, Mapping};
-use crate::route::AllowList;
+use crate::route::AddressList;
 
 /// How routers serve the cluster's two routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl Mapping for EdgeRoute {
         let allow = f.optional(
             "allow",
             "Client addresses or CIDR ranges that may use the route, 1 to 256. Default: all clients.",
-            AllowList::kind(),
+            AddressList::kind(),
         );
         Some(Self {
             passthrough: passthrough?,

@@ -82,6 +82,18 @@ pub fn parse_duration(
         .map_err(|reason| reason.help(TIME.advice(text, &millis(&usual))))
 }
 
+/// A duration as a file has it, to the millisecond.
+#[must_use]
+pub fn format_duration(duration: &Duration) -> String {
+    TIME.format(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// A size as a file has it.
+#[must_use]
+pub fn format_size(bytes: &u64) -> String {
+    BYTES.format(*bytes)
+}
+
 pub(super) fn millis(range: &RangeInclusive<Duration>) -> RangeInclusive<u64> {
     let millis = |it: &Duration| u64::try_from(it.as_millis()).unwrap_or(u64::MAX);
     millis(range.start())..=millis(range.end())

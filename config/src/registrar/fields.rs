@@ -13,7 +13,7 @@ use crate::reader::kinds::{
     Boolean, FilePath, Placed, choice, integer, list, mapping, placed, refuse_twice, text, values,
 };
 use crate::reader::{Fields, Mapping};
-use crate::route::{AllowList, Endpoint, HostMatch, UpstreamProtocol, not_with_passthrough};
+use crate::route::{Endpoint, HostMatch, RoutePolicy, UpstreamProtocol, not_with_passthrough};
 
 impl Mapping for RegistrarConfig {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
@@ -127,7 +127,8 @@ impl Mapping for RegistrarConfig {
 /// in it, what is spoken towards them is not.
 fn refuse_discord(f: &mut Fields<'_>, routes: &[Placed<Announcement>]) {
     for (index, later) in routes.iter().enumerate() {
-        let spoken = |it: &Announcement| (it.protocol, it.tls.clone(), it.shared, it.allow.clone());
+        let spoken =
+            |it: &Announcement| (it.protocol, it.tls.clone(), it.shared, it.policy.clone());
         let discord = routes[..index].iter().find(|earlier| {
             earlier.value.host == later.value.host && spoken(&earlier.value) != spoken(&later.value)
         });
@@ -198,11 +199,12 @@ impl Mapping for Announcement {
             Boolean,
             json!(false),
         );
-        let allow = f.optional(
-            "allow",
-            "Client addresses or CIDR ranges that may use the route, 1 to 256. Default: all clients.",
-            AllowList::kind(),
-        );
+        let policy = RoutePolicy::fields(f);
+        if protocol.is_some_and(UpstreamProtocol::is_passthrough) {
+            for option in policy.iter().flat_map(|it| it.http_only()) {
+                f.refuse(option, not_with_passthrough());
+            }
+        }
         let weight = Endpoint::weight(f);
         let check = f.required("check", "The endpoint's health check.", mapping::<Check>());
         if protocol.is_some_and(UpstreamProtocol::is_passthrough) && matches!(tls, Some(Some(_))) {
@@ -220,7 +222,7 @@ impl Mapping for Announcement {
             protocol: protocol?,
             tls: tls?,
             shared: shared?,
-            allow: allow?,
+            policy: policy?,
             weight: weight?,
             check: check?,
         })

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::endpoint::ShortOrLong;
 use super::{
-    AllowList, Endpoint, EndpointCheck, HostMatch, Route, RouteFile, Upstream, UpstreamProtocol,
+    Endpoint, EndpointCheck, HostMatch, Route, RouteFile, RoutePolicy, Upstream, UpstreamProtocol,
     UpstreamTls, UpstreamTrust, not_with_passthrough,
 };
 use crate::document::Position;
@@ -51,6 +51,7 @@ impl Mapping for RouteFile {
 
         if let (Some(upstreams), Some(routes)) = (&upstreams, &routes) {
             refuse_unknown_upstreams(f, upstreams, routes);
+            reject_http_options(f, upstreams, routes);
         }
         if let Some(routes) = &routes {
             refuse_repeated_hosts(f, routes);
@@ -68,7 +69,7 @@ impl Mapping for RouteFile {
             host: read.host.value,
             upstream: read.upstream.value,
             shared: read.shared,
-            allow: read.allow,
+            policy: read.policy,
         });
         Some(Self {
             tenant: tenant?,
@@ -251,7 +252,7 @@ struct ReadRoute {
     host: Placed<HostMatch>,
     upstream: Placed<String>,
     shared: bool,
-    allow: Option<AllowList>,
+    policy: RoutePolicy,
 }
 
 impl Mapping for ReadRoute {
@@ -273,11 +274,7 @@ impl Mapping for ReadRoute {
             Boolean,
             json!(false),
         );
-        let allow = f.optional(
-            "allow",
-            "Client addresses or CIDR ranges that may use the route, 1 to 256. Default: all clients.",
-            AllowList::kind(),
-        );
+        let policy = RoutePolicy::fields(f);
         if let (Some(host), Some(true)) = (&host, shared)
             && matches!(host.value, HostMatch::Exact(_))
         {
@@ -288,7 +285,7 @@ impl Mapping for ReadRoute {
             host: host?,
             upstream: upstream?,
             shared: shared?,
-            allow: allow?.as_deref().map(AllowList::new),
+            policy: policy?,
         })
     }
 }
@@ -305,6 +302,25 @@ fn refuse_unknown_upstreams(
         if !known.contains(wanted) {
             let message = format!("unknown upstream {}", quoted(wanted));
             let reason = crate::reader::with_nearest(message, wanted, &names);
+            f.refuse_item(&route.upstream, reason);
+        }
+    }
+}
+
+fn reject_http_options(
+    f: &mut Fields<'_>,
+    upstreams: &[(String, ReadUpstream)],
+    routes: &[ReadRoute],
+) {
+    let relayed = upstreams.iter().filter(|it| it.1.protocol.is_passthrough());
+    let relayed: HashSet<_> = relayed.map(|it| &it.0).collect();
+    for route in routes
+        .iter()
+        .filter(|it| relayed.contains(&it.upstream.value))
+    {
+        for option in route.policy.http_only() {
+            let mut reason = not_with_passthrough();
+            reason.message = format!("`{option}` {}", reason.message);
             f.refuse_item(&route.upstream, reason);
         }
     }

@@ -9,11 +9,11 @@ use serde_json::json;
 use super::acme::AcmeConfig;
 use super::registry::ReadRegistry;
 use super::{
-    Certificates, HttpListener, HttpsListener, Limits, RedirectStatus, RouterConfig, Timeouts,
-    TlsVersion, Tracing,
+    Certificates, ErrorPage, HttpListener, HttpsListener, Limits, RedirectStatus, RouterConfig,
+    Timeouts, TlsVersion, Tracing, TrustedCdn,
 };
 use crate::error::{InvalidValue, quoted};
-use crate::limits::TenantLimits;
+use crate::limits::{TenantLimits, body_size};
 use crate::net::kinds::{
     LABEL_PATTERN, check_label, duration, ip_range, port, size, socket_address,
 };
@@ -69,6 +69,13 @@ impl Mapping for RouterConfig {
             list(placed(ip_range())),
             json!([]),
         );
+        let trusted_cdns = f.defaulted(
+            "trusted_cdns",
+            "CDNs that report the client's address in a header. The first that matches counts.",
+            list(mapping::<TrustedCdn>()),
+            json!([]),
+        );
+        let error_pages = ErrorPage::list(f);
         let proxy_protocol = f.defaulted(
             "proxy_protocol",
             "Load balancers (addresses or ranges) that pass the client address with the PROXY \
@@ -198,6 +205,8 @@ impl Mapping for RouterConfig {
             acme: acme?,
             routes: values(routes?),
             trusted_proxies: values(trusted_proxies?),
+            trusted_cdns: trusted_cdns?,
+            error_pages: error_pages?,
             proxy_protocol: values(proxy_protocol?),
             name_servers: name_servers?,
             workers: workers?.and_then(|count| NonZeroUsize::new(usize::try_from(count).ok()?)),
@@ -480,6 +489,11 @@ impl Mapping for Limits {
             count(256),
             json!(100),
         );
+        let max_body_size = f.optional(
+            "max_body_size",
+            "Maximum size of a request body. Over the limit: 413. Default: no limit.",
+            body_size(),
+        );
         let connections = f.defaulted(
             "connections",
             "Client connections per worker thread. At the limit, the longest idle connection is \
@@ -509,6 +523,7 @@ impl Mapping for Limits {
         Some(Self {
             head_bytes: usize::try_from(head_bytes?).ok()?,
             head_fields: usize::try_from(head_fields?).ok()?,
+            max_body_size: max_body_size?,
             connections: usize::try_from(connections?).ok()?,
             idle_per_endpoint: usize::try_from(idle_per_endpoint?).ok()?,
             h2_streams: u32::try_from(h2_streams?).ok()?,

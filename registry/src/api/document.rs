@@ -1,6 +1,9 @@
 //! What the OpenAPI document says beyond what the code's types say: the form of names and
 //! addresses, in one place for all the calls that take them; and which call undoes another.
 
+use config::reader::Kind as _;
+use config::reader::kinds::mapping;
+use config::route::RoutePolicy;
 use serde_json::{Map, Value, json};
 
 use crate::auth::guard::OPEN_PATHS;
@@ -130,12 +133,38 @@ pub(super) fn refine(document: &mut Value) {
         }
     }
     let types = &mut document["components"]["schemas"];
+    add_route_options(types);
     for (name, field, pattern) in FIELDS {
         types[name]["properties"][field]["pattern"] = json!(pattern);
     }
     for (name, field, pattern) in ITEMS {
         types[name]["properties"][field]["items"]["pattern"] = json!(pattern);
         types[name]["properties"][field]["uniqueItems"] = json!(true);
+    }
+}
+
+/// Gives the types that have a [`RoutePolicy`] the options of route files.
+fn add_route_options(types: &mut Value) {
+    let policy = mapping::<RoutePolicy>().schema();
+    for (name, is_request) in [
+        ("RouteSpec", true),
+        ("AnnouncedRoute", true),
+        ("Route", false),
+        ("Source", false),
+    ] {
+        types[name]["additionalProperties"] = json!(!is_request);
+        for (option, schema) in policy["properties"].as_object().into_iter().flatten() {
+            let mut schema = schema.clone();
+            // Merged lists have any length.
+            if !is_request && let Some(schema) = schema.as_object_mut() {
+                schema.retain(|key, _| key != "minItems" && key != "maxItems");
+            }
+            match schema.get_mut("anyOf").and_then(Value::as_array_mut) {
+                Some(alternatives) => alternatives.push(json!({"type": "null"})),
+                None => schema["type"] = json!([schema["type"], "null"]),
+            }
+            types[name]["properties"][option] = schema;
+        }
     }
 }
 

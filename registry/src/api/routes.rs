@@ -22,7 +22,7 @@ use super::valid;
 use crate::auth::Caller;
 use crate::auth::audit::Change;
 use crate::auth::scope;
-use crate::change::{self, PutRoute, etag, represent};
+use crate::change::{self, PutRoute, etag, represent_in};
 use crate::problem::Problem;
 use crate::record::Trust;
 use crate::view::{Source, View};
@@ -99,7 +99,7 @@ fn slice(
         if number >= SLICE {
             return Slice::More;
         }
-        if let Some(route) = represent(host, view.sources(host)) {
+        if let Some(route) = represent_in(view, host) {
             page.push(&route);
         }
         *after = Some(host.clone());
@@ -127,7 +127,7 @@ pub(super) async fn get(
     let sources = view.sources(&host);
     let visible = |route: &Route| tenant.is_none_or(|tenant| *tenant == *route.tenant);
     // What another tenant holds looks like what nobody holds.
-    match represent(&host, sources).filter(visible) {
+    match represent_in(&view, &host).filter(visible) {
         Some(_) if is_known(&headers, &etag(sources)) => {
             let mut response = StatusCode::NOT_MODIFIED.into_response();
             tag(&mut response, &etag(sources));

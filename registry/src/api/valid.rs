@@ -7,7 +7,7 @@ use certificates::pem::authorities;
 use config::announcement::{MOST_PEM_BYTES, MOST_ROUTES, TTL_SECONDS};
 use config::net::IpRange;
 use config::net::kinds::check_label;
-use config::route::{AllowList, Endpoint, HostMatch};
+use config::route::{Endpoint, HostMatch};
 use registry_client::types::{
     AnnouncedRoute, Announcement, MAX_ENDPOINTS, RouteSpec, TokenSpec, ZoneSpec,
 };
@@ -159,7 +159,7 @@ pub(super) fn route(host: &HostMatch, spec: RouteSpec) -> Result<RouteSource, Pr
         credential: None,
         passthrough: spec.passthrough,
         proxy_protocol: spec.proxy_protocol,
-        allow: spec.allow,
+        policy: spec.policy,
         weights,
     };
     restrictions("", &source)?;
@@ -191,16 +191,16 @@ pub(super) fn announcement(given: &Announcement) -> Result<Vec<(HostMatch, Route
                     known.upstream_protocol(),
                     &known.tls,
                     known.shared,
-                    &known.allow,
+                    &known.policy,
                 ) == (
                     source.upstream_protocol(),
                     &source.tls,
                     source.shared,
-                    &source.allow,
+                    &source.policy,
                 );
                 if !same {
                     let detail = format!(
-                        "{field}: another route for this host differs in protocol, tls, shared, passthrough or allow"
+                        "{field}: another route for this host differs in protocol, tls, shared, passthrough or a route option"
                     );
                     return Err(Problem::invalid(detail).about(host));
                 }
@@ -311,7 +311,7 @@ fn announced(
         credential: None,
         passthrough: given.passthrough,
         proxy_protocol: given.proxy_protocol,
-        allow: given.allow.clone(),
+        policy: given.policy.clone(),
         weights: weights.into_iter().collect(),
     };
     restrictions(&format!("{field}."), &source)?;
@@ -331,18 +331,13 @@ fn weight(
     Ok((weight != 1).then_some((address, weight)))
 }
 
-/// Checks `allow`, and that the other fields go with `passthrough`.
+/// Checks that the other fields go with `passthrough`.
 fn restrictions(prefix: &str, source: &RouteSource) -> Result<(), Problem> {
     let wrong = |rule: &str| Err(Problem::invalid(format!("{prefix}{rule}")));
-    let most = AllowList::MAX_RANGES;
-    if source
-        .allow
-        .as_ref()
-        .is_some_and(|it| !(1..=most).contains(&it.len()))
+    if source.passthrough
+        && let Some(option) = source.policy.http_only().next()
     {
-        return wrong(&format!(
-            "allow: must have 1 to {most} ranges; omit it to allow all clients"
-        ));
+        return wrong(&format!("{option}: cannot be used with `passthrough`"));
     }
     if source.proxy_protocol && !source.passthrough {
         return wrong("proxy_protocol: requires `passthrough`");
@@ -453,12 +448,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_request_has_only_known_and_valid_options() {
+        let parse = |more: &str| {
+            serde_json::from_str::<RouteSpec>(&format!(r#"{{"endpoints":[],{more}}}"#))
+        };
+        assert!(parse(r#""allow":null"#).unwrap().policy.is_empty());
+        assert!(parse(r#""hsts":"1d""#).unwrap().policy.hsts.is_some());
+        for (more, says) in [
+            (r#""allow":[]"#, "allow: needs 1 to 256"),
+            (r#""denny":["::1"]"#, "unknown field `denny`"),
+            (r#""deny":["::1"],"deny":null"#, "duplicate field `deny`"),
+        ] {
+            let error = parse(more).unwrap_err().to_string();
+            assert!(error.contains(says), "{error}");
+        }
+    }
+
+    #[test]
     fn options_that_do_not_fit_are_rejected() {
         let check = json!({"path": "/", "interval": 5, "timeout": 2, "failures": 2});
         let tls = json!({"server_name": "a", "trust": "system"});
         for (mut spec, field) in [
-            (json!({"allow": []}), "allow:"),
-            (json!({"allow": vec!["10.0.0.1"; 257]}), "allow:"),
+            (json!({"passthrough": true, "hsts": "1d"}), "hsts:"),
             (json!({"proxy_protocol": true}), "proxy_protocol:"),
             (
                 json!({"passthrough": true, "protocol": "http2"}),

@@ -47,6 +47,7 @@ pub(super) fn make_room(
     let view = registry.view();
     for (host, spec) in routes {
         check_endpoints(&view, (tenant, source), host, &spec.endpoints, beside)?;
+        check_passthrough(&view, (tenant, source), host, spec, beside)?;
     }
     let added = added(&view, (tenant, source), routes);
     let mut earlier = registry
@@ -168,6 +169,39 @@ fn given_up(
         bytes += own.iter().map(|it| it.bytes as usize).sum::<usize>();
     }
     (rules, bytes)
+}
+
+/// One passthrough source makes the whole route passthrough, where another source's HTTP options cannot apply.
+fn check_passthrough(
+    view: &View,
+    (tenant, source): (&str, &str),
+    host: &HostMatch,
+    spec: &RouteSource,
+    beside: &Beside<'_>,
+) -> Result<(), Problem> {
+    let stored = view
+        .sources(host)
+        .iter()
+        .filter(|it| *it.tenant == *tenant && *it.name != *source);
+    let pending = beside
+        .routes
+        .iter()
+        .copied()
+        .flatten()
+        .filter(|it| it.0 == *host);
+    for other in stored.map(|it| &*it.spec).chain(pending.map(|it| &it.1)) {
+        for (relayed, decrypted) in [(spec, other), (other, spec)] {
+            if relayed.passthrough
+                && let Some(option) = decrypted.policy.http_only().next()
+            {
+                let detail = format!(
+                    "{host} would have `passthrough` from one source and `{option}` from another: remove one first"
+                );
+                return Err(Problem::invalid(detail).about(host));
+            }
+        }
+    }
+    Ok(())
 }
 
 fn check_endpoints(

@@ -14,6 +14,7 @@ use crate::claims::{Basis, Claim};
 use crate::keys::{self, API_SOURCE};
 use crate::problem::Problem;
 use crate::record::{Protocol, RouteSource, Trust};
+use crate::route::RegistryRoute;
 use crate::shared::RouteRegistry;
 use crate::store::{KeyValue, LeaseId, Listing, Put, Revision, Transaction};
 use crate::view::{Source, View, resolve};
@@ -225,7 +226,15 @@ impl Expect {
 
 /// How a route is shown; `None` if there is none.
 pub fn represent(host: &HostMatch, sources: &[Source]) -> Option<types::Route> {
-    let route = resolve(host, sources)?;
+    represent_resolved(resolve(host, sources)?, sources)
+}
+
+/// As [`represent`], for a route of `view`, whose policy is already merged.
+pub(crate) fn represent_in(view: &View, host: &HostMatch) -> Option<types::Route> {
+    represent_resolved(view.route(host)?, view.sources(host))
+}
+
+fn represent_resolved(route: RegistryRoute, sources: &[Source]) -> Option<types::Route> {
     let mut theirs: Vec<_> = sources
         .iter()
         .filter(|it| it.tenant == route.tenant)
@@ -234,13 +243,13 @@ pub fn represent(host: &HostMatch, sources: &[Source]) -> Option<types::Route> {
     let newest = theirs.iter().map(|it| it.modified).max()?;
     let (protocol, passthrough, proxy_protocol) = Protocol::split(route.protocol);
     Some(types::Route {
-        host: host.to_string(),
+        host: route.host.to_string(),
         tenant: route.tenant.to_string(),
         endpoints: route.endpoints.iter().map(|it| it.address).collect(),
         protocol,
         passthrough,
         proxy_protocol,
-        allow: route.allow.map(|it| it.ranges().to_vec()),
+        policy: route.policy,
         shared: route.shared,
         check: route.check,
         sources: theirs.into_iter().map(source).collect(),
@@ -280,7 +289,7 @@ fn source(source: &Source) -> types::Source {
         protocol: source.spec.protocol,
         passthrough: source.spec.passthrough,
         proxy_protocol: source.spec.proxy_protocol,
-        allow: source.spec.allow.clone(),
+        policy: source.spec.policy.clone(),
         weights: source.spec.weights.clone(),
         tls,
         ttl: source.spec.ttl,

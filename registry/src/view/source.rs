@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use config::route::{AllowList, HostMatch, UpstreamProtocol};
+use config::route::{HostMatch, RoutePolicy, UpstreamProtocol};
 
+use crate::keys::API_SOURCE;
 use crate::record::{RouteSource, Tls};
 use crate::route::{RegistryEndpoint, RegistryRoute};
 use crate::store::{LeaseId, Revision};
@@ -41,6 +42,15 @@ pub struct Source {
 /// Protection is not decided by majority: one passthrough source makes the route passthrough, and a
 /// client must be in the allow list of every source that has one.
 pub fn resolve(host: &HostMatch, sources: &[Source]) -> Option<RegistryRoute> {
+    resolve_cached(host, sources, &OnceLock::new())
+}
+
+/// As [`resolve`]. `merged` keeps the route's policy from one call to the next.
+pub(super) fn resolve_cached(
+    host: &HostMatch,
+    sources: &[Source],
+    merged: &OnceLock<RoutePolicy>,
+) -> Option<RegistryRoute> {
     let oldest = sources.iter().min_by_key(|it| it.created)?;
     let tenant = Arc::clone(&oldest.tenant);
     let sources: Vec<_> = sources.iter().filter(|it| it.tenant == tenant).collect();
@@ -84,10 +94,11 @@ pub fn resolve(host: &HostMatch, sources: &[Source]) -> Option<RegistryRoute> {
     };
     let mut endpoints: Vec<_> = by_address.into_iter().map(endpoint).collect();
     endpoints.sort();
-    let lists = sources.iter().filter_map(|it| it.spec.allow.as_deref());
-    let allow = lists
-        .map(AllowList::new)
-        .reduce(|all, it| all.intersection(&it));
+    let mut policy = merged.get_or_init(|| merge_policies(&sources)).clone();
+    // The API rejects this, but two routers may each accept one half at the same moment.
+    if protocol.is_passthrough() && policy.http_only().next().is_some() {
+        policy = RoutePolicy::allowing(&[]);
+    }
     let newest_check = speaking
         .filter(|it| it.spec.check.is_some())
         .max_by_key(|it| it.modified);
@@ -96,8 +107,18 @@ pub fn resolve(host: &HostMatch, sources: &[Source]) -> Option<RegistryRoute> {
         tenant,
         shared: sources.iter().any(|it| it.spec.shared),
         protocol,
-        allow,
+        policy,
         endpoints,
         check: newest_check.and_then(|it| it.spec.check.clone()),
     })
+}
+
+/// In an order that is the same on every router.
+fn merge_policies(sources: &[&Source]) -> RoutePolicy {
+    let mut sources: Vec<_> = sources
+        .iter()
+        .filter(|it| !it.spec.policy.is_empty())
+        .collect();
+    sources.sort_unstable_by_key(|it| (*it.name != *API_SOURCE, &it.name));
+    RoutePolicy::merge(sources.iter().map(|it| &it.spec.policy))
 }

@@ -335,3 +335,58 @@ fn after_a_listing_every_tenant_that_holds_names_may_have_lost_a_zone() {
     put(&mut view, zone);
     assert_eq!(view.take_rezoned(), BTreeSet::from(["acme".into()]));
 }
+
+fn with_options(options: &str) -> String {
+    format!(r#"{{"endpoints":["10.0.0.1:1"],"policy":{{{options}}}}}"#)
+}
+
+#[test]
+fn a_policy_is_not_merged_again_when_only_endpoints_change() {
+    let spec = with_options(r#""deny":["192.0.2.1"]"#);
+    let mut view = view(vec![source("a.x.org", "acme", "w1", &spec, 1)]);
+    let before = view.route(&host("a.x.org")).unwrap();
+    let moved = spec.replace("10.0.0.1", "10.0.0.2");
+    put(&mut view, source("a.x.org", "acme", "w1", &moved, 101));
+    put(
+        &mut view,
+        source("a.x.org", "acme", "w2", &plain("10.0.0.3:1"), 102),
+    );
+    let after = view.route(&host("a.x.org")).unwrap();
+    assert!(after.policy.deny.is_some() && std::ptr::eq(&*before.policy, &*after.policy));
+}
+
+#[test]
+fn a_policy_that_passthrough_cannot_apply_allows_no_client() {
+    let relayed = r#"{"endpoints":["10.0.0.2:1"],"passthrough":true}"#;
+    let view = view(vec![
+        source(
+            "a.x.org",
+            "acme",
+            "w1",
+            &with_options(r#""max_body_size":"1KiB""#),
+            1,
+        ),
+        source("a.x.org", "acme", "w2", relayed, 2),
+    ]);
+    assert_eq!(
+        view.route(&host("a.x.org")).unwrap().policy,
+        RoutePolicy::allowing(&[])
+    );
+}
+
+proptest! {
+    #[test]
+    fn a_cached_policy_is_never_stale(steps in prop::collection::vec(("[ab]", "w[123]", 0..4_usize), 1..30)) {
+        let (mut view, name) = (View::default(), host("a.x.org"));
+        let choices = ["", r#""deny":["::1"]"#, r#""hsts":"1d""#];
+        for (revision, (tenant, instance, choice)) in (1..).zip(steps) {
+            let event = match choices.get(choice) {
+                Some(it) => Event::Put(source("a.x.org", &tenant, &instance, &with_options(it), revision)),
+                None => Event::Delete(keys::route(&name, &tenant, &instance)),
+            };
+            view.apply(Batch { revision: Revision(revision), events: vec![event] });
+            prop_assert_eq!(view.route(&name), resolve(&name, view.sources(&name)));
+            prop_assert!(view.policies.len() <= view.len());
+        }
+    }
+}

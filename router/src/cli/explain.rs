@@ -23,7 +23,7 @@ pub(super) struct ExplainArgs {
     /// connection that it opened for another name
     #[arg(long, value_name = "NAME")]
     sni: Option<String>,
-    /// The client's address, for allow lists and `trusted_proxies` [default: 192.0.2.1]
+    /// The client's address, for allow and deny lists, `trusted_proxies` and `trusted_cdns` [default: 192.0.2.1]
     #[arg(long, value_name = "ADDRESS", value_parser = parse_ip_address)]
     client: Option<IpAddr>,
     /// Request method

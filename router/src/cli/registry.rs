@@ -5,6 +5,7 @@ mod copy;
 mod instance;
 mod limits;
 pub(super) mod operator;
+mod policy;
 mod route;
 mod session;
 #[cfg(test)]

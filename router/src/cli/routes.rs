@@ -88,7 +88,7 @@ mod tests {
     fn columns_are_aligned() {
         let route = |host: &str, tls| ListedRoute {
             options: Default::default(),
-            allow: None,
+            policy: Default::default(),
             host: host.into(),
             tenant: "acme".into(),
             upstream: "web".into(),

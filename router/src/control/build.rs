@@ -25,6 +25,7 @@ use super::names;
 use super::resolver::Addresses;
 use super::standing::{self, Authorities, Before, Candidate, Ended};
 use super::uncovered;
+use crate::error_pages::ErrorPages;
 use crate::observe::metrics::SnapshotSize;
 use crate::route::{RouteTable, RouteTarget};
 use crate::settings::Settings;
@@ -83,6 +84,7 @@ impl Refused {
 /// What a load took from the disk. What is wrong with single files is in there as well.
 pub(super) struct Read {
     pub(super) router: RouterConfig,
+    pub(super) error_pages: ErrorPages,
     pub(super) warnings: Vec<String>,
     /// Folders of certificates, to be watched.
     pub(super) folders: Vec<PathBuf>,
@@ -157,6 +159,7 @@ pub(super) fn first(
     );
     let Read {
         router,
+        error_pages,
         mut warnings,
         folders,
         ..
@@ -172,7 +175,7 @@ pub(super) fn first(
         certificates: merged.certificates,
         automatic: Arc::default(),
         challenges: Arc::default(),
-        settings: Arc::new(settings(&router)),
+        settings: Arc::new(settings(&router, error_pages)),
     });
     let built = Built {
         snapshot,
@@ -212,6 +215,7 @@ pub(super) fn read(
         file,
     } = loaded;
     let mut warnings: Vec<String> = ignored.iter().map(ToString::to_string).collect();
+    let error_pages = ErrorPages::read(router.iter().flat_map(|it| &it.error_pages), &mut errors);
     let known = match &basis {
         Basis::Running(previous) => Some(previous.addresses),
         Basis::Ended(_) => None,
@@ -250,6 +254,14 @@ pub(super) fn read(
         );
     }
     for LoadedRoutes { file, content, .. } in &routes {
+        for route in content.iter().flat_map(|it| &it.routes) {
+            for (option, bound) in route.policy.capped(&router.timeouts, &router.limits) {
+                let (file, line) = (file.display(), route.position.line);
+                warnings.push(format!(
+                    "{file}:{line}: {option}: exceeds the router's {bound}, which applies instead"
+                ));
+            }
+        }
         for unused in content.iter().flat_map(RouteFile::unused_upstreams) {
             let (file, name) = (file.display(), &unused.name);
             warnings.push(format!("{file}: upstreams.{name}: not used by any route"));
@@ -272,6 +284,7 @@ pub(super) fn read(
     } = certificates;
     Ok(Read {
         router,
+        error_pages,
         warnings,
         folders,
         certificates: store,
@@ -422,12 +435,14 @@ pub(super) fn upstreams(files: &FileRules, interner: &Interner) -> usize {
 }
 
 /// What the request path reads of `router.yaml`.
-pub(super) fn settings(router: &RouterConfig) -> Settings {
+pub(super) fn settings(router: &RouterConfig, error_pages: ErrorPages) -> Settings {
     Settings {
         redirect: router.http.redirect,
         https_port: router.http.https_port,
         http2: router.https.http2,
         trusted_proxies: router.trusted_proxies.clone(),
+        trusted_cdns: router.trusted_cdns.clone(),
+        error_pages,
         proxy_protocol: router.proxy_protocol.clone(),
         name_servers: router.name_servers.clone(),
         tracing: router.tracing,

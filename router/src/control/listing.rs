@@ -4,8 +4,7 @@ use std::cmp::Reverse;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use config::net::IpRange;
-use config::route::HostMatch;
+use config::route::{HostMatch, RoutePolicy};
 use serde::Serialize;
 
 use crate::route::{Origin, RouteTarget};
@@ -30,9 +29,9 @@ pub struct ListedRoute {
     /// More about them.
     #[serde(flatten)]
     pub options: EndpointOptions,
-    /// The clients that may use it; all when absent.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub allow: Option<Vec<IpRange>>,
+    /// The route's options.
+    #[serde(flatten)]
+    pub policy: RoutePolicy,
     /// file or registry.
     pub source: &'static str,
     /// The route file, if it comes from one.
@@ -107,7 +106,7 @@ fn listed(target: &RouteTarget) -> ListedRoute {
         tls: upstream.is_tls(),
         endpoints: upstream.endpoints.iter().map(|it| it.address).collect(),
         options: EndpointOptions::of(upstream),
-        allow: target.allow.as_ref().map(|it| it.ranges().to_vec()),
+        policy: RoutePolicy::merge([&target.policy]),
         source,
         file,
         line,

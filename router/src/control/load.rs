@@ -69,6 +69,7 @@ impl LoadedConfig {
         let mut sources = vec![self.file.clone()];
         if let Some(router) = &self.router {
             sources.extend(router.routes.iter().cloned());
+            sources.extend(router.error_pages.iter().map(|it| it.file.clone()));
             sources.extend(router.certificates.iter().map(|it| it.directory.clone()));
         }
         let good = self.routes.iter().flat_map(|file| &file.content);

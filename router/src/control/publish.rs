@@ -496,14 +496,15 @@ impl Control {
             registry.files_changed(&fresh, &mut edit);
         }
         let Edit { table, outcome, .. } = edit;
-        let same_router = read.router == *router;
+        let same_router =
+            read.router == *router && read.error_pages == snapshot.settings.error_pages;
         let same_certificates = Arc::ptr_eq(&certificates, &snapshot.certificates);
         let changed = changed || !same_router || !same_certificates;
         let old_files = std::mem::replace(files, Arc::new(new_files));
         if changed {
             let settings = match same_router {
                 true => Arc::clone(&snapshot.settings),
-                false => Arc::new(build::settings(&read.router)),
+                false => Arc::new(build::settings(&read.router, read.error_pages.clone())),
             };
             let snapshot = Snapshot {
                 generation: snapshot.generation + 1,

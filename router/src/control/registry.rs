@@ -424,7 +424,7 @@ impl Edit<'_> {
         if let Some(before) = before
             && Arc::ptr_eq(&before.upstream, &upstream)
             && before.shared == route.shared
-            && before.allow == route.allow
+            && before.policy == route.policy
         {
             // It has its use already.
             self.interner.release(&upstream);
@@ -434,7 +434,7 @@ impl Edit<'_> {
             host: route.host.clone(),
             upstream,
             shared: route.shared,
-            allow: route.allow.clone(),
+            policy: route.policy.clone(),
             origin: Origin::Registry,
         })
     }

@@ -295,7 +295,7 @@ fn make(
             host: route.host.clone(),
             upstream: Arc::clone(upstream),
             shared: route.shared,
-            allow: route.allow.clone(),
+            policy: route.policy.clone(),
             origin: Origin::File {
                 file: Arc::clone(file),
                 position: route.position,
@@ -321,7 +321,7 @@ fn make(
 fn is_same(known: &RouteTarget, wanted: &RouteTarget) -> bool {
     Arc::ptr_eq(&known.upstream, &wanted.upstream)
         && known.shared == wanted.shared
-        && known.allow == wanted.allow
+        && known.policy == wanted.policy
         && known.origin == wanted.origin
 }
 

@@ -256,3 +256,45 @@ routes:
     let built = build_once(&files.config(), SystemTime::now()).unwrap();
     assert!(!built.warnings.concat().contains("no-certificate"));
 }
+
+#[test]
+fn a_policy_is_explained() {
+    let files = files();
+    files.write("denied.html", "no");
+    files.router("trusted_cdns: [{addresses: [192.0.2.1], header: Cdn-Client}]\nerror_pages: [{statuses: [403], file: denied.html}]\n");
+    let text = "tenant: acme
+upstreams: {web: {endpoints: ['10.0.0.1:80']}}
+routes:
+  - host: www.acme.example.org
+    upstream: web
+    deny: [203.0.113.5]
+    hsts: 1y
+    max_body_size: 1KiB
+    body_idle_timeout: 1h
+    request_headers: {set: {X-Edge: one}}
+";
+    files.write("routes.d/acme.yaml", text);
+    for (field, says) in [
+        ("A: b", "hsts: 365d"),
+        ("A: b", "+ x-edge: one"),
+        ("A: b", "body_idle_timeout: 1h, capped at the router's 1m"),
+        ("Content-Length: 1025", "413 (body-too-large)"),
+        ("Cdn-Client: 203.0.113.5", "403 (client-denied)"),
+        ("Cdn-Client: 203.0.113.5", "denied.html"),
+        ("Cdn-Client: 203.0.113.6", "+ X-Forwarded-For: 203.0.113.6"),
+        ("Cdn-Client: unknown", "400 (invalid-client-address)"),
+    ] {
+        let text = ask(&files, "www.acme.example.org", |it| {
+            it.field(field).unwrap()
+        })
+        .to_string();
+        assert!(text.contains(says), "{text}");
+    }
+    let built = build_once(&files.config(), SystemTime::now()).unwrap();
+    assert!(
+        built
+            .warnings
+            .concat()
+            .contains("body_idle_timeout: exceeds")
+    );
+}

@@ -11,20 +11,44 @@ impl Display for Explanation {
             write!(f, "{certificate}")?;
         }
         self.rules(f)?;
+        if let Some(client) = self.reported_client {
+            writeln!(f, "{:<13}{client}, as reported by a trusted CDN", "client")?;
+        }
         if let Some(allow) = &self.allow {
             write!(f, "{allow}")?;
         }
+        self.options(f)?;
         if let Some(upstream) = &self.upstream {
             write!(f, "{upstream}")?;
         }
         if let Some(fields) = &self.fields {
             write!(f, "{fields}")?;
         }
+        if let Some(file) = &self.error_page {
+            writeln!(f, "{:<13}{}", "error page", file.display())?;
+        }
         writeln!(f, "{:<13}{}", "outcome", self.outcome)
     }
 }
 
 impl Explanation {
+    fn options(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let mut label = "options";
+        // The allow list has a line of its own.
+        for (name, value) in self.options.entries().filter(|it| it.0 != "allow") {
+            let value = value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned);
+            write!(f, "{label:<13}{name}: {value}")?;
+            match self.capped.get(name) {
+                Some(bound) => writeln!(f, ", capped at the router's {bound}")?,
+                None => writeln!(f)?,
+            }
+            label = "";
+        }
+        Ok(())
+    }
+
     fn rules(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let mut label = "rule";
         // In the order of the table: exact, then the longest suffix. The first that exists wins.

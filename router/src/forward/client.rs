@@ -1,8 +1,9 @@
 //! What is known of a client's connection, for all of its requests.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use crate::http1::rewrite::Forwarding;
 use crate::observe::access_log::Tls;
 use crate::tls::CertEntry;
 
@@ -18,4 +19,21 @@ pub(crate) struct Client {
     pub(crate) trusted: bool,
     /// What the access log tells of its TLS session.
     pub(crate) tls: Tls,
+}
+
+impl Client {
+    /// The forwarding headers of a request from `address`. A trusted proxy's own headers name that address already.
+    #[inline]
+    pub(super) fn forwarding<'a>(&self, address: IpAddr, host: &'a str) -> Forwarding<'a> {
+        Forwarding {
+            client: if self.trusted {
+                self.peer.ip()
+            } else {
+                address
+            },
+            host,
+            port: self.local_port,
+            trusted: self.trusted,
+        }
+    }
 }

@@ -1,6 +1,5 @@
 //! The decision on one request, pure: the same function answers `router explain`.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::respond::Answer;
@@ -40,13 +39,4 @@ pub(crate) fn passthrough_route<'s>(
 ) -> Option<&'s Arc<RouteTarget>> {
     let target = snapshot.routes.lookup(&Host::parse(sni).ok()?)?;
     target.upstream.protocol.is_passthrough().then_some(target)
-}
-
-/// Applies the route's allow list.
-#[inline]
-pub(crate) fn check_client(target: &RouteTarget, client: IpAddr) -> Result<(), Answer> {
-    match &target.allow {
-        Some(list) if !list.allows(client) => Err(Answer::new(403, "client-not-allowed")),
-        _ => Ok(()),
-    }
 }

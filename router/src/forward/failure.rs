@@ -40,6 +40,9 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
+    /// The client's body exceeds `max_body_size`.
+    pub(crate) const BODY_TOO_LARGE: Self = Self::ClientBody(BodyFault::TooLarge);
+
     /// What an error of the endpoint's connection means.
     pub(crate) fn of_upstream(error: &io::Error) -> Self {
         if upstream::is_gone(error) {
@@ -59,6 +62,7 @@ impl Failure {
     pub(crate) fn answer(&self) -> Answer {
         match self {
             Self::ClientGone => Answer::new(499, "client-gone"),
+            Self::ClientBody(fault @ BodyFault::TooLarge) => Answer::new(413, fault.reason()),
             Self::ClientBody(fault) => Answer::new(400, fault.reason()),
             Self::ClientStalled => Answer::new(408, "client-stalled"),
             Self::UpstreamGone => Answer::new(502, "upstream-gone"),

@@ -13,7 +13,8 @@ use tokio::io::{AsyncBufRead, AsyncWrite, AsyncWriteExt};
 
 use super::attempts::Attempts;
 use super::client::Client;
-use super::decide::{check_client, decide};
+use super::decide::decide;
+use super::edits::Message;
 use super::failure::Failure;
 use super::flow::Announced;
 use super::h1_to_h1::{Exchange, Request, flows};
@@ -21,6 +22,7 @@ use super::h1_to_h2::{FromHttp1, FromHttp1Error};
 use super::http2_upstream;
 use super::linger::{SILENCE, linger};
 use super::log::Transaction;
+use super::policy::{self, RequestSettings};
 use super::respond::Answer;
 use super::upgrade::{self, allowed_upgrade};
 use super::verdict::verdict;
@@ -29,12 +31,11 @@ use crate::http1::body::BodyDecoder;
 use crate::http1::head::{Framing, RequestHead, Version, parse_request};
 use crate::http1::refusal::Refusal;
 use crate::http1::response::RequestKind;
-use crate::http1::rewrite::{self, Forwarding};
+use crate::http1::rewrite;
 use crate::http1::scan::HeadScanner;
 use crate::http1::target;
 use crate::observe::access_log::RequestLine;
 use crate::observe::metrics::ClientProtocol;
-use crate::settings::Settings;
 use crate::timers::Timer;
 use crate::upstream::Admitted;
 use crate::worker::Worker;
@@ -55,7 +56,7 @@ struct Connection<C> {
 
 /// A request that may be forwarded.
 struct Plan {
-    settings: Rc<Settings>,
+    settings: RequestSettings,
     admitted: Admitted,
     request: Request,
     framing: Framing,
@@ -243,13 +244,14 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             log.asked(&self.client, request_line(&request));
         }
         log.identify(&settings, &self.client, request.end_to_end_fields());
-        let admitted =
-            decide(&snapshot, &self.client.certificate, request.host.name).and_then(|target| {
-                log.routed(target);
-                check_client(target, self.client.peer.ip())?;
-                Ok(self.worker.pools.admit(&target.upstream, &settings)?)
-            });
-        let admitted = match admitted {
+        let address = log.client_address(&settings, &self.client, request.all_fields());
+        let admitted = address.and_then(|address| {
+            let target = decide(&snapshot, &self.client.certificate, request.host.name)?;
+            log.routed(target);
+            let admitted = policy::admit(&self.worker, settings, target, address, request.framing)?;
+            Ok((address, admitted))
+        });
+        let (address, (admitted, settings)) = match admitted {
             Ok(admitted) => admitted,
             Err(answer) => {
                 // A body that nobody reads would be taken for the next request.
@@ -262,12 +264,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         };
         let upstream = admitted.upstream();
         let upgrade = allowed_upgrade(&request, &settings.upgrades);
-        let forwarding = Forwarding {
-            client: self.client.peer.ip(),
-            host: request.host.text,
-            port: self.client.local_port,
-            trusted: self.client.trusted,
-        };
+        let forwarding = self.client.forwarding(address, request.host.text);
         let method = Method::from_bytes(request.method.as_bytes()).unwrap_or(Method::POST);
         // What switches protocols does so over HTTP/1.1, whatever the endpoint speaks otherwise.
         let http2 = if upstream.protocol == UpstreamProtocol::Http2 && upgrade.is_none() {
@@ -279,8 +276,8 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
                 &forwarding,
                 upstream.is_tls(),
             )?;
-            if let Some(ids) = &log.ids {
-                ids.put_in_map(&mut parts.headers);
+            if let Some(edits) = &log.edits {
+                edits.apply_to_map(Message::Request, &mut parts.headers);
             }
             Some(Box::new(parts))
         } else {
@@ -289,8 +286,8 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             }
             self.head.clear();
             rewrite::request_head(&request, &forwarding, upgrade, &mut self.head);
-            if let Some(ids) = &log.ids {
-                ids.put_in_head(&mut self.head, 0);
+            if let Some(edits) = &log.edits {
+                edits.apply_to_head(Message::Request, &mut self.head, 0);
             }
             None
         };
@@ -320,7 +317,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
     /// Otherwise the flag says whether it may carry another request.
     async fn forward(&mut self, plan: Plan, log: &mut Transaction) -> Option<bool> {
         let worker = Rc::clone(&self.worker);
-        let settings = &*plan.settings;
+        let settings = &plan.settings;
         let upstream = plan.admitted.upstream();
         let draining = || worker.is_draining();
         let bodyless = plan.framing.is_bodyless();
@@ -347,7 +344,8 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
                 Framing::Chunked => Announced::Chunked,
                 Framing::None | Framing::Length(_) => Announced::Plain,
             };
-            request.begin(BodyDecoder::request(plan.framing), announced);
+            let decoder = BodyDecoder::request(plan.framing).limited(settings.body_limit());
+            request.begin(decoder, announced);
             let mut exchange = Exchange::new(
                 (&mut self.io, &mut lease.stream),
                 (request, response),
@@ -356,13 +354,14 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
                 settings,
                 &draining,
             );
-            exchange.ids = log.ids.as_deref();
+            exchange.edits = log.edits.as_deref();
             let result = exchange.run().await;
             let (status, heard) = (exchange.status, exchange.heard);
             let (mut request, mut response) = exchange.into_flows();
             self.input = std::mem::take(&mut request.inbox);
             log.transferred(status, request.body_bytes, response.body_bytes);
-            let verdict = verdict(status, result.as_ref().err(), lease.reused, || log.age());
+            let failure = result.as_ref().err().map(|it| settings.for_verdict(it));
+            let verdict = verdict(status, failure, lease.reused, || log.age());
             worker
                 .pools
                 .report(upstream, &lease.active, verdict, settings);
@@ -463,9 +462,15 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
 
     async fn answer(&mut self, answer: Answer, close: bool, log: &mut Transaction) -> bool {
         let mut out = self.worker.buffers.take();
-        answer.write_http1(&self.worker.date(), self.head_only, close, &mut out);
-        if let Some(ids) = &log.ids {
-            ids.put_in_head(&mut out, 0);
+        answer.write_http1(
+            &self.worker.settings().error_pages,
+            &self.worker.date(),
+            self.head_only,
+            close,
+            &mut out,
+        );
+        if let Some(edits) = &log.edits {
+            edits.apply_to_head(Message::Error, &mut out, 0);
         }
         log.answered(&self.worker, answer, out.len());
         self.timer

@@ -17,15 +17,15 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncBufRead, AsyncWrite};
 
 use super::deadline::{Awaited, Deadline};
+use super::edits::{Edits, Message};
 use super::failure::{Failure, is_early_close};
 use super::flow::{Announced, Flow};
-use super::ids::Ids;
+use super::policy::RequestSettings;
 use crate::http1::FieldSlots;
 use crate::http1::body::BodyDecoder;
 use crate::http1::head::Version;
 use crate::http1::response::{RequestKind, ResponseFraming, parse_response};
 use crate::http1::rewrite::{self, ClientPersistence};
-use crate::settings::Settings;
 use crate::timers::Timer;
 use crate::upstream::Stream;
 
@@ -50,11 +50,11 @@ pub(crate) struct Exchange<'a, C> {
     pub(crate) client: &'a mut C,
     pub(crate) stream: &'a mut Stream,
     pub(crate) timer: &'a Timer,
-    pub(crate) settings: &'a Settings,
+    pub(crate) settings: &'a RequestSettings,
     pub(crate) request: Flow,
     pub(crate) response: Flow,
     /// They go into the final head.
-    pub(crate) ids: Option<&'a Ids>,
+    pub(crate) edits: Option<&'a Edits>,
     facts: Request,
     draining: &'a dyn Fn() -> bool,
     phase: Phase,
@@ -96,7 +96,7 @@ impl<'a, C: AsyncBufRead + AsyncWrite + Unpin> Exchange<'a, C> {
         (request, response): (Flow, Flow),
         facts: Request,
         timer: &'a Timer,
-        settings: &'a Settings,
+        settings: &'a RequestSettings,
         draining: &'a dyn Fn() -> bool,
     ) -> Self {
         Self {
@@ -107,7 +107,7 @@ impl<'a, C: AsyncBufRead + AsyncWrite + Unpin> Exchange<'a, C> {
             request,
             response,
             facts,
-            ids: None,
+            edits: None,
             draining,
             phase: Phase::Head,
             request_broken: false,
@@ -147,7 +147,7 @@ impl<'a, C: AsyncBufRead + AsyncWrite + Unpin> Exchange<'a, C> {
         let awaited = self.awaits();
         let moved = progress || !self.timed;
         self.timed = true;
-        let endpoint = (&*self.stream, &self.settings.timeouts);
+        let endpoint = (&*self.stream, self.settings.timeouts());
         self.deadline
             .poll(awaited, moved, endpoint, self.timer, cx)
             .map(Err)
@@ -302,6 +302,7 @@ impl<'a, C: AsyncBufRead + AsyncWrite + Unpin> Exchange<'a, C> {
             }
             // RFC 9110, section 15.2: never to a client of HTTP/1.0.
             if version == Version::Http11 {
+                let start = self.response.outbox.len();
                 rewrite::response_head(
                     &head,
                     version,
@@ -309,6 +310,11 @@ impl<'a, C: AsyncBufRead + AsyncWrite + Unpin> Exchange<'a, C> {
                     ClientPersistence::KeepAlive,
                     &mut self.response.outbox,
                 );
+                if let Some(edits) = self.edits
+                    && self.phase == Phase::Switched
+                {
+                    edits.apply_to_head(Message::Switch, &mut self.response.outbox, start);
+                }
             }
             self.response.inbox.advance(length);
             return Ok(true);
@@ -334,8 +340,8 @@ impl<'a, C: AsyncBufRead + AsyncWrite + Unpin> Exchange<'a, C> {
         let outbox = &mut self.response.outbox;
         let start = outbox.len();
         rewrite::response_head(&head, version, framing, persistence, outbox);
-        if let Some(ids) = self.ids {
-            ids.put_in_head(outbox, start);
+        if let Some(edits) = self.edits {
+            edits.apply_to_head(Message::Response, outbox, start);
         }
         let decoder = BodyDecoder::response(head.framing);
         self.status = Some(head.status);

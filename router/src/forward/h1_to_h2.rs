@@ -13,18 +13,19 @@ use http::header::CONTENT_LENGTH;
 use http::request::Parts;
 use tokio::io::{AsyncBufRead, AsyncWrite};
 
+use super::edits::Message;
 use super::failure::Failure;
 use super::h1_to_h1::Request as Facts;
 use super::h2_request::fields;
 use super::http2_upstream::{self, Arrived, Stall, expects_continue};
 use super::log::Transaction;
+use super::policy::RequestSettings;
 use super::respond::Answer;
 use super::sending::{Piece, Source};
 use super::stream::Failed;
 use crate::http1::body::{self, BodyDecoder, Decoded, Event};
 use crate::http1::head::{Framing, Version};
 use crate::http1::rewrite::{self, FieldSink};
-use crate::settings::Settings;
 use crate::timers::Timer;
 use crate::upstream::Upstream;
 use crate::worker::{MOST_BYTES, Worker};
@@ -37,7 +38,7 @@ pub(crate) struct FromHttp1<'a, C> {
     pub(crate) io: &'a mut C,
     pub(crate) input: &'a mut BytesMut,
     pub(crate) timer: &'a Timer,
-    pub(crate) settings: &'a Settings,
+    pub(crate) settings: &'a RequestSettings,
     pub(crate) framing: Framing,
     pub(crate) facts: Facts,
 }
@@ -103,8 +104,8 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> FromHttp1<'_, C> {
                 .entry(CONTENT_LENGTH)
                 .or_insert(0.into());
         }
-        if let Some(ids) = &log.ids {
-            ids.put_in_map(&mut arrived.head.headers);
+        if let Some(edits) = &log.edits {
+            edits.apply_to_map(Message::Response, &mut arrived.head.headers);
         }
         let head = &arrived.head;
         let length = head.headers.contains_key(CONTENT_LENGTH);
@@ -152,7 +153,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Client<'_, C> {
         &mut self,
         arrived: &mut Arrived,
         framed: Framed,
-        by: (&Settings, &Timer),
+        by: (&RequestSettings, &Timer),
         sent: &mut u64,
     ) -> Result<(), Failure> {
         // Whether the answer has been read to its end, and how that was.

@@ -15,6 +15,7 @@ use super::deadline::{Awaited, Deadline};
 use super::failure::{Failure, is_early_close};
 use super::flow::make_room;
 use super::h2_request::fields;
+use super::policy::RequestSettings;
 use super::stream::Reply;
 use super::window;
 use crate::http1::FieldSlots;
@@ -23,7 +24,6 @@ use crate::http1::head::Framing;
 use crate::http1::is_forbidden_in_trailers;
 use crate::http1::response::{RequestKind, parse_response};
 use crate::http1::rewrite;
-use crate::settings::Settings;
 use crate::timers::Timer;
 use crate::upstream::{Stream, Upload};
 use crate::worker::Buffers;
@@ -38,7 +38,7 @@ pub(crate) struct StreamExchange<'a> {
     reply: &'a mut Reply,
     stream: &'a mut Stream,
     timer: &'a Timer,
-    settings: &'a Settings,
+    settings: &'a RequestSettings,
     buffers: &'a Buffers,
     /// The request's body while it is not complete.
     request: Option<Upload>,
@@ -87,7 +87,7 @@ impl<'a> StreamExchange<'a> {
         (reply, stream): (&'a mut Reply, &'a mut Stream),
         (body, framing): (Option<Upload>, Framing),
         (to_upstream, buffers): (BytesMut, &'a Buffers),
-        (timer, settings): (&'a Timer, &'a Settings),
+        (timer, settings): (&'a Timer, &'a RequestSettings),
     ) -> Self {
         Self {
             reply,
@@ -159,7 +159,7 @@ impl<'a> StreamExchange<'a> {
         }
         let awaited = self.awaits();
         let moved = std::mem::take(&mut self.moved);
-        let endpoint = (&*self.stream, &self.settings.timeouts);
+        let endpoint = (&*self.stream, self.settings.timeouts());
         self.deadline
             .poll(awaited, moved, endpoint, self.timer, cx)
             .map(Err)
@@ -223,6 +223,9 @@ impl<'a> StreamExchange<'a> {
                         self.stream.keep_queue_short();
                     }
                     self.request_bytes += data.len() as u64;
+                    if self.request_bytes > self.settings.body_limit() {
+                        return Err(Failure::BODY_TOO_LARGE);
+                    }
                     if !data.is_empty() && !self.request_broken {
                         let chunked = self.framing == Framing::Chunked;
                         if chunked {

@@ -14,11 +14,11 @@ use super::failure::Failure;
 use super::h2_request::fields;
 use super::http2_upstream::{self, Arrived, Stall, expects_continue};
 use super::log::Transaction;
+use super::policy::RequestSettings;
 use super::sending::{Piece, Source};
 use super::stream::{Failed, Reply};
 use crate::http1::head::Framing;
 use crate::http1::{is_forbidden_in_trailers, rewrite};
-use crate::settings::Settings;
 use crate::timers::Timer;
 use crate::upstream::{Upload, Upstream};
 use crate::worker::Worker;
@@ -39,7 +39,7 @@ pub(crate) async fn forward(
     (body, framing): (Upload, Framing),
     reply: &mut Reply,
     worker: &Worker,
-    settings: &Settings,
+    settings: &RequestSettings,
     upstream: &Arc<Upstream>,
     log: &mut Transaction,
 ) -> Result<(), Failed> {
@@ -85,7 +85,7 @@ impl Client<'_> {
     async fn answer(
         &mut self,
         arrived: &mut Arrived,
-        by: (&Settings, &Timer),
+        by: (&RequestSettings, &Timer),
         sent: &mut u64,
     ) -> Result<(), Failure> {
         let mut pending = Bytes::new();

@@ -16,6 +16,7 @@ use http::{Method, Request, StatusCode, Uri, Version as HttpVersion, response};
 use super::attempts::Attempts;
 use super::failure::Failure;
 use super::log::Transaction;
+use super::policy::RequestSettings;
 use super::respond::Answer;
 use super::sending::{Awaits, Sending, Source};
 use super::stream::Failed;
@@ -24,7 +25,6 @@ use crate::http1::head::Framing;
 use crate::http1::response::Fault;
 use crate::http1::rewrite::{self, FieldSink, Forwarding};
 use crate::http1::target;
-use crate::settings::Settings;
 use crate::timers::Timer;
 use crate::upstream::{Active, Place, Upstream};
 use crate::worker::Worker;
@@ -86,7 +86,7 @@ impl Arrived {
     /// Reports to the pools how the exchange ended.
     pub(crate) fn report(
         &self,
-        (worker, settings): (&Worker, &Settings),
+        (worker, settings): (&Worker, &RequestSettings),
         upstream: &Arc<Upstream>,
         failure: Option<&Failure>,
     ) {
@@ -123,14 +123,14 @@ impl Stall {
     pub(crate) fn poll(
         &mut self,
         (moved, sending): (bool, bool),
-        (settings, timer): (&Settings, &Timer),
+        (settings, timer): (&RequestSettings, &Timer),
         cx: &mut Context<'_>,
     ) -> Poll<Failure> {
         if moved || self.sending != Some(sending) {
             self.sending = Some(sending);
             timer.set(match sending {
-                true => settings.timeouts.body_idle,
-                false => settings.timeouts.response_idle,
+                true => settings.timeouts().body_idle,
+                false => settings.timeouts().response_idle,
             });
         }
         timer.poll_expired(cx).map(|()| match sending {
@@ -151,14 +151,14 @@ enum Broken {
 /// Sends a request and waits for the answer's head. What an endpoint has not looked at is sent anew;
 /// a request without a body that died before an answer is sent once more if that is safe.
 pub(crate) async fn send(
-    (worker, settings, timer): (&Worker, &Settings, &Timer),
+    (worker, settings, timer): (&Worker, &RequestSettings, &Timer),
     upstream: &Arc<Upstream>,
     (parts, bodyless): (&Parts, bool),
     source: &mut impl Source,
     log: &mut Transaction,
 ) -> Result<Arrived, Failed> {
     let mut attempts = Attempts::default();
-    let mut upload = Sending::new(bodyless);
+    let mut upload = Sending::new(bodyless, settings.body_limit());
     loop {
         let lease = tokio::select! {
             biased;
@@ -171,7 +171,9 @@ pub(crate) async fn send(
         let mut request = Request::from_parts(parts.clone(), ());
         request.headers_mut().remove(EXPECT);
         let report = |failure: &Failure, shared, log: &Transaction| {
-            let verdict = verdict(None, Some(failure), shared, || log.age());
+            let verdict = verdict(None, Some(settings.for_verdict(failure)), shared, || {
+                log.age()
+            });
             worker
                 .pools
                 .report(upstream, &lease.active, verdict, settings);
@@ -257,7 +259,7 @@ async fn exchange<S: Source>(
     mut answer: h2::client::ResponseFuture,
     (upload, out, place): (&mut Sending, &mut SendStream<Bytes>, &Place),
     source: &mut S,
-    (settings, timer): (&Settings, &Timer),
+    (settings, timer): (&RequestSettings, &Timer),
 ) -> Result<http::Response<RecvStream>, Broken> {
     let mut awaited = None;
     poll_fn(|cx| {
@@ -273,7 +275,7 @@ async fn exchange<S: Source>(
         }
         if moved || awaited != Some(upload.awaits()) {
             awaited = Some(upload.awaits());
-            match patience::<S>(upload.awaits(), &settings.timeouts) {
+            match patience::<S>(upload.awaits(), settings.timeouts()) {
                 Some(patience) => timer.set(patience),
                 None => timer.clear(),
             }

@@ -1,12 +1,8 @@
 //! `X-Request-Id` and W3C `traceparent` (<https://www.w3.org/TR/trace-context/>).
-//!
-//! They are put into a head after it is written, in place of any that it has, so that the usual path does not look for them.
 
 use std::fmt::Write as _;
 
-use bytes::BytesMut;
 use config::router::Tracing;
-use http::{HeaderMap, HeaderValue};
 
 const REQUEST_ID: &str = "x-request-id";
 const TRACEPARENT: &str = "traceparent";
@@ -70,54 +66,18 @@ impl Ids {
         })
     }
 
-    /// Puts them into the HTTP/1 message that the router has written into `out` from `start` on.
-    pub(crate) fn put_in_head(&self, out: &mut BytesMut, start: usize) {
-        let Some(length) = memchr::memmem::find(&out[start..], b"\r\n\r\n") else {
-            return;
-        };
-        let message = out[start..].to_vec();
-        let (head, rest) = message.split_at(length + 2);
-        out.truncate(start);
-        for line in head.split_inclusive(|it| *it == b'\n') {
-            let name = line.split(|it| *it == b':').next().unwrap_or_default();
-            if !self.replaces(name) {
-                out.extend_from_slice(line);
-            }
-        }
-        for (name, value) in self.fields() {
-            for part in [name, ": ", value, "\r\n"] {
-                out.extend_from_slice(part.as_bytes());
-            }
-        }
-        out.extend_from_slice(rest);
-    }
-
-    /// Puts them into the fields of an HTTP/2 message.
-    pub(crate) fn put_in_map(&self, map: &mut HeaderMap) {
-        let replaced = map.keys().filter(|it| self.replaces(it.as_ref()));
-        for name in replaced.cloned().collect::<Vec<_>>() {
-            map.remove(name);
-        }
-        for (name, value) in self.fields() {
-            let value = HeaderValue::from_str(value).expect("both are visible ASCII");
-            map.insert(name, value);
-        }
-    }
-
-    fn fields(&self) -> impl Iterator<Item = (&'static str, &str)> {
+    /// The headers to add.
+    pub(super) fn added(&self) -> impl Iterator<Item = (&str, &str)> {
         let request_id = self.request_id.as_deref().map(|it| (REQUEST_ID, it));
         let traceparent = self.traceparent.as_deref().map(|it| (TRACEPARENT, it));
         request_id.into_iter().chain(traceparent)
     }
 
-    /// An underscore counts as a hyphen, as it does for the forwarding fields.
-    fn replaces(&self, name: &[u8]) -> bool {
-        let folded = |it: &u8| match it {
-            b'_' => b'-',
-            _ => it.to_ascii_lowercase(),
-        };
-        let is = |known: &str| name.iter().map(folded).eq(known.bytes());
-        self.fields().any(|(ours, _)| is(ours)) || (self.is_new_trace && is(TRACESTATE))
+    /// The names of the headers to remove before that.
+    pub(super) fn removed(&self) -> impl Iterator<Item = &str> {
+        self.added()
+            .map(|(name, _)| name)
+            .chain(self.is_new_trace.then_some(TRACESTATE))
     }
 }
 
@@ -156,7 +116,10 @@ fn hex(bytes: &[u8]) -> String {
 mod tests {
     use proptest::prelude::*;
 
+    use bytes::BytesMut;
+
     use super::*;
+    use crate::forward::{Edits, Message};
 
     const BOTH: Tracing = Tracing {
         request_id: true,
@@ -216,7 +179,11 @@ mod tests {
             let mut out = BytesMut::from(
                 "before\r\n\r\nHTTP/1.1 200 OK\r\nX_Request_Id: a\r\nA: b\r\ntracestate: c\r\n\r\ntraceparent: body",
             );
-            ids(settings, false, &[]).put_in_head(&mut out, 10);
+            let edits = Edits {
+                ids: Some(ids(settings, false, &[]).into()),
+                ..Edits::default()
+            };
+            edits.apply_to_head(Message::Request, &mut out, 10);
             String::from_utf8(out.to_vec()).unwrap()
         };
         let expected = |fields: String| {

@@ -1,10 +1,12 @@
 //! What is counted and logged of one request. Without an access log nothing is copied.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
+use super::cdn::reported_client;
 use super::client::Client;
+use super::edits::Edits;
 use super::failure::Failure;
 use super::ids::{self, Ids};
 use super::respond::Answer;
@@ -19,8 +21,8 @@ pub(crate) struct Transaction {
     started: Instant,
     protocol: ClientProtocol,
     record: Option<Box<Record>>,
-    /// Its request ID and trace context, if the settings ask for them.
-    pub(crate) ids: Option<Rc<Ids>>,
+    /// Changes to its headers, if the settings or the route ask for any.
+    pub(crate) edits: Option<Rc<Edits>>,
     status: u16,
     reason: Option<&'static str>,
     request_bytes: u64,
@@ -34,7 +36,7 @@ impl Transaction {
             started: Instant::now(),
             protocol,
             record: None,
-            ids: None,
+            edits: None,
             status: 0,
             reason: None,
             request_bytes: 0,
@@ -68,7 +70,29 @@ impl Transaction {
         if let Some(record) = &mut self.record {
             record.identified(ids.request_id.as_deref(), ids.traceparent.as_deref());
         }
-        self.ids = Some(Rc::new(ids));
+        self.edits = Some(Rc::new(Edits {
+            ids: Some(Rc::new(ids)),
+            ..Edits::default()
+        }));
+    }
+
+    /// The client's address: the peer's, unless a trusted CDN reports another in `fields`.
+    #[inline]
+    pub(crate) fn client_address<'a>(
+        &mut self,
+        settings: &Settings,
+        client: &Client,
+        fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+    ) -> Result<IpAddr, Answer> {
+        let peer = client.peer.ip();
+        if settings.trusted_cdns.is_empty() {
+            return Ok(peer);
+        }
+        let reported = reported_client(&settings.trusted_cdns, peer, fields)?;
+        if let (Some(address), Some(record)) = (reported, &mut self.record) {
+            record.client = SocketAddr::new(address, 0);
+        }
+        Ok(reported.unwrap_or(peer))
     }
 
     /// The client and server name of a passthrough connection, if requests are logged.
@@ -93,6 +117,9 @@ impl Transaction {
 
     /// Where the request goes.
     pub(crate) fn routed(&mut self, target: &RouteTarget) {
+        if !target.policy.is_empty() && Edits::are_needed_for(&target.policy) {
+            Rc::make_mut(self.edits.get_or_insert_default()).policy = target.policy.clone();
+        }
         if let Some(record) = &mut self.record {
             record.routed(&target.upstream.tenant, &target.upstream.name);
         }

@@ -14,15 +14,15 @@ use tokio::net::TcpStream;
 
 use self::relay::relay;
 use super::attempts::Attempts;
-use super::decide::check_client;
 use super::failure::Failure;
 use super::log::Transaction;
+use super::policy::{self, RequestSettings};
 use super::respond::Answer;
 use super::verdict::verdict;
+use crate::http1::head::Framing;
 use crate::observe::metrics::ClientProtocol;
 use crate::proxy_protocol::{self, Addresses};
 use crate::route::RouteTarget;
-use crate::settings::Settings;
 use crate::timers::Timer;
 use crate::upstream::{Admitted, Stream};
 use crate::worker::Worker;
@@ -54,11 +54,12 @@ pub(crate) async fn serve(mut client: Passing, target: Arc<RouteTarget>, worker:
         log.passed(client.peer, &client.name);
     }
     log.routed(&target);
-    let admitted = check_client(&target, client.peer.ip())
-        .and_then(|()| Ok(worker.pools.admit(&target.upstream, &settings)?));
+    let admitted = policy::admit(&worker, settings, &target, client.peer.ip(), Framing::None);
     drop(target);
     let result = match admitted {
-        Ok(admitted) => forward(&mut client, &admitted, (&worker, &settings), &mut log).await,
+        Ok((admitted, settings)) => {
+            forward(&mut client, &admitted, (&worker, &settings), &mut log).await
+        }
         Err(answer) => Err(answer),
     };
     if let Err(answer) = result {
@@ -76,7 +77,7 @@ pub(crate) async fn serve(mut client: Passing, target: Arc<RouteTarget>, worker:
 async fn forward(
     client: &mut Passing,
     admitted: &Admitted,
-    (worker, settings): (&Worker, &Settings),
+    (worker, settings): (&Worker, &RequestSettings),
     log: &mut Transaction,
 ) -> Result<(), Answer> {
     let upstream = admitted.upstream();
@@ -95,7 +96,7 @@ async fn forward(
         // Boxed: an open connection does not need the room.
         let mut lease = Box::pin(attempts.lease(&worker.pools, upstream, settings)).await?;
         log.attempted(worker, lease.address(), false);
-        timer.set(settings.timeouts.handshake);
+        timer.set(settings.timeouts().handshake);
         let reply = open(&mut lease.stream, &opening, &timer).await;
         // The client's bytes may be why the endpoint closed, so that counts only in a series.
         let status = reply.is_ok().then_some(RELAYED);
@@ -118,7 +119,14 @@ async fn forward(
         return Err(Answer::new(502, "upstream-tls-failed"));
     };
     worker.metrics.passthrough_open.increment();
-    let [up, down] = relay(&mut client.tcp, endpoint, reply, &timer, &settings.timeouts).await;
+    let [up, down] = relay(
+        &mut client.tcp,
+        endpoint,
+        reply,
+        &timer,
+        settings.timeouts(),
+    )
+    .await;
     worker.metrics.passthrough_open.decrement();
     log.transferred(Some(RELAYED), hello_bytes + up, down);
     Ok(())

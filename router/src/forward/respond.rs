@@ -1,8 +1,9 @@
 //! Answers that the router gives itself. They name nothing of what lies behind it.
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use http::StatusCode;
 
+use crate::error_pages::ErrorPages;
 use crate::limits::Limit;
 
 /// Seconds after which a client that was over a limit may try again: a rate refills within one.
@@ -28,21 +29,34 @@ impl Answer {
         }
     }
 
-    /// The body: status and its standard phrase, nothing else.
-    pub(crate) fn body(self) -> String {
-        format!("{} {}\n", self.status, phrase(self.status))
+    /// The content type and the body: the operator's page, or else the status and its standard phrase.
+    pub(crate) fn body(self, pages: &ErrorPages) -> (&'static str, Bytes) {
+        match pages.get(self.status) {
+            Some((page, content)) => (page.content_type, content.clone()),
+            None => (
+                "text/plain",
+                format!("{} {}\n", self.status, phrase(self.status)).into(),
+            ),
+        }
     }
 
     /// Writes the answer as HTTP/1.1. A client that asked by HEAD gets no body.
-    pub(crate) fn write_http1(self, date: &str, head_only: bool, close: bool, out: &mut BytesMut) {
-        let body = self.body();
+    pub(crate) fn write_http1(
+        self,
+        pages: &ErrorPages,
+        date: &str,
+        head_only: bool,
+        close: bool,
+        out: &mut BytesMut,
+    ) {
+        let (content_type, body) = self.body(pages);
         let connection = if close { "connection: close\r\n" } else { "" };
         let retry = match self.limited {
             true => format!("retry-after: {RETRY_AFTER}\r\n"),
             false => String::new(),
         };
         let head = format!(
-            "HTTP/1.1 {} {}\r\ndate: {date}\r\ncontent-type: text/plain\r\n\
+            "HTTP/1.1 {} {}\r\ndate: {date}\r\ncontent-type: {content_type}\r\n\
              content-length: {}\r\n{retry}{connection}\r\n",
             self.status,
             phrase(self.status),
@@ -50,7 +64,7 @@ impl Answer {
         );
         out.extend_from_slice(head.as_bytes());
         if !head_only {
-            out.extend_from_slice(body.as_bytes());
+            out.extend_from_slice(&body);
         }
     }
 }
@@ -79,7 +93,13 @@ mod tests {
     #[test]
     fn an_answer_is_a_complete_message() {
         let mut out = BytesMut::new();
-        Answer::new(404, "unknown-host").write_http1("D", false, true, &mut out);
+        Answer::new(404, "unknown-host").write_http1(
+            &ErrorPages::default(),
+            "D",
+            false,
+            true,
+            &mut out,
+        );
         assert_eq!(
             std::str::from_utf8(&out).unwrap(),
             "HTTP/1.1 404 Not Found\r\ndate: D\r\ncontent-type: text/plain\r\n\
@@ -90,7 +110,13 @@ mod tests {
     #[test]
     fn an_answer_to_head_announces_a_body_and_sends_none() {
         let mut out = BytesMut::new();
-        Answer::new(404, "unknown-host").write_http1("D", true, false, &mut out);
+        Answer::new(404, "unknown-host").write_http1(
+            &ErrorPages::default(),
+            "D",
+            true,
+            false,
+            &mut out,
+        );
         let text = std::str::from_utf8(&out).unwrap();
         assert!(text.contains("content-length: 14\r\n"));
         assert!(text.ends_with("\r\n\r\n"));

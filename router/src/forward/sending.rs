@@ -58,11 +58,13 @@ pub(crate) struct Sending {
     awaits: Awaits,
     /// Bytes that the client has sent.
     pub(crate) bytes: u64,
+    /// The most that it may send.
+    limit: u64,
 }
 
 impl Sending {
     /// The body of a request, which may have none.
-    pub(crate) fn new(bodyless: bool) -> Self {
+    pub(crate) fn new(bodyless: bool, limit: u64) -> Self {
         Self {
             pending: Bytes::new(),
             kept: Some(BytesMut::new()),
@@ -72,6 +74,7 @@ impl Sending {
                 false => Awaits::Client,
             },
             bytes: 0,
+            limit,
         }
     }
 
@@ -121,6 +124,11 @@ impl Sending {
                     return Ok(true);
                 }
                 match source.poll_piece(cx)? {
+                    Poll::Ready(Piece::Data(data, _))
+                        if self.bytes + data.len() as u64 > self.limit =>
+                    {
+                        return Err(Failure::BODY_TOO_LARGE);
+                    }
                     Poll::Ready(Piece::Data(data, last)) => self.take(data, last),
                     Poll::Ready(Piece::End(trailers)) => self.end = Some(trailers),
                     Poll::Pending => {

@@ -17,17 +17,17 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use super::abandoned::{Answered, Answering};
 use super::attempts::Attempts;
 use super::client::Client;
-use super::decide::{check_client, decide};
+use super::decide::decide;
+use super::edits::{Edits, Message};
 use super::failure::Failure;
 use super::h2_request::{authority, fields, framing, path, request_line, write_head};
 use super::h2_to_h1::{Ended, StreamExchange};
 use super::h2_to_h2;
 use super::http2_upstream;
-use super::ids::Ids;
 use super::log::Transaction;
+use super::policy;
 use super::respond::{self, Answer};
 use super::verdict::verdict;
-use crate::http1::rewrite::Forwarding;
 use crate::observe::metrics::ClientProtocol;
 use crate::upstream::Upload;
 use crate::worker::Worker;
@@ -54,7 +54,7 @@ pub(crate) async fn serve(
             .contains_key(CONTENT_LENGTH)
             .then_some(answered),
         answering: None,
-        ids: None,
+        edits: None,
         head_only: request.method() == Method::HEAD,
     };
     let (parts, body) = request.into_parts();
@@ -62,7 +62,7 @@ pub(crate) async fn serve(
     match forward(&parts, body, &mut reply, &client, &worker, &mut log).await {
         Ok(()) => {}
         Err(Failed::Answer(answer)) => {
-            let bytes = reply.answer(answer, &worker.date());
+            let bytes = reply.answer(answer, &worker, log.edits.as_deref());
             log.answered(&worker, answer, bytes);
         }
         Err(Failed::Exchange(failure)) => {
@@ -75,7 +75,7 @@ pub(crate) async fn serve(
                 reply.reset();
             } else if !matches!(failure, Failure::ClientGone) {
                 let answer = failure.answer();
-                let bytes = reply.answer(answer, &worker.date());
+                let bytes = reply.answer(answer, &worker, log.edits.as_deref());
                 log.answered(&worker, answer, bytes);
             }
         }
@@ -109,7 +109,7 @@ pub(crate) struct Reply {
     /// Present if the request has announced the length of its body.
     abandonable: Option<Answered>,
     answering: Option<Answering>,
-    ids: Option<Rc<Ids>>,
+    edits: Option<Rc<Edits>>,
 }
 
 async fn forward(
@@ -121,30 +121,23 @@ async fn forward(
     log: &mut Transaction,
 ) -> Result<(), Failed> {
     let snapshot = worker.snapshot();
-    let settings = &*worker.settings();
+    let settings = worker.settings();
     if settings.access_log {
         log.asked(client, request_line(parts));
     }
-    log.identify(settings, client, fields(&parts.headers));
-    reply.ids.clone_from(&log.ids);
+    log.identify(&settings, client, fields(&parts.headers));
+
     let authority = authority(parts)?;
     let framing = framing(parts, &body)?;
     let path = path(parts)?;
+    let address = log.client_address(&settings, client, fields(&parts.headers))?;
     let target = decide(&snapshot, &client.certificate, authority.name)?;
     log.routed(target);
-    check_client(target, client.peer.ip())?;
-    let admitted = worker
-        .pools
-        .admit(&target.upstream, settings)
-        .map_err(Answer::from)?;
+    let (admitted, settings) = &policy::admit(worker, settings, target, address, framing)?;
+    reply.edits.clone_from(&log.edits);
     let upstream = admitted.upstream();
     drop(snapshot);
-    let forwarding = Forwarding {
-        client: client.peer.ip(),
-        host: authority.text,
-        port: client.local_port,
-        trusted: client.trusted,
-    };
+    let forwarding = client.forwarding(address, authority.text);
     if upstream.protocol == UpstreamProtocol::Http2 {
         let mut parts = http2_upstream::head(
             parts.method.clone(),
@@ -154,8 +147,8 @@ async fn forward(
             &forwarding,
             upstream.is_tls(),
         )?;
-        if let Some(ids) = &log.ids {
-            ids.put_in_map(&mut parts.headers);
+        if let Some(edits) = &log.edits {
+            edits.apply_to_map(Message::Request, &mut parts.headers);
         }
         let body = (body, framing);
         let over = h2_to_h2::forward(&parts, body, reply, worker, settings, upstream, log);
@@ -164,8 +157,8 @@ async fn forward(
     }
     let mut head = BytesMut::with_capacity(HEAD_BYTES);
     write_head(parts, path, framing, &forwarding, &mut head);
-    if let Some(ids) = &log.ids {
-        ids.put_in_head(&mut head, 0);
+    if let Some(edits) = &log.edits {
+        edits.apply_to_head(Message::Request, &mut head, 0);
     }
     let bodyless = framing.is_bodyless();
     let mut attempts = Attempts::default();
@@ -188,7 +181,8 @@ async fn forward(
             bytes: (sent, received),
         } = exchange.end();
         log.transferred(status, sent, received);
-        let verdict = verdict(status, result.as_ref().err(), lease.reused, || log.age());
+        let failure = result.as_ref().err().map(|it| settings.for_verdict(it));
+        let verdict = verdict(status, failure, lease.reused, || log.age());
         worker
             .pools
             .report(upstream, &lease.active, verdict, settings);
@@ -221,8 +215,8 @@ impl Reply {
         mut response: Response<()>,
         ends: bool,
     ) -> Result<&mut SendStream<Bytes>, Failure> {
-        if let Some(ids) = &self.ids {
-            ids.put_in_map(response.headers_mut());
+        if let Some(edits) = &self.edits {
+            edits.apply_to_map(Message::Response, response.headers_mut());
         }
         let answered = self.abandonable.take();
         self.answering = answered.map(|answered| answered.begin(self.respond.stream_id().into()));
@@ -231,27 +225,32 @@ impl Reply {
     }
 
     /// Answers in the router's own name; how many bytes that is.
-    fn answer(&mut self, answer: Answer, date: &str) -> usize {
-        let body = answer.body();
+    fn answer(&mut self, answer: Answer, worker: &Worker, edits: Option<&Edits>) -> usize {
+        let (content_type, body) = answer.body(&worker.settings().error_pages);
         let mut response = Response::new(());
         *response.status_mut() =
             StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
         let headers = response.headers_mut();
-        if let Ok(date) = HeaderValue::from_str(date) {
+        if let Ok(date) = HeaderValue::from_str(&worker.date()) {
             headers.insert(DATE, date);
         }
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         headers.insert(CONTENT_LENGTH, body.len().into());
         if answer.limited {
             headers.insert(RETRY_AFTER, HeaderValue::from_static(respond::RETRY_AFTER));
         }
+        if let Some(edits) = edits {
+            edits.apply_to_map(Message::Error, headers);
+        }
+        // `begin` would treat it as an endpoint's response.
+        self.edits = None;
         let length = body.len();
         let ends = self.head_only;
         if let Ok(out) = self.begin(response, ends)
             && !ends
         {
             // A client that has gone needs no answer.
-            let _ = out.send_data(body.into(), true);
+            let _ = out.send_data(body, true);
         }
         length
     }

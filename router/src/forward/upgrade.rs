@@ -14,9 +14,9 @@ use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite};
 
 use super::flow::Flow;
 use super::log::Transaction;
+use super::policy::RequestSettings;
 use crate::http1::body::BodyDecoder;
 use crate::http1::head::{RequestHead, Version};
-use crate::settings::Settings;
 use crate::timers::Timer;
 use crate::upstream::Lease;
 use crate::worker::Worker;
@@ -46,7 +46,7 @@ pub(crate) async fn tunnel<C>(
     mut lease: Lease,
     left: (BytesMut, BytesMut),
     timer: &Timer,
-    settings: &Settings,
+    settings: &RequestSettings,
     worker: &Rc<Worker>,
     log: &mut Transaction,
 ) where
@@ -56,7 +56,7 @@ pub(crate) async fn tunnel<C>(
     worker.metrics.upgrades_open.increment();
     let mut up = Direction::new(left.0, worker.buffers.take());
     let mut down = Direction::new(left.1, worker.buffers.take());
-    timer.set(settings.timeouts.upgraded_idle);
+    timer.set(settings.timeouts().upgraded_idle);
     poll_fn(|cx| {
         let mut progress = false;
         loop {
@@ -77,7 +77,7 @@ pub(crate) async fn tunnel<C>(
             progress = true;
         }
         if progress {
-            timer.set(settings.timeouts.upgraded_idle);
+            timer.set(settings.timeouts().upgraded_idle);
         }
         timer.poll_expired(cx)
     })

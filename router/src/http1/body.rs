@@ -40,6 +40,9 @@ pub enum BodyFault {
     /// The connection ended before the body.
     #[error("truncated body")]
     Truncated,
+    /// Longer than [`BodyDecoder::limited`] allows. A request gets 413.
+    #[error("body too large")]
+    TooLarge,
 }
 
 impl BodyFault {
@@ -53,6 +56,7 @@ impl BodyFault {
             Self::BadTrailer => "bad-trailer",
             Self::TrailersTooLong => "trailers-too-long",
             Self::Truncated => "body-cut-off",
+            Self::TooLarge => "body-too-large",
         }
     }
 }
@@ -88,6 +92,8 @@ pub enum Event {
 pub struct BodyDecoder {
     state: State,
     extensions: usize,
+    /// Bytes of data that further chunks may have.
+    allowance: u64,
     trailers: Option<Box<TrailerSection>>,
 }
 
@@ -148,10 +154,18 @@ impl BodyDecoder {
         Self::new(State::UntilClose)
     }
 
+    /// Fails at the start of the chunk that takes a chunked body over `bytes` of data.
+    #[must_use]
+    pub fn limited(mut self, bytes: u64) -> Self {
+        self.allowance = bytes;
+        self
+    }
+
     fn new(state: State) -> Self {
         Self {
             state,
             extensions: 0,
+            allowance: u64::MAX,
             trailers: None,
         }
     }
@@ -251,6 +265,12 @@ impl BodyDecoder {
                 _ => {
                     at += 1;
                     if let Some(event) = self.byte(b)? {
+                        if let Event::ChunkStart(size) = event {
+                            self.allowance = self
+                                .allowance
+                                .checked_sub(size)
+                                .ok_or(BodyFault::TooLarge)?;
+                        }
                         break event;
                     }
                 }

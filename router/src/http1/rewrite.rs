@@ -276,6 +276,11 @@ pub fn response_fields<'a, S: FieldSink>(
 }
 
 impl<'b> RequestHead<'_, 'b> {
+    /// Every field, also those that Connection names: they are meant for the router.
+    pub fn all_fields(&self) -> impl Iterator<Item = (&'b [u8], &'b [u8])> {
+        self.fields.iter().map(|it| (it.name.as_bytes(), it.value))
+    }
+
     /// The fields for the origin, without those that Connection names; `TE: trailers` is among them
     /// if the client sent it, framing and Host are not.
     pub fn end_to_end_fields(&self) -> impl Iterator<Item = (&'b [u8], &'b [u8])> {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use config::limits::{TenantLimits, TrafficLimits};
 use config::router::Limits;
 
+use super::clients::Clients;
 use super::{Limit, Usage};
 
 /// Seconds between two warnings about the same tenant.
@@ -42,6 +43,7 @@ pub struct Tenant {
     pub(crate) per_tenant: AtomicLimits,
     pub(crate) per_upstream: AtomicLimits,
     pub(crate) usage: Usage,
+    pub(crate) clients: Clients,
     /// Open connections to its endpoints, idle ones included.
     pub(crate) sockets: AtomicUsize,
     rejected: [AtomicU64; Limit::ALL.len()],
@@ -69,6 +71,7 @@ impl Tenants {
             per_tenant: AtomicLimits::default(),
             per_upstream: AtomicLimits::default(),
             usage: Usage::default(),
+            clients: Clients::default(),
             sockets: AtomicUsize::new(0),
             rejected: Default::default(),
             next_warning: AtomicU64::new(0),

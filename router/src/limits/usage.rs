@@ -43,6 +43,11 @@ impl Rate {
         self.0.fetch_update(Relaxed, Relaxed, next).is_ok()
     }
 
+    /// When the bucket is full again.
+    pub(super) fn full_at(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+
     /// Returns the token of a request that another limit rejected.
     pub(crate) fn refund(&self, per_second: u32) {
         self.0.fetch_sub(interval(per_second), Relaxed);

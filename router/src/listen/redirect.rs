@@ -168,7 +168,7 @@ impl Redirect {
                     }
                     self.worker.metrics.refusals.increment(refusal.reason());
                     let answer = Answer::new(refusal.status(), refusal.reason());
-                    answer.write_http1(&date, false, true, &mut self.output);
+                    answer.write_http1(&Default::default(), &date, false, true, &mut self.output);
                     return false;
                 }
             };

@@ -180,7 +180,7 @@ fn announced(announcement: Announcement) -> Result<Wanted, ConfigErrors> {
             shared: announcement.shared,
             passthrough,
             proxy_protocol,
-            allow: announcement.allow,
+            policy: announcement.policy,
             // An older registry rejects the field.
             weight: Some(announcement.weight).filter(|it| *it != 1),
         },

@@ -1,5 +1,6 @@
 //! What an answer of a registry means to a registrar.
 
+use config::route::RouteOptions;
 use http::StatusCode;
 use registry_client::{ClientError, Problem, reason};
 
@@ -52,6 +53,16 @@ fn refused(problem: &Problem, error: &ClientError) -> Outcome {
         {
             Outcome::Failed {
                 error: format!("{error}: upgrade this router for mutual TLS"),
+                retry_after: None,
+                elsewhere: true,
+            }
+        }
+        _ if RouteOptions::NAMES
+            .iter()
+            .any(|it| problem.detail.contains(&format!("unknown field `{it}`"))) =>
+        {
+            Outcome::Failed {
+                error: format!("{error}: upgrade this router for that route option"),
                 retry_after: None,
                 elsewhere: true,
             }

@@ -57,7 +57,7 @@ fn wanted(name: &str, endpoint: SocketAddr) -> Wanted {
             shared: false,
             passthrough: false,
             proxy_protocol: false,
-            allow: None,
+            policy: Default::default(),
             weight: None,
         },
         check: Check {

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use config::document::Position;
-use config::route::{AllowList, HostMatch};
+use config::route::{HostMatch, RoutePolicy};
 use foldhash::fast::RandomState;
 
 use super::shards::Shards;
@@ -39,8 +39,8 @@ pub struct RouteTarget {
     pub upstream: Arc<Upstream>,
     /// Whether other tenants may hold narrower names beneath a suffix.
     pub shared: bool,
-    /// The clients that may use it; all when absent.
-    pub allow: Option<AllowList>,
+    /// The route's options.
+    pub policy: RoutePolicy,
     /// Where the rule comes from.
     pub origin: Origin,
 }

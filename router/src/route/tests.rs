@@ -55,7 +55,7 @@ fn target(pattern: &str, line: usize, upstream: &Arc<Upstream>) -> RouteTarget {
             file: Path::new("acme.yaml").into(),
             position: Position { line, column: 3 },
         },
-        allow: None,
+        policy: Default::default(),
     }
 }
 

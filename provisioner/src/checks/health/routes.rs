@@ -1,5 +1,6 @@
 //! Whether the route registry has the routes that the cluster's hosts should announce.
 
+use config::route::RoutePolicy;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -60,8 +61,12 @@ fn outdated(spec: &ClusterSpec, routes: &[Route]) -> Vec<String> {
             .filter(|it| it.host == rule)
             .flat_map(|it| &it.sources);
         let ours = sources.filter(|it| spec.hosts().any(|(_, host)| host.name == it.source));
-        for source in
-            ours.filter(|it| it.passthrough != wanted.passthrough || it.allow != wanted.allow)
+        let policy = wanted
+            .allow
+            .as_deref()
+            .map(RoutePolicy::allowing)
+            .unwrap_or_default();
+        for source in ours.filter(|it| it.passthrough != wanted.passthrough || it.policy != policy)
         {
             problems.push(format!(
                 "{} announces {rule} with other settings than `edge.{field}`: run `provisioner apply` with a bundle that has the current router",
@@ -112,7 +117,8 @@ mod tests {
         assert!(outdated(&spec, &routes).is_empty());
         spec.edge.api.allow = Some(vec!["192.0.2.0/24".parse().unwrap()]);
         assert_eq!(outdated(&spec, &routes).len(), 1);
-        routes[0].sources[0].allow.clone_from(&spec.edge.api.allow);
+        routes[0].sources[0].policy =
+            RoutePolicy::allowing(spec.edge.api.allow.as_deref().unwrap());
         assert!(outdated(&spec, &routes).is_empty());
         spec.edge.api.passthrough = true;
         assert_eq!(outdated(&spec, &routes).len(), 1);

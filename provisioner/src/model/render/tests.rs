@@ -398,7 +398,13 @@ fn the_edge_section_reaches_registrars_and_ingress_controllers() {
         let text = texts(&hosts[0].2)["/etc/gatehouse/registrar.yaml"];
         let config = RegistrarConfig::parse(text, Path::new("/registrar.yaml")).expect("valid");
         let routes = config.routes.into_iter();
-        let shown = routes.map(|it| (it.endpoint.port(), it.protocol.label(), it.allow.is_some()));
+        let shown = routes.map(|it| {
+            (
+                it.endpoint.port(),
+                it.protocol.label(),
+                it.policy.allow.is_some(),
+            )
+        });
         (text.to_owned(), shown.collect::<Vec<_>>())
     };
     let trusts_forwarded_fields = |cluster: &Cluster| {

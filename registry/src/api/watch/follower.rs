@@ -6,7 +6,7 @@ use std::sync::Arc;
 use config::route::HostMatch;
 use serde::Serialize;
 
-use crate::change::represent;
+use crate::change::represent_in;
 use crate::store::Revision;
 use crate::view::View;
 
@@ -182,7 +182,7 @@ impl Follower {
 
     /// Tells a route, if there is one that the client may see.
     fn route(&self, view: &View, host: &HostMatch, id: Option<Revision>, step: &mut Step) -> bool {
-        let route = represent(host, view.sources(host));
+        let route = represent_in(view, host);
         let mine = |tenant: &str| self.tenant.as_ref().is_none_or(|own| **own == *tenant);
         match route.filter(|route| mine(&route.tenant)) {
             Some(route) => {

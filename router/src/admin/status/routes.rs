@@ -98,7 +98,8 @@ fn row(view: &View<'_>, route: &RouteTarget) -> Value {
             upstream.protocol.label(),
         ),
         (upstream.is_tls(), "tls"),
-        (route.allow.is_some(), "allow list"),
+        (route.policy.allow.is_some(), "allow list"),
+        (route.policy.deny.is_some(), "deny list"),
     ];
     let tags = tags
         .iter()

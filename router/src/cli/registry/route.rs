@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::anyhow;
 use clap::{Args, Subcommand, ValueEnum};
-use config::net::{IpRange, parse_socket_address};
+use config::net::parse_socket_address;
 use config::route::HostMatch;
 use daemon::output;
 use daemon::table::table;
@@ -17,6 +17,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::ConnectionArgs;
+use super::policy::PolicyArgs;
 use super::session::{Session, name, seconds};
 use super::watch::{WatchArgs, watch};
 use crate::cli::{OK, without_certificate};
@@ -92,9 +93,8 @@ pub(super) struct AddArgs {
     /// Send the client's address in a PROXY protocol version 2 header
     #[arg(long, requires = "passthrough")]
     proxy_protocol: bool,
-    /// Allow only clients with this address or in this CIDR range; repeatable [default: all clients]
-    #[arg(long, value_name = "RANGE")]
-    allow: Vec<IpRange>,
+    #[command(flatten)]
+    policy: PolicyArgs,
     /// An endpoint's share of requests, 1 to 1000; repeatable [default: 1]
     #[arg(long = "weight", value_name = "ADDRESS:PORT=WEIGHT", value_parser = weight)]
     weights: Vec<(SocketAddr, u16)>,
@@ -243,7 +243,7 @@ pub(super) fn spec(args: &AddArgs) -> anyhow::Result<RouteSpec> {
         ttl: args.ttl,
         passthrough: args.passthrough,
         proxy_protocol: args.proxy_protocol,
-        allow: Some(args.allow.clone()).filter(|it| !it.is_empty()),
+        policy: args.policy.policy()?,
         weights: args.weights.iter().copied().collect(),
     })
 }
@@ -299,8 +299,8 @@ fn shown(found: &Tagged<Route>) -> String {
     if route.shared {
         text.push_str(", shared");
     }
-    if let Some(allow) = &route.allow {
-        let ranges: Vec<_> = allow.iter().map(ToString::to_string).collect();
+    if let Some(allow) = &route.policy.allow {
+        let ranges: Vec<_> = allow.ranges().iter().map(ToString::to_string).collect();
         text.push_str(&format!(", allows [{}]", ranges.join(", ")));
     }
     if let Some(check) = &route.check {
@@ -310,6 +310,9 @@ fn shown(found: &Tagged<Route>) -> String {
     }
     let version = version(found).unwrap_or("unknown");
     text.push_str(&format!(", version {version}\n"));
+    for (name, value) in route.policy.entries().filter(|it| it.0 != "allow") {
+        text.push_str(&format!("{name}: {value}\n"));
+    }
     let head = ["SOURCE", "ENDPOINTS", "TLS", "TTL"];
     text.push_str(&table(head, route.sources.iter().map(source)));
     text

@@ -25,7 +25,7 @@ pub(super) fn route(tenant: &str, name: &str, endpoints: &[&str]) -> RegistryRou
         protocol: UpstreamProtocol::Http1,
         endpoints: endpoints.iter().map(|it| endpoint(it, None)).collect(),
         check: None,
-        allow: None,
+        policy: Default::default(),
     }
 }
 

@@ -15,7 +15,7 @@ pub(super) fn wanted(route: usize) -> Wanted {
             shared: false,
             passthrough: false,
             proxy_protocol: false,
-            allow: None,
+            policy: Default::default(),
             weight: None,
         },
         check: config::registrar::Check {

@@ -59,7 +59,7 @@ impl Scene {
             protocol: UpstreamProtocol::Http1,
             endpoints: endpoints.iter().map(endpoint).collect(),
             check: None,
-            allow: None,
+            policy: Default::default(),
         };
         let change = RouteChange::Set(Arc::new(route));
         self.control

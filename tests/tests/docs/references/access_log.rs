@@ -7,7 +7,7 @@ use crate::manual::read;
 #[rustfmt::skip]
 const FIELDS: [(&str, &str); 24] = [
     ("time", "When the request's first byte arrived, in RFC 3339"),
-    ("client", "The client's address and port; behind a load balancer, those from the PROXY protocol header"),
+    ("client", "The client's address and port; behind a load balancer, those from the PROXY protocol header; behind a trusted CDN, the address in its header and port 0"),
     ("protocol", "The client's HTTP version, or `passthrough` for a [relayed connection](passthrough.md)"),
     ("tls", "`1.2` or `1.3`. Absent on the plain HTTP listener"),
     ("sni", "Whether the client sent a server name"),
@@ -48,7 +48,7 @@ fn every_field_and_parser_reason_is_listed() {
         "\n## Fields\n\n| field | meaning |\n|---|---|\n{fields}\n\
          ## Reasons for malformed HTTP/1.1\n\n| part | status | reasons |\n|---|---|---|\n\
          | Request head | 400, 405, 414, 417, 431, 505 | {head} |\n\
-         | Body | 400 in a request, 502 in a response | {body} |\n\
+         | Body | 400 or 413 in a request, 502 in a response | {body} |\n\
          | Response head | 502 | {response} |\n"
     );
     super::assert_page_ends_with("docs/access-log.md", &page);

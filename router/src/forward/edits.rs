@@ -1,0 +1,167 @@
+//! Changes to a head after it is written, so that a request without identifiers or header rules does not look for any.
+
+use std::rc::Rc;
+
+use bytes::BytesMut;
+use config::route::{HeaderRules, RoutePolicy};
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+use super::ids::Ids;
+use crate::http1::rewrite::FieldSink;
+
+const HSTS: &str = "strict-transport-security";
+
+/// What is changed in the heads of one request and its response.
+#[derive(Clone, Default)]
+pub(crate) struct Edits {
+    pub(crate) ids: Option<Rc<Ids>>,
+    pub(crate) policy: RoutePolicy,
+}
+
+/// Which head is changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Message {
+    Request,
+    /// An endpoint's final response.
+    Response,
+    /// An endpoint's 101. It gets no identifiers.
+    Switch,
+    /// The router's own response. A tenant's rules do not apply to the operator's pages.
+    Error,
+}
+
+impl Edits {
+    /// Whether a policy changes any head.
+    pub(super) fn are_needed_for(policy: &RoutePolicy) -> bool {
+        policy.hsts.is_some()
+            || policy.request_headers.is_some()
+            || policy.response_headers.is_some()
+    }
+
+    /// Changes the HTTP/1 message that the router has written into `out` from `start` on.
+    pub(crate) fn apply_to_head(&self, message: Message, out: &mut BytesMut, start: usize) {
+        let changes = self.of(message);
+        if changes.removed().next().is_none() {
+            return;
+        }
+        let Some(length) = memchr::memmem::find(&out[start..], b"\r\n\r\n") else {
+            return;
+        };
+        let written = out[start..].to_vec();
+        let (head, rest) = written.split_at(length + 2);
+        out.truncate(start);
+        // The first line has a space before any colon, so no name matches it.
+        for line in head.split_inclusive(|it| *it == b'\n') {
+            let name = line.split(|it| *it == b':').next().unwrap_or_default();
+            if !changes.removes(name) {
+                out.extend_from_slice(line);
+            }
+        }
+        for (name, value) in changes.added() {
+            out.field(name.as_bytes(), value.as_bytes());
+        }
+        out.extend_from_slice(rest);
+    }
+
+    /// Changes the fields of an HTTP/2 message.
+    pub(crate) fn apply_to_map(&self, message: Message, map: &mut HeaderMap) {
+        let changes = self.of(message);
+        let removed = map.keys().filter(|it| changes.removes(it.as_ref()));
+        for name in removed.cloned().collect::<Vec<_>>() {
+            map.remove(name);
+        }
+        for (name, value) in changes.added() {
+            let name = HeaderName::try_from(name).expect("names are short tokens");
+            map.insert(
+                name,
+                HeaderValue::from_str(value).expect("values are printable ASCII"),
+            );
+        }
+    }
+
+    fn of(&self, message: Message) -> Changes<'_> {
+        let hsts = self.policy.hsts.filter(|_| message != Message::Request);
+        Changes {
+            ids: self.ids.as_deref().filter(|_| message != Message::Switch),
+            rules: match message {
+                Message::Request => self.policy.request_headers.as_ref(),
+                Message::Response | Message::Switch => self.policy.response_headers.as_ref(),
+                Message::Error => None,
+            },
+            // Never `includeSubDomains`: names below the host may belong to other tenants.
+            hsts: hsts.map(|it| format!("max-age={}", it.as_secs())),
+        }
+    }
+}
+
+/// The edits of one message.
+struct Changes<'a> {
+    ids: Option<&'a Ids>,
+    rules: Option<&'a HeaderRules>,
+    hsts: Option<String>,
+}
+
+impl Changes<'_> {
+    fn added(&self) -> impl Iterator<Item = (&str, &str)> {
+        let ids = self.ids.into_iter().flat_map(Ids::added);
+        let rules = self.rules.into_iter().flat_map(HeaderRules::added);
+        ids.chain(rules)
+            .chain(self.hsts.as_deref().map(|it| (HSTS, it)))
+    }
+
+    fn removed(&self) -> impl Iterator<Item = &str> {
+        let ids = self.ids.into_iter().flat_map(Ids::removed);
+        let rules = self.rules.into_iter().flat_map(HeaderRules::removed);
+        ids.chain(rules).chain(self.hsts.as_ref().map(|_| HSTS))
+    }
+
+    /// An underscore counts as a hyphen, as it does for the forwarding fields.
+    fn removes(&self, name: &[u8]) -> bool {
+        let folded = |it: &u8| match it {
+            b'_' => b'-',
+            _ => it.to_ascii_lowercase(),
+        };
+        self.removed()
+            .any(|it| it.len() == name.len() && name.iter().map(folded).eq(it.bytes()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn both_protocols_get_the_same_headers(
+            fields in prop::collection::vec(("[abAB][-_][ab]", "[a-z:]{1,4}"), 0..8),
+            value in "[!-~]([ -~]{0,9}[!-~])?",
+        ) {
+            let options = json!({"hsts": "1m", "response_headers": {"set": {"A-a": value}, "remove": ["b-B"]}});
+            let edits = Edits { ids: None, policy: RoutePolicy::from_json(&options).unwrap() };
+            let (mut head, mut map) = (BytesMut::from("HTTP/1.1 200 OK\r\n"), HeaderMap::new());
+            let mut expected = (head.clone(), map.clone());
+            let mut expect = |name: &str, value: &str| {
+                expected.0.field(name.as_bytes(), value.as_bytes());
+                expected.1.field(name.as_bytes(), value.as_bytes());
+            };
+            for (name, value) in &fields {
+                head.field(name.as_bytes(), value.as_bytes());
+                map.field(name.as_bytes(), value.as_bytes());
+                if !name[..1].eq_ignore_ascii_case(&name[2..]) {
+                    expect(name, value);
+                }
+            }
+            expect("a-a", &value);
+            expect(HSTS, "max-age=60");
+            for message in [&mut head, &mut expected.0] {
+                message.extend_from_slice(b"\r\nb-b: body\r\n\r\n");
+            }
+            edits.apply_to_head(Message::Response, &mut head, 0);
+            edits.apply_to_map(Message::Response, &mut map);
+            prop_assert_eq!((head, map), expected);
+        }
+    }
+}

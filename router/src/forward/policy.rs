@@ -1,0 +1,143 @@
+//! Applies a route's options to a request, whichever protocols it uses.
+
+use std::net::IpAddr;
+use std::ops::Deref;
+use std::rc::Rc;
+use std::sync::LazyLock;
+use std::time::Instant;
+
+use config::route::RouteOptions;
+use config::router::Timeouts;
+
+use super::failure::Failure;
+use super::respond::Answer;
+use crate::http1::head::Framing;
+use crate::limits::clients::{ClientLimit, ClientPermit};
+use crate::route::RouteTarget;
+use crate::settings::Settings;
+use crate::upstream::Admitted;
+use crate::worker::Worker;
+
+/// The settings of one admitted request: the operator's, as its route narrows them.
+pub(crate) struct RequestSettings {
+    operator: Rc<Settings>,
+    /// Absent for a route without options.
+    route: Option<Box<RouteSettings>>,
+}
+
+struct RouteSettings {
+    timeouts: Timeouts,
+    body_limit: u64,
+    _permit: Option<ClientPermit>,
+}
+
+/// The checks that do not depend on other requests. Pure: `router explain` runs them too.
+#[inline]
+pub(crate) fn check(
+    options: &RouteOptions,
+    settings: &Settings,
+    client: IpAddr,
+    framing: Framing,
+) -> Result<(), Answer> {
+    if options
+        .allow
+        .as_ref()
+        .is_some_and(|it| !it.contains(client))
+    {
+        return Err(Answer::new(403, "client-not-allowed"));
+    }
+    if options.deny.as_ref().is_some_and(|it| it.contains(client)) {
+        return Err(Answer::new(403, "client-denied"));
+    }
+    if matches!(framing, Framing::Length(length) if length > options.body_limit(&settings.limits)) {
+        return Err(Failure::BODY_TOO_LARGE.answer());
+    }
+    Ok(())
+}
+
+/// Admits a request. The client's limits come first, so that a client over them does not use up its tenant's.
+#[inline]
+pub(super) fn admit(
+    worker: &Worker,
+    operator: Rc<Settings>,
+    target: &RouteTarget,
+    client: IpAddr,
+    framing: Framing,
+) -> Result<(Admitted, RequestSettings), Answer> {
+    check(&target.policy, &operator, client, framing)?;
+    let route = match target.policy.is_empty() {
+        true => None,
+        false => Some(admit_client(&operator, target, client)?),
+    };
+    let admitted = worker.pools.admit(&target.upstream, &operator)?;
+    Ok((admitted, RequestSettings { operator, route }))
+}
+
+#[inline(never)]
+fn admit_client(
+    operator: &Settings,
+    target: &RouteTarget,
+    client: IpAddr,
+) -> Result<Box<RouteSettings>, Answer> {
+    static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let now = u64::try_from(EPOCH.elapsed().as_nanos()).unwrap_or(u64::MAX / 2);
+    let clients = &target.upstream.owner.clients;
+    Ok(Box::new(RouteSettings {
+        _permit: clients.admit(&target.host, &target.policy, client, now)?,
+        timeouts: target.policy.timeouts(&operator.timeouts),
+        body_limit: target.policy.body_limit(&operator.limits),
+    }))
+}
+
+impl RequestSettings {
+    /// The timeouts of this request. The field of that name has the operator's, for what requests share.
+    #[inline]
+    pub(super) fn timeouts(&self) -> &Timeouts {
+        self.route
+            .as_ref()
+            .map_or(&self.operator.timeouts, |it| &it.timeouts)
+    }
+
+    /// The most bytes that the request's body may have.
+    #[inline]
+    pub(super) fn body_limit(&self) -> u64 {
+        match &self.route {
+            Some(route) => route.body_limit,
+            None => self.operator.limits.max_body_size.unwrap_or(u64::MAX),
+        }
+    }
+
+    /// A failure as it counts towards ejection. Other routes may share the endpoint, so a route's own short timeout
+    /// weighs no more than a client that gives up.
+    pub(super) fn for_verdict<'a>(&self, failure: &'a Failure) -> &'a Failure {
+        let before_response = |it: &Timeouts| (it.response_head, it.body_idle);
+        let is_shortened =
+            before_response(self.timeouts()) != before_response(&self.operator.timeouts);
+        match failure {
+            Failure::UpstreamStalled if is_shortened => &Failure::ClientGone,
+            other => other,
+        }
+    }
+}
+
+impl Deref for RequestSettings {
+    type Target = Settings;
+
+    #[inline]
+    fn deref(&self) -> &Settings {
+        &self.operator
+    }
+}
+
+impl From<ClientLimit> for Answer {
+    fn from(limit: ClientLimit) -> Self {
+        let reason = match limit {
+            ClientLimit::Rate => "client-rate-limit",
+            ClientLimit::Connections => "client-connection-limit",
+        };
+        Self {
+            limited: true,
+            ..Self::new(429, reason)
+        }
+    }
+}
