@@ -1,4 +1,4 @@
-//! Passthrough, allow lists and weights, as a tenant sets them through the registry.
+//! Passthrough, route options and weights, as a tenant sets them through the registry.
 
 use harness::ca::{Ca, KeyKind};
 use harness::clients::http1::TlsClient;
@@ -50,6 +50,14 @@ fn a_tenant_sets_them_by_command_and_by_registrar() {
         "add {HOST} --endpoint {plain} --allow 192.0.2.0/24"
     ));
     expect(&edge.ca, "403");
+    route(format!(
+        "add {HOST} --endpoint {plain} --hsts 1y --set-response-header X-Edge:one"
+    ));
+    expect(&edge.ca, "200");
+    let request = format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
+    let response = edge.connect(HOST).unwrap().exchange(request).unwrap();
+    assert_eq!(response.header("x-edge"), Some("one"));
+    assert!(route(format!("get {HOST}")).contains("hsts: \"365d\""));
     route(format!("add {HOST} --endpoint {secure} --passthrough"));
     expect(&ca, "200");
     route(format!("add {HOST} --endpoint {plain} --allow 127.0.0.0/8"));
@@ -76,6 +84,13 @@ fn a_tenant_sets_them_by_command_and_by_registrar() {
     for part in ["passthrough, allows [127.0.0.0/8]", &format!("{secure}=5")] {
         assert!(shown.contains(part), "{shown}");
     }
+    let line = format!("route add {HOST} --endpoint {plain} --hsts 1y");
+    let rejected = command(&edge, "tenant/acme", &line).stderr;
+    assert!(rejected.contains("`hsts` from another"), "{rejected}");
+    announce("deny: [127.0.0.0/8]");
+    expect(&ca, "AccessDenied");
+    announce("client_connections: 9");
+    expect(&ca, "200");
     announce("allow: [192.0.2.0/24]");
     expect(&ca, "AccessDenied");
 }

@@ -28,6 +28,7 @@ mod redirect;
 mod refusals;
 mod reload;
 mod request_ids;
+mod route_policy;
 mod routing;
 mod separate_hosts;
 mod streaming;
