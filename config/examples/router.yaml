@@ -62,6 +62,7 @@ limits:
   connections: 20000      # per worker thread
   idle_per_endpoint: 256  # per worker thread
   h2_streams: 128
+  # buffer_memory: 2GiB   # default: an eighth of the host's memory
   # Default: none. Even then, a tenant never gets more than half of the capacity that others leave free.
   # per_tenant: {connections: 2000, requests: 5000, requests_per_second: 10000}
   # per_upstream: {connections: 1000}

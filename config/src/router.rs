@@ -213,6 +213,8 @@ pub struct Limits {
     /// Unused upstream connections kept per worker and endpoint. Fewer than the usual number of
     /// requests at once would mean a new connection for each one beyond it. 256.
     pub idle_per_endpoint: usize,
+    /// Bytes that may wait for slow receivers, over all workers. Absent: an eighth of the host's memory.
+    pub buffer_memory: Option<u64>,
     /// Streams a client may have open on one HTTP/2 connection. 128.
     pub h2_streams: u32,
     /// `per_tenant` and `per_upstream`: the limits of a tenant for which the operator set no others.

@@ -16,7 +16,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use socket2::{Domain, Socket, Type};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -131,7 +131,7 @@ where
 {
     let respond =
         move |request: &Request, _| refusal(request, false).unwrap_or_else(|| respond(request));
-    serve_with(listener, true, |_| true, respond).await
+    serve_with(listener, true, |it| async { Some(it) }, |_| true, respond).await
 }
 
 /// Like [`serve`], for this host and the listed sources. Other connections are closed unread.
@@ -147,24 +147,37 @@ where
         let any_host = client != Client::ThisHost && request.uri().path() == "/metrics";
         refusal(request, any_host).unwrap_or_else(|| respond(request))
     };
-    serve_with(listener, true, move |client| allow.admits(client), respond).await
+    serve_with(
+        listener,
+        true,
+        |it| async { Some(it) },
+        move |client| allow.admits(client),
+        respond,
+    )
+    .await
 }
 
 /// Serves health checks from other hosts, one on each connection. Load balancers use any method and
-/// any Host, so `respond` gets every request and must reveal nothing.
+/// any Host, so `respond` gets every request and must reveal nothing. `prepare` reads what precedes the request.
 ///
 /// # Errors
 /// When the runtime cannot take the listener.
-pub async fn serve_health<H>(listener: StdListener, respond: H) -> io::Result<()>
+pub async fn serve_health<H, P>(
+    listener: StdListener,
+    prepare: fn(TcpStream) -> P,
+    respond: H,
+) -> io::Result<()>
 where
+    P: Future<Output = Option<TcpStream>> + Send + 'static,
     H: Fn(&Request) -> Response + Send + Sync + 'static,
 {
-    serve_with(listener, false, |_| true, move |it, _| respond(it)).await
+    serve_with(listener, false, prepare, |_| true, move |it, _| respond(it)).await
 }
 
-async fn serve_with(
+async fn serve_with<P: Future<Output = Option<TcpStream>> + Send + 'static>(
     listener: StdListener,
     keep_alive: bool,
+    prepare: fn(TcpStream) -> P,
     admits: impl Fn(Client) -> bool + Clone + Send + Sync + 'static,
     respond: impl Fn(&Request, Client) -> Response + Send + Sync + 'static,
 ) -> io::Result<()> {
@@ -192,6 +205,9 @@ async fn serve_with(
         };
         let (admits, respond) = (admits.clone(), Arc::clone(&respond));
         tokio::spawn(async move {
+            let Ok(Some(tcp)) = timeout(HEAD_TIMEOUT, prepare(tcp)).await else {
+                return;
+            };
             let service = service_fn(|request: http::Request<_>| {
                 let response =
                     admits(client).then(|| respond(&request.map(drop), client).map(Full::new));

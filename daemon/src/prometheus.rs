@@ -48,27 +48,32 @@ impl Page {
 
     /// One sample of the family.
     pub fn sample(&mut self, labels: &[(&str, &str)], value: u64) {
-        self.text.push_str(self.family);
+        self.series("", labels, value);
+    }
+
+    /// A histogram of durations in microseconds. `counts` has one for each of the upper `bounds`, and one for longer durations.
+    pub fn histogram(&mut self, labels: &[(&str, &str)], bounds: &[u64], counts: &[u64], sum: u64) {
+        let bounds = bounds
+            .iter()
+            .map(|it| seconds(*it))
+            .chain(["+Inf".to_owned()]);
+        let mut total = 0;
+        for (bound, count) in bounds.zip(counts) {
+            total += count;
+            self.series("_bucket", &[labels, &[("le", &bound)]].concat(), total);
+        }
+        self.series("_sum", labels, seconds(sum));
+        self.series("_count", labels, total);
+    }
+
+    fn series(&mut self, suffix: &str, labels: &[(&str, &str)], value: impl std::fmt::Display) {
+        self.text.extend([self.family, suffix]);
         for (index, (name, label)) in labels.iter().enumerate() {
             let before = if index == 0 { '{' } else { ',' };
             self.write(format_args!("{before}{name}=\"{}\"", escaped(label)));
         }
         let after = if labels.is_empty() { "" } else { "}" };
         self.line(format_args!("{after} {value}"));
-    }
-
-    /// One bucket of a histogram: `count` durations of at most `microseconds`.
-    pub fn bucket(&mut self, microseconds: u64, count: u64) {
-        let (family, le) = (self.family, seconds(microseconds));
-        self.line(format_args!("{family}_bucket{{le=\"{le}\"}} {count}"));
-    }
-
-    /// The last bucket, the sum and the count of a histogram.
-    pub fn histogram_end(&mut self, count: u64, sum_microseconds: u64) {
-        let (family, sum) = (self.family, seconds(sum_microseconds));
-        self.line(format_args!("{family}_bucket{{le=\"+Inf\"}} {count}"));
-        self.line(format_args!("{family}_sum {sum}"));
-        self.line(format_args!("{family}_count {count}"));
     }
 
     /// The page.

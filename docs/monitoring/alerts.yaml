@@ -24,6 +24,10 @@ groups:
         for: 15m
         labels: {severity: info}
         annotations: {summary: "{{ $value }} endpoints fail their health checks."}
+      - alert: RouterOutOfBufferMemory
+        expr: rate(router_tenant_dropped_total{kind="transfer"}[5m]) > 0
+        labels: {severity: warning}
+        annotations: {summary: "The router ends slow transfers of {{ $labels.tenant }}. Limit that tenant, or raise limits.buffer_memory."}
       - alert: RouterTenantLimited
         expr: rate(router_tenant_limited_total[5m]) > 0
         for: 10m

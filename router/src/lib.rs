@@ -8,6 +8,8 @@
 
 #![forbid(unsafe_code)]
 
+pub(crate) mod traffic;
+
 pub mod limits;
 
 pub mod error_pages;

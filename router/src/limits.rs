@@ -1,15 +1,20 @@
 //! Limits that keep one tenant from using up what all tenants share.
 //!
 //! There are two kinds. Configured limits are exact over all workers, so they are counted in atomics
-//! ([`Usage`]), but only while they are set. Shares need no configuration: a tenant may take more of
-//! a resource only while it holds less than is still free ([`is_within_share`]).
+//! ([`Usage`]), but only while they are set. Shares need no configuration: `share` has their rules, and
+//! `account` counts what each tenant holds on a worker.
 
+mod account;
 mod budget;
+pub(crate) mod buffers;
 pub(crate) mod clients;
+mod share;
 mod tenant;
 mod usage;
 
-pub use budget::{Budget, is_within_share};
+pub(crate) use account::{Account, Accounts, Claim, Shared};
+pub use budget::Budget;
+pub use share::{fair_order, is_within_share};
 pub use tenant::{Tenant, Tenants};
 pub(crate) use usage::Slots;
 pub use usage::Usage;

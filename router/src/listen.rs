@@ -12,4 +12,5 @@ pub(crate) use https::serve as serve_https;
 pub(crate) use ipv6::fit_to_host;
 pub use listener::Neighbours;
 pub(crate) use listener::{bind, probe_clients, serve};
+pub(crate) use proxied::skip_header as skip_proxy_header;
 pub(crate) use redirect::serve as serve_redirect;

@@ -37,7 +37,7 @@ use crate::acme;
 use crate::admin::Admin;
 use crate::control::watch::watch;
 use crate::control::{Control, drop_superseded, look_for_uncovered, refresh_names};
-use crate::listen::{Neighbours, fit_to_host};
+use crate::listen::{Neighbours, fit_to_host, skip_proxy_header};
 use crate::observe::logging::{Logs, Output};
 use crate::observe::metrics::Metrics;
 use crate::upstream::health;
@@ -268,8 +268,10 @@ fn control_thread(
             active.spawn(async move {
                 let served = async {
                     let listener = readiness.listener(&listeners).await?;
-                    page::serve_health(listener, move |request| admin.respond_publicly(request))
-                        .await
+                    page::serve_health(listener, skip_proxy_header, move |request| {
+                        admin.respond_publicly(request)
+                    })
+                    .await
                 };
                 if let Err(error) = served.await {
                     tracing::error!(%error, "cannot serve the readiness address");

@@ -5,12 +5,15 @@
 //! at all slots (some 20,000 of them at ten ticks a second are 0.02 % of a core). A deadline fires
 //! up to two ticks late and never early.
 
+mod backlog;
 mod idle;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
+
+use crate::limits::Account;
 
 /// How often slots are looked at.
 pub(crate) const TICK: Duration = Duration::from_millis(100);
@@ -35,7 +38,10 @@ pub(crate) struct Timer {
 struct Slots {
     entries: Vec<Slot>,
     free: Vec<usize>,
-    idle: idle::Candidates,
+    /// Whether a connection may have become idle since the last search.
+    has_new_idle: bool,
+    /// The sum over all entries.
+    backlog: usize,
 }
 
 struct Slot {
@@ -44,6 +50,10 @@ struct Slot {
     /// From when its connection may be closed to make room for another.
     idle_from: u64,
     evicted: bool,
+    /// Bytes that wait for a receiver.
+    backlog: usize,
+    /// Who pays for them, if the timer is a stream's.
+    account: Option<Rc<Account>>,
 }
 
 impl Slot {
@@ -52,6 +62,8 @@ impl Slot {
         waker: None,
         idle_from: NEVER,
         evicted: false,
+        backlog: 0,
+        account: None,
     };
 }
 
@@ -111,7 +123,7 @@ impl Timers {
     pub(crate) fn tick(&self, now: Instant) {
         let now = now.duration_since(self.started).as_millis() as u64;
         self.now.set(now);
-        self.slots.borrow_mut().idle.may_be_more = true;
+        self.slots.borrow_mut().has_new_idle = true;
         let mut due = Vec::new();
         for slot in &mut self.slots.borrow_mut().entries {
             if slot.deadline <= now {
@@ -158,6 +170,7 @@ impl Timer {
 impl Drop for Timer {
     fn drop(&mut self) {
         let mut slots = self.timers.slots.borrow_mut();
+        slots.backlog -= slots.entries[self.key].backlog;
         slots.entries[self.key] = Slot::UNSET;
         slots.free.push(self.key);
     }

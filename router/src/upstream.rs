@@ -2,6 +2,7 @@
 
 mod admission;
 mod balance;
+mod blame;
 mod connect;
 mod endpoint;
 pub mod health;
@@ -13,6 +14,7 @@ mod stream;
 mod upload;
 
 pub(crate) use admission::Admitted;
+pub(crate) use blame::HostId;
 pub use endpoint::{Endpoint, Named, Retired, Upstream};
 pub(crate) use http2::Place;
 pub(crate) use pool::{

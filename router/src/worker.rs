@@ -2,7 +2,10 @@
 //! nothing else, so a request takes no lock and wakes no other thread.
 
 mod buffers;
+mod clients;
 mod context;
+mod socket;
 
 pub(crate) use buffers::{Buffers, MOST_BYTES, READ_BYTES, skewed};
-pub(crate) use context::{Lent, Worker};
+pub(crate) use context::Worker;
+pub(crate) use socket::ClientSocket;

@@ -496,8 +496,8 @@ impl Mapping for Limits {
         );
         let connections = f.defaulted(
             "connections",
-            "Client connections per worker thread. At the limit, the longest idle connection is \
-             closed; if none is idle, the new one is.",
+            "Client connections per worker thread. At the limit, a connection without a request is \
+             closed; if there is none, the new one is.",
             count(1_000_000),
             json!(20_000),
         );
@@ -507,6 +507,12 @@ impl Mapping for Limits {
             integer(0..=10_000),
             json!(256),
         );
+        let buffer_memory = f.optional(
+"buffer_memory",
+"Memory for data that waits for slow clients and endpoints, kernel buffers included. Above it, \
+             the tenant that holds the most loses transfers. Defaults to an eighth of the host's memory.",
+size(8 << 20, 1 << 40),
+);
         let h2_streams = f.defaulted(
             "h2_streams",
             "Concurrent streams that a client may open on one HTTP/2 connection.",
@@ -526,6 +532,7 @@ impl Mapping for Limits {
             max_body_size: max_body_size?,
             connections: usize::try_from(connections?).ok()?,
             idle_per_endpoint: usize::try_from(idle_per_endpoint?).ok()?,
+            buffer_memory: buffer_memory?,
             h2_streams: u32::try_from(h2_streams?).ok()?,
             default_tenant: default_tenant?,
             tenants: tenants?.into_iter().flatten().collect(),

@@ -216,9 +216,9 @@ pub(super) fn read(
     } = loaded;
     let mut warnings: Vec<String> = ignored.iter().map(ToString::to_string).collect();
     let error_pages = ErrorPages::read(router.iter().flat_map(|it| &it.error_pages), &mut errors);
-    let known = match &basis {
-        Basis::Running(previous) => Some(previous.addresses),
-        Basis::Ended(_) => None,
+    let (known, saved) = match &basis {
+        Basis::Running(previous) => (Some(previous.addresses), Addresses::new()),
+        Basis::Ended(last_good) => (None, last_good.addresses()),
     };
     let certificates = router
         .as_ref()
@@ -271,7 +271,7 @@ pub(super) fn read(
     if contents.all(|content| content.routes.is_empty()) && router.registry.is_none() {
         warnings.push("the route files contain no routes: every request gets a 404".into());
     }
-    let addresses = names::resolve(&routes, known, &router.name_servers, &mut warnings);
+    let addresses = names::resolve(&routes, known, saved, &router.name_servers, &mut warnings);
     let routes = routes
         .into_iter()
         .map(|file| ReadRoutes::new(file, &authorities))

@@ -112,6 +112,27 @@ impl FileRules {
         rules
     }
 
+    /// Lets each upstream continue the counts of the one that had its file and name.
+    pub(super) fn succeed(&self, old: &Self) {
+        let counted: HashMap<_, _> = old
+            .by_name()
+            .filter(|(_, it)| it.usage.get().is_some())
+            .collect();
+        for (name, upstream) in self.by_name() {
+            if let Some(old) = counted.get(&name) {
+                upstream.succeed(old);
+            }
+        }
+    }
+
+    fn by_name(&self) -> impl Iterator<Item = ((&Path, &str), &Arc<Upstream>)> {
+        self.parts.iter().flat_map(|part| {
+            self.upstreams[part.upstreams.clone()]
+                .iter()
+                .map(|it| ((&*part.file, &*it.name), it))
+        })
+    }
+
     /// The files, in the order they were read.
     pub(super) fn files(&self) -> impl Iterator<Item = &Arc<Path>> {
         self.parts.iter().map(|part| &part.file)

@@ -20,7 +20,7 @@ use registry_client::types::Check;
 
 use super::names::expand;
 use super::resolver::Addresses;
-use crate::limits::{Tenants, Usage};
+use crate::limits::Tenants;
 use crate::tls::{ClientConfigs, Trust, UpstreamTls, UpstreamTlsError};
 use crate::upstream::{Endpoint, Named, Retired, Upstream};
 
@@ -245,7 +245,8 @@ impl Interner {
             tenant: Arc::clone(tenant),
             owner: self.tenants.tenant(tenant),
             limits,
-            usage: Usage::default(),
+            usage: OnceLock::new(),
+            failures: 0.into(),
             name: Arc::clone(name),
             protocol,
             endpoints,

@@ -6,21 +6,27 @@
 //! content of the files that it was read from, one after the other. Files are put in place whole, and
 //! one that is damaged, or of another version, is as good as none.
 //!
+//! The last good addresses of endpoints' DNS names are in the same directory, as JSON.
+//!
 //! Keys that lie in memory alone (tmpfs, as Kubernetes mounts Secrets) are not written to a disk.
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 
 use aws_lc_rs::digest::{Context, SHA256, digest};
+use config::net::HostName;
 use daemon::files::Replacement;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use registry_client::hex::to_hex;
 use serde::{Deserialize, Serialize};
+
+use super::resolver::Addresses;
 
 /// Of what is written. What reads the next one reads this one as well, or a broken file takes a host
 /// off the air with an upgrade.
@@ -29,6 +35,7 @@ const VERSION: u32 = 1;
 const MOST_BYTES: u64 = 64 << 20;
 /// Names the configuration that a folder is for.
 const OWNER: &str = "configuration";
+const ADDRESSES: &str = "addresses.json";
 
 /// Something that is good or broken as a whole, and the files that it is read from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,6 +136,29 @@ impl LastGood {
         }
     }
 
+    /// The saved addresses of DNS names; none if they cannot be read.
+    pub(super) fn addresses(&self) -> Addresses {
+        let json = fs::read(self.folder.join(ADDRESSES)).unwrap_or_default();
+        let saved: HashMap<String, Vec<IpAddr>> = serde_json::from_slice(&json).unwrap_or_default();
+        saved
+            .into_iter()
+            .filter_map(|(name, it)| Some((HostName::parse(&name).ok()?, it)))
+            .collect()
+    }
+
+    fn save_addresses(&self, addresses: &Addresses) -> io::Result<()> {
+        if self.addresses() == *addresses {
+            return Ok(());
+        }
+        let by_name: HashMap<_, _> = addresses
+            .iter()
+            .map(|(name, it)| (name.as_str(), it))
+            .collect();
+        let mut file = Replacement::begin(&self.folder.join(ADDRESSES), 0o600)?;
+        file.write_all(&serde_json::to_vec(&by_name)?)?;
+        file.finish()
+    }
+
     fn place(&self, unit: &str) -> PathBuf {
         self.folder.join(short_name(unit.as_bytes()))
     }
@@ -136,7 +166,7 @@ impl LastGood {
     /// Starts to write down what is good, whenever told, on a thread of its own: a disk may be slow. It
     /// ends when nobody can tell it any more.
     pub(super) fn keep(self) -> Option<Keeping> {
-        let (sender, units) = mpsc::channel::<Vec<Unit>>();
+        let (sender, units) = mpsc::channel::<Update>();
         let keeping = move || {
             let mut keeper = Keeper {
                 last_good: self,
@@ -146,7 +176,7 @@ impl LastGood {
             while let Ok(mut wanted) = units.recv() {
                 // Only the newest counts.
                 while let Ok(newer) = units.try_recv() {
-                    wanted = newer;
+                    wanted = (newer.0.or(wanted.0), newer.1);
                 }
                 keeper.write(&wanted);
             }
@@ -165,18 +195,23 @@ impl LastGood {
     }
 }
 
+/// The units, unless they are unchanged, and the addresses.
+type Update = (Option<Vec<Unit>>, Addresses);
+
 /// The thread that writes down what is good. Once this is dropped, nothing is written any more.
 pub(super) struct Keeping {
-    units: Option<mpsc::Sender<Vec<Unit>>>,
+    units: Option<mpsc::Sender<Update>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Keeping {
     /// Waits for no disk.
-    pub(super) fn tell(&self, units: Vec<Unit>) {
+    pub(super) fn tell(&self, units: Option<Vec<Unit>>, addresses: &Addresses) {
+        let mut addresses = addresses.clone();
+        addresses.retain(|_, it| !it.is_empty());
         if let Some(sender) = &self.units {
             // The thread is there for as long as this is.
-            let _ = sender.send(units);
+            let _ = sender.send((units, addresses));
         }
     }
 }
@@ -199,8 +234,8 @@ struct Keeper {
 }
 
 impl Keeper {
-    fn write(&mut self, units: &[Unit]) {
-        let result = self.try_write(units);
+    fn write(&mut self, update: &Update) {
+        let result = self.try_write(update);
         let error = result.err().map(|error| error.to_string());
         if let Some(error) = &error
             && self.told.as_ref() != Some(error)
@@ -212,7 +247,7 @@ impl Keeper {
     }
 
     /// Writes what is new and removes what is gone.
-    fn try_write(&mut self, units: &[Unit]) -> io::Result<()> {
+    fn try_write(&mut self, (units, addresses): &Update) -> io::Result<()> {
         let folder = &self.last_good.folder;
         if !folder.is_dir() {
             self.written.clear();
@@ -229,7 +264,10 @@ impl Keeper {
             file.finish()?;
             forget_others(folder);
         }
-        let mut result = Ok(());
+        let mut result = self.last_good.save_addresses(addresses);
+        let Some(units) = units else {
+            return result;
+        };
         for unit in units {
             if self.written.get(&unit.name) == Some(&unit.digest) {
                 continue;
@@ -297,7 +335,7 @@ impl Keeper {
         for entry in fs::read_dir(&self.last_good.folder)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            if name != OWNER && name != "lock" && !wanted.contains(&name) {
+            if ![OWNER, ADDRESSES, "lock"].contains(&&*name) && !wanted.contains(&name) {
                 fs::remove_file(entry.path())?;
             }
         }

@@ -10,34 +10,44 @@ use super::files::FileRules;
 use super::intern::Interner;
 use super::load::LoadedRoutes;
 use super::resolver::{Addresses, resolve_new};
+use crate::limits::fair_order;
 use crate::route::{RouteTable, RouteTarget};
 use crate::upstream::Upstream;
 
-/// Resolves the names in `routes` that are not `known`, and warns of those that fail. Blocks.
+/// Resolves the names in `routes` that are not `known`, and warns of those that fail. Those keep their `saved`
+/// addresses, if they have any. Blocks.
 pub(super) fn resolve(
     routes: &[LoadedRoutes],
     known: Option<&Addresses>,
+    mut saved: Addresses,
     name_servers: &[SocketAddr],
     warnings: &mut Vec<String>,
 ) -> Addresses {
     let mut new = Vec::new();
     for LoadedRoutes { file, content, .. } in routes {
+        let tenant = content.iter().next().map(|it| &it.tenant);
         for upstream in content.iter().flat_map(|it| &it.upstreams) {
             let names = upstream.endpoints.iter().filter_map(Endpoint::name);
             let names = names.filter(|name| !known.is_some_and(|it| it.contains_key(name)));
-            new.extend(names.map(|name| (file, &upstream.name, name)));
+            new.extend(names.map(|name| (tenant, 1, (file, &upstream.name, name))));
         }
     }
-    let found = resolve_new(new.iter().map(|it| it.2).collect(), name_servers);
-    for (file, upstream, name) in new {
+    let new = fair_order(new);
+    let found = resolve_new(new.iter().map(|(_, it)| it.2).collect(), name_servers);
+    for (_, (file, upstream, name)) in new {
         if found.get(name).is_none_or(Vec::is_empty) {
+            let effect = match saved.contains_key(name) {
+                true => "it keeps its last good addresses",
+                false => "it gets no requests until it resolves",
+            };
             warnings.push(format!(
-                "{}: upstreams.{upstream}: cannot resolve {name}; it gets no requests until it resolves",
+                "{}: upstreams.{upstream}: cannot resolve {name}; {effect}",
                 file.display()
             ));
         }
     }
-    found
+    saved.extend(found.into_iter().filter(|(_, it)| !it.is_empty()));
+    saved
 }
 
 /// The addresses of `endpoints` with their weights. An address that occurs twice has the first weight.
@@ -73,6 +83,7 @@ pub(super) fn readdress(
                 continue;
             }
             let new = interner.with_current_addresses(upstream);
+            new.succeed(upstream);
             for target in &mut made.targets {
                 if Arc::ptr_eq(&target.upstream, upstream) {
                     *target = Arc::new(RouteTarget {

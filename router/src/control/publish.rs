@@ -170,7 +170,7 @@ impl Control {
         metrics.include_tenants(Arc::clone(&built.interner.tenants));
         let keeper = last_good.keep();
         if let Some(keeper) = &keeper {
-            keeper.tell(built.units);
+            keeper.tell(Some(built.units), &built.files.addresses);
         }
         let files = Arc::new(built.files);
         Ok(Self {
@@ -282,6 +282,9 @@ impl Control {
         self.files.store(Arc::clone(&state.files));
         self.order_checks(checks::orders(&old_files, &state.files));
         state.release(&replaced);
+        if let Some(keeper) = &self.keeper {
+            keeper.tell(None, &state.files.addresses);
+        }
         self.metrics.control.registry_size(state.registry_size());
     }
 
@@ -485,6 +488,7 @@ impl Control {
             refused,
             units,
         } = merged;
+        new_files.succeed(files);
         let uncovered = uncovered::warnings(&new_files, &certificates, &read.router);
         let mut edit = Edit {
             table,
@@ -524,7 +528,7 @@ impl Control {
         self.metrics.control.registry_size(size);
         log::left_out(&outcome);
         if let Some(keeper) = &self.keeper {
-            keeper.tell(units);
+            keeper.tell(Some(units), &state.files.addresses);
         }
         InForce {
             changed,

@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 
 use super::Control;
 use super::resolver::{Addresses, Found, MOST_AT_ONCE, Resolver};
+use crate::limits::{fair_order, is_within_share};
 use crate::observe::metrics::Metrics;
 
 /// How often lookups are started and their results published.
@@ -22,9 +23,11 @@ const RETRY: Duration = Duration::from_secs(5);
 struct Schedule(HashMap<HostName, Entry>);
 
 struct Entry {
-    /// `None` while a lookup runs.
-    due: Option<Instant>,
-    is_failing: bool,
+    due: Instant,
+    /// The tenant that pays for the lookup in progress.
+    running: Option<Arc<str>>,
+    /// Why the last lookup failed.
+    error: Option<String>,
 }
 
 /// Runs for as long as the runtime does. A name that fails keeps its last good addresses.
@@ -40,7 +43,11 @@ pub async fn refresh_names(control: Arc<Control>, metrics: Arc<Metrics>) {
             let Ok((result, name)) = finished else {
                 continue;
             };
-            let is_news = schedule.finished(&name, result.as_ref().ok().map(|it| it.ttl), now);
+            let is_news = schedule.finished(
+                &name,
+                result.as_ref().map(|it| it.ttl).map_err(String::clone),
+                now,
+            );
             match result {
                 Ok(Found { addresses, .. }) => {
                     if is_news {
@@ -61,12 +68,19 @@ pub async fn refresh_names(control: Arc<Control>, metrics: Arc<Metrics>) {
                 Err(_) => {}
             }
         }
-        metrics.control.names_failing(schedule.failing());
+        metrics
+            .control
+            .names_failing
+            .store(Arc::new(schedule.failing()));
         if !changed.is_empty() {
             let control = Arc::clone(&control);
             let _ = tokio::task::spawn_blocking(move || control.apply_addresses(&changed)).await;
         }
-        let due = schedule.take_due(now, MOST_AT_ONCE - lookups.len());
+        let users = files
+            .upstreams
+            .iter()
+            .flat_map(|it| it.names().map(|name| (&it.tenant, name)));
+        let due = schedule.take_due(users, now, MOST_AT_ONCE - lookups.len());
         if !due.is_empty() {
             // A new one each time follows changes of /etc/resolv.conf, /etc/hosts and `name_servers`.
             let resolver = Resolver::new(&control.published().load().settings.name_servers);
@@ -81,37 +95,72 @@ pub async fn refresh_names(control: Arc<Control>, metrics: Arc<Metrics>) {
 impl Schedule {
     /// Tracks these names and no others. A new one is due at once.
     fn follow(&mut self, names: &Addresses, now: Instant) {
-        self.0.retain(|name, _| names.contains_key(name));
+        self.0
+            .retain(|name, it| it.running.is_some() || names.contains_key(name));
         for name in names.keys() {
             self.0.entry(name.clone()).or_insert(Entry {
-                due: Some(now),
-                is_failing: false,
+                due: now,
+                running: None,
+                error: None,
             });
         }
     }
 
-    /// At most `most` names to look up now. Those that failed last time come last, since they may be slow.
-    fn take_due(&mut self, now: Instant, most: usize) -> Vec<HostName> {
-        let is_due = |entry: &Entry| entry.due.is_some_and(|due| due <= now);
-        let mut due: Vec<_> = self.0.iter_mut().filter(|it| is_due(it.1)).collect();
-        due.sort_unstable_by_key(|(_, entry)| (entry.is_failing, entry.due));
-        let start = |(name, entry): (&HostName, &mut Entry)| {
-            entry.due = None;
-            name.clone()
-        };
-        due.into_iter().take(most).map(start).collect()
+    /// The names to look up in `free` slots, within the share of a tenant that uses them. Of one tenant's names, those that
+    /// failed last time come last, since they may be slow.
+    fn take_due<'a>(
+        &mut self,
+        users: impl Iterator<Item = (&'a Arc<str>, &'a HostName)>,
+        now: Instant,
+        free: usize,
+    ) -> Vec<HostName> {
+        let mut held = HashMap::<Arc<str>, usize>::new();
+        for tenant in self.0.values().filter_map(|it| it.running.clone()) {
+            *held.entry(tenant).or_default() += 1;
+        }
+        let mut due = Vec::from_iter(users.filter(|(_, name)| self.0[*name].due <= now));
+        due.sort_by_cached_key(|(_, name)| {
+            let entry = &self.0[*name];
+            (entry.running.is_none(), entry.error.is_some(), entry.due)
+        });
+        let mut started = Vec::new();
+        for (_, (tenant, name)) in fair_order(due.into_iter().map(|it| (it.0, 1, it))) {
+            let own = held.entry(Arc::clone(tenant)).or_default();
+            if is_within_share(*own, started.len(), free)
+                && let Some(entry) = self.0.get_mut(name).filter(|it| it.running.is_none())
+            {
+                entry.running = Some(Arc::clone(tenant));
+                *own += 1;
+                started.push(name.clone());
+            }
+        }
+        started
     }
 
-    /// Notes a result: its TTL, or `None` for a failure. True if the name starts or stops failing.
-    fn finished(&mut self, name: &HostName, ttl: Option<Duration>, now: Instant) -> bool {
+    /// Notes a result: its TTL, or an error. True if the name starts or stops failing.
+    fn finished(
+        &mut self,
+        name: &HostName,
+        result: Result<Duration, String>,
+        now: Instant,
+    ) -> bool {
         self.0.get_mut(name).is_some_and(|entry| {
-            entry.due = Some(now + ttl.unwrap_or(RETRY));
-            std::mem::replace(&mut entry.is_failing, ttl.is_none()) != ttl.is_none()
+            let is_news = entry.error.is_some() != result.is_err();
+            *entry = Entry {
+                due: now + *result.as_ref().unwrap_or(&RETRY),
+                running: None,
+                error: result.err(),
+            };
+            is_news
         })
     }
 
-    fn failing(&self) -> u64 {
-        self.0.values().filter(|it| it.is_failing).count() as u64
+    /// The names whose last lookup failed, with the errors.
+    fn failing(&self) -> Vec<(HostName, String)> {
+        self.0
+            .iter()
+            .filter_map(|(name, it)| Some((name.clone(), it.error.clone()?)))
+            .collect()
     }
 }
 
@@ -122,22 +171,47 @@ mod tests {
     #[test]
     fn a_name_is_due_after_its_ttl_and_sooner_after_a_failure() {
         let [good, bad] = ["good.test", "bad.test"].map(|it| HostName::parse(it).unwrap());
-        let start = Instant::now();
-        let at = |seconds| start + Duration::from_secs(seconds);
+        let (start, tenant) = (Instant::now(), Arc::from("acme"));
+        let due = |schedule: &mut Schedule, seconds, free| {
+            schedule.take_due(
+                [(&tenant, &good), (&tenant, &bad)].into_iter(),
+                start + Duration::from_secs(seconds),
+                free,
+            )
+        };
         let mut schedule = Schedule::default();
         schedule.follow(&[&good, &bad].map(|it| (it.clone(), vec![])).into(), start);
-        assert_eq!(schedule.take_due(start, 9).len(), 2);
-        assert_eq!(schedule.take_due(at(99), 9), [], "both are running");
+        assert_eq!(due(&mut schedule, 0, 9).len(), 2);
+        assert_eq!(due(&mut schedule, 99, 9), [], "both are running");
 
-        assert!(!schedule.finished(&good, Some(Duration::from_secs(30)), start));
-        assert!(schedule.finished(&bad, None, start));
-        assert_eq!(schedule.take_due(at(4), 9), []);
-        assert_eq!(schedule.take_due(at(29), 9), std::slice::from_ref(&bad));
-        assert!(!schedule.finished(&bad, None, start), "reported once");
-        assert_eq!(schedule.take_due(at(30), 1), [good]);
+        assert!(!schedule.finished(&good, Ok(Duration::from_secs(30)), start));
+        assert!(schedule.finished(&bad, Err("timeout".into()), start));
+        assert_eq!(due(&mut schedule, 4, 9), []);
+        assert_eq!(due(&mut schedule, 29, 9), std::slice::from_ref(&bad));
+        assert!(
+            !schedule.finished(&bad, Err("timeout".into()), start),
+            "reported once"
+        );
+        assert_eq!(due(&mut schedule, 30, 1), [good]);
 
-        assert_eq!(schedule.failing(), 1);
+        assert_eq!(schedule.failing(), [(bad, "timeout".into())]);
         schedule.follow(&Addresses::new(), start);
-        assert_eq!(schedule.failing(), 0);
+        assert_eq!(schedule.failing(), []);
+    }
+
+    #[test]
+    fn unanswered_names_do_not_hold_up_another_tenants_name() {
+        let names =
+            Vec::from_iter((0..256).map(|it| HostName::parse(&format!("n{it}.test")).unwrap()));
+        let (now, [greedy, neighbour]) = (Instant::now(), ["acme", "globex"].map(Arc::from));
+        let mut schedule = Schedule::default();
+        schedule.follow(&names.iter().map(|it| (it.clone(), vec![])).collect(), now);
+        let users = names.iter().map(|it| (&greedy, it));
+        let free = MOST_AT_ONCE - schedule.take_due(users.clone(), now, MOST_AT_ONCE).len();
+        // Even one that the first tenant lists too.
+        assert_eq!(
+            schedule.take_due(users.chain([(&neighbour, &names[255])]), now, free),
+            names[255..]
+        );
     }
 }

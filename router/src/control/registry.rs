@@ -421,6 +421,9 @@ impl Edit<'_> {
             limits: TrafficLimits::default(),
         };
         let upstream = self.interner.upstream(spec, endpoints, None);
+        if let Some(before) = before {
+            upstream.succeed(&before.upstream);
+        }
         if let Some(before) = before
             && Arc::ptr_eq(&before.upstream, &upstream)
             && before.shared == route.shared

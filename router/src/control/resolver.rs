@@ -1,6 +1,6 @@
 //! Looks up the addresses of endpoints that are given by DNS name.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
@@ -27,9 +27,9 @@ const LONGEST_TTL: Duration = Duration::from_secs(300);
 /// How long loading the configuration waits for all new names together.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A resolver, or why there is none.
+/// Resolvers for A and for AAAA records, or why there are none.
 #[derive(Clone)]
-pub(super) struct Resolver(Result<TokioResolver, NetError>);
+pub(super) struct Resolver(Result<[TokioResolver; 2], NetError>);
 
 /// A successful lookup.
 pub(super) struct Found {
@@ -41,23 +41,34 @@ pub(super) struct Found {
 impl Resolver {
     /// Queries `name_servers`, or else those in `/etc/resolv.conf`. Reads that file and `/etc/hosts` now.
     pub(super) fn new(name_servers: &[SocketAddr]) -> Self {
-        let builder = match name_servers {
-            [] => TokioResolver::builder_tokio(),
-            _ => Ok(TokioResolver::builder_with_config(
-                ResolverConfig::from_name_servers(name_servers.iter().map(name_server).collect()),
-                TokioRuntimeProvider::default(),
-            )),
-        };
-        Self(builder.and_then(|mut builder| {
-            builder.options_mut().ip_strategy = LookupIpStrategy::Ipv4thenIpv6;
+        let build = |strategy| {
+            let mut builder = match name_servers {
+                [] => TokioResolver::builder_tokio()?,
+                _ => TokioResolver::builder_with_config(
+                    ResolverConfig::from_name_servers(
+                        name_servers.iter().map(name_server).collect(),
+                    ),
+                    TokioRuntimeProvider::default(),
+                ),
+            };
+            builder.options_mut().ip_strategy = strategy;
             builder.build()
-        }))
+        };
+        Self(
+            build(LookupIpStrategy::Ipv4Only)
+                .and_then(|v4| Ok([v4, build(LookupIpStrategy::Ipv6Only)?])),
+        )
     }
 
     /// Resolves a name; an error says why it has no address.
     pub(super) async fn look_up(&self, name: &HostName) -> Result<Found, String> {
-        let resolver = self.0.as_ref().map_err(ToString::to_string)?;
-        let lookup = match resolver.lookup_ip(name.as_str()).await {
+        let [v4, v6] = self.0.as_ref().map_err(ToString::to_string)?;
+        let result = match v4.lookup_ip(name.as_str()).await {
+            // Only then: a failed query must not replace working addresses with ones that may be unreachable.
+            Err(error) if error.is_no_records_found() => v6.lookup_ip(name.as_str()).await,
+            result => result,
+        };
+        let lookup = match result {
             Ok(lookup) => lookup,
             Err(error) if error.is_no_records_found() => return Err("no such record".to_owned()),
             Err(error) => return Err(error.to_string()),
@@ -94,7 +105,12 @@ fn name_server(address: &SocketAddr) -> NameServerConfig {
 /// Resolves names before their routes become active, so that the first request has an endpoint. A name that fails or
 /// takes too long gets no address. Blocks.
 pub(super) fn resolve_new(names: Vec<&HostName>, name_servers: &[SocketAddr]) -> Addresses {
-    let mut found: Addresses = names.into_iter().map(|it| (it.clone(), vec![])).collect();
+    let mut found = Addresses::new();
+    let mut waiting: VecDeque<_> = names
+        .into_iter()
+        .filter(|&it| found.insert(it.clone(), vec![]).is_none())
+        .cloned()
+        .collect();
     if found.is_empty() {
         return found;
     }
@@ -102,12 +118,12 @@ pub(super) fn resolve_new(names: Vec<&HostName>, name_servers: &[SocketAddr]) ->
     let Ok(runtime) = runtime.enable_all().build() else {
         return found;
     };
-    let mut waiting: Vec<HostName> = found.keys().cloned().collect();
+
     let all = async {
         let (resolver, mut lookups) = (Resolver::new(name_servers), JoinSet::new());
         loop {
             while lookups.len() < MOST_AT_ONCE
-                && let Some(name) = waiting.pop()
+                && let Some(name) = waiting.pop_front()
             {
                 let resolver = resolver.clone();
                 lookups.spawn(async move { (resolver.look_up(&name).await, name) });

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use crate::http1::rewrite::Forwarding;
 use crate::observe::access_log::Tls;
 use crate::tls::CertEntry;
+use crate::worker::ClientSocket;
 
 /// A client whose TLS handshake is done.
 pub(crate) struct Client {
+    pub(crate) socket: ClientSocket,
     /// Its address, as the socket says.
     pub(crate) peer: SocketAddr,
     /// The listener's port.

@@ -16,8 +16,10 @@ use crate::upstream::{self, Stream};
 /// What an exchange waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Awaited {
-    /// The client is to send more of the request, or to take more of the answer.
+    /// The client is to send more of the request.
     Client,
+    /// The client is to take more of the response.
+    Reader,
     /// The endpoint is to take more of the request.
     Endpoint,
     /// The head of the answer, and nothing else.
@@ -30,7 +32,7 @@ impl Awaited {
     /// For how long; `None` is for ever.
     fn patience(self, timeouts: &Timeouts) -> Option<Duration> {
         match self {
-            Self::Client | Self::Endpoint => Some(timeouts.body_idle),
+            Self::Client | Self::Reader | Self::Endpoint => Some(timeouts.body_idle),
             Self::Head => Some(timeouts.response_head).filter(|it| !it.is_zero()),
             Self::Body => Some(timeouts.response_idle),
         }
@@ -39,7 +41,7 @@ impl Awaited {
     /// What it is called if nothing comes.
     fn failure(self) -> Failure {
         match self {
-            Self::Client => Failure::ClientStalled,
+            Self::Client | Self::Reader => Failure::ClientStalled,
             Self::Endpoint | Self::Head | Self::Body => Failure::UpstreamStalled,
         }
     }
@@ -64,6 +66,7 @@ impl Deadline {
         timer: &Timer,
         cx: &mut Context<'_>,
     ) -> Poll<Failure> {
+        timer.set_blocked(matches!(awaited, Awaited::Reader | Awaited::Endpoint));
         let patience = awaited.patience(timeouts);
         // How long a request may stay unacknowledged.
         let look = upstream::patience(timeouts.connect);

@@ -45,7 +45,7 @@ struct Connection<C> {
     io: C,
     client: Client,
     worker: Rc<Worker>,
-    timer: Timer,
+    timer: Rc<Timer>,
     /// Bytes of the client that no request has claimed yet.
     input: BytesMut,
     /// The request's head as it goes to the endpoint, kept for a second attempt.
@@ -91,7 +91,7 @@ pub(crate) fn serve<C>(io: C, client: Client, worker: Rc<Worker>) -> impl Future
 where
     C: AsyncBufRead + AsyncWrite + Unpin,
 {
-    let timer = worker.timers.timer();
+    let timer = client.socket.timer();
     timer.mark_new();
     let mut connection = Connection {
         io,
@@ -147,6 +147,9 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
                 }
             };
             log.end(&self.worker);
+            if persistent.is_some() {
+                self.timer.set_blocked(false);
+            }
             match persistent {
                 Some(true) => {}
                 Some(false) => {
@@ -247,7 +250,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         let address = log.client_address(&settings, &self.client, request.all_fields());
         let admitted = address.and_then(|address| {
             let target = decide(&snapshot, &self.client.certificate, request.host.name)?;
-            log.routed(target);
+            log.routed(target, request.host.name, &self.client.socket, &self.worker);
             let admitted = policy::admit(&self.worker, settings, target, address, request.framing)?;
             Ok((address, admitted))
         });
@@ -317,6 +320,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
     /// Otherwise the flag says whether it may carry another request.
     async fn forward(&mut self, plan: Plan, log: &mut Transaction) -> Option<bool> {
         let worker = Rc::clone(&self.worker);
+        let _serving = self.client.socket.serving();
         let settings = &plan.settings;
         let upstream = plan.admitted.upstream();
         let draining = || worker.is_draining();
@@ -364,7 +368,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             let verdict = verdict(status, failure, lease.reused, || log.age());
             worker
                 .pools
-                .report(upstream, &lease.active, verdict, settings);
+                .report(upstream, &lease.active, log.host, verdict, settings);
             match result {
                 Ok(end) if end.switched => {
                     worker.buffers.give(request.outbox);

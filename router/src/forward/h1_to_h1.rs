@@ -171,7 +171,7 @@ impl<'a, C: AsyncBufRead + AsyncWrite + Unpin> Exchange<'a, C> {
 
     fn awaits(&self) -> Awaited {
         if self.response.is_sending() {
-            Awaited::Client
+            Awaited::Reader
         } else if self.request.is_sending() && !self.request_broken {
             Awaited::Endpoint
         } else if self.phase != Phase::Head {

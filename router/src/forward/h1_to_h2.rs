@@ -185,6 +185,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Client<'_, C> {
                 return Poll::Ready(Err(Failure::ClientGone));
             }
             let sending = !self.out.is_empty() || self.unflushed;
+            by.1.set_blocked(sending || arrived.is_upload_blocked());
             stall.poll((moved, sending), by, cx).map(Err)
         })
         .await

@@ -67,7 +67,7 @@ where
         };
         (connect, snapshot.settings.timeouts.client_idle)
     };
-    let timer = worker.timers.timer();
+    let timer = client.socket.timer();
     timer.set(idle);
     timer.mark_new();
     let connected = tokio::select! {
@@ -84,7 +84,8 @@ where
         timer,
         idle,
         streams,
-        window: Window::new(Rc::clone(&worker.lent)),
+        window: Window::new(),
+        unflushed_streams: 0,
         ping: None,
         busy: true,
         marked_idle: true,
@@ -114,10 +115,12 @@ struct Session<C: AsyncRead + AsyncWrite + Unpin> {
     connection: Connection<Coalesced<Replacing<Unended<C>>>, Bytes>,
     flusher: Flusher<Replacing<Unended<C>>>,
     client: Rc<Client>,
-    timer: Timer,
+    timer: Rc<Timer>,
     idle: Duration,
     streams: Rc<Streams>,
     window: Window,
+    /// Streams that have been open since the last complete flush. Each may have left data in h2.
+    unflushed_streams: usize,
     /// Present once the window has asked for it.
     ping: Option<PingPong>,
     busy: bool,
@@ -167,7 +170,14 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
                 ControlFlow::Continue(false) => break,
                 ControlFlow::Break(()) => {
                     // The last words (GOAWAY) have to leave as well.
-                    return self.flusher.poll_flush(cx).map(|_| ());
+                    if self.flusher.poll_flush(cx).is_ready() {
+                        self.timer.set_blocked(false);
+                        return Poll::Ready(());
+                    }
+                    if std::mem::take(&mut self.busy) {
+                        self.timer.set(self.idle);
+                    }
+                    return self.timer.poll_expired(cx);
                 }
             }
         }
@@ -200,6 +210,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
             self.timer.set(if wide { WIDE } else { self.idle });
         }
         self.busy = busy;
+        self.note_backlog(flushed.is_ready());
         if !busy && !self.marked_idle && flushed.is_ready() && !self.connection.has_streams() {
             self.marked_idle = true;
             self.timer.mark_idle();
@@ -218,6 +229,19 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
         Poll::Pending
     }
 
+    /// Charges the connection for what h2 holds, which includes the last bytes of finished streams.
+    fn note_backlog(&mut self, is_flushed: bool) {
+        if is_flushed {
+            self.unflushed_streams = self.streams.open.get();
+            self.timer
+                .set_blocked(!self.busy && self.connection.has_streams());
+        } else {
+            let most = self.worker.settings().limits.h2_streams as usize;
+            self.timer
+                .set_backlog(self.unflushed_streams.clamp(1, most) * SEND_BUFFER);
+        }
+    }
+
     /// Takes one stream. False: there is none now. Break: the connection is over.
     fn accept(&mut self, cx: &mut Context<'_>) -> ControlFlow<(), bool> {
         match self.connection.poll_accept(cx) {
@@ -225,6 +249,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
                 if std::mem::take(&mut self.marked_idle) {
                     self.timer.mark_busy();
                 }
+                self.unflushed_streams += 1;
                 self.streams.paths.restore(&mut request);
                 let client = Rc::clone(&self.client);
                 let worker = Rc::clone(&self.worker);
@@ -294,14 +319,18 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
         }
     }
 
-    /// Announces a window for each stream. False: the client has not acknowledged the last one.
+    /// Announces a window for each stream. False: the client has not acknowledged the last one, or the tenant has its share.
     fn set_window(&mut self, bytes: u32) -> bool {
-        if self.connection.set_initial_window_size(bytes).is_err() {
+        let announce = || self.connection.set_initial_window_size(bytes).is_ok();
+        if !self
+            .window
+            .set(bytes, &self.client.socket.account(), announce)
+        {
             return false;
         }
         let all = CONNECTION_WINDOW + bytes - window::USUAL;
         self.connection.set_target_window_size(all);
-        self.window.set(bytes);
+
         true
     }
 

@@ -17,7 +17,6 @@ use super::flow::make_room;
 use super::h2_request::fields;
 use super::policy::RequestSettings;
 use super::stream::Reply;
-use super::window;
 use crate::http1::FieldSlots;
 use crate::http1::body::{self, BodyDecoder, Decoded, Event};
 use crate::http1::head::Framing;
@@ -30,9 +29,6 @@ use crate::worker::Buffers;
 
 /// Answers up to this size are copied, so that the buffer they came in is free at once.
 const COPIED: usize = 4096;
-/// An upload from this size on may get a window that depends on what its endpoint takes.
-const LONG: u64 = window::USUAL as u64;
-
 /// A stream and its connection of HTTP/1.1, under way.
 pub(crate) struct StreamExchange<'a> {
     reply: &'a mut Reply,
@@ -179,7 +175,7 @@ impl<'a> StreamExchange<'a> {
             }
         } else if !self.pending.is_empty() {
             // Bytes are here and the client's window is closed.
-            Awaited::Client
+            Awaited::Reader
         } else {
             Awaited::Body
         }
@@ -219,9 +215,6 @@ impl<'a> StreamExchange<'a> {
             }
             match request.poll_data(cx) {
                 Poll::Ready(Some(Ok(data))) => {
-                    if self.request_bytes < LONG && self.request_bytes + data.len() as u64 >= LONG {
-                        self.stream.keep_queue_short();
-                    }
                     self.request_bytes += data.len() as u64;
                     if self.request_bytes > self.settings.body_limit() {
                         return Err(Failure::BODY_TOO_LARGE);

@@ -43,7 +43,7 @@ pub(crate) async fn forward(
     upstream: &Arc<Upstream>,
     log: &mut Transaction,
 ) -> Result<(), Failed> {
-    let timer = worker.timers.timer();
+    let timer = worker.timers.stream_timer(log.account(worker));
     let bodyless = framing.is_bodyless() || body.is_end_stream();
     let mut client = Client {
         reply,
@@ -108,6 +108,7 @@ impl Client<'_> {
                 return Poll::Ready(Err(Failure::ClientGone));
             }
             let sending = !pending.is_empty();
+            by.1.set_blocked(sending || arrived.is_upload_blocked());
             stall.poll((moved, sending), by, cx).map(Err)
         })
         .await

@@ -26,7 +26,7 @@ use crate::http1::response::Fault;
 use crate::http1::rewrite::{self, FieldSink, Forwarding};
 use crate::http1::target;
 use crate::timers::Timer;
-use crate::upstream::{Active, Place, Upstream};
+use crate::upstream::{Active, HostId, Place, Upstream};
 use crate::worker::Worker;
 
 /// A request's head as HTTP/2 wants it (RFC 9113, section 8.3.1). Fields follow the same policy as
@@ -80,6 +80,7 @@ pub(crate) struct Arrived {
     /// After the streams, so that nobody takes the place before they have ended.
     place: Place,
     active: Active,
+    host: HostId,
 }
 
 impl Arrived {
@@ -98,7 +99,11 @@ impl Arrived {
         );
         worker
             .pools
-            .report(upstream, &self.active, verdict, settings);
+            .report(upstream, &self.active, self.host, verdict, settings);
+    }
+
+    pub(crate) fn is_upload_blocked(&self) -> bool {
+        self.upload.awaits() == Awaits::Endpoint
     }
 
     /// Moves the rest of the request on. True if anything moved.
@@ -176,7 +181,7 @@ pub(crate) async fn send(
             });
             worker
                 .pools
-                .report(upstream, &lease.active, verdict, settings);
+                .report(upstream, &lease.active, log.host, verdict, settings);
         };
         let (error, unread) = match lease.place.open(request, bodyless) {
             Ok((answer, mut out)) => {
@@ -198,6 +203,7 @@ pub(crate) async fn send(
                             out,
                             place: lease.place,
                             active: lease.active,
+                            host: log.host,
                         });
                     }
                     Err(Broken::Exchange(failure)) => {
@@ -275,6 +281,7 @@ async fn exchange<S: Source>(
         }
         if moved || awaited != Some(upload.awaits()) {
             awaited = Some(upload.awaits());
+            timer.set_blocked(awaited == Some(Awaits::Endpoint));
             match patience::<S>(upload.awaits(), settings.timeouts()) {
                 Some(patience) => timer.set(patience),
                 None => timer.clear(),

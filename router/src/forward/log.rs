@@ -10,11 +10,13 @@ use super::edits::Edits;
 use super::failure::Failure;
 use super::ids::{self, Ids};
 use super::respond::Answer;
+use crate::limits::Account;
 use crate::observe::access_log::{Record, RequestLine};
 use crate::observe::metrics::{ClientProtocol, UpstreamConnection};
 use crate::route::RouteTarget;
 use crate::settings::Settings;
-use crate::worker::Worker;
+use crate::upstream::HostId;
+use crate::worker::{ClientSocket, Worker};
 
 /// One request, from its head's last byte to its answer's.
 pub(crate) struct Transaction {
@@ -23,6 +25,9 @@ pub(crate) struct Transaction {
     record: Option<Box<Record>>,
     /// Changes to its headers, if the settings or the route ask for any.
     pub(crate) edits: Option<Rc<Edits>>,
+    /// Its route's tenant.
+    account: Option<Rc<Account>>,
+    pub(crate) host: HostId,
     status: u16,
     reason: Option<&'static str>,
     request_bytes: u64,
@@ -37,6 +42,8 @@ impl Transaction {
             protocol,
             record: None,
             edits: None,
+            account: None,
+            host: HostId::default(),
             status: 0,
             reason: None,
             request_bytes: 0,
@@ -115,8 +122,21 @@ impl Transaction {
         self.record.is_some()
     }
 
-    /// Where the request goes.
-    pub(crate) fn routed(&mut self, target: &RouteTarget) {
+    /// Who pays for the request.
+    pub(crate) fn account<'a>(&'a self, worker: &'a Worker) -> &'a Rc<Account> {
+        self.account.as_ref().unwrap_or(worker.pools.anonymous())
+    }
+
+    /// Where the request goes. From now on that tenant pays for its connection too.
+    pub(crate) fn routed(
+        &mut self,
+        target: &RouteTarget,
+        host: &str,
+        socket: &ClientSocket,
+        worker: &Worker,
+    ) {
+        socket.charge_to(self.account.insert(worker.pools.account(&target.upstream)));
+        self.host = HostId::of(host);
         if !target.policy.is_empty() && Edits::are_needed_for(&target.policy) {
             Rc::make_mut(self.edits.get_or_insert_default()).policy = target.policy.clone();
         }
@@ -175,19 +195,26 @@ impl Transaction {
     }
 
     /// The answer is complete, or given up.
-    pub(crate) fn end(self, worker: &Worker) {
+    pub(crate) fn end(mut self, worker: &Worker) {
         let duration = self.started.elapsed();
         let metrics = &worker.metrics;
         metrics.request(self.protocol, self.status, duration);
         metrics.bytes_from_clients.add(self.request_bytes);
         metrics.bytes_to_clients.add(self.response_bytes);
-        if let Some(mut record) = self.record {
+        let latency = (self.protocol != ClientProtocol::Passthrough).then_some(duration);
+        self.account(worker).traffic.borrow_mut().request(
+            self.status,
+            latency,
+            self.request_bytes,
+            self.response_bytes,
+        );
+        if let Some(mut record) = self.record.take() {
             record.status = self.status;
             record.reason = self.reason;
             record.request_bytes = self.request_bytes;
             record.response_bytes = self.response_bytes;
             record.duration = duration;
-            worker.log.borrow_mut().push(*record);
+            worker.log.borrow_mut().push(*record, self.account(worker));
         }
     }
 }

@@ -10,7 +10,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use self::relay::relay;
 use super::attempts::Attempts;
@@ -25,7 +24,7 @@ use crate::proxy_protocol::{self, Addresses};
 use crate::route::RouteTarget;
 use crate::timers::Timer;
 use crate::upstream::{Admitted, Stream};
-use crate::worker::Worker;
+use crate::worker::{ClientSocket, Worker};
 
 /// Fatal alerts, each a record of its own (RFC 8446, section 6).
 const ACCESS_DENIED: [u8; 7] = [21, 3, 3, 0, 2, 2, 49];
@@ -36,7 +35,7 @@ const RELAYED: u16 = 200;
 
 /// A client whose ClientHello names a passthrough route.
 pub(crate) struct Passing {
-    pub(crate) tcp: TcpStream,
+    pub(crate) tcp: ClientSocket,
     pub(crate) peer: SocketAddr,
     pub(crate) local: SocketAddr,
     /// The server name in the ClientHello.
@@ -53,7 +52,7 @@ pub(crate) async fn serve(mut client: Passing, target: Arc<RouteTarget>, worker:
     if settings.access_log {
         log.passed(client.peer, &client.name);
     }
-    log.routed(&target);
+    log.routed(&target, &client.name, &client.tcp, &worker);
     let admitted = policy::admit(&worker, settings, &target, client.peer.ip(), Framing::None);
     drop(target);
     let result = match admitted {
@@ -68,7 +67,7 @@ pub(crate) async fn serve(mut client: Passing, target: Arc<RouteTarget>, worker:
             _ => INTERNAL_ERROR,
         };
         // Nothing was sent before, so the socket has room.
-        let sent = client.tcp.try_write(&alert).unwrap_or(0);
+        let sent = client.tcp.tcp().try_write(&alert).unwrap_or(0);
         log.answered(&worker, answer, sent);
     }
     log.end(&worker);
@@ -90,7 +89,7 @@ async fn forward(
         };
         opening.splice(..0, proxy_protocol::write(Some(addresses)));
     }
-    let timer = worker.timers.timer();
+    let (timer, _serving) = (client.tcp.timer(), client.tcp.serving());
     let mut attempts = Attempts::default();
     let (mut lease, reply) = loop {
         // Boxed: an open connection does not need the room.
@@ -102,7 +101,7 @@ async fn forward(
         let status = reply.is_ok().then_some(RELAYED);
         let verdict = verdict(status, reply.as_ref().err(), true, || log.age());
         let pools = &worker.pools;
-        pools.report(upstream, &lease.active, verdict, settings);
+        pools.report(upstream, &lease.active, log.host, verdict, settings);
         match reply {
             Ok(reply) => break (lease, reply),
             // Until the endpoint has replied, the client cannot tell which one got its ClientHello.
@@ -119,14 +118,7 @@ async fn forward(
         return Err(Answer::new(502, "upstream-tls-failed"));
     };
     worker.metrics.passthrough_open.increment();
-    let [up, down] = relay(
-        &mut client.tcp,
-        endpoint,
-        reply,
-        &timer,
-        settings.timeouts(),
-    )
-    .await;
+    let [up, down] = relay(&client.tcp, endpoint, reply, &timer, settings.timeouts()).await;
     worker.metrics.passthrough_open.decrement();
     log.transferred(Some(RELAYED), hello_bytes + up, down);
     Ok(())

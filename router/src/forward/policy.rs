@@ -3,8 +3,6 @@
 use std::net::IpAddr;
 use std::ops::Deref;
 use std::rc::Rc;
-use std::sync::LazyLock;
-use std::time::Instant;
 
 use config::route::RouteOptions;
 use config::router::Timeouts;
@@ -15,6 +13,7 @@ use crate::http1::head::Framing;
 use crate::limits::clients::{ClientLimit, ClientPermit};
 use crate::route::RouteTarget;
 use crate::settings::Settings;
+use crate::traffic::EPOCH;
 use crate::upstream::Admitted;
 use crate::worker::Worker;
 
@@ -79,7 +78,6 @@ fn admit_client(
     target: &RouteTarget,
     client: IpAddr,
 ) -> Result<Box<RouteSettings>, Answer> {
-    static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
     let now = u64::try_from(EPOCH.elapsed().as_nanos()).unwrap_or(u64::MAX / 2);
     let clients = &target.upstream.owner.clients;
     Ok(Box::new(RouteSettings {

@@ -132,8 +132,9 @@ async fn forward(
     let path = path(parts)?;
     let address = log.client_address(&settings, client, fields(&parts.headers))?;
     let target = decide(&snapshot, &client.certificate, authority.name)?;
-    log.routed(target);
+    log.routed(target, authority.name, &client.socket, worker);
     let (admitted, settings) = &policy::admit(worker, settings, target, address, framing)?;
+    let _serving = client.socket.serving();
     reply.edits.clone_from(&log.edits);
     let upstream = admitted.upstream();
     drop(snapshot);
@@ -166,7 +167,7 @@ async fn forward(
     loop {
         let mut lease = attempts.lease(&worker.pools, upstream, settings).await?;
         log.attempted(worker, lease.address(), lease.reused);
-        let timer = worker.timers.timer();
+        let timer = worker.timers.stream_timer(log.account(worker));
         let mut exchange = StreamExchange::new(
             (reply, &mut lease.stream),
             (body.take_if(|_| !bodyless), framing),
@@ -185,7 +186,7 @@ async fn forward(
         let verdict = verdict(status, failure, lease.reused, || log.age());
         worker
             .pools
-            .report(upstream, &lease.active, verdict, settings);
+            .report(upstream, &lease.active, log.host, verdict, settings);
         match result {
             Ok(()) => {
                 if persistent {

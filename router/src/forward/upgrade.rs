@@ -79,6 +79,7 @@ pub(crate) async fn tunnel<C>(
         if progress {
             timer.set(settings.timeouts().upgraded_idle);
         }
+        timer.set_blocked(up.flow.is_sending() || down.flow.is_sending());
         timer.poll_expired(cx)
     })
     .await;

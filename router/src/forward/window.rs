@@ -10,11 +10,12 @@
 //! That happens only if the client has used it up and endpoints keep up with the client. Of a client
 //! whose endpoint is slow no more is kept than without this. And should endpoints keep up first and
 //! stop then, what comes is bounded all the same: what a window has beyond the usual is lent, and a
-//! worker has so much to lend and no more.
+//! worker has so much to lend and no more. Each tenant has a share of that.
 
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use crate::worker::Lent;
+use crate::limits::{Account, Claim, Shared};
 
 /// Bytes that a client may send on a stream before we take them. Envoy's edge default.
 pub(super) const USUAL: u32 = 64 * 1024;
@@ -24,13 +25,14 @@ const MOST: u32 = 4 * 1024 * 1024;
 /// needs none.
 const FASTEST: f64 = 125e6;
 /// Bytes that one worker lends to all of its clients together.
-const MOST_LENT: u32 = 64 * 1024 * 1024;
+const MOST_LENT: usize = 64 * 1024 * 1024;
 
 /// The window that all streams of one connection have.
 pub(super) struct Window {
     bytes: u32,
     line: Line,
-    lent: Lent,
+    /// One for each time that it grew.
+    claims: Vec<Claim>,
 }
 
 /// What is known of the way to the client.
@@ -52,16 +54,16 @@ pub(super) enum Next {
     Nothing,
     /// Send a PING, and tell [`Window::answered`].
     Ask,
-    /// Announce this window, and tell [`Window::set`].
+    /// [`Window::set`] this size.
     Grow(u32),
 }
 
 impl Window {
-    pub(super) fn new(lent: Lent) -> Self {
+    pub(super) fn new() -> Self {
         Self {
             bytes: USUAL,
             line: Line::Unknown,
-            lent,
+            claims: Vec::new(),
         }
     }
 
@@ -90,8 +92,8 @@ impl Window {
                 let in_time = now.duration_since(*since) <= *round_trip * 2;
                 (*since, *before) = (now, taken);
                 let wanted = self.bytes.saturating_mul(4).min(most(*round_trip));
-                let left = MOST_LENT.saturating_sub(self.lent.get());
-                match in_time && wanted > self.bytes && wanted - self.bytes <= left {
+
+                match in_time && wanted > self.bytes {
                     true => Next::Grow(wanted),
                     false => Next::Nothing,
                 }
@@ -111,16 +113,25 @@ impl Window {
         }
     }
 
-    /// The client has been told of this window.
-    pub(super) fn set(&mut self, bytes: u32) {
-        self.lent.set(self.lent.get() + bytes - self.bytes);
+    /// Changes the size to a larger one or to [`USUAL`], if the tenant's share has room and `announce` succeeds.
+    pub(super) fn set(
+        &mut self,
+        bytes: u32,
+        account: &Rc<Account>,
+        announce: impl FnOnce() -> bool,
+    ) -> bool {
+        let growth = bytes
+            .checked_sub(self.bytes)
+            .map(|it| account.try_claim(Shared::UploadCredit, it as usize, MOST_LENT));
+        if matches!(growth, Some(None)) || !announce() {
+            return false;
+        }
+        match growth.flatten() {
+            Some(claim) => self.claims.push(claim),
+            None => self.claims.clear(),
+        }
         self.bytes = bytes;
-    }
-}
-
-impl Drop for Window {
-    fn drop(&mut self) {
-        self.set(USUAL);
+        true
     }
 }
 
@@ -136,16 +147,14 @@ fn most(round_trip: Duration) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use std::rc::Rc;
-
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
 
     /// A window after an upload whose every round trip brings what the window allows, of which the
     /// endpoint takes at most `endpoint` bytes.
-    fn after(rounds: u32, round_trip: Duration, endpoint: u64, lent: &Lent) -> Window {
-        let mut window = Window::new(Rc::clone(lent));
+    fn after(rounds: u32, round_trip: Duration, endpoint: u64, lent: &Rc<Account>) -> Window {
+        let mut window = Window::new();
         let (mut now, mut taken) = (Instant::now(), 0);
         for _ in 0..rounds {
             taken += u64::from(window.bytes).min(endpoint);
@@ -153,7 +162,7 @@ mod tests {
                 window.answered(taken, now);
             }
             if let Next::Grow(bytes) = window.next(taken, || now) {
-                window.set(bytes);
+                window.set(bytes, lent, || true);
             }
             now += round_trip;
         }
@@ -162,12 +171,19 @@ mod tests {
 
     #[test]
     fn a_long_line_is_filled() {
-        let lent = Lent::default();
+        let lent = Rc::<Account>::default();
         assert_eq!(after(1, 100 * MS, u64::MAX, &lent).bytes, USUAL);
         let window = after(12, 100 * MS, u64::MAX, &lent);
-        assert_eq!((window.bytes, lent.get()), (MOST, MOST - USUAL));
+        assert_eq!(
+            (window.bytes, lent.holds(Shared::UploadCredit) as u32),
+            (MOST, MOST - USUAL)
+        );
         drop(window);
-        assert_eq!(lent.get(), 0, "what was lent comes back");
+        assert_eq!(
+            lent.holds(Shared::UploadCredit) as u32,
+            0,
+            "what was lent comes back"
+        );
         let medium = after(20, 10 * MS, u64::MAX, &lent).bytes;
         assert!((1_000_000..2_500_000).contains(&medium), "{medium}");
         assert_eq!(after(20, MS / 10, u64::MAX, &lent).bytes, USUAL);
@@ -175,7 +191,7 @@ mod tests {
 
     #[test]
     fn a_slow_endpoint_gets_no_more_than_it_takes() {
-        let lent = Lent::default();
+        let lent = Rc::<Account>::default();
         for (endpoint, most) in [(1000, USUAL), (30_000, USUAL), (300_000, 1024 * 1024)] {
             let bytes = after(200, 100 * MS, endpoint, &lent).bytes;
             assert!(bytes <= most, "{endpoint}: {bytes}");
@@ -183,12 +199,12 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_lent_than_there_is() {
-        let lent = Lent::default();
+    fn one_tenant_leaves_credit_for_another() {
+        let [greedy, neighbour] = Account::pair();
         let windows: Vec<_> = (0..40)
-            .map(|_| after(20, 100 * MS, u64::MAX, &lent))
+            .map(|_| after(20, 100 * MS, u64::MAX, &greedy))
             .collect();
-        assert!(lent.get() <= MOST_LENT && lent.get() > MOST_LENT - MOST);
         assert_eq!(windows.last().map(|it| it.bytes), Some(USUAL));
+        assert_eq!(after(20, 100 * MS, u64::MAX, &neighbour).bytes, MOST);
     }
 }

@@ -1,4 +1,4 @@
-//! How the file descriptors of the process are divided.
+//! How the file descriptors and the memory of the process are divided.
 
 use std::sync::atomic::AtomicUsize;
 
@@ -11,6 +11,8 @@ pub struct Budget {
     usable: usize,
     workers: usize,
     clients_per_worker: usize,
+    /// The default of `limits.buffer_memory`.
+    memory: u64,
     /// Open connections to endpoints, over all workers and tenants.
     pub(crate) sockets: AtomicUsize,
 }
@@ -22,6 +24,8 @@ impl Budget {
         let usable = (descriptors - descriptors / 8).saturating_sub(workers * PER_WORKER);
         Self {
             usable,
+            // Linux lets TCP use about a tenth (`net.ipv4.tcp_mem`), and some of the buffers are in user space.
+            memory: nix::sys::sysinfo::sysinfo().map_or(u64::MAX, |it| it.ram_total() / 8),
             workers,
             clients_per_worker: (usable / 3 * 2 / workers).max(1),
             sockets: AtomicUsize::new(0),
@@ -34,22 +38,17 @@ impl Budget {
         configured.min(self.clients_per_worker)
     }
 
+    /// Bytes that one worker may buffer when `limits.buffer_memory` is `configured`.
+    pub fn memory(&self, configured: Option<u64>) -> usize {
+        usize::try_from(configured.unwrap_or(self.memory)).unwrap_or(usize::MAX) / self.workers
+    }
+
     /// Connections to endpoints that all workers together may hold.
     #[inline]
     pub fn endpoints(&self, configured: usize) -> usize {
         let clients = self.workers * self.clients(configured);
         self.usable.saturating_sub(clients).max(1)
     }
-}
-
-/// Whether a tenant that holds `own` of the `used` units of a resource may take one more.
-///
-/// It may while it holds less than is free, so it gets at most half of what the others leave and a
-/// small tenant finds room beside several large ones. These are the dynamic thresholds of shared
-/// switch buffers (Choudhury and Hahne, IEEE/ACM Transactions on Networking 6(2), 1998).
-#[inline]
-pub fn is_within_share(own: usize, used: usize, capacity: usize) -> bool {
-    own < capacity.saturating_sub(used)
 }
 
 #[cfg(test)]
@@ -68,15 +67,5 @@ mod tests {
             }
         }
         assert_eq!(Budget::new(1 << 20, 2).clients(20_000), 20_000);
-    }
-
-    #[test]
-    fn each_greedy_tenant_leaves_half_of_what_it_found() {
-        let mut used = 0;
-        for expected in [500, 250, 125] {
-            let own = (0..).find(|own| !is_within_share(*own, used + own, 1000));
-            assert_eq!(own, Some(expected));
-            used += expected;
-        }
     }
 }

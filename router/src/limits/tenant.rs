@@ -9,6 +9,7 @@ use config::router::Limits;
 
 use super::clients::Clients;
 use super::{Limit, Usage};
+use crate::traffic::Meter;
 
 /// Seconds between two warnings about the same tenant.
 const WARNING_INTERVAL: u64 = 60;
@@ -44,6 +45,7 @@ pub struct Tenant {
     pub(crate) per_upstream: AtomicLimits,
     pub(crate) usage: Usage,
     pub(crate) clients: Clients,
+    pub(crate) traffic: Meter,
     /// Open connections to its endpoints, idle ones included.
     pub(crate) sockets: AtomicUsize,
     rejected: [AtomicU64; Limit::ALL.len()],
@@ -72,6 +74,7 @@ impl Tenants {
             per_upstream: AtomicLimits::default(),
             usage: Usage::default(),
             clients: Clients::default(),
+            traffic: Meter::default(),
             sockets: AtomicUsize::new(0),
             rejected: Default::default(),
             next_warning: AtomicU64::new(0),

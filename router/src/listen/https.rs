@@ -7,22 +7,22 @@ use std::sync::Arc;
 
 use rustls::server::ClientHello;
 use rustls::{HandshakeKind, ProtocolVersion};
-use tokio::net::TcpStream;
 
 use super::{proxied, refused_names};
 use crate::forward::passthrough::{self, Passing};
 use crate::forward::{self, Batched, Client, passthrough_route};
+use crate::host::Host;
 use crate::observe::access_log::Tls;
 use crate::observe::metrics::Handshake;
 use crate::timers::Timer;
 use crate::tls::{AcceptError, Hello, accept};
-use crate::worker::Worker;
+use crate::worker::{ClientSocket, Worker};
 
 /// A connection whose handshake is done.
 type Served = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Serves one connection. Each phase is boxed and takes only the memory that it needs itself: most connections are idle.
-pub(crate) async fn serve(tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) {
+pub(crate) async fn serve(tcp: ClientSocket, peer: SocketAddr, worker: Rc<Worker>) {
     let served = Box::pin(establish(tcp, peer, worker)).await;
     if let Some(served) = served {
         served.await;
@@ -30,17 +30,19 @@ pub(crate) async fn serve(tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) 
 }
 
 /// Shakes hands, and gives what serves the client from then on.
-async fn establish(mut tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) -> Option<Served> {
-    let timer = worker.timers.timer();
-    timer.mark_new();
+async fn establish(mut tcp: ClientSocket, peer: SocketAddr, worker: Rc<Worker>) -> Option<Served> {
+    let timer = tcp.timer();
     let (peer, local) = match proxied::read(&mut tcp, peer, &worker, &timer).await.ok()? {
         Some(named) => (named.source, named.destination),
-        None => (peer, tcp.local_addr().ok()?),
+        None => (peer, tcp.tcp().local_addr().ok()?),
     };
     timer.set(worker.snapshot().settings.timeouts.handshake);
     let hello = step(Hello::read(&mut tcp), peer, &timer, &worker).await?;
     let passthrough = hello.with_server_name(|name| {
-        passthrough_route(&worker.snapshot(), name).map(|it| (Arc::clone(it), name.into()))
+        let snapshot = worker.snapshot();
+        let target = snapshot.routes.lookup(&Host::parse(name).ok()?)?;
+        tcp.charge_to(&worker.pools.account(&target.upstream));
+        passthrough_route(&snapshot, name).map(|it| (Arc::clone(it), name.into()))
     });
     if let Some((target, name)) = passthrough {
         let hello = hello.bytes;
@@ -55,7 +57,13 @@ async fn establish(mut tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) -> 
     }
     let challenge = |hello: &ClientHello<'_>| worker.snapshot().challenges.for_hello(hello);
     let select = |sni: Option<&str>| worker.snapshot().select(sni);
-    let accepted = step(accept(tcp, hello, challenge, select), peer, &timer, &worker).await?;
+    let accepted = step(
+        accept(tcp.clone(), hello, challenge, select),
+        peer,
+        &timer,
+        &worker,
+    )
+    .await?;
     worker.metrics.handshake(Handshake::Ok);
     let session = accepted.stream.get_ref().1;
     let resumed = session.handshake_kind() == Some(HandshakeKind::Resumed);
@@ -71,6 +79,7 @@ async fn establish(mut tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) -> 
         resumed,
     };
     let client = Client {
+        socket: tcp,
         peer,
         local_port: local.port(),
         certificate: accepted.certificate,
@@ -131,7 +140,7 @@ mod tests {
     #[test]
     fn an_idle_connection_takes_little() {
         assert!(size_of_future(serve) <= 512);
-        let http1 = |accepted: Accepted<TcpStream>, client, worker| {
+        let http1 = |accepted: Accepted<ClientSocket>, client, worker| {
             forward::h1::serve(accepted.stream, client, worker)
         };
         let size = size_of_future(http1);

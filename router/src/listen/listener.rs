@@ -7,11 +7,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
 use super::overload::{Throttle, make_room};
 use crate::observe::metrics::Listener;
-use crate::worker::Worker;
+use crate::worker::{ClientSocket, Worker};
 
 /// Connections that the kernel keeps for us while we are busy. Its own limit (somaxconn) caps it.
 const BACKLOG: i32 = 4096;
@@ -115,7 +115,7 @@ pub(crate) async fn serve<F>(
     listener: TcpListener,
     kind: Listener,
     worker: Rc<Worker>,
-    handle: impl Fn(TcpStream, SocketAddr, Rc<Worker>) -> F,
+    handle: impl Fn(ClientSocket, SocketAddr, Rc<Worker>) -> F,
 ) where
     F: Future<Output = ()> + 'static,
 {
@@ -126,8 +126,8 @@ pub(crate) async fn serve<F>(
                 if !make_room(&worker, &mut warnings).await || stream.set_nodelay(true).is_err() {
                     continue;
                 }
-                let open = worker.open_connection(kind);
-                let served = handle(stream, peer, Rc::clone(&worker));
+                let (socket, open) = worker.open_connection(stream, kind);
+                let served = handle(socket, peer, Rc::clone(&worker));
                 tokio::task::spawn_local(async move {
                     served.await;
                     drop(open);
@@ -140,7 +140,7 @@ pub(crate) async fn serve<F>(
                     tracing::error!(%error, "cannot accept connections; retrying");
                 }
                 // Most likely out of descriptors, and this frees one.
-                worker.timers.evict_idle();
+                worker.evict();
                 tokio::time::sleep(PAUSE).await;
             }
         }

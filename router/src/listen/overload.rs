@@ -30,11 +30,11 @@ pub(super) struct Warnings {
     rejected: Throttle,
 }
 
-/// Closes idle connections until there is room for one more. False if the new one must be rejected.
+/// Closes spare connections until there is room for one more. False if the new one must be rejected.
 pub(super) async fn make_room(worker: &Worker, warnings: &mut Warnings) -> bool {
     while worker.is_full() {
         let connections = worker.open_connections();
-        if !worker.timers.evict_idle() {
+        if !worker.evict() {
             worker.metrics.connections_over_limit.increment();
             worker.metrics.at_connection_limit.set(1);
             if warnings.rejected.is_due(worker) {

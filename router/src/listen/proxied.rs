@@ -1,23 +1,26 @@
 //! Reads the PROXY protocol header of a connection from a load balancer.
 
+use std::future::poll_fn;
+use std::io;
 use std::net::SocketAddr;
+use std::task::{Context, Poll};
 use std::time::SystemTime;
 
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::net::TcpStream;
 
 use crate::observe::access_log::{Record, RequestLine};
 use crate::observe::metrics::ClientProtocol;
 use crate::proxy_protocol::{Addresses, Invalid, MAX_NEEDED, parse};
 use crate::timers::Timer;
-use crate::worker::Worker;
+use crate::worker::{ClientSocket, Worker};
 
 /// The connection is to be closed.
 pub(super) struct NoHeader(Option<Invalid>);
 
 /// The addresses that `peer` names, if it is a balancer and names any. Reads the header and no more.
 pub(super) async fn read(
-    tcp: &mut TcpStream,
+    tcp: &mut ClientSocket,
     peer: SocketAddr,
     worker: &Worker,
     timer: &Timer,
@@ -35,7 +38,7 @@ pub(super) async fn read(
     // Boxed, so that connections without a header do not pay for its buffer.
     let result = tokio::select! {
         biased;
-        result = Box::pin(read_header(tcp)) => result,
+        result = Box::pin(read_header(tcp, |it, cx, buf| it.tcp().poll_peek(cx, buf))) => result,
         () = timer.expired() => Err(NoHeader(None)),
     };
     timer.clear();
@@ -47,18 +50,40 @@ pub(super) async fn read(
             let mut record =
                 Record::new(SystemTime::now(), peer, ClientProtocol::Http1, None, line);
             record.reason = Some(invalid.reason());
-            worker.log.borrow_mut().push(record);
+            worker
+                .log
+                .borrow_mut()
+                .push(record, worker.pools.anonymous());
         }
     }
     result
 }
 
-async fn read_header(tcp: &mut TcpStream) -> Result<Option<Addresses>, NoHeader> {
+/// Discards the header of a health check, if it has one. Some balancers send it to every port.
+pub(crate) async fn skip_header(mut tcp: TcpStream) -> Option<TcpStream> {
+    let mut start = [0; 6];
+    let seen = tcp.peek(&mut start).await.ok()?;
+    if [b"PROXY ", b"\r\n\r\n\0\r"]
+        .iter()
+        .any(|it| it.starts_with(&start[..seen]))
+    {
+        read_header(&mut tcp, TcpStream::poll_peek).await.ok()?;
+    }
+    Some(tcp)
+}
+
+async fn read_header<S: AsyncRead + Unpin>(
+    tcp: &mut S,
+    peek: impl Fn(&S, &mut Context<'_>, &mut ReadBuf<'_>) -> Poll<io::Result<usize>>,
+) -> Result<Option<Addresses>, NoHeader> {
     let closed = |_| NoHeader(None);
     let mut buffer = [0; MAX_NEEDED];
     let mut taken = 0;
     loop {
-        let seen = taken + tcp.peek(&mut buffer[taken..]).await.map_err(closed)?;
+        let seen = taken
+            + poll_fn(|cx| peek(tcp, cx, &mut ReadBuf::new(&mut buffer[taken..])))
+                .await
+                .map_err(closed)?;
         if seen == taken {
             return Err(NoHeader(None));
         }

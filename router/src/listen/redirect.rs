@@ -10,7 +10,6 @@ use std::time::SystemTime;
 use bytes::{Buf, BytesMut};
 use config::router::RedirectStatus;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use super::proxied;
 use crate::forward::{Answer, linger, request_line};
@@ -23,12 +22,11 @@ use crate::observe::access_log::{Record, RequestLine};
 use crate::observe::metrics::ClientProtocol;
 use crate::settings::Settings;
 use crate::timers::Timer;
-use crate::worker::Worker;
+use crate::worker::{ClientSocket, Worker};
 
 /// Serves one connection: redirects one request after another.
-pub(crate) async fn serve(mut tcp: TcpStream, peer: SocketAddr, worker: Rc<Worker>) {
-    let timer = worker.timers.timer();
-    timer.mark_new();
+pub(crate) async fn serve(mut tcp: ClientSocket, peer: SocketAddr, worker: Rc<Worker>) {
+    let timer = tcp.timer();
     let Ok(named) = proxied::read(&mut tcp, peer, &worker, &timer).await else {
         return;
     };
@@ -45,9 +43,9 @@ pub(crate) async fn serve(mut tcp: TcpStream, peer: SocketAddr, worker: Rc<Worke
 }
 
 struct Redirect {
-    tcp: TcpStream,
+    tcp: ClientSocket,
     peer: SocketAddr,
-    timer: Timer,
+    timer: Rc<Timer>,
     input: BytesMut,
     output: BytesMut,
     worker: Rc<Worker>,
@@ -79,7 +77,7 @@ impl Redirect {
             }
             if self.input.capacity() == 0 {
                 // An idle connection holds no buffer.
-                let readable = self.tcp.readable();
+                let readable = poll_fn(|cx| self.tcp.tcp().poll_read_ready(cx));
                 tokio::select! {
                     ready = readable => if ready.is_err() { return false },
                     () = self.overdue() => return false,
@@ -137,7 +135,10 @@ impl Redirect {
             line,
         );
         (record.status, record.reason) = (status, reason);
-        self.worker.log.borrow_mut().push(record);
+        self.worker
+            .log
+            .borrow_mut()
+            .push(record, self.worker.pools.anonymous());
     }
 
     /// Answers every whole request in the input. False: the last answer closes.

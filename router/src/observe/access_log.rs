@@ -2,17 +2,21 @@
 //!
 //! A worker fills a [`Record`], pushes it to its own [`Logger`] and goes on. Full batches go through
 //! a bounded queue to one log thread, which emits them as tracing events of the target `access`.
-//! When the log cannot keep up, records are dropped and counted; requests never wait for it.
+//! When the log cannot keep up, records beyond a tenant's share are dropped and counted; requests never wait for it.
 
 use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
+use std::rc::Rc;
+use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError, sync_channel};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use daemon::timestamp::rfc3339;
 
 use super::metrics::{ClientProtocol, Shard};
+use crate::limits::{Account, Claim, Shared};
+use crate::traffic::Dropped;
 
 /// Target of the tracing events, and so the value of `target` in each line.
 pub const TARGET: &str = "access";
@@ -28,6 +32,8 @@ const NAME_LIMIT: usize = 255;
 /// A batch is handed over when it holds this many records, or this many bytes of text.
 const BATCH_RECORDS: usize = 64;
 const BATCH_TEXT: usize = 64 * 1024;
+/// Bytes of one worker's records that may wait for the log thread.
+const BACKLOG_BYTES: usize = 4 << 20;
 /// Batches that may wait for the log thread, all workers together.
 const QUEUE: usize = 256;
 /// How long the log thread rests after it found the queue empty. While it rests, no worker has to
@@ -249,6 +255,8 @@ struct Batch {
     /// Each with where its text begins in `text`; its own text is empty.
     records: Vec<(u32, Record)>,
     text: Vec<u8>,
+    /// Tells the worker when the batch is gone.
+    alive: Arc<()>,
 }
 
 impl Batch {
@@ -256,6 +264,7 @@ impl Batch {
         Self {
             records: Vec::with_capacity(BATCH_RECORDS),
             text: Vec::with_capacity(BATCH_RECORDS * 128),
+            alive: Arc::default(),
         }
     }
 
@@ -282,6 +291,8 @@ impl LogSender {
             queue: self.0.clone(),
             shard,
             batch: None,
+            claims: VecDeque::new(),
+            sent: VecDeque::new(),
         }
     }
 }
@@ -291,11 +302,22 @@ pub struct Logger {
     queue: SyncSender<Message>,
     shard: Arc<Shard>,
     batch: Option<Batch>,
+    /// One for each record that is not written yet.
+    claims: VecDeque<Claim>,
+    /// The batches in the queue, with their lengths.
+    sent: VecDeque<(Weak<()>, usize)>,
 }
 
 impl Logger {
     /// Takes a record; hands the batch over when it is full. Never waits.
-    pub fn push(&mut self, mut record: Record) {
+    pub(crate) fn push(&mut self, mut record: Record, account: &Rc<Account>) {
+        let bytes = size_of::<Record>() + record.text.len();
+        let Some(claim) = account.try_claim(Shared::AccessLog, bytes, BACKLOG_BYTES) else {
+            account.traffic.borrow_mut().count_drop(Dropped::LogRecord);
+            self.shard.access_log_dropped.increment();
+            return self.release_written();
+        };
+        self.claims.push_back(claim);
         let batch = self.batch.get_or_insert_with(Batch::new);
         // The text moves into the batch's own, so that what the log thread frees is one buffer per
         // batch and not one per record.
@@ -315,11 +337,27 @@ impl Logger {
 
     /// Hands over what there is, for an idle tick. Never waits.
     pub fn flush(&mut self) {
+        self.release_written();
         if let Some(batch) = self.batch.take() {
-            let records = batch.records.len() as u64;
-            if self.queue.try_send(Message::Batch(batch)).is_err() {
-                self.shard.access_log_dropped.add(records);
+            let sent = (Arc::downgrade(&batch.alive), batch.records.len());
+            match self.queue.try_send(Message::Batch(batch)) {
+                Ok(()) => self.sent.push_back(sent),
+                // It grows until there is room; the claims bound it.
+                Err(TrySendError::Full(message) | TrySendError::Disconnected(message)) => {
+                    if let Message::Batch(batch) = message {
+                        self.batch = Some(batch);
+                    }
+                }
             }
+        }
+    }
+
+    fn release_written(&mut self) {
+        while let Some((alive, records)) = self.sent.front()
+            && alive.strong_count() == 0
+        {
+            self.claims.drain(..*records);
+            self.sent.pop_front();
         }
     }
 }
@@ -327,6 +365,8 @@ impl Logger {
 impl Drop for Logger {
     fn drop(&mut self) {
         self.flush();
+        let left = self.batch.as_ref().map_or(0, |it| it.records.len());
+        self.shard.access_log_dropped.add(left as u64);
     }
 }
 
@@ -422,7 +462,9 @@ mod tests {
         let subscriber = tracing_subscriber::registry().with(layer);
         let (queue, batches) = sync_channel(QUEUE);
         let mut logger = LogSender(queue).logger(Arc::default());
-        records.into_iter().for_each(|record| logger.push(record));
+        records
+            .into_iter()
+            .for_each(|record| logger.push(record, &Rc::default()));
         drop(logger);
         tracing::subscriber::with_default(subscriber, || run(&batches, || {}));
         let text = String::from_utf8(output.contents()).expect("JSON is UTF-8");
@@ -499,10 +541,13 @@ mod tests {
         for n in 0..BATCH_RECORDS {
             assert!(batches.try_recv().is_err(), "handed over after {n}");
             let path = format!("/{n}");
-            logger.push(record(RequestLine {
-                path: path.as_bytes(),
-                ..RequestLine::default()
-            }));
+            logger.push(
+                record(RequestLine {
+                    path: path.as_bytes(),
+                    ..RequestLine::default()
+                }),
+                &Rc::default(),
+            );
         }
         assert!(logger.is_empty());
         let Ok(Message::Batch(batch)) = batches.try_recv() else {
@@ -520,7 +565,7 @@ mod tests {
         let shard = Arc::<Shard>::default();
         let mut logger = LogSender(queue).logger(Arc::clone(&shard));
         for _ in 0..3 * BATCH_RECORDS + 5 {
-            logger.push(record(RequestLine::default()));
+            logger.push(record(RequestLine::default()), &Rc::default());
         }
         drop(logger);
         let dropped = 2 * BATCH_RECORDS as u64 + 5;
@@ -529,11 +574,44 @@ mod tests {
     }
 
     #[test]
+    fn a_tenant_that_floods_a_slow_log_loses_only_its_own_records() {
+        let ((queue, batches), [flooder, neighbour]) = (sync_channel(1), Account::pair());
+        let mut logger = LogSender(queue).logger(Arc::default());
+        let dropped = |account: &Account| {
+            account.traffic.borrow().dropped[Dropped::LogRecord as usize] as usize
+        };
+        for index in 0..30_000 {
+            logger.push(
+                record(RequestLine::default()),
+                if index % 100 == 0 {
+                    &neighbour
+                } else {
+                    &flooder
+                },
+            );
+        }
+        assert!(dropped(&flooder) > 0 && dropped(&neighbour) == 0);
+        let mut written = 0;
+        while let Ok(Message::Batch(batch)) = batches.try_recv() {
+            written += batch.records.len();
+            drop(batch);
+            logger.flush();
+        }
+        assert_eq!(
+            (
+                written + dropped(&flooder),
+                flooder.holds(Shared::AccessLog)
+            ),
+            (30_000, 0)
+        );
+    }
+
+    #[test]
     fn finish_writes_what_was_handed_over() {
         let (sent, count) = sync_channel(8);
         let log = AccessLog::start(move || sent.try_send(()).unwrap_or(())).unwrap();
         let mut logger = log.sender().logger(Arc::default());
-        logger.push(record(RequestLine::default()));
+        logger.push(record(RequestLine::default()), &Rc::default());
         logger.flush();
         log.finish(Duration::from_secs(10));
         assert!(count.try_recv().is_ok());

@@ -27,6 +27,9 @@ use registry::metrics::RegistryMetrics;
 use super::acme::AcmeMetrics;
 use super::counters::{HISTOGRAM_BUCKETS, HISTOGRAM_LOW};
 use crate::limits::Tenants;
+use crate::traffic::status_class;
+
+const STATUS_CLASSES: [&str; 6] = ["other", "1xx", "2xx", "3xx", "4xx", "5xx"];
 
 /// A closed set of label values, usable as an index into an array of counters.
 macro_rules! labels {
@@ -118,10 +121,12 @@ pub struct Shard {
     connections_open: [Gauge; Listener::ALL.len()],
     /// Connections closed at once because `limits.connections` was reached.
     pub connections_over_limit: Counter,
-    /// Idle connections closed to make room for new ones.
+    /// Connections without a request that were closed to make room for new ones.
     pub connections_evicted: Counter,
     /// 1 from a rejected connection until the worker has room again.
     pub at_connection_limit: Gauge,
+    /// Bytes that count against `limits.buffer_memory`.
+    pub buffered_bytes: Gauge,
     /// Errors of accept(2), running out of descriptors for instance.
     pub accept_errors: Counter,
     handshakes: [Counter; Handshake::ALL.len()],
@@ -194,11 +199,7 @@ impl Shard {
     /// A request was answered with `status`, by an upstream or by the router.
     #[inline]
     pub fn request(&self, protocol: ClientProtocol, status: u16, duration: Duration) {
-        let class = match status / 100 {
-            class @ 1..=5 => usize::from(class),
-            _ => 0,
-        };
-        self.requests[protocol as usize][class].increment();
+        self.requests[protocol as usize][status_class(status)].increment();
         // The length of a connection is no latency.
         if protocol != ClientProtocol::Passthrough {
             self.request_duration.record(duration);
@@ -340,13 +341,18 @@ fn render_clients(page: &mut Page, shards: &[Arc<Shard>]) {
     );
     page.counter(
         "router_connections_evicted_total",
-        "Idle connections closed to make room for new ones at limits.connections.",
+        "Connections without a request that were closed to make room for new ones at limits.connections.",
         total(|s| &s.connections_evicted),
     );
     page.gauge(
         "router_workers_at_connection_limit",
         "Workers that are currently rejecting new connections.",
         sum(shards, |s| s.at_connection_limit.value()),
+    );
+    page.gauge(
+        "router_buffered_bytes",
+        "Memory that counts against limits.buffer_memory.",
+        sum(shards, |s| s.buffered_bytes.value()),
     );
     page.counter(
         "router_accept_errors_total",
@@ -373,10 +379,7 @@ fn render_clients(page: &mut Page, shards: &[Arc<Shard>]) {
         "Completed requests, by client protocol and status class.",
     );
     for p in ClientProtocol::ALL {
-        for (class, label) in ["other", "1xx", "2xx", "3xx", "4xx", "5xx"]
-            .into_iter()
-            .enumerate()
-        {
+        for (class, label) in STATUS_CLASSES.into_iter().enumerate() {
             let n = sum(shards, |s| s.requests[p as usize][class].value());
             if class != 0 || n != 0 {
                 page.sample(&[("protocol", p.label()), ("status", label)], n);
@@ -508,12 +511,14 @@ fn render_reasons(page: &mut Page, shards: &[Arc<Shard>], of: fn(&Shard) -> &Rea
 }
 
 fn render_histogram(page: &mut Page, shards: &[Arc<Shard>], of: fn(&Shard) -> &Histogram) {
-    let mut below = 0;
-    for index in 0..HISTOGRAM_BUCKETS {
-        below += sum(shards, |s| of(s).buckets[index].value());
-        page.bucket(1_u64 << (HISTOGRAM_LOW + index as u32), below);
-    }
-    let count = below + sum(shards, |s| of(s).buckets[HISTOGRAM_BUCKETS].value());
-    let sum_microseconds = sum(shards, |s| of(s).sum_microseconds.value());
-    page.histogram_end(count, sum_microseconds);
+    let bounds = Vec::from_iter((0..HISTOGRAM_BUCKETS as u32).map(|it| 1 << (HISTOGRAM_LOW + it)));
+    let counts = Vec::from_iter(
+        (0..=HISTOGRAM_BUCKETS).map(|it| sum(shards, |s| of(s).buckets[it].value())),
+    );
+    page.histogram(
+        &[],
+        &bounds,
+        &counts,
+        sum(shards, |s| of(s).sum_microseconds.value()),
+    );
 }

@@ -19,6 +19,7 @@ fn upstream() -> Arc<Upstream> {
         owner: crate::limits::Tenants::default().tenant(&"acme".into()),
         limits: Default::default(),
         usage: Default::default(),
+        failures: 0.into(),
         name: "apps".into(),
         protocol: UpstreamProtocol::Http1,
         endpoints: Vec::new(),

@@ -20,7 +20,7 @@ use tokio::time::MissedTickBehavior;
 use super::listeners::Listeners;
 use super::vital::Vital;
 use super::watchdog::Heartbeat;
-use crate::limits::Budget;
+use crate::limits::{Budget, buffers};
 use crate::listen;
 use crate::observe::access_log::LogSender;
 use crate::observe::metrics::{Listener, Metrics};
@@ -118,6 +118,7 @@ pub(super) fn start(
                 .and_then(|sockets| {
                     for socket in &sockets {
                         listen::probe_clients(socket, config.timeouts.client_keepalive)?;
+                        buffers::limit_unsent(socket)?;
                     }
                     Ok(sockets)
                 })

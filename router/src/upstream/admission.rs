@@ -2,44 +2,47 @@
 //!
 //! Each admission is a value that gives back what it took when it is dropped.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, LazyLock};
-use std::time::Instant;
 
 use config::limits::TrafficLimits;
 use hashbrown::HashMap;
 
 use super::endpoint::Upstream;
-use crate::limits::{Budget, Limit, Slots, Tenant, Usage, is_within_share};
+use crate::limits::{
+    Account, Accounts, Budget, Claim, Limit, Shared, Slots, Tenant, Usage, is_within_share,
+};
 use crate::observe::metrics::Shard;
 use crate::settings::Settings;
+use crate::traffic::EPOCH;
 
 /// The gates of one worker.
 pub(crate) struct Admission {
     worker: Rc<WorkerLoad>,
     /// By the id of the upstream.
     gates: RefCell<HashMap<u64, Rc<Gate>>>,
-    /// Requests in flight on this worker, by tenant.
-    tenants: RefCell<HashMap<Arc<str>, Rc<Cell<usize>>>>,
+    pub(super) accounts: Accounts,
 }
 
 struct WorkerLoad {
     budget: Arc<Budget>,
     metrics: Arc<Shard>,
-    requests: Cell<usize>,
 }
 
 /// One worker's access to one upstream. Requests hold this instead of the shared reference count.
 pub(crate) struct Gate {
     upstream: Arc<Upstream>,
-    tenant_requests: Rc<Cell<usize>>,
+    pub(super) account: Rc<Account>,
     worker: Rc<WorkerLoad>,
 }
 
 /// A request in flight.
-pub(crate) struct Admitted(Permit);
+pub(crate) struct Admitted {
+    permit: Permit,
+    _share: Claim,
+}
 
 /// A slot under the configured limits of the tenant and of the upstream, where they are set.
 pub(crate) struct Permit {
@@ -66,24 +69,18 @@ pub(crate) struct Descriptor {
 impl Admission {
     pub(crate) fn new(budget: Arc<Budget>, metrics: Arc<Shard>) -> Self {
         Self {
-            worker: Rc::new(WorkerLoad {
-                budget,
-                metrics,
-                requests: Cell::new(0),
-            }),
+            worker: Rc::new(WorkerLoad { budget, metrics }),
             gates: RefCell::default(),
-            tenants: RefCell::default(),
+            accounts: Accounts::default(),
         }
     }
 
     pub(crate) fn gate(&self, upstream: &Arc<Upstream>) -> Rc<Gate> {
         let mut gates = self.gates.borrow_mut();
         Rc::clone(gates.entry(upstream.id).or_insert_with(|| {
-            let mut tenants = self.tenants.borrow_mut();
-            let tenant_requests = tenants.entry(Arc::clone(&upstream.tenant)).or_default();
             Rc::new(Gate {
                 upstream: Arc::clone(upstream),
-                tenant_requests: Rc::clone(tenant_requests),
+                account: self.accounts.of(&upstream.owner),
                 worker: Rc::clone(&self.worker),
             })
         }))
@@ -91,28 +88,34 @@ impl Admission {
 
     /// Forgets the gates that no request holds.
     pub(crate) fn sweep(&self) {
-        let (mut gates, mut tenants) = (self.gates.borrow_mut(), self.tenants.borrow_mut());
-        gates.retain(|_, gate| Rc::strong_count(gate) > 1);
-        tenants.retain(|_, requests| Rc::strong_count(requests) > 1);
+        self.gates
+            .borrow_mut()
+            .retain(|_, gate| Rc::strong_count(gate) > 1);
+        self.accounts.sweep();
     }
 }
 
 impl Gate {
     /// Admits a request.
     pub(crate) fn request(self: &Rc<Self>, settings: &Settings) -> Result<Admitted, Limit> {
-        let (own, all) = (self.tenant_requests.get(), self.worker.requests.get());
         // A request can occupy a client connection, so the tenants share as many as there are of those.
         let capacity = self.worker.budget.clients(settings.limits.connections);
-        if own > 0 && !is_within_share(own, all, capacity) && !self.upstream.owner.is_alone() {
-            return Err(self.reject(Limit::RequestShare));
-        }
+        let account = &self.account;
+        let share = match account.try_claim(Shared::Requests, 1, capacity) {
+            Some(share) => share,
+            None if account.holds(Shared::Requests) == 0 || account.is_alone() => {
+                account.claim(Shared::Requests, 1)
+            }
+            None => return Err(self.reject(Limit::RequestShare)),
+        };
         let [tenant, upstream] = self.limits();
         let permit = self.permit(Resource::Request, [tenant.requests, upstream.requests])?;
         self.take_tokens(tenant.requests_per_second, upstream.requests_per_second)?;
-        self.tenant_requests.set(own + 1);
-        self.worker.requests.set(all + 1);
         self.worker.metrics.requests_open.increment();
-        Ok(Admitted(permit))
+        Ok(Admitted {
+            permit,
+            _share: share,
+        })
     }
 
     /// Admits the use of a connection, new or pooled.
@@ -158,7 +161,10 @@ impl Gate {
 
     /// The counters of the tenant and of the upstream.
     fn usage(&self) -> [&Usage; 2] {
-        [&self.upstream.owner.usage, &self.upstream.usage]
+        [
+            &self.upstream.owner.usage,
+            self.upstream.usage.get_or_init(Arc::default),
+        ]
     }
 
     fn permit(
@@ -207,9 +213,6 @@ impl Gate {
     }
 }
 
-/// Zero of the clock that all workers share.
-static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
-
 impl Resource {
     fn slots(self, usage: &Usage) -> &Slots {
         match self {
@@ -230,7 +233,7 @@ impl Resource {
 impl Admitted {
     /// Where the request goes.
     pub(crate) fn upstream(&self) -> &Arc<Upstream> {
-        &self.0.gate.upstream
+        &self.permit.gate.upstream
     }
 }
 
@@ -245,10 +248,7 @@ impl Descriptor {
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        let gate = &self.0.gate;
-        gate.tenant_requests.set(gate.tenant_requests.get() - 1);
-        gate.worker.requests.set(gate.worker.requests.get() - 1);
-        gate.worker.metrics.requests_open.decrement();
+        self.permit.gate.worker.metrics.requests_open.decrement();
     }
 }
 

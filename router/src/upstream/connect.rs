@@ -12,7 +12,7 @@ use tokio_rustls::TlsConnector;
 use super::endpoint::Endpoint;
 use super::presence;
 use super::stream::Stream;
-use crate::limits::Limit;
+use crate::limits::{Limit, buffers};
 use crate::proxy_protocol;
 
 /// Why an endpoint could not be connected to.
@@ -81,6 +81,11 @@ pub(crate) async fn connect(
             .await
             .map_err(ConnectError::Tcp)?;
         tcp.set_nodelay(true).map_err(ConnectError::Tcp)?;
+        buffers::limit_unsent(&tcp).map_err(ConnectError::Tcp)?;
+        // An HTTP/2 connection is always read, and its flow control is the bound.
+        if wanted == Wanted::Http1 {
+            buffers::limit_unread(&tcp).map_err(ConnectError::Tcp)?;
+        }
         presence::watch(&tcp, wanted, timeout).map_err(ConnectError::Tcp)?;
         let Some(tls) = &endpoint.tls else {
             return Ok(Stream::Plain(tcp));

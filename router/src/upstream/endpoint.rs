@@ -2,7 +2,7 @@
 //! immutable.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use config::limits::TrafficLimits;
@@ -13,6 +13,9 @@ use registry_client::types::Check;
 use super::health::Unhealthy;
 use crate::limits::{Tenant, Usage};
 use crate::tls::UpstreamTls;
+
+/// Failed attempts in a row from which an upstream is failing.
+const FAILING: u8 = 5;
 
 /// A group of interchangeable endpoints.
 ///
@@ -28,8 +31,10 @@ pub struct Upstream {
     pub owner: Arc<Tenant>,
     /// The limits that its route file sets.
     pub limits: TrafficLimits,
-    /// What it uses of its limits.
-    pub usage: Usage,
+    /// What it uses of its limits, once it has any.
+    pub usage: OnceLock<Arc<Usage>>,
+    /// Attempts in a row that failed, up to the number from which it is failing.
+    pub failures: AtomicU8,
     /// Its name in the tenant's route file.
     pub name: Arc<str>,
     /// What is spoken towards the endpoints.
@@ -58,6 +63,32 @@ pub struct Named {
 }
 
 impl Upstream {
+    /// Continues the counts of the upstream that this one replaces, whose requests may still be in flight.
+    pub fn succeed(&self, old: &Self) {
+        if let Some(usage) = old.usage.get().filter(|_| old.tenant == self.tenant) {
+            self.usage.get_or_init(|| Arc::clone(usage));
+        }
+    }
+
+    /// Whether its last attempts have all failed.
+    pub fn is_failing(&self) -> bool {
+        self.failures.load(Relaxed) >= FAILING
+    }
+
+    /// Writes only on a change, because all workers share the counter.
+    #[inline]
+    pub(super) fn count_attempt(&self, has_failed: bool) {
+        let before = self.failures.load(Relaxed);
+        let after = if has_failed {
+            FAILING.min(before + 1)
+        } else {
+            0
+        };
+        if after != before {
+            self.failures.store(after, Relaxed);
+        }
+    }
+
     /// The DNS names among its endpoints.
     pub fn names(&self) -> impl Iterator<Item = &HostName> {
         let listed = self.named.iter().flat_map(|it| &it.endpoints);

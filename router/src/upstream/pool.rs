@@ -20,12 +20,13 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use super::admission::{Admission, Admitted, Descriptor, Permit};
 use super::balance::{Balance, LeastOfTwo, Load, Weighted};
+use super::blame::Blame;
 use super::connect::{ConnectError, Wanted, connect};
 use super::endpoint::{Endpoint, Upstream};
 use super::http2::{Http2Pool, Place};
 use super::rest::Rest;
 use super::stream::Stream;
-use crate::limits::{Budget, Limit};
+use crate::limits::{Account, Budget, Limit};
 use crate::observe::metrics::{Connect, Shard};
 use crate::settings::Settings;
 use crate::timers::Timers;
@@ -54,6 +55,7 @@ pub(crate) struct EndpointState {
     pub(crate) http2: Http2Pool,
     active: Cell<usize>,
     rest: Rest,
+    blame: Blame,
     idle: RefCell<Vec<Idle>>,
 }
 
@@ -118,6 +120,16 @@ impl Pools {
             upstreams: RefCell::default(),
             endpoints: RefCell::default(),
         }
+    }
+
+    /// The account of an upstream's tenant.
+    pub(crate) fn account(&self, upstream: &Arc<Upstream>) -> Rc<Account> {
+        Rc::clone(&self.admission.gate(upstream).account)
+    }
+
+    /// The account of clients that have not named a tenant's host.
+    pub(crate) fn anonymous(&self) -> &Rc<Account> {
+        &self.admission.accounts.anonymous
     }
 
     /// Admits a request for `upstream`, unless that would exceed a limit.
@@ -318,6 +330,7 @@ impl Pools {
                         http2: Http2Pool::default(),
                         active: Cell::new(0),
                         rest: Rest::default(),
+                        blame: Blame::default(),
                         idle: RefCell::default(),
                     })
                 }))

@@ -4,7 +4,6 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
@@ -17,17 +16,7 @@ pub(crate) enum Stream {
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// What the kernel takes for an endpoint beyond what it can send it now.
-const MOST_UNSENT: u32 = 128 * 1024;
-
 impl Stream {
-    /// Has the kernel take no more than an endpoint reads, but for a little; else an endpoint that has
-    /// stopped reading would look fast for some megabytes.
-    pub(crate) fn keep_queue_short(&self) {
-        // Without it more waits here, and nothing else changes.
-        let _ = SockRef::from(self.tcp()).set_tcp_notsent_lowat(MOST_UNSENT);
-    }
-
     /// The connection below TLS.
     pub(super) fn tcp(&self) -> &TcpStream {
         match self {

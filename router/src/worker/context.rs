@@ -6,8 +6,11 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use arc_swap::ArcSwap;
+use tokio::net::TcpStream;
 
+use super::ClientSocket;
 use super::buffers::Buffers;
+use super::clients::Clients;
 use crate::limits::Budget;
 use crate::observe::access_log::Logger;
 use crate::observe::metrics::{Listener, Shard};
@@ -16,9 +19,6 @@ use crate::snapshot::Snapshot;
 use crate::timers::Timers;
 use crate::upstream::Pools;
 
-/// Bytes that a worker lets clients of HTTP/2 send ahead beyond the usual.
-pub(crate) type Lent = Rc<Cell<u32>>;
-
 /// One core's share.
 pub(crate) struct Worker {
     pub(crate) timers: Rc<Timers>,
@@ -26,7 +26,7 @@ pub(crate) struct Worker {
     pub(crate) metrics: Arc<Shard>,
     pub(crate) log: RefCell<Logger>,
     pub(crate) buffers: Buffers,
-    pub(crate) lent: Lent,
+
     published: Arc<ArcSwap<Snapshot>>,
     /// The snapshot in use. Counted per worker, so that no request touches a shared counter.
     snapshot: RefCell<SnapshotRef>,
@@ -34,7 +34,7 @@ pub(crate) struct Worker {
     settings: RefCell<Rc<Settings>>,
     budget: Arc<Budget>,
     date: RefCell<Rc<str>>,
-    open: Cell<usize>,
+    clients: RefCell<Clients>,
     draining: Cell<bool>,
     closes_idle: Cell<bool>,
 }
@@ -46,6 +46,7 @@ pub(crate) type SnapshotRef = Rc<Arc<Snapshot>>;
 pub(crate) struct OpenConnection {
     worker: Rc<Worker>,
     kind: Listener,
+    key: usize,
 }
 
 impl Worker {
@@ -69,13 +70,13 @@ impl Worker {
             metrics,
             log: RefCell::new(log),
             buffers: Buffers::default(),
-            lent: Lent::default(),
+
             published,
             settings: RefCell::new(Rc::new(Settings::clone(&snapshot.settings))),
             budget,
             snapshot: RefCell::new(Rc::new(snapshot)),
             date: RefCell::new(http_date()),
-            open: Cell::new(0),
+            clients: RefCell::default(),
             draining: Cell::new(false),
             closes_idle: Cell::new(false),
         }
@@ -129,32 +130,59 @@ impl Worker {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.open.get()
+        self.clients.borrow().len()
             >= self
                 .budget
                 .clients(self.settings.borrow().limits.connections)
     }
 
     pub(crate) fn open_connections(&self) -> usize {
-        self.open.get()
+        self.clients.borrow().len()
     }
 
-    pub(crate) fn open_connection(self: &Rc<Self>, kind: Listener) -> OpenConnection {
-        self.open.set(self.open.get() + 1);
+    pub(crate) fn open_connection(
+        self: &Rc<Self>,
+        tcp: TcpStream,
+        kind: Listener,
+    ) -> (ClientSocket, OpenConnection) {
+        let socket = ClientSocket::new(tcp, self.timers.timer(), self.pools.anonymous());
+        let (worker, key) = (
+            Rc::clone(self),
+            self.clients.borrow_mut().insert(socket.clone()),
+        );
         self.metrics.connection(kind);
-        OpenConnection {
-            worker: Rc::clone(self),
-            kind,
-        }
+        (socket, OpenConnection { worker, kind, key })
     }
 
-    /// Ten times a second: deadlines. Once a second: the date, dead connections, the log.
+    /// Tells one connection to close, to make room. False if none can be spared.
+    pub(crate) fn evict(&self) -> bool {
+        self.clients.borrow_mut().evict(&self.timers)
+    }
+
+    /// Ten times a second: deadlines and buffer memory. Once a second: the date, dead connections, the log.
     pub(crate) fn tick(&self, count: u64) {
         self.timers.tick(Instant::now());
         let at_limit = &self.metrics.at_connection_limit;
-        if at_limit.value() > 0 && (!self.is_full() || self.timers.has_idle()) {
+        if at_limit.value() > 0
+            && (!self.is_full()
+                || self
+                    .clients
+                    .borrow_mut()
+                    .next_evictable(&self.timers)
+                    .is_some())
+        {
             at_limit.set(0);
         }
+        let mut clients = self.clients.borrow_mut();
+        clients.measure();
+        clients.reclaim(
+            self.budget
+                .memory(self.settings.borrow().limits.buffer_memory),
+            &self.timers,
+        );
+        self.metrics
+            .buffered_bytes
+            .set(clients.buffered(&self.timers) as u64);
         self.log.borrow_mut().flush();
         if count.is_multiple_of(10) {
             self.date.replace(http_date());
@@ -167,7 +195,7 @@ impl Worker {
 
 impl Drop for OpenConnection {
     fn drop(&mut self) {
-        self.worker.open.set(self.worker.open.get() - 1);
+        self.worker.clients.borrow_mut().remove(self.key);
         self.worker.metrics.connection_closed(self.kind);
     }
 }

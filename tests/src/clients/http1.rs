@@ -268,6 +268,7 @@ impl Connection {
     /// # Errors
     /// If the socket refuses.
     pub fn set_patience(&self, patience: Duration) -> Result<()> {
+        self.tcp.set_write_timeout(Some(patience))?;
         self.tcp
             .set_read_timeout(Some(patience))
             .map_err(Into::into)

@@ -26,6 +26,7 @@ mod nft_floods;
 mod official;
 mod packages;
 mod passthrough;
+mod pressure;
 mod private_site;
 mod repairs;
 mod restored;

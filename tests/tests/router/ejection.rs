@@ -166,3 +166,42 @@ fn an_endpoint_returns_with_slow_start() {
     // 20 are expected, and 200 without slow start.
     assert!(returning.count("POST") < 80, "{}", returning.count("POST"));
 }
+
+#[test]
+fn a_broken_application_ejects_no_ingress_and_a_broken_ingress_is_ejected() {
+    for failure in [UNAVAILABLE, b"", b"SSH-2.0-OpenSSH\r\n\r\n"] {
+        let edge = edge("http1", "endpoint_rest: 1h");
+        edge.certificate("acme", &["*.acme.example.org"], KeyKind::Ecdsa)
+            .unwrap();
+        let upstream = Upstream::plain("web", &[edge.port(9001), edge.port(9002)]);
+        edge.routes(
+            "acme",
+            &route_file("acme", &[upstream], &[("*.acme.example.org", "web")]),
+        )
+        .unwrap();
+        let _both = [9001, 9002].map(|port| {
+            Backend::start(edge.port(port), move |it| {
+                let request = String::from_utf8(it.request()?.unwrap_or_default()).unwrap();
+                let fails =
+                    request.contains("broken.") || (port == 9002 && request.contains("split."));
+                it.send(if fails {
+                    failure
+                } else {
+                    b"HTTP/1.0 200 OK\r\n\r\n"
+                })
+            })
+            .unwrap()
+        });
+        let router = edge.start().unwrap();
+        for (application, ejections) in [("shop", 0), ("broken", 0), ("shop", 0), ("split", 1)] {
+            for _ in 0..20 {
+                crate::tenant_limits::get(&edge, &format!("{application}.acme.example.org"));
+            }
+            assert_eq!(
+                router.metric(EJECTIONS).unwrap(),
+                ejections,
+                "{application}"
+            );
+        }
+    }
+}

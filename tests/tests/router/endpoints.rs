@@ -21,8 +21,8 @@ fn route(edge: &Edge, endpoints: &str) {
     edge.routes("acme", &text).unwrap();
 }
 
-/// A DNS server that gives every name these addresses with a TTL of 1 s, or SERVFAIL if there are none. It stops when
-/// the list is dropped.
+/// A DNS server that gives every name these addresses with a TTL of 1 s, or SERVFAIL if there are none of a type. It
+/// stops when the list is dropped.
 fn name_server(edge: &mut Edge, addresses: &[SocketAddr]) -> Arc<Mutex<Vec<SocketAddr>>> {
     edge.more = format!("name_servers: ['{}']\n", edge.port(5353));
     let socket = UdpSocket::bind(edge.port(5353)).unwrap();
@@ -46,11 +46,9 @@ fn name_server(edge: &mut Edge, addresses: &[SocketAddr]) -> Arc<Mutex<Vec<Socke
 /// RFC 1035, section 4.1.
 fn respond(query: &[u8], addresses: &[SocketAddr]) -> Vec<u8> {
     let end = 12 + query[12..].iter().position(|it| *it == 0).unwrap() + 5;
-    let (code, is_a) = (
-        if addresses.is_empty() { 2 } else { 0 },
-        query[end - 3] == 1,
-    );
-    let addresses = if is_a { addresses } else { &[] };
+    let is_a = query[end - 3] == 1;
+    let addresses = Vec::from_iter(addresses.iter().filter(|it| it.is_ipv4() == is_a));
+    let code = if addresses.is_empty() { 2 } else { 0 };
     let head = [
         0x81,
         0x80 | code,
@@ -65,11 +63,25 @@ fn respond(query: &[u8], addresses: &[SocketAddr]) -> Vec<u8> {
     ];
     let mut response = [&query[..2], &head, &query[12..end]].concat();
     for address in addresses {
-        let IpAddr::V4(ip) = address.ip() else {
-            panic!("{address}")
+        let octets = match address.ip() {
+            IpAddr::V4(ip) => ip.octets().to_vec(),
+            IpAddr::V6(ip) => ip.octets().to_vec(),
         };
-        response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4]);
-        response.extend(ip.octets());
+        response.extend([
+            0xc0,
+            12,
+            0,
+            query[end - 3],
+            0,
+            1,
+            0,
+            0,
+            0,
+            1,
+            0,
+            octets.len() as u8,
+        ]);
+        response.extend(octets);
     }
     response
 }
@@ -164,4 +176,26 @@ fn a_name_that_does_not_resolve_yet_is_a_warning() {
     assert_eq!(get(&edge, HOST).status, 503);
     records.lock().unwrap().push(backend.address());
     wait::until_true("200", || get(&edge, HOST).status == 200).unwrap();
+}
+
+#[test]
+fn the_last_good_addresses_survive_a_failing_a_query_and_a_restart() {
+    let mut edge = Edge::with_backend("names-saved", 9001).unwrap();
+    let backend = Backend::answering(edge.port(9001), OK).unwrap();
+    let records = name_server(&mut edge, &[]);
+    route(&edge, "'app.example.org:9001'");
+    let router = edge.start().unwrap();
+    records.lock().unwrap().push(backend.address());
+    wait::until_true("200", || get(&edge, HOST).status == 200).unwrap();
+    *records.lock().unwrap() = vec!["[::1]:9001".parse().unwrap()];
+    router.wait_for_metric(FAILING, 1).unwrap();
+    assert!(
+        router
+            .admin("/status/problems")
+            .unwrap()
+            .contains("DNS lookup failed")
+    );
+    drop(router);
+    let _router = edge.start().unwrap();
+    assert_eq!(get(&edge, HOST).status, 200);
 }

@@ -110,6 +110,9 @@ fn the_readiness_address_shows_a_drain_and_nothing_else() {
         "200 OK\n"
     );
     assert_eq!(ask("OPTIONS /healthz HTTP/1.0").status, 200);
+    for header in ["PROXY UNKNOWN\r\n", "\r\n\r\n\0\r\nQUIT\n\x20\0\0\0"] {
+        assert_eq!(ask(&format!("{header}GET /readyz HTTP/1.0")).status, 200);
+    }
     for path in ["/", "/metrics", "/routes", "/config"] {
         assert_eq!(ask(&format!("GET {path} HTTP/1.0")).status, 404, "{path}");
     }

@@ -67,6 +67,9 @@ fn every_metric_can_move() {
     // `passthrough` and `endpoints` test these.
     unmoved.remove("router_passthrough_connections_open");
     unmoved.remove("router_endpoint_names_failing");
+    // `shares` tests these.
+    unmoved.remove("router_buffered_bytes");
+    unmoved.remove("router_tenant_dropped_total");
     assert!(unmoved.len() > 40);
     let exchange = |client: &mut Connection, rest: &str| {
         client
@@ -133,6 +136,7 @@ fn every_metric_can_move() {
     assert!(edge.connect(HOST).is_err());
     cross_off(&mut unmoved, &router, "router_workers_at_connection_limit");
     cross_off(&mut unmoved, &router, "router_endpoints_unhealthy");
+    cross_off(&mut unmoved, &router, "router_tenant_bytes_total");
     cross_off(&mut unmoved, &router, "router_access_log_dropped_total");
 
     // A snapshot is retained only for a moment.

@@ -235,3 +235,50 @@ fn a_watch_does_not_keep_an_old_snapshot() {
     })
     .unwrap();
 }
+
+#[test]
+fn an_upstreams_requests_stay_counted_when_its_endpoints_change() {
+    let (edge, _backend) = two_tenants("limit-reload", "", "limits: {requests: 1}");
+    let _next = Backend::hanging(edge.port(9002)).unwrap();
+    let router = edge.start().unwrap();
+    let held = watch(&edge, HOST).unwrap();
+    write_acme(&edge, 9002, "", "limits: {requests: 1}");
+    router
+        .wait_for_metric("router_snapshot_generation ", 2)
+        .unwrap();
+    assert_eq!(get(&edge, HOST).status, 503);
+    drop(held);
+    wait::until_true("the slot to be free", || get(&edge, HOST).status == 200).unwrap();
+}
+
+#[test]
+fn traffic_is_counted_by_tenant_over_all_workers() {
+    let (mut edge, _backend) = two_tenants("traffic", "", "");
+    let _broken = Backend::answering(
+        edge.port(9002),
+        "HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n",
+    )
+    .unwrap();
+    write_acme(&edge, 9002, "", "");
+    edge.workers = 3;
+    let router = edge.start().unwrap();
+    for host in [HOST, NEIGHBOUR, NEIGHBOUR].repeat(5) {
+        get(&edge, host);
+    }
+    for (sample, count) in [
+        (r#"requests_total{tenant="acme",status="5xx"}"#, 5),
+        (r#"bytes_total{tenant="globex",direction="sent"}"#, 20),
+        (r#"request_duration_seconds_count{tenant="globex"}"#, 10),
+    ] {
+        router
+            .wait_for_metric(&format!("router_tenant_{sample}"), count)
+            .unwrap();
+    }
+    let first = |table| {
+        serde_json::from_str::<serde_json::Value>(&router.admin(table).unwrap()).unwrap()["rows"][0]
+            .take()
+    };
+    assert_eq!(first("/status/tenants")["name"], "globex");
+    assert_eq!(first("/status/tenants?failing=true")["name"], "acme");
+    assert_eq!(first("/status/routes?failing=true")["state"], "failing");
+}

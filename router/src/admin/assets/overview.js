@@ -18,6 +18,9 @@ import { counted, find, number, setText } from "./text.js";
  * @property {string} state
  * @property {number} now
  * @property {number} started
+ * @property {string | null} host
+ * @property {string | null} most_requests
+ * @property {string | null} most_errors
  * @property {Point[]} traffic
  * @property {Record<string, number>} counts
  * @property {boolean} has_errors
@@ -39,22 +42,24 @@ export function showState(state) {
 /** @param {Overview} overview */
 export function showOverview(overview) {
   showState(overview.state);
-  setText(find("#process"), `version ${overview.version} · up ${duration(overview.now - overview.started)}`);
+  document.title = `${overview.host ?? ""} · Gatehouse router`;
+  setText(find("#process"), `${overview.host ?? ""} · version ${overview.version} · up ${duration(overview.now - overview.started)}`);
   for (const [table, count] of Object.entries(overview.counts)) setText(find(`#tab-${table} .count`), number(count));
   find("#tab-problems .count").classList.toggle("bad", overview.has_errors);
-  showTraffic(overview.traffic);
+  showTraffic(overview);
   showHealth(overview);
 }
 
-/** @param {Point[]} points */
-function showTraffic(points) {
+/** @param {Overview} overview */
+function showTraffic({ traffic: points, most_requests, most_errors }) {
   const last = points.at(-1) ?? NO_TRAFFIC;
   const percent = (/** @type {number} */ rate) => `${(last.requests > 0 ? (100 * rate) / last.requests : 0).toFixed(2)}%`;
   const peak = (/** @type {"requests" | "connections"} */ key) => number(Math.max(0, ...points.map((it) => it[key])));
   const span = duration(points[0]?.age ?? 0);
-  card("requests", "", `${number(last.requests)}/s`, `peak ${peak("requests")}/s in ${span}`);
+  const most = (/** @type {string | null} */ tenant) => (tenant === null ? "" : `most: ${tenant} · `);
+  card("requests", "", `${number(last.requests)}/s`, `${most(most_requests)}peak ${peak("requests")}/s in ${span}`);
   const errorTone = last.server_errors > 0.01 * last.requests ? "bad" : "";
-  card("errors", errorTone, percent(last.server_errors), `${percent(last.client_errors)} client errors`);
+  card("errors", errorTone, percent(last.server_errors), `${most(most_errors)}${percent(last.client_errors)} client errors`);
   card("latency", "", latency(last.p99), `median ${latency(last.p50)}`);
   card("connections", "", number(last.connections), `peak ${peak("connections")} in ${span}`);
   chart("requests", points, (it) => it.requests);

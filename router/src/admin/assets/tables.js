@@ -1,12 +1,12 @@
 // The columns of each table, and how its rows are drawn. The data is from the modules of the same names in status/.
 
-import { endpointCounts, relative, tone } from "./format.js";
+import { endpointCounts, latency, relative, tone } from "./format.js";
 import { element, find, number } from "./text.js";
 
 /**
  * @typedef {{address: string, health: string, weight: number | null}} Endpoint
  * @typedef {{state: string, host: string, tenant: string, tags: string[], names: string[], endpoints: Endpoint[], more_endpoints: number, source: string}} Route
- * @typedef {{name: string, routes: number, failing_routes: number, endpoints: import("./format.js").EndpointCounts, connections: number, limited: number}} Tenant
+ * @typedef {{name: string, state: string, requests: number, server_errors: number, bytes: number, latency: number | null, routes: number, failing_routes: number, endpoints: import("./format.js").EndpointCounts, connections: number, limited: number}} Tenant
  * @typedef {{state: string, names: string[], more_names: number, expires: number, key: string, source: string}} Certificate
  * @typedef {{severity: string, kind: string, subject: string, details: string}} Problem
  */
@@ -34,9 +34,13 @@ const routes = {
 const tenants = {
   hint: "Search tenants",
   columns: [
-    ["State", "", (it) => badge(it.failing_routes > 0 ? "degraded" : "ok")],
+    ["State", "", (it) => badge(it.state)],
     ["Tenant", "", (it) => link(routesOf(it.name), it.name)],
-    ["Endpoints", "wide", (it) => endpointCounts(it.endpoints)],
+    ["Requests/s", "number", (it) => number(it.requests)],
+    ["5xx/s", "number", (it) => number(it.server_errors)],
+    ["Mean latency", "number", (it) => latency(it.latency)],
+    ["kB/s", "number", (it) => number(it.bytes / 1000)],
+    ["Endpoints", "", (it) => endpointCounts(it.endpoints)],
     ["Routes", "number", (it) => number(it.routes)],
     ["Failing routes", "number", (it) => number(it.failing_routes)],
     ["Upstream connections", "number", (it) => number(it.connections)],

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::problems::{Severity, problems};
 use super::{EndpointCounts, View, certificates, tenants};
 use crate::control::Outcome;
+use crate::traffic::Traffic;
 
 pub(super) fn overview(view: &View<'_>) -> Value {
     let admin = view.admin;
@@ -37,6 +38,9 @@ pub(super) fn overview(view: &View<'_>) -> Value {
         "state": state,
         "now": unix_seconds(SystemTime::now()),
         "started": unix_seconds(admin.metrics.started()),
+        "host": nix::sys::utsname::uname().ok().map(|it| it.nodename().to_string_lossy().into_owned()),
+        "most_requests": tenants::leader(&tenants, Traffic::requests),
+        "most_errors": tenants::leader(&tenants, Traffic::server_errors),
         "traffic": admin.history.points(),
         "counts": {
             "routes": view.snapshot.routes.len(),

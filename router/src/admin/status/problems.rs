@@ -66,6 +66,9 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
         let details = format!("tenant {}: {}", it.tenant, it.why);
         add(Warning, "Registry conflict", &it.host.to_string(), &details);
     }
+    for (name, error) in view.admin.metrics.control.names_failing.load().iter() {
+        add(Error, "DNS lookup failed", name.as_str(), error);
+    }
     let acme = view.admin.metrics.acme.status();
     if let Some(error) = &acme.error {
         add(Error, "ACME unavailable", "", error);

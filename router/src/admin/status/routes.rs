@@ -70,6 +70,8 @@ pub(super) fn state(view: &View<'_>, route: &RouteTarget) -> &'static str {
         "no certificate"
     } else if failing == upstream.endpoints.len() {
         "down"
+    } else if upstream.is_failing() {
+        "failing"
     } else if failing > 0 {
         "degraded"
     } else {

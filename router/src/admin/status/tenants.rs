@@ -1,5 +1,6 @@
-//! The table of tenants, by name.
+//! The table of tenants: the busiest first, or of the failing ones those with the most errors.
 
+use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 
 use serde_json::{Value, json};
@@ -7,10 +8,12 @@ use serde_json::{Value, json};
 use super::table::Selection;
 use super::{EndpointCounts, View, routes};
 use crate::limits::{Limit, Tenant};
+use crate::traffic::{Reading, Traffic};
 
 /// The routes of one tenant, counted.
 pub(super) struct Summary<'a> {
     tenant: &'a Tenant,
+    traffic: Reading,
     routes: usize,
     failing_routes: usize,
     pub(super) endpoints: EndpointCounts,
@@ -24,6 +27,7 @@ pub(super) fn summaries<'a>(view: &'a View<'_>) -> Vec<Summary<'a>> {
         let upstream = &route.upstream;
         let summary = tenants.entry(&upstream.tenant).or_insert_with(|| Summary {
             tenant: &upstream.owner,
+            traffic: upstream.owner.traffic.read().unwrap_or_default(),
             routes: 0,
             failing_routes: 0,
             endpoints: EndpointCounts::default(),
@@ -44,15 +48,54 @@ pub(super) fn table(view: &View<'_>, selection: &Selection) -> Value {
         let name = it.tenant.name();
         selection.allows_tenant(Some(name))
             && selection.matches(&[name])
-            && (!selection.failing || it.failing_routes > 0)
+            && (!selection.failing || it.state() != "ok")
     });
-    selection.page(rows, |it| it.tenant.name(), row)
+    let count = if selection.failing {
+        Traffic::server_errors
+    } else {
+        Traffic::requests
+    };
+    selection.page(
+        rows,
+        |it| (Reverse(count(&it.traffic.recent)), it.tenant.name()),
+        row,
+    )
+}
+
+/// The tenant with the highest recent count, unless that is zero.
+pub(super) fn leader<'a>(tenants: &[Summary<'a>], count: fn(&Traffic) -> u64) -> Option<&'a str> {
+    let (most, name) = tenants
+        .iter()
+        .map(|it| (count(&it.traffic.recent), it.tenant.name()))
+        .max()?;
+    (most > 0).then_some(name)
+}
+
+impl Summary<'_> {
+    fn state(&self) -> &'static str {
+        let (errors, requests) = (
+            self.traffic.recent.server_errors(),
+            self.traffic.recent.requests(),
+        );
+        if 2 * errors > requests {
+            "failing"
+        } else if 100 * errors > requests || self.failing_routes > 0 {
+            "degraded"
+        } else {
+            "ok"
+        }
+    }
 }
 
 fn row(summary: &Summary<'_>) -> Value {
     let tenant = summary.tenant;
     json!({
         "name": tenant.name(),
+        "state": summary.state(),
+        "requests": summary.traffic.rate(Traffic::requests),
+        "server_errors": summary.traffic.rate(Traffic::server_errors),
+        "bytes": summary.traffic.rate(Traffic::bytes),
+        "latency": summary.traffic.recent.mean_latency(),
         "routes": summary.routes,
         "failing_routes": summary.failing_routes,
         "endpoints": summary.endpoints,

@@ -19,6 +19,7 @@ use tokio::net::TcpStream;
 
 use crate::fairness;
 use crate::timers::Timer;
+use crate::worker::ClientSocket;
 
 /// The most that one read copies. A read that fills it switches to splice.
 pub(super) const COPY_BYTES: usize = 16 << 10;
@@ -40,7 +41,7 @@ thread_local! {
 /// Relays until both directions have ended, a side resets, or nothing moves for too long. `reply` is what the endpoint has
 /// sent so far. Returns the bytes from the client and from the endpoint.
 pub(super) async fn relay(
-    client: &mut TcpStream,
+    client: &ClientSocket,
     endpoint: &mut TcpStream,
     reply: Vec<u8>,
     timer: &Timer,
@@ -49,6 +50,7 @@ pub(super) async fn relay(
     let (mut up, mut down) = (Direction::new(Vec::new()), Direction::new(reply));
     timer.set(timeouts.upgraded_idle);
     poll_fn(|cx| {
+        let client = &mut *client.tcp();
         loop {
             // One step each, so that neither direction starves the other.
             let steps = [
@@ -62,7 +64,9 @@ pub(super) async fn relay(
             if steps.iter().all(Poll::is_pending) {
                 return timer.poll_expired(cx);
             }
-            timer.set(match up.ended || down.ended {
+            let is_blocked = !(up.pending.is_empty() && down.pending.is_empty());
+            timer.set_blocked(is_blocked);
+            timer.set(match is_blocked || up.ended || down.ended {
                 true => timeouts.body_idle.min(timeouts.upgraded_idle),
                 false => timeouts.upgraded_idle,
             });

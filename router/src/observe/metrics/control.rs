@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::SystemTime;
 
+use arc_swap::ArcSwap;
+use config::net::HostName;
 use daemon::prometheus::{Kind, Page};
 use daemon::timestamp::unix_seconds;
 
@@ -24,7 +26,8 @@ pub struct ControlMetrics {
     routes: AtomicU64,
     upstreams: AtomicU64,
     endpoints_unhealthy: AtomicU64,
-    names_failing: AtomicU64,
+    /// DNS names of endpoints whose last lookup failed, with the errors.
+    pub names_failing: ArcSwap<Vec<(HostName, String)>>,
     /// 0 is none.
     ticket_epoch: AtomicU64,
     registry_routes: AtomicU64,
@@ -96,11 +99,6 @@ impl ControlMetrics {
     /// So many endpoints fail their checks now.
     pub fn endpoints_unhealthy(&self, count: u64) {
         self.endpoints_unhealthy.store(count, Relaxed);
-    }
-
-    /// So many DNS names of endpoints failed their last lookup.
-    pub fn names_failing(&self, count: u64) {
-        self.names_failing.store(count, Relaxed);
     }
 
     /// The epoch whose key encrypts session tickets from now on.
@@ -191,7 +189,7 @@ pub(super) fn render(page: &mut Page, control: &ControlMetrics) {
     page.gauge(
         "router_endpoint_names_failing",
         "DNS names of endpoints whose last lookup failed.",
-        load(&control.names_failing),
+        control.names_failing.load().len() as u64,
     );
     page.gauge(
         "router_ticket_epoch",

@@ -1,8 +1,21 @@
-//! Metrics by tenant. A tenant has a sample only where its value is not zero.
+//! Metrics by tenant.
+
+use std::cmp::Reverse;
 
 use daemon::prometheus::{Kind, Page};
 
+use super::STATUS_CLASSES;
 use crate::limits::{Limit, Tenants};
+use crate::traffic::{BOUNDS, Reading, Traffic};
+
+/// Tenants whose traffic is listed, for each of the [`RANKINGS`].
+const TOP: usize = 50;
+const RANKINGS: [fn(&Traffic) -> u64; 4] = [
+    Traffic::server_errors,
+    |it| it.dropped.iter().sum(),
+    Traffic::bytes,
+    Traffic::requests,
+];
 
 pub(super) fn render(page: &mut Page, tenants: Option<&Tenants>) {
     let tenants = tenants.map(Tenants::all).unwrap_or_default();
@@ -24,5 +37,107 @@ pub(super) fn render(page: &mut Page, tenants: Option<&Tenants>) {
     );
     for tenant in tenants.iter().filter(|it| it.sockets() > 0) {
         page.sample(&[("tenant", tenant.name())], tenant.sockets() as u64);
+    }
+    let mut readings = Vec::from_iter(
+        tenants
+            .iter()
+            .filter_map(|it| Some((it.name(), it.traffic.read()?))),
+    );
+    keep_top(&mut readings);
+    render_traffic(page, &readings);
+}
+
+/// Keeps the leaders of each ranking by recent traffic. Totals break ties, so that the choice is stable.
+fn keep_top(readings: &mut Vec<(&str, Reading)>) {
+    for (index, count) in RANKINGS.iter().enumerate() {
+        if let Some(rest) = readings.get_mut(index * TOP..).filter(|it| it.len() > TOP) {
+            rest.select_nth_unstable_by_key(TOP, |(name, it)| {
+                (Reverse((count(&it.recent), it.total.requests())), *name)
+            });
+        }
+    }
+    readings.truncate(RANKINGS.len() * TOP);
+    readings.sort_unstable_by_key(|(name, _)| *name);
+}
+
+/// Zeros are included, because Prometheus sees no increase in a series' first sample.
+fn render_traffic(page: &mut Page, readings: &[(&str, Reading)]) {
+    let mut counters = |name, help, label, values: &[&str], count: fn(&Traffic, usize) -> u64| {
+        page.family(name, Kind::Counter, help);
+        for (tenant, reading) in readings {
+            for (index, value) in values.iter().enumerate() {
+                page.sample(
+                    &[("tenant", tenant), (label, value)],
+                    count(&reading.total, index),
+                );
+            }
+        }
+    };
+    counters(
+        "router_tenant_requests_total",
+        "Completed requests of the top tenants, by status class.",
+        "status",
+        &STATUS_CLASSES,
+        |it, index| it.statuses[index],
+    );
+    counters(
+        "router_tenant_bytes_total",
+        "Payload bytes of the top tenants' completed requests, received from or sent to clients.",
+        "direction",
+        &["received", "sent"],
+        |it, index| [it.received, it.sent][index],
+    );
+    counters(
+        "router_tenant_dropped_total",
+        "Connections, transfers and access log records that the top tenants lost because a shared resource ran out.",
+        "kind",
+        &["connection", "transfer", "log_record"],
+        |it, index| it.dropped[index],
+    );
+    page.family(
+        "router_tenant_request_duration_seconds",
+        Kind::Histogram,
+        "Duration of the top tenants' requests.",
+    );
+    for (tenant, Reading { total, .. }) in readings {
+        page.histogram(
+            &[("tenant", tenant)],
+            &BOUNDS,
+            &total.durations,
+            total.microseconds,
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_busiest_and_the_failing_of_ten_thousand_tenants_are_among_a_bounded_number() {
+        let tenants = Tenants::default();
+        let all = Vec::from_iter((0..10_000).map(|it| tenants.tenant(&format!("t{it}").into())));
+        for (tenant, index) in all.iter().zip(0..) {
+            let statuses = [0, 0, index, 0, 0, u64::from(index == 7)];
+            tenant.traffic.add(&Traffic {
+                statuses,
+                sent: u64::from(index == 9),
+                ..Traffic::default()
+            });
+        }
+        let mut page = Page::default();
+        render(&mut page, Some(&tenants));
+        let page = page.finish();
+        assert_eq!(
+            page.lines().filter(|it| !it.starts_with('#')).count(),
+            200 * 20
+        );
+        for sample in [
+            r#""t7",status="5xx"} 1"#,
+            r#""t9",direction="sent"} 1"#,
+            r#""t9999",status="2xx"} 9999"#,
+        ] {
+            assert!(page.contains(sample), "{sample}");
+        }
     }
 }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use config::route::HostMatch;
 use registry_client::types::Check;
 
-use super::{CheckedRoute, HealthUpdate, Subject, Unhealthy};
+use super::{CheckedRoute, HealthUpdate, MOST_AT_ONCE, Subject, Unhealthy};
+use crate::limits::is_within_share;
 use crate::upstream::Endpoint;
 
 /// First checks are spread over this much, in milliseconds, or over the interval if that is less:
@@ -16,6 +17,9 @@ const SPREAD: u64 = 10_000;
 /// Checks of one tenant that are under way at once: endpoints that accept and say nothing hold up
 /// their own tenant's checks, not everybody's.
 pub(super) const MOST_OF_ONE: usize = 32;
+
+/// Checks that one tenant may start per second, with a burst of the same size.
+pub(super) const PER_SECOND: u64 = 100;
 
 /// Everything that is checked.
 #[derive(Default)]
@@ -37,6 +41,8 @@ struct Tenant {
     /// When which endpoint is due. Those under way are not in it.
     due: BTreeSet<(u64, u64)>,
     under_way: usize,
+    /// When its token bucket is full again.
+    refilled: u64,
 }
 
 /// One endpoint of one route.
@@ -113,10 +119,11 @@ impl Schedule {
     /// The next check that is due, if one is, of a tenant that has not too many under way. Its
     /// answer goes to [`Schedule::finished`].
     pub(super) fn take_due(&mut self, now: u64) -> Option<Job> {
-        let (_, tenant) = self.turns.first().filter(|(at, _)| *at <= now)?;
+        let (_, tenant) = self.next_turn().filter(|(at, _)| *at <= now)?;
         let tenant = Arc::clone(tenant);
         let (_, id) = self.change(&tenant, |tenant| {
             tenant.under_way += 1;
+            tenant.refilled = tenant.refilled.max(now) + 1000 / PER_SECOND;
             tenant.due.pop_first()
         })?;
         self.under_way.insert(id, tenant);
@@ -130,7 +137,22 @@ impl Schedule {
 
     /// When the next check is due, of a tenant that has not too many under way.
     pub(super) fn next_due(&self) -> Option<u64> {
-        self.turns.first().map(|(at, _)| *at)
+        self.next_turn().map(|(at, _)| *at)
+    }
+
+    fn next_turn(&self) -> Option<&(u64, Arc<str>)> {
+        let has_room = |name| {
+            is_within_share(
+                self.tenants[name].under_way,
+                self.under_way.len(),
+                MOST_AT_ONCE,
+            )
+        };
+        // Only tenants with checks in progress are skipped, so the search is short.
+        self.turns
+            .iter()
+            .take(MOST_AT_ONCE)
+            .find(|(_, name)| has_room(&**name))
     }
 
     /// Takes the answer of a check, and says what that changed. The next one is due an interval
@@ -247,7 +269,10 @@ impl Schedule {
 impl Tenant {
     /// When its next check may be made.
     fn turn(&self) -> Option<u64> {
-        let first = self.due.first().map(|(at, _)| *at);
+        let first = self
+            .due
+            .first()
+            .map(|(at, _)| self.refilled.saturating_sub(1000).max(*at));
         first.filter(|_| self.under_way < MOST_OF_ONE)
     }
 }

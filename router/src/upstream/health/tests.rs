@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::probe::patience;
-use super::schedule::{Job, MOST_OF_ONE, Spec, State};
+use super::schedule::{Job, MOST_OF_ONE, PER_SECOND, Spec, State};
 use super::*;
 use crate::upstream::Retired;
 
@@ -250,6 +250,45 @@ fn a_tenant_whose_endpoints_say_nothing_holds_up_its_own_checks_only() {
     set(&mut schedule, &many, 9);
     let again = std::iter::from_fn(|| schedule.take_due(9)).count();
     assert_eq!(again, MOST_OF_ONE);
+}
+
+#[test]
+fn a_tenants_checks_have_a_rate_and_each_endpoint_gets_its_turn() {
+    let mut schedule = Schedule::default();
+    set(
+        &mut schedule,
+        &route("a.example.org", &endpoints(1000), check(None, 1)),
+        0,
+    );
+    let asked = Vec::from_iter((0..9000).flat_map(|now| turn(&mut schedule, now, |_| true)));
+    assert_eq!(asked, Vec::from_iter(1..=10 * PER_SECOND as u16));
+}
+
+#[test]
+fn ten_tenants_with_silent_endpoints_leave_room_for_another() {
+    let (mut schedule, mut running) = (Schedule::default(), 0);
+    for tenant in (0..10).map(|it| format!("t{it}")) {
+        let silent = Vec::from_iter(
+            endpoints(50)
+                .iter()
+                .map(|it| endpoint_of(&tenant, it.address, it.protocol)),
+        );
+        set(
+            &mut schedule,
+            &route(&format!("{tenant}.example.org"), &silent, check(None, 1)),
+            0,
+        );
+        running += std::iter::from_fn(|| schedule.take_due(0)).count();
+    }
+    set(
+        &mut schedule,
+        &route("a.example.org", &endpoints(1), check(None, 1)),
+        0,
+    );
+    assert!(
+        running < MOST_AT_ONCE && schedule.take_due(0).is_some(),
+        "{running}"
+    );
 }
 
 #[test]

@@ -10,9 +10,9 @@ use config::router::Timeouts;
 use super::{Active, EndpointState, Idle, Pools};
 use crate::observe::metrics::Connect;
 use crate::settings::Settings;
-use crate::upstream::Upstream;
 use crate::upstream::admission::Gate;
 use crate::upstream::connect::{ConnectError, connect_to_check};
+use crate::upstream::{HostId, Upstream};
 
 /// What one attempt says about its endpoint. The texts are reasons for the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,29 +40,42 @@ impl Pools {
         &self,
         upstream: &Arc<Upstream>,
         attempt: &Active,
+        host: HostId,
         verdict: Verdict,
         settings: &Settings,
     ) {
         let (state, timeouts) = (&attempt.state, &settings.timeouts);
         let later = |after| self.timers.later(after);
+        if verdict != Verdict::Unknown {
+            upstream.count_attempt(verdict != Verdict::Served);
+        }
         let reason = match verdict {
             Verdict::Served => {
                 // A request from before the ejection proves nothing about the endpoint now.
                 if attempt.while_ejected {
                     state.rest.end(self.timers.now(), timeouts.slow_start);
                 }
+                state.blame.served(host);
+                if upstream.endpoints.len() > 1 {
+                    self.states(upstream)
+                        .iter()
+                        .for_each(|it| it.blame.served_elsewhere(host));
+                }
                 return state.rest.served();
             }
             Verdict::Unknown => return,
             // Ejecting the only endpoint would change nothing.
             _ if upstream.endpoints.len() == 1 => return,
-            Verdict::Suspect(reason)
-                if state.rest.suspect(later) && self.can_spare_one(upstream) =>
-            {
+            Verdict::Suspect(reason) => {
+                let (is_repeated, is_at_fault) =
+                    (state.rest.suspect(later), state.blame.failed(host));
+                if !(is_repeated && is_at_fault && self.can_spare(state, upstream)) {
+                    return;
+                }
                 reason
             }
-            Verdict::Suspect(_) => return,
-            Verdict::Failed(reason) => reason,
+            Verdict::Failed(reason) if state.blame.failed(host) => reason,
+            Verdict::Failed(_) => return,
         };
         if self.rest(state, timeouts.endpoint_rest) {
             let (tenant, endpoint) = (&*upstream.tenant, state.endpoint.address);
@@ -70,12 +83,17 @@ impl Pools {
         }
     }
 
-    /// Whether half of the endpoints stay available if one more is ejected. One broken application
-    /// makes every endpoint suspect, and must not move all other traffic onto a few of them.
-    fn can_spare_one(&self, upstream: &Arc<Upstream>) -> bool {
+    /// Whether half of the upstream's weight stays available without this endpoint.
+    fn can_spare(&self, spared: &Rc<EndpointState>, upstream: &Arc<Upstream>) -> bool {
         let states = self.states(upstream);
-        let is_available = |at: &usize| !states[*at].rest.is_on() && !upstream.is_unhealthy(*at);
-        2 * (0..states.len()).filter(is_available).count() >= states.len() + 2
+        let weight = |at: usize| upstream.weights.as_ref().map_or(1, |it| u32::from(it[at]));
+        let stays = |at: &usize| {
+            !Rc::ptr_eq(&states[*at], spared)
+                && !states[*at].rest.is_on()
+                && !upstream.is_unhealthy(*at)
+        };
+        2 * (0..states.len()).filter(stays).map(weight).sum::<u32>()
+            >= (0..states.len()).map(weight).sum()
     }
 
     /// Looks whether an endpoint is back, by a connection that no client waits for.

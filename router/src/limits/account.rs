@@ -1,0 +1,136 @@
+//! What each tenant holds of one worker's resources.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use hashbrown::HashMap;
+
+use super::{Tenant, is_within_share};
+use crate::traffic::Traffic;
+
+/// A resource of a worker that tenants claim.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Shared {
+    /// Requests in flight.
+    Requests,
+    /// Bytes of HTTP/2 flow-control windows beyond their initial size.
+    UploadCredit,
+    /// Bytes of access log records that are not written yet.
+    AccessLog,
+}
+
+type Amounts = [Cell<usize>; 3];
+
+/// The accounts of one worker.
+#[derive(Default)]
+pub(crate) struct Accounts {
+    /// For clients that have not named a tenant's host.
+    pub(crate) anonymous: Rc<Account>,
+    tenants: RefCell<HashMap<Box<str>, Rc<Account>>>,
+}
+
+/// One tenant on one worker.
+#[derive(Default)]
+pub(crate) struct Account {
+    tenant: Option<Arc<Tenant>>,
+    own: Amounts,
+    all: Rc<Amounts>,
+    /// Since the last [`Accounts::sweep`].
+    pub(crate) traffic: RefCell<Traffic>,
+}
+
+/// A part of a resource, released when dropped.
+pub(crate) struct Claim {
+    account: Rc<Account>,
+    resource: Shared,
+    amount: usize,
+}
+
+impl Accounts {
+    pub(crate) fn of(&self, tenant: &Arc<Tenant>) -> Rc<Account> {
+        let mut tenants = self.tenants.borrow_mut();
+        if let Some(known) = tenants.get(tenant.name()) {
+            return Rc::clone(known);
+        }
+        let account = Rc::new(Account {
+            tenant: Some(Arc::clone(tenant)),
+            own: Amounts::default(),
+            all: Rc::clone(&self.anonymous.all),
+            traffic: RefCell::default(),
+        });
+        tenants.insert(tenant.name().into(), Rc::clone(&account));
+        account
+    }
+
+    /// Publishes the traffic, and forgets the accounts that hold nothing.
+    pub(crate) fn sweep(&self) {
+        self.tenants.borrow_mut().retain(|_, account| {
+            if let Some(tenant) = &account.tenant {
+                tenant.traffic.add(&account.traffic.take());
+            }
+            Rc::strong_count(account) > 1
+        });
+    }
+}
+
+impl Account {
+    /// Whether there is no other tenant to leave room for.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.tenant.as_ref().is_some_and(|it| it.is_alone())
+    }
+
+    /// Whether it is one of several tenants.
+    pub(crate) fn has_neighbours(&self) -> bool {
+        self.tenant.as_ref().is_some_and(|it| !it.is_alone())
+    }
+
+    #[inline]
+    pub(crate) fn holds(&self, resource: Shared) -> usize {
+        self.own[resource as usize].get()
+    }
+
+    /// Claims `amount` of a resource of size `capacity`, if that is within the tenant's share.
+    #[inline]
+    pub(crate) fn try_claim(
+        self: &Rc<Self>,
+        resource: Shared,
+        amount: usize,
+        capacity: usize,
+    ) -> Option<Claim> {
+        let used = self.all[resource as usize].get() + amount.saturating_sub(1);
+        let fits = is_within_share(self.holds(resource), used, capacity)
+            || (used < capacity && self.is_alone());
+        fits.then(|| self.claim(resource, amount))
+    }
+
+    /// Claims `amount`, whatever the tenant's share.
+    #[inline]
+    pub(crate) fn claim(self: &Rc<Self>, resource: Shared, amount: usize) -> Claim {
+        for amounts in [&self.own, &*self.all] {
+            amounts[resource as usize].update(|it| it + amount);
+        }
+        Claim {
+            account: Rc::clone(self),
+            resource,
+            amount,
+        }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        for amounts in [&self.account.own, &*self.account.all] {
+            amounts[self.resource as usize].update(|it| it - self.amount);
+        }
+    }
+}
+
+#[cfg(test)]
+impl Account {
+    /// Two tenants on one worker.
+    pub(crate) fn pair() -> [Rc<Self>; 2] {
+        let (accounts, tenants) = (Accounts::default(), super::Tenants::default());
+        ["acme", "globex"].map(|name| accounts.of(&tenants.tenant(&name.into())))
+    }
+}

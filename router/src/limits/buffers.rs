@@ -1,0 +1,45 @@
+//! Bounds on the kernel's socket buffers, whose memory all tenants share, and their measurement.
+
+use std::io;
+use std::os::fd::AsFd;
+
+use nix::sys::socket::getsockopt;
+use nix::{getsockopt_impl, libc, sockopt_impl};
+use socket2::SockRef;
+
+/// What the kernel accepts beyond what it can send now. Bytes in flight do not count, so this does not limit throughput.
+const UNSENT_BYTES: u32 = 128 << 10;
+
+/// The receive buffer for an endpoint; the kernel doubles it for its overhead.
+const RECEIVE_BYTES: usize = 128 << 10;
+
+/// What a transfer is charged while its receiver is behind: the endpoint's socket or HTTP/2 window, and the router's own buffers.
+pub(crate) const TRANSFER_BYTES: usize = 512 << 10;
+
+type Counters = [u32; 6];
+
+sockopt_impl!(
+    /// The first of a socket's memory counters; see sock_diag(7).
+    MemoryInfo,
+    GetOnly,
+    libc::SOL_SOCKET,
+    libc::SO_MEMINFO,
+    Counters
+);
+
+/// Connections inherit this from their listener.
+pub(crate) fn limit_unsent(socket: &impl AsFd) -> io::Result<()> {
+    SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES)
+}
+
+/// Turns off the kernel's automatic sizing, which grows to megabytes. For peers nearby.
+pub(crate) fn limit_unread(socket: &impl AsFd) -> io::Result<()> {
+    SockRef::from(socket).set_recv_buffer_size(RECEIVE_BYTES)
+}
+
+/// The memory of a socket's receive and send queues.
+pub(crate) fn queued_bytes(socket: &impl AsFd) -> usize {
+    getsockopt(socket, MemoryInfo).map_or(0, |[received, .., unacknowledged]| {
+        received as usize + unacknowledged as usize
+    })
+}

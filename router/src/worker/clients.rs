@@ -1,0 +1,222 @@
+//! A worker's client connections, and which of them end when connections or buffer memory run out.
+
+use std::cmp::Reverse;
+use std::rc::Rc;
+
+use super::ClientSocket;
+use crate::limits::fair_order;
+use crate::timers::Timers;
+use crate::traffic::Dropped;
+
+/// Sockets that are measured in one tick. Each takes a system call.
+const MAX_MEASURED: usize = 500;
+
+#[derive(Default)]
+pub(super) struct Clients {
+    entries: Vec<Option<Entry>>,
+    free: Vec<usize>,
+    /// The result of the last search, the first to evict last: each with its idle mark at that time.
+    evictable: Vec<(usize, Option<u64>)>,
+    searched: u64,
+    /// The sum over all entries.
+    queued: usize,
+    next_measured: usize,
+}
+
+struct Entry {
+    socket: ClientSocket,
+    /// Until when it counts as new.
+    grace: u64,
+    /// Bytes in the kernel when it was last measured.
+    queued: usize,
+}
+
+enum Holder {
+    Connection(usize),
+    Stream(usize),
+}
+
+impl Clients {
+    pub(super) fn len(&self) -> usize {
+        self.entries.len() - self.free.len()
+    }
+
+    pub(super) fn insert(&mut self, socket: ClientSocket) -> usize {
+        let key = self.free.pop().unwrap_or_else(|| {
+            self.entries.push(None);
+            self.entries.len() - 1
+        });
+        let grace = socket.timer().idle_from().unwrap_or(0);
+        self.entries[key] = Some(Entry {
+            socket,
+            grace,
+            queued: 0,
+        });
+        key
+    }
+
+    pub(super) fn remove(&mut self, key: usize) {
+        self.queued -= self.entries[key].take().map_or(0, |it| it.queued);
+        self.free.push(key);
+    }
+
+    /// Closes a connection without an admitted request. False if there is none.
+    pub(super) fn evict(&mut self, timers: &Timers) -> bool {
+        let Some(socket) = self.next_evictable(timers) else {
+            return false;
+        };
+        socket
+            .account()
+            .traffic
+            .borrow_mut()
+            .count_drop(Dropped::Connection);
+        match socket.timer().idle_from() {
+            Some(_) => socket.timer().evict(),
+            None => socket.reset(),
+        }
+        true
+    }
+
+    pub(super) fn next_evictable(&mut self, timers: &Timers) -> Option<ClientSocket> {
+        if self.searched != timers.now() {
+            self.search(timers.now());
+        }
+        loop {
+            match self.evictable.last() {
+                Some(&(key, mark)) => match &self.entries[key] {
+                    Some(Entry { socket, .. })
+                        if socket.is_spare() && socket.timer().idle_from() == mark =>
+                    {
+                        return Some(socket.clone());
+                    }
+                    _ => drop(self.evictable.pop()),
+                },
+                None if timers.take_new_idle() => self.search(timers.now()),
+                None => return None,
+            }
+        }
+    }
+
+    /// The tenant with the most spare connections loses first: its idle ones, then the others, then the new ones.
+    fn search(&mut self, now: u64) {
+        let spare = self.open().filter(|(_, it)| it.socket.is_spare());
+        let mut spare = Vec::from_iter(spare.map(|(key, it)| {
+            let mark = it.socket.timer().idle_from();
+            (it.socket.account(), key, mark, mark.unwrap_or(it.grace))
+        }));
+        spare.sort_unstable_by_key(|(_, _, mark, from)| {
+            Reverse((*from > now, mark.is_none(), *from))
+        });
+        let ranked = fair_order(spare.iter().map(|it| (Rc::as_ptr(&it.0), 1, it)));
+        let (half, mut evictable) = (spare.len().div_ceil(2), Vec::new());
+        for (held, (account, key, mark, from)) in ranked {
+            // A new connection is safe, unless a tenant's new connections crowd out its neighbours.
+            if *from <= now || (held > half && account.has_neighbours()) {
+                evictable.push((*key, *mark));
+            }
+        }
+        (self.evictable, self.searched) = (evictable, now);
+    }
+
+    /// Measures a tenth of the sockets.
+    pub(super) fn measure(&mut self) {
+        for _ in 0..self.entries.len().div_ceil(10).min(MAX_MEASURED) {
+            self.next_measured = (self.next_measured + 1) % self.entries.len();
+            if let Some(entry) = &mut self.entries[self.next_measured] {
+                self.queued -= entry.queued;
+                entry.queued = entry.socket.queued_bytes();
+                self.queued += entry.queued;
+            }
+        }
+    }
+
+    /// Bytes that wait for receivers.
+    pub(super) fn buffered(&self, timers: &Timers) -> usize {
+        self.queued + timers.backlog()
+    }
+
+    /// Ends transfers of the tenants that buffer the most, until the rest fits into `capacity`.
+    pub(super) fn reclaim(&self, capacity: usize, timers: &Timers) {
+        let mut used = self.buffered(timers);
+        if used <= capacity {
+            return;
+        }
+        let streams = timers
+            .stream_backlogs()
+            .into_iter()
+            .map(|(account, bytes, key)| (account, bytes, Holder::Stream(key)));
+        let connections = self.open().map(|(key, it)| {
+            (
+                it.socket.account(),
+                it.queued + it.socket.timer().backlog(),
+                Holder::Connection(key),
+            )
+        });
+        let mut holders = Vec::from_iter(
+            streams
+                .chain(connections)
+                .filter(|(_, bytes, _)| *bytes > 0),
+        );
+        holders.sort_by_key(|(_, bytes, _)| *bytes);
+        let mut ranked = fair_order(holders.iter().map(|it| (Rc::as_ptr(&it.0), it.1, it)));
+        while used > capacity
+            && let Some((_, (account, bytes, holder))) = ranked.pop()
+        {
+            used -= bytes;
+            if account.is_alone() {
+                continue;
+            }
+            account.traffic.borrow_mut().count_drop(Dropped::Transfer);
+            match *holder {
+                Holder::Stream(key) => timers.evict(key),
+                Holder::Connection(key) => {
+                    self.entries[key].iter().for_each(|it| it.socket.reset())
+                }
+            }
+        }
+    }
+
+    fn open(&self) -> impl Iterator<Item = (usize, &Entry)> {
+        self.entries
+            .iter()
+            .enumerate()
+            .filter_map(|(key, it)| Some((key, it.as_ref()?)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::limits::Account;
+
+    #[tokio::test]
+    async fn the_largest_holder_loses_its_idle_connections_first_and_no_request_is_evicted() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (timers, mut clients, [large, small]) =
+            (Timers::new(), Clients::default(), Account::pair());
+        let mut open = async |account, mark: fn(&crate::timers::Timer)| {
+            let tcp = TcpStream::connect(listener.local_addr().unwrap())
+                .await
+                .unwrap();
+            let socket = ClientSocket::new(tcp, timers.timer(), account);
+            clients.insert(socket.clone());
+            mark(&socket.timer());
+            socket
+        };
+        let neighbour = open(&small, |it| it.mark_idle()).await;
+        let lingering = open(&large, |it| it.mark_busy()).await;
+        let _request = open(&large, |it| it.mark_busy()).await.serving();
+        let older = open(&large, |it| it.mark_idle()).await;
+        timers.tick(Instant::now() + Duration::from_secs(2));
+        let younger = open(&large, |it| it.mark_idle()).await;
+        let _new = open(&large, |_| {}).await;
+        for socket in [older, younger, lingering, neighbour] {
+            assert!(socket.is_spare() && clients.evict(&timers) && !socket.is_spare());
+        }
+        assert!(!clients.evict(&timers));
+    }
+}

@@ -1,0 +1,151 @@
+//! A client's socket, shared by the task that serves it and the worker, which measures it and may take it back.
+
+use std::cell::{Cell, RefCell, RefMut};
+use std::io::{self, IoSlice};
+use std::net::Shutdown;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+use crate::limits::{Account, buffers};
+use crate::timers::Timer;
+
+/// A client's connection. Clones are the same connection.
+#[derive(Clone)]
+pub(crate) struct ClientSocket(Rc<State>);
+
+struct State {
+    tcp: RefCell<TcpStream>,
+    timer: Rc<Timer>,
+    account: RefCell<Rc<Account>>,
+    requests: Cell<u32>,
+    is_reset: Cell<bool>,
+}
+
+/// Counts an admitted request on its connection until dropped.
+pub(crate) struct Serving(Rc<State>);
+
+impl ClientSocket {
+    pub(super) fn new(tcp: TcpStream, timer: Timer, account: &Rc<Account>) -> Self {
+        timer.mark_new();
+        Self(Rc::new(State {
+            tcp: RefCell::new(tcp),
+            timer: Rc::new(timer),
+            account: RefCell::new(Rc::clone(account)),
+            requests: Cell::new(0),
+            is_reset: Cell::new(false),
+        }))
+    }
+
+    /// It must not be held across a wait.
+    pub(crate) fn tcp(&self) -> RefMut<'_, TcpStream> {
+        self.0.tcp.borrow_mut()
+    }
+
+    /// The connection's timer in every phase.
+    pub(crate) fn timer(&self) -> Rc<Timer> {
+        Rc::clone(&self.0.timer)
+    }
+
+    /// Who pays for the connection: the tenant of its last request or, before that, of its server name.
+    pub(crate) fn account(&self) -> Rc<Account> {
+        self.0.account.borrow().clone()
+    }
+
+    pub(crate) fn charge_to(&self, account: &Rc<Account>) {
+        self.0.account.borrow_mut().clone_from(account);
+    }
+
+    /// Protects the connection from eviction. Requests have a share of their own.
+    pub(crate) fn serving(&self) -> Serving {
+        self.0.requests.update(|it| it + 1);
+        Serving(Rc::clone(&self.0))
+    }
+
+    /// Whether it has no admitted request, and has not been told to close.
+    pub(super) fn is_spare(&self) -> bool {
+        self.0.requests.get() == 0 && !self.0.is_reset.get() && !self.0.timer.is_evicted()
+    }
+
+    pub(super) fn queued_bytes(&self) -> usize {
+        buffers::queued_bytes(&*self.tcp())
+    }
+
+    /// Ends the connection in any state, and discards what is queued.
+    pub(super) fn reset(&self) {
+        self.0.is_reset.set(true);
+        self.0.discard_on_close();
+        // Wakes whoever waits for the socket.
+        let _ = SockRef::from(&*self.tcp()).shutdown(Shutdown::Both);
+        self.0.timer.evict();
+    }
+}
+
+impl State {
+    /// Otherwise the kernel keeps unsent bytes after the close, and no tenant pays for them.
+    fn discard_on_close(&self) {
+        let _ = SockRef::from(&*self.tcp.borrow()).set_linger(Some(Duration::ZERO));
+    }
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        if self.timer.has_stalled() {
+            self.discard_on_close();
+        }
+    }
+}
+
+impl Drop for Serving {
+    fn drop(&mut self) {
+        self.0.requests.update(|it| it - 1);
+    }
+}
+
+impl AsyncRead for ClientSocket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.0.is_reset.get() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        Pin::new(&mut *self.tcp()).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for ClientSocket {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.tcp()).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.tcp()).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.tcp()).poll_shutdown(cx)
+    }
+}
