@@ -75,6 +75,19 @@ pub enum CertificateProblem {
         /// The chain file that serves it.
         holder: PathBuf,
     },
+    /// ACME owns a name, and clients may not accept this pair in its place.
+    #[error(
+        "lists {name}, which would displace the ACME certificate for {owner}: remove the name \
+         from this certificate, or name this pair {pair}.crt and {pair}.key to serve it"
+    )]
+    NameOwnedByAcme {
+        /// The name that this certificate lists.
+        name: String,
+        /// The name or wildcard that ACME owns.
+        owner: String,
+        /// What the pair must be called to take the name.
+        pair: String,
+    },
     /// The pair that `certificates.default` names is not there.
     #[error("has no pair {0}.crt and {0}.key, which is the default certificate")]
     NoDefault(String),

@@ -12,7 +12,6 @@
 //! Without a registry the store is a file in the state directory.
 
 mod account;
-mod cache;
 mod check;
 mod client;
 mod context;
@@ -41,7 +40,7 @@ use registry::shared::RouteRegistry;
 use crate::control::Control;
 use crate::observe::metrics::Metrics;
 use crate::snapshot::Snapshot;
-use cache::Cache;
+use crate::tls::Cache;
 pub use check::check;
 use context::Context;
 use serve::Server;
@@ -72,7 +71,7 @@ pub fn start<T: Send + 'static>(
         return Ok(None);
     };
     check(router)?;
-    let directory = files::directory(router);
+    let directory = router.acme_state();
     let cache = Cache::new(&directory);
     cache.create()?;
     let keys = Arc::new(files::encryption_keys(config, &directory)?);
@@ -97,7 +96,7 @@ pub fn start<T: Send + 'static>(
 pub fn with_cached(snapshot: &Snapshot, router: &RouterConfig) -> Snapshot {
     let mut snapshot = snapshot.clone();
     if router.acme.is_some() {
-        let cached = Cache::new(&files::directory(router)).load();
+        let cached = Cache::new(&router.acme_state()).load();
         let certificates = cached.values().map(|it| &it.certificate);
         let automatic = snapshot
             .automatic

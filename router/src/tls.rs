@@ -5,7 +5,9 @@
 //! the configurations that upstream connections use.
 
 mod accept;
+mod acme_names;
 mod automatic;
+mod cache;
 mod certificate;
 mod chain;
 mod challenges;
@@ -22,7 +24,9 @@ mod tickets;
 mod upstream;
 
 pub use accept::{AcceptError, Accepted, Hello, accept};
+pub use acme_names::AcmeNames;
 pub use automatic::AutomaticCertificates;
+pub(crate) use cache::{Cache, Loaded, write_private};
 pub use certificate::{Algorithm, ServedCertificate};
 pub use challenges::Challenges;
 pub use entry::CertEntry;

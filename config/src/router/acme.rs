@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::{RegistryConfig, RegistryStore};
+use super::{RegistryConfig, RegistryStore, RouterConfig};
 use crate::error::{InvalidValue, quoted};
 use crate::net::kinds::duration;
 use crate::net::url::https_url_with_path;
@@ -76,6 +76,13 @@ pub struct AcmeLimits {
     pub certificates_per_tenant: u32,
     /// Orders for new names in 3 hours, of all tenants together.
     pub new_orders: u32,
+}
+
+impl RouterConfig {
+/// The directory of the certificate cache and, unless others are configured, of the ACME store
+/// and its key.
+#[must_use]
+pub fn acme_state(&self) -> PathBuf { self.state().join("acme") }
 }
 
 impl AcmeConfig {

@@ -10,7 +10,6 @@ use registry::acme::{EncryptionKeys, Ledger};
 use registry::shared::RouteRegistry;
 use registry::store::{Embedded, Store, StoreError};
 
-use super::files;
 use super::schedule::Rules;
 use crate::control::Control;
 use crate::observe::metrics::Metrics;
@@ -56,7 +55,7 @@ impl Context {
     /// this one replaces has it open.
     pub(super) async fn open_store(&self) -> Result<(), StoreError> {
         if self.registry.is_none() && self.own_store.get().is_none() && !self.is_retired() {
-            let store = Embedded::open(&files::directory(self.control.started())).await?;
+            let store = Embedded::open(&self.control.started().acme_state()).await?;
             self.own_store.get_or_init(|| Store::Embedded(store));
         }
         Ok(())

@@ -1,23 +1,18 @@
 //! The files that `acme:` names.
 
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use certificates::pem::{authorities, read_chain, read_key, system_authorities};
 use certificates::trust::verifier;
-use config::router::{AcmeConfig, ExternalAccount, RouterConfig};
-use daemon::files::Replacement;
+use config::router::{AcmeConfig, ExternalAccount};
 use instant_acme::ExternalAccountKey;
 use registry::acme::EncryptionKeys;
 use rustls::ClientConfig;
 
-/// Where the cache is kept and, unless the configuration has others, the store and its key.
-pub(super) fn directory(router: &RouterConfig) -> PathBuf {
-    router.state().join("acme")
-}
+use crate::tls::write_private;
 
 /// TLS towards the CA.
 pub(super) fn tls(config: &AcmeConfig) -> anyhow::Result<ClientConfig> {
@@ -71,13 +66,6 @@ pub(super) fn encryption_keys(
 pub(super) fn read_encryption_keys(file: &Path) -> anyhow::Result<EncryptionKeys> {
     let text = read_key(file).map_err(|problem| invalid("encryption_key", file, problem))?;
     EncryptionKeys::parse(&text).map_err(|error| invalid("encryption_key", file, error))
-}
-
-/// Replaces a file atomically, with mode 0600.
-pub(super) fn write_private(file: &Path, content: &[u8]) -> std::io::Result<()> {
-    let mut replacement = Replacement::begin(file, 0o600)?;
-    replacement.write_all(content)?;
-    replacement.finish()
 }
 
 pub(super) fn invalid(field: &str, file: &Path, problem: impl std::fmt::Display) -> anyhow::Error {

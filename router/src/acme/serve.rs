@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, mpsc};
 
+use config::route::HostMatch;
 use registry::acme::{Certificate, Challenge, EncryptionKeys, Name, Records};
 
-use super::cache::{Cache, Loaded};
 use super::context::now;
 use crate::control::Control;
-use crate::tls::Challenges;
+use crate::tls::{Cache, Challenges, Loaded};
 
 /// Why this router cannot use the store's certificate, by name.
 pub(super) type Unusable = BTreeMap<String, String>;
@@ -86,8 +86,16 @@ impl Server {
         self.unusable
             .retain(|name, _| records.names.contains_key(name));
         if changed {
-            self.publish_certificates();
-        }
+let before = self.control.published().load_full();
+self.publish_certificates();
+let new = self.loaded.keys().filter(|it| before.automatic.get(it).is_none());
+let mut rules = new.filter_map(|it| HostMatch::parse(it).ok());
+if rules.any(|it| before.certificates.covers_some(&it)) {
+// A file has a name that another router ordered. The reload decides who owns it,
+// and logs its own errors.
+let _ = self.control.reload();
+}
+}
         &self.unusable
     }
 

@@ -7,7 +7,7 @@ use config::router::AcmeLimits;
 use proptest::prelude::*;
 use registry::acme::{Certificate, EncryptionKeys, Failure, Name, Order, Records};
 
-use super::cache::Cache;
+use crate::tls::Cache;
 use super::client::retry_after;
 use super::error::AcmeError;
 use super::renewal_info::window;

@@ -30,7 +30,10 @@ use crate::observe::metrics::SnapshotSize;
 use crate::route::{RouteTable, RouteTarget};
 use crate::settings::Settings;
 use crate::snapshot::Snapshot;
-use crate::tls::{CertificateStore, FIRST_CERTIFICATE, First, SharedTickets, TlsPolicy, help_for};
+use crate::tls::{
+    AcmeNames, Cache, CertificateStore, FIRST_CERTIFICATE, First, SharedTickets, TlsPolicy,
+    help_for,
+};
 
 /// How long before it expires a certificate is worth a warning.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
@@ -488,7 +491,13 @@ fn certificates(
         (Basis::Ended(_), None) => CertificateStore::empty(&policy, None, tickets()),
         (Basis::Running(previous), Some(directory)) => {
             let known = &*previous.snapshot.certificates;
-            CertificateStore::load(directory, default, &policy, Some(known))
+            CertificateStore::load(
+                directory,
+                default,
+                &policy,
+                Some(known),
+                &acme_names(router, &basis),
+            )
         }
         (Basis::Ended(last_good), Some(directory)) => {
             let earlier = |pair: &str| {
@@ -499,7 +508,13 @@ fn certificates(
                 tickets: tickets(),
                 earlier: &earlier,
             };
-            CertificateStore::load_first(directory, default, &policy, first)
+            CertificateStore::load_first(
+                directory,
+                default,
+                &policy,
+                first,
+                &acme_names(router, &basis),
+            )
         }
     };
     let told = |error: &CertificateError| ConfigError {
@@ -564,8 +579,24 @@ fn certificates(
     })
 }
 
+fn acme_names(router: &RouterConfig, basis: &Basis<'_>) -> AcmeNames {
+    let Some(acme) = &router.acme else {
+        return AcmeNames::default();
+    };
+    let issued = match basis {
+        Basis::Running(previous) => previous.snapshot.automatic.iter().cloned().collect(),
+        Basis::Ended(_) => {
+            let cached = Cache::new(&router.acme_state()).load();
+            cached.into_values().map(|it| it.certificate).collect()
+        }
+    };
+    AcmeNames::new(issued, acme.dns_names())
+}
+
 fn same_certificates(a: &CertificateStore, b: &CertificateStore) -> bool {
-    a.len() == b.len() && a.iter().zip(b.iter()).all(|(a, b)| Arc::ptr_eq(a, b))
+    a.len() == b.len()
+        && a.has_same_conflicts(b)
+        && a.iter().zip(b.iter()).all(|(a, b)| Arc::ptr_eq(a, b))
 }
 
 /// An error that is not at a place of the text.

@@ -1,4 +1,4 @@
-//! Certificates that ACME provided, by name. Certificate files take precedence over them.
+//! Certificates that ACME provided, by name. `acme_names` says when a file takes precedence.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -116,7 +116,7 @@ impl ServedCertificate {
         self.issuer.is_some() && self.issuer == other.issuer
     }
 
-    pub(super) fn not_before(&self) -> i64 {
+    pub(crate) fn not_before(&self) -> i64 {
         self.not_before
     }
 

@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
+use certificates::CertificateProblem;
 use certificates::pem::system_authorities;
 use hashbrown::HashMap;
 use rustls::RootCertStore;
@@ -17,6 +18,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::UnixTime;
 use rustls::server::ParsedCertificate;
 
+use super::acme_names::{AcmeNames, pair_name};
 use super::certificate::ServedCertificate;
 use super::error::{Warning, WarningKind};
 
@@ -33,13 +35,11 @@ pub(super) trait History {
     fn served(&self, name: &str) -> &[Certificate];
 }
 
-/// A pair lists a name that another pair holds.
+/// A pair lists a name that another pair or ACME holds.
 pub(super) struct Conflict<'a> {
     pub(super) name: String,
     pub(super) challenger: &'a Certificate,
-    pub(super) holder: &'a Certificate,
-    /// The holder covers the name with a wildcard.
-    pub(super) by_wildcard: bool,
+    pub(super) problem: CertificateProblem,
 }
 
 /// The certificates of each name, preferred first.
@@ -56,6 +56,7 @@ pub(super) struct Choices<'a> {
 /// What the choice depends on besides the certificates.
 pub(super) struct Facts<'a> {
     pub(super) history: &'a dyn History,
+    pub(super) acme: &'a AcmeNames,
     /// Whether a certificate has a chain to one of the system's CAs.
     pub(super) is_trusted: &'a dyn Fn(&ServedCertificate) -> bool,
     pub(super) now: i64,
@@ -67,15 +68,19 @@ impl<'a> Choices<'a> {
         facts: &Facts<'_>,
     ) -> Self {
         let (mut exact, mut wildcards) = (ByName::default(), ByName::default());
+        let mut choices = Self::default();
         for certificate in certificates {
             for name in certificate.exact() {
-                exact.entry(name).or_default().push(certificate);
+                if !choices.leave_to_acme(name, certificate, facts) {
+                    exact.entry(name).or_default().push(certificate);
+                }
             }
             for parent in certificate.wildcards() {
-                wildcards.entry(parent).or_default().push(certificate);
+                if !choices.leave_to_acme(&format!("*.{parent}"), certificate, facts) {
+                    wildcards.entry(parent).or_default().push(certificate);
+                }
             }
         }
-        let mut choices = Self::default();
         for (parent, own) in &mut wildcards {
             *own = choices.order(&format!("*.{parent}"), own, &[], facts);
         }
@@ -90,6 +95,26 @@ impl<'a> Choices<'a> {
             wildcards,
             ..choices
         }
+    }
+
+    /// Records a conflict, and returns true, if ACME owns a name that `challenger` lists.
+    fn leave_to_acme(
+        &mut self,
+        name: &str,
+        challenger: &'a Certificate,
+        facts: &Facts<'_>,
+    ) -> bool {
+        let owner = facts.acme.conflict(name, challenger, facts);
+        self.conflicts.extend(owner.map(|owner| Conflict {
+            name: name.to_owned(),
+            challenger,
+            problem: CertificateProblem::NameOwnedByAcme {
+                name: name.to_owned(),
+                owner: owner.to_owned(),
+                pair: pair_name(name),
+            },
+        }));
+        owner.is_some()
     }
 
     /// Orders the certificates that list a name (`own`) and those that cover it with a wildcard.
@@ -165,11 +190,14 @@ impl Facts<'_> {
             None => return None,
         };
         let may_serve = self.history.held(challenger.pair(), name) || (self.is_trusted)(challenger);
+        let (name, holder) = (name.to_owned(), holder.file().into());
         (!may_serve).then(|| Conflict {
-            name: name.to_owned(),
+            name: name.clone(),
             challenger,
-            holder,
-            by_wildcard: held_as != name,
+            problem: match held_as == name {
+                true => CertificateProblem::NameTaken { name, holder },
+                false => CertificateProblem::NameUnderWildcard { name, holder },
+            },
         })
     }
 
@@ -214,12 +242,12 @@ fn superseded(name: &str, ranked: &[&Certificate], now: i64) -> Vec<Warning> {
     ranked.iter().enumerate().filter_map(warning).collect()
 }
 
-fn parent_of(name: &str) -> &str {
+pub(super) fn parent_of(name: &str) -> &str {
     name.split_once('.').map_or("", |(_, parent)| parent)
 }
 
 /// ACME clients add suffixes: `a.test-0001`, `a.test_ecc`.
-fn is_named_after(pair: &str, host: &str) -> bool {
+pub(super) fn is_named_after(pair: &str, host: &str) -> bool {
     pair.strip_prefix(host)
         .is_some_and(|rest| !rest.starts_with(char::is_alphanumeric))
 }

@@ -14,6 +14,7 @@ use daemon::timestamp::signed_unix_seconds;
 use hashbrown::HashMap;
 use rustls::ServerConfig;
 
+use super::acme_names::AcmeNames;
 use super::certificate::{PairSource, ServedCertificate, is_authority, names_in};
 use super::chain;
 use super::choice::{ByName, Choices, Conflict, Facts, History, SystemTrust};
@@ -110,13 +111,16 @@ impl CertificateStore {
         default: Option<&str>,
         policy: &TlsPolicy,
         previous: Option<&Self>,
+        acme: &AcmeNames,
     ) -> Result<(Self, LoadNotes), CertificateErrors> {
         let foundation = match previous {
             Some(previous) => previous.foundation.clone(),
             None => own_foundation(directory)?,
         };
         let earlier = |_: &str| None;
-        Self::load_upon(foundation, directory, default, policy, previous, &earlier)
+        Self::load_upon(
+            foundation, directory, default, policy, previous, &earlier, acme,
+        )
     }
 
     /// The same for the first load of a process. Later ones take the handle of the tickets from their
@@ -129,12 +133,21 @@ impl CertificateStore {
         default: Option<&str>,
         policy: &TlsPolicy,
         first: First<'_>,
+        acme: &AcmeNames,
     ) -> Result<(Self, LoadNotes), CertificateErrors> {
         let foundation = match first.tickets {
             Some(tickets) => Foundation::sharing(tickets),
             None => own_foundation(directory)?,
         };
-        Self::load_upon(foundation, directory, default, policy, None, first.earlier)
+        Self::load_upon(
+            foundation,
+            directory,
+            default,
+            policy,
+            None,
+            first.earlier,
+            acme,
+        )
     }
 
     /// The store of a router without a certificate directory. `tickets` are those of the first load.
@@ -171,6 +184,7 @@ impl CertificateStore {
         policy: &TlsPolicy,
         previous: Option<&Self>,
         earlier: Earlier<'_>,
+        acme: &AcmeNames,
     ) -> Result<(Self, LoadNotes), CertificateErrors> {
         let found = directory::pairs(directory).map_err(|error| CertificateErrors(vec![error]))?;
         let mut notes = LoadNotes {
@@ -265,13 +279,14 @@ impl CertificateStore {
             earlier,
             names: RefCell::default(),
         };
+        let history: &dyn History = previous.map_or(&recorded, |previous| previous);
         let store = Self::of(
             certificates,
             foundation,
             default,
             policy,
             previous,
-            previous.map_or(&recorded, |previous| previous),
+            (history, acme),
             &mut notes,
         );
         notes.refused.sort_by(|a, b| a.name.cmp(&b.name));
@@ -285,7 +300,7 @@ impl CertificateStore {
         default: Option<&str>,
         policy: &TlsPolicy,
         previous: Option<&Self>,
-        history: &dyn History,
+        (history, acme): (&dyn History, &AcmeNames),
         notes: &mut LoadNotes,
     ) -> Self {
         let now = unix_time();
@@ -306,6 +321,7 @@ impl CertificateStore {
             let system = SystemTrust::new(&foundation.provider);
             let facts = Facts {
                 history,
+                acme,
                 is_trusted: &|certificate| system.trusts(certificate, now),
                 now,
             };
@@ -407,6 +423,11 @@ impl CertificateStore {
         self.certificates.values()
     }
 
+    /// Whether the same pairs are in conflict over the same names.
+    pub fn has_same_conflicts(&self, other: &Self) -> bool {
+        self.conflicts == other.conflicts
+    }
+
     /// Number of certificates.
     pub fn len(&self) -> usize {
         self.certificates.len()
@@ -448,13 +469,9 @@ type LoadResult = Result<Loaded, Vec<CertificateError>>;
 
 impl LoadNotes {
     fn add_conflict(&mut self, conflict: Conflict<'_>) {
-        let (name, holder) = (conflict.name, conflict.holder.file().into());
         let error = CertificateError {
             file: conflict.challenger.file().into(),
-            problem: match conflict.by_wildcard {
-                true => CertificateProblem::NameUnderWildcard { name, holder },
-                false => CertificateProblem::NameTaken { name, holder },
-            },
+            problem: conflict.problem,
         };
         let pair = conflict.challenger.pair();
         if let Some(refused) = self.refused.iter_mut().find(|it| it.name == pair) {

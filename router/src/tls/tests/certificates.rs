@@ -219,9 +219,15 @@ fn every_error_of_every_file_is_reported_at_once() {
 
 #[test]
 fn a_directory_that_is_not_there_is_named() {
-    let error = CertificateStore::load(Path::new("/nowhere"), None, &TlsPolicy::default(), None)
-        .err()
-        .expect("an error");
+    let error = CertificateStore::load(
+        Path::new("/nowhere"),
+        None,
+        &TlsPolicy::default(),
+        None,
+        &Default::default(),
+    )
+    .err()
+    .expect("an error");
     assert!(
         error.to_string().starts_with("/nowhere: cannot be read"),
         "{error}"
@@ -302,9 +308,12 @@ fn a_kubernetes_secret_mount_is_read_through_its_links() {
     symlink("..data/tls.crt", at("tls.crt")).expect("a link");
     symlink("..data/tls.key", at("tls.key")).expect("a link");
     let policy = TlsPolicy::default();
-    let (old, _) = CertificateStore::load(mount.path(), None, &policy, None).expect("valid");
+    let (old, _) = CertificateStore::load(mount.path(), None, &policy, None, &Default::default())
+        .expect("valid");
     publish("..2026_02", &["new.test"]);
-    let (new, _) = CertificateStore::load(mount.path(), None, &policy, Some(&old)).expect("valid");
+    let (new, _) =
+        CertificateStore::load(mount.path(), None, &policy, Some(&old), &Default::default())
+            .expect("valid");
     assert!(old.select(Some("old.test")).is_some() && old.select(Some("new.test")).is_none());
     assert!(new.select(Some("old.test")).is_none() && new.select(Some("new.test")).is_some());
     assert_eq!(new.len(), 1);

@@ -14,7 +14,14 @@ fn load(
     directory: &Directory,
     previous: Option<&CertificateStore>,
 ) -> (CertificateStore, LoadNotes) {
-    CertificateStore::load(directory.path(), None, &BOTH_VERSIONS, previous).expect("a directory")
+    CertificateStore::load(
+        directory.path(),
+        None,
+        &BOTH_VERSIONS,
+        previous,
+        &Default::default(),
+    )
+    .expect("a directory")
 }
 
 fn write(directory: &Directory, pair: &str, chain: &str, key: &str) {
@@ -118,6 +125,7 @@ fn a_certificate_that_the_system_trusts_replaces_a_private_one() {
     from_another_ca(&directory, "public", &["a.test", "b.test"]);
     let (after, _) = load(&directory, Some(&before));
     let facts = Facts {
+        acme: &Default::default(),
         history: &before,
         is_trusted: &|it| it.pair() == "public",
         now: unix_time(),

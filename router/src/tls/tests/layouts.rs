@@ -19,7 +19,8 @@ fn write(directory: &Directory, host: &str, chain: &str, key: &str) {
 
 fn load(directory: &Directory) -> (CertificateStore, LoadNotes) {
     let policy = TlsPolicy::default();
-    CertificateStore::load(directory.path(), None, &policy, None).expect("a directory")
+    CertificateStore::load(directory.path(), None, &policy, None, &Default::default())
+        .expect("a directory")
 }
 
 /// The files that are named as not read, without their folder.
@@ -164,9 +165,14 @@ fn a_renewal_that_is_half_done_leaves_the_pair_as_it_was_in_every_layout() {
         for step in break_it {
             step();
             let policy = before.policy();
-            let (after, notes) =
-                CertificateStore::load(directory.path(), None, &policy, Some(&before))
-                    .expect("a directory");
+            let (after, notes) = CertificateStore::load(
+                directory.path(),
+                None,
+                &policy,
+                Some(&before),
+                &Default::default(),
+            )
+            .expect("a directory");
             assert!(
                 notes.refused.len() == 1 && notes.refused[0].stays,
                 "{chain}: {notes:?}"

@@ -87,22 +87,34 @@ impl Directory {
     }
 
     pub(super) fn load_with_policy(&self, policy: TlsPolicy) -> CertificateStore {
-        CertificateStore::load(self.path(), None, &policy, None)
+        CertificateStore::load(self.path(), None, &policy, None, &Default::default())
             .expect("valid pairs")
             .0
     }
 
     pub(super) fn reload(&self, previous: &CertificateStore) -> CertificateStore {
-        CertificateStore::load(self.path(), None, &previous.policy(), Some(previous))
-            .expect("valid pairs")
-            .0
+        CertificateStore::load(
+            self.path(),
+            None,
+            &previous.policy(),
+            Some(previous),
+            &Default::default(),
+        )
+        .expect("valid pairs")
+        .0
     }
 
     pub(super) fn try_load(
         &self,
         default: Option<&str>,
     ) -> Result<(CertificateStore, Vec<Warning>), CertificateErrors> {
-        let (store, notes) = CertificateStore::load(self.path(), default, &BOTH_VERSIONS, None)?;
+        let (store, notes) = CertificateStore::load(
+            self.path(),
+            default,
+            &BOTH_VERSIONS,
+            None,
+            &Default::default(),
+        )?;
         let errors = notes.refused.into_iter().flat_map(|pair| pair.errors);
         let errors: Vec<_> = errors.collect();
         // The throw-away authority is in no system's store.

@@ -48,8 +48,14 @@ fn another_policy_makes_new_configurations_from_the_same_keys() {
         minimum: TlsVersion::V1_3,
         http2: false,
     };
-    let (after, _) = CertificateStore::load(directory.path(), None, &policy, Some(&before))
-        .expect("valid pairs");
+    let (after, _) = CertificateStore::load(
+        directory.path(),
+        None,
+        &policy,
+        Some(&before),
+        &Default::default(),
+    )
+    .expect("valid pairs");
     assert!(!Arc::ptr_eq(
         &entry(&before, "same.test"),
         &entry(&after, "same.test")

@@ -48,8 +48,14 @@ impl Router {
             tickets: Some(tickets.clone()),
             earlier: &|_| None,
         };
-        let (store, _) = CertificateStore::load_first(directory.path(), None, &policy, first)
-            .expect("valid pairs");
+        let (store, _) = CertificateStore::load_first(
+            directory.path(),
+            None,
+            &policy,
+            first,
+            &Default::default(),
+        )
+        .expect("valid pairs");
         Self { store, tickets }
     }
 

@@ -1,10 +1,11 @@
-//! A router's own copy of the certificates, so that it serves them after a restart before the store
-//! is reachable.
+//! A router's own copy of the automatic certificates, so that it serves them after a restart before
+//! the store is reachable.
 //!
 //! One file per name, mode 0600: a line with the name, then the private key and the chain in PEM.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
+use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,30 +13,30 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use aws_lc_rs::digest::{SHA256, digest};
 use certificates::pem::read_key;
+use daemon::files::Replacement;
 use registry_client::hex::to_hex;
 
-use super::files::write_private;
-use crate::tls::{AutomaticCertificates, ServedCertificate};
+use super::{AutomaticCertificates, ServedCertificate};
 
 /// A host name may have 253 characters, and a file name with its suffixes only 255.
 const LONGEST_STEM: usize = 200;
 const CHAIN_START: &str = "-----BEGIN CERTIFICATE-----";
 
 #[derive(Clone)]
-pub(super) struct Cache(PathBuf);
+pub(crate) struct Cache(PathBuf);
 
 /// A certificate that is ready to be served.
-pub(super) struct Loaded {
-    pub(super) certificate: Arc<ServedCertificate>,
+pub(crate) struct Loaded {
+    pub(crate) certificate: Arc<ServedCertificate>,
     chain: String,
 }
 
 impl Cache {
-    pub(super) fn new(directory: &Path) -> Self {
+    pub(crate) fn new(directory: &Path) -> Self {
         Self(directory.join("certificates"))
     }
 
-    pub(super) fn create(&self) -> anyhow::Result<()> {
+    pub(crate) fn create(&self) -> anyhow::Result<()> {
         let created = DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -47,7 +48,7 @@ impl Cache {
     }
 
     /// Every readable certificate, by name. The store replaces the others.
-    pub(super) fn load(&self) -> BTreeMap<String, Loaded> {
+    pub(crate) fn load(&self) -> BTreeMap<String, Loaded> {
         let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
         let read = |file: PathBuf| {
             let text = String::from_utf8(read_key(&file).ok()?).ok()?;
@@ -61,7 +62,7 @@ impl Cache {
         entries.filter_map(|entry| read(entry.path())).collect()
     }
 
-    pub(super) fn parse(&self, name: &str, chain: &str, key: &[u8]) -> Result<Loaded, String> {
+    pub(crate) fn parse(&self, name: &str, chain: &str, key: &[u8]) -> Result<Loaded, String> {
         let file = self.file(name);
         Ok(Loaded {
             certificate: AutomaticCertificates::parse(name, &file, chain.as_bytes(), key)?,
@@ -70,7 +71,7 @@ impl Cache {
     }
 
     /// Writes the key and chain of a name, or removes them. Blocks.
-    pub(super) fn save(&self, name: &str, pem: Option<&[u8]>) {
+    pub(crate) fn save(&self, name: &str, pem: Option<&[u8]>) {
         let file = self.file(name);
         let saved = match pem {
             Some(pem) => write_private(&file, &[name.as_bytes(), b"\n", pem].concat()),
@@ -91,12 +92,19 @@ impl Cache {
 }
 
 impl Loaded {
-    pub(super) fn has_chain(&self, chain: &str) -> bool {
+    pub(crate) fn has_chain(&self, chain: &str) -> bool {
         self.chain == chain
     }
 
     /// Unix seconds.
-    pub(super) fn not_after(&self) -> u64 {
+    pub(crate) fn not_after(&self) -> u64 {
         self.certificate.not_after().try_into().unwrap_or(0)
     }
+}
+
+/// Replaces a file atomically, with mode 0600.
+pub(crate) fn write_private(file: &Path, content: &[u8]) -> std::io::Result<()> {
+    let mut replacement = Replacement::begin(file, 0o600)?;
+    replacement.write_all(content)?;
+    replacement.finish()
 }
