@@ -13,7 +13,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use acme::{AcmeConfig, AcmeDns, AcmeLimits, ChallengeKind, ExternalAccount};
+pub use acme::{AcmeConfig, AcmeDns, AcmeFallback, AcmeLimits, ChallengeKind, ExternalAccount};
 pub use cdn::TrustedCdn;
 pub use error_page::ErrorPage;
 pub use registry::{EtcdStore, EtcdTls, RegistryApi, RegistryConfig, RegistryStore};

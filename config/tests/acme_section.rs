@@ -52,6 +52,11 @@ fn invalid_settings_are_rejected_with_their_field() {
             "",
             "dns-01 requires `acme.dns.command`",
         ),
+        (
+            "fallback: {directory: 'https://ca.test/dir'}",
+            "",
+            "has the same `directory`",
+        ),
         ("challenges: []", "", "acme.challenges"),
         (
             "challenges: [http-01]",

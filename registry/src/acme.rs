@@ -2,13 +2,19 @@
 //!
 //! ```text
 //! acme/account/<ca>           Account
-//! acme/name/<ca>/<name>       Name     its certificate, and its last failure
+//! acme/name/<ca>/<name>       Name     its certificate, its last failure, and unfinished orders
 //! acme/budget/<ca>/<tenant>   Budget   the tenant's use of the CA's rate limits
+//! acme/pause/<ca>             Delays   a `Retry-After` that concerns all names
 //! acme/order/<name>           Order    on a lease: the lock of the router that is ordering
 //! ```
 //!
 //! `<ca>` is a digest of the directory URL, so routers that are being moved to another CA do not
 //! replace each other's certificates. Orders are not per CA: every router answers every challenge.
+//! Of a fallback CA, only the account is under its own digest.
+//!
+//! An older router drops the fields that it does not know when it replaces a record, so nothing that
+//! is served may depend on them.
+//!
 //! Times are Unix seconds. This module does not speak ACME; the router does.
 
 mod budget;
@@ -18,9 +24,11 @@ mod seal;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-pub use budget::{Bucket, Budget, Rate};
+pub use budget::{Bucket, Budget, Charge, Rate};
 pub use ledger::{Ledger, LedgerError, Lock};
 pub use records::{Change, Records};
 pub use seal::{EncryptionKeys, SealError, Sealed};
@@ -53,6 +61,77 @@ pub struct Name {
     /// The last order, if it failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
+    /// Orders that a CA has accepted and not finished.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub pending: BTreeMap<Ca, PendingOrder>,
+    /// Attempts that got no certificate through no fault of the name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub delays: Delays,
+    /// DNS-01 records that may exist, by value.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub txt_records: BTreeMap<String, Cleanup>,
+    /// Whether the operator has asked for a renewal.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub requested: bool,
+}
+
+/// One of the configured CAs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Ca {
+    /// `acme.directory`.
+    #[default]
+    Primary,
+    /// `acme.fallback.directory`.
+    Fallback,
+}
+
+/// What any router needs to resume an order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingOrder {
+    /// Its URL.
+    pub url: String,
+    /// The URL of the account that owns it.
+    pub account: String,
+    /// The certificate's private key, in PEM.
+    pub key: Sealed,
+    /// When the CA accepted it.
+    pub created: u64,
+    /// Attempts that left it unfinished.
+    pub attempts: u32,
+    /// Those of them in which the CA did not find it.
+    pub not_found: u32,
+    /// Which budget paid for it.
+    pub charge: Option<Charge>,
+    /// The challenge to answer, also while no router holds the lock.
+    pub challenge: Option<Challenge>,
+}
+
+/// Why each CA is not asked right now.
+pub type Delays = BTreeMap<Ca, Delay>;
+
+/// A wait for a CA.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Delay {
+    /// Failures in a row.
+    pub count: u32,
+    /// When the first wait began.
+    pub since: u64,
+    /// When this one began.
+    pub at: u64,
+    /// When it ends.
+    pub until: u64,
+    /// Why.
+    pub error: String,
+}
+
+/// Attempts to remove a DNS-01 record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cleanup {
+    /// How many have failed.
+    pub failures: u32,
+    /// When the next one is due.
+    pub retry_at: u64,
 }
 
 /// An issued certificate.
@@ -73,6 +152,12 @@ pub struct Certificate {
     /// The renewal window that the CA suggested last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window: Option<(u64, u64)>,
+    /// Who issued it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ca: Ca,
+    /// How many of its predecessors in a row were renewed early on the CA's advice.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub early_renewals: u32,
 }
 
 /// Orders that failed in a row.
@@ -111,4 +196,8 @@ pub enum Challenge {
     Http(String),
     /// TLS-ALPN-01, with its key authorization.
     TlsAlpn(String),
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }

@@ -13,18 +13,25 @@
 
 mod account;
 mod check;
+mod cleanup;
 mod client;
 mod context;
 mod error;
+mod fault;
 mod files;
 mod follow;
 mod hook;
 mod issue;
+mod job;
 mod manager;
 mod order;
+mod outcome;
+mod renew;
 mod renewal_info;
 mod schedule;
 mod serve;
+#[cfg(test)]
+mod simulation;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -43,11 +50,19 @@ use crate::snapshot::Snapshot;
 use crate::tls::Cache;
 pub use check::check;
 use context::Context;
+pub use renew::Renewals;
 use serve::Server;
 
-/// This process starts orders until this is dropped. After that it finishes those in progress, and
-/// leaves the store to the process that replaces it.
+/// This process starts orders until this is dropped. After that it continues those in progress, and
+/// leaves the store to the process that replaces it, which resumes what is unfinished.
 pub struct Orders(Arc<Context>);
+
+impl Orders {
+    /// The handler of `router renew`.
+    pub fn renewals(&self) -> Renewals {
+        Renewals(Arc::clone(&self.0))
+    }
+}
 
 impl Drop for Orders {
     fn drop(&mut self) {

@@ -5,6 +5,7 @@ mod check;
 mod explain;
 mod init;
 mod registry;
+mod renew;
 mod routes;
 mod run;
 mod upgrade;
@@ -105,6 +106,12 @@ enum Command {
     ///
     /// Exit codes: 0 upgraded, 1 failed, 3 no running router supports binary upgrades.
     Upgrade(upgrade::UpgradeArgs),
+    /// Renew automatic certificates now
+    ///
+    /// Asks the running router to order a new certificate for each name, regardless of
+    /// `acme.limits` and of the backoff after a failed order. Returns when the request is stored;
+    /// /acme on the admin listener shows the result. Run it as root or as the router's user.
+    Renew(renew::RenewArgs),
     /// Create a starter configuration, a local CA, certificates and an operator token
     ///
     /// If there is no configuration, writes one that routes HOST to ENDPOINT. Then creates what the
@@ -184,6 +191,7 @@ pub fn main(version: &'static str) -> ExitCode {
     let result = match daemon::cli::parse::<Cli>(version).command {
         Command::Run(args) => run::run(&args),
         Command::Upgrade(args) => upgrade::upgrade(&args),
+        Command::Renew(args) => renew::renew(&args),
         Command::Init(args) => init::init(&args),
         Command::Check(args) => check::check(&args),
         Command::Routes(args) => routes::routes(&args),

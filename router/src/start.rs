@@ -46,7 +46,9 @@ use ending::Ending;
 use listeners::Listeners;
 use registry_api::RegistryApi;
 use upgrade::{Predecessor, Upgrader};
-pub use upgrade::{RequestError, UpgradeStage, Upgraded, launch_successor, request_upgrade};
+pub use upgrade::{
+    RequestError, UpgradeStage, Upgraded, launch_successor, request_renewal, request_upgrade,
+};
 
 /// Serves until told to stop. False if the configuration is refused, which it tells, or if the router ended because it
 /// could not go on.
@@ -181,6 +183,7 @@ fn serve(
         ends,
         failed: Arc::clone(&failed),
         replaced: Arc::default(),
+        renewals: acme.as_ref().map(acme::Orders::renewals),
         upgrader: Upgrader {
             control: Arc::clone(&control),
             listeners,

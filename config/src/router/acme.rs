@@ -34,6 +34,21 @@ pub struct AcmeConfig {
     pub encryption_key: Option<PathBuf>,
     /// How much of the CA's rate limits tenants may use.
     pub limits: AcmeLimits,
+    /// The CA to use while the first one issues nothing.
+    pub fallback: Option<AcmeFallback>,
+}
+
+/// `acme.fallback`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AcmeFallback {
+    /// Its directory URL.
+    pub directory: String,
+    /// CA bundle that verifies its server. Absent: the system's.
+    pub ca: Option<PathBuf>,
+    /// External account binding.
+    pub external_account: Option<ExternalAccount>,
+    /// How long the primary CA may fail before this one is used.
+    pub after: Duration,
 }
 
 /// How control of a name is proved.
@@ -79,10 +94,12 @@ pub struct AcmeLimits {
 }
 
 impl RouterConfig {
-/// The directory of the certificate cache and, unless others are configured, of the ACME store
-/// and its key.
-#[must_use]
-pub fn acme_state(&self) -> PathBuf { self.state().join("acme") }
+    /// The directory of the certificate cache and, unless others are configured, of the ACME store
+    /// and its key.
+    #[must_use]
+    pub fn acme_state(&self) -> PathBuf {
+        self.state().join("acme")
+    }
 }
 
 impl AcmeConfig {
@@ -187,7 +204,21 @@ impl Mapping for AcmeConfig {
             mapping::<AcmeLimits>(),
             json!({}),
         );
+        let fallback = f.optional(
+            "fallback",
+            "A second CA, for orders that the primary CA does not complete.",
+            mapping::<AcmeFallback>(),
+        );
 
+        if let (Some(directory), Some(Some(fallback))) = (&directory, &fallback)
+            && *directory == fallback.directory
+        {
+            let reason = InvalidValue::new("has the same `directory` as the primary CA");
+            f.refuse(
+                "fallback",
+                reason.help("name another CA, or remove `fallback`"),
+            );
+        }
         if let Some(challenges) = &challenges {
             refuse_twice(f, challenges, "this challenge type", |kind| *kind);
             let by_dns = challenges
@@ -209,6 +240,39 @@ impl Mapping for AcmeConfig {
             dns: dns?,
             encryption_key: encryption_key?,
             limits: limits?,
+            fallback: fallback?,
+        })
+    }
+}
+
+impl Mapping for AcmeFallback {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let directory = f.required(
+            "directory",
+            "The fallback CA's ACME directory URL. By setting it you accept its terms of service.",
+            https_url_with_path(),
+        );
+        let ca = f.optional(
+            "ca",
+            "CA bundle (PEM) that verifies its ACME server. Defaults to the system's CA bundle.",
+            FilePath,
+        );
+        let external_account = f.optional(
+            "external_account",
+            "External account binding (EAB), if the fallback CA requires it.",
+            mapping::<ExternalAccount>(),
+        );
+        let after = f.defaulted(
+            "after",
+            "How long the primary CA may fail first. Urgent renewals do not wait. 1s to 24h.",
+            duration().within(Duration::from_secs(1), Duration::from_secs(24 * 3600)),
+            json!("1h"),
+        );
+        Some(Self {
+            directory: directory?,
+            ca: ca?,
+            external_account: external_account?,
+            after: after?,
         })
     }
 }

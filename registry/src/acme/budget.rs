@@ -15,6 +15,16 @@ pub struct Budget {
     pub certificates: Bucket,
 }
 
+/// The bucket that pays for an order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Charge {
+    /// [`Budget::new_orders`].
+    NewOrder,
+    /// [`Budget::renewals`].
+    Renewal,
+}
+
 /// The time at which a bucket is full again, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Bucket(u64);
@@ -43,6 +53,11 @@ impl Bucket {
     pub fn available_at(self, rate: Rate) -> u64 {
         let others = rate.interval() * u64::from(rate.count - 1);
         self.0.saturating_sub(others).div_ceil(1000)
+    }
+
+    /// Returns a token.
+    pub fn refund(&mut self, rate: Rate) {
+        self.0 = self.0.saturating_sub(rate.interval());
     }
 
     /// Takes a token.

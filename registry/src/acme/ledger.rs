@@ -64,8 +64,8 @@ impl<'a> Ledger<'a> {
         Ok((self.records(listing), watch))
     }
 
-    /// The current records that a decision on one name needs: the account, all orders, the name, and
-    /// the budgets of its tenant and of all tenants.
+    /// The current records that a decision on one name needs: the account, all orders, the name, the
+    /// pauses, and the budgets of its tenant and of all tenants.
     ///
     /// # Errors
     /// The store fails, or has a newer format.
@@ -74,6 +74,7 @@ impl<'a> Ledger<'a> {
         let ranges = [
             Range::key(STORE_FORMAT),
             Range::key(&keys.account),
+            Range::key(&keys.pauses),
             Range::prefix(ACME_ORDERS),
             Range::key(&format!("{}{name}", keys.names)),
             Range::key(&format!("{}{tenant}", keys.budgets)),
@@ -243,7 +244,10 @@ fn is_obsolete(entry: &KeyValue, now: u64) -> bool {
         Some("name") => parse::<Name>(&entry.value).is_some_and(|name| {
             let expired = name.certificate.map_or(0, |it| it.not_after);
             let retried = name.failure.map_or(0, |it| it.retry_at);
-            expired.max(retried).saturating_add(RETENTION) < now
+            let ordered = name.pending.values().map(|it| it.created);
+            let delayed = name.delays.values().map(|it| it.until);
+            let last = ordered.chain(delayed).fold(expired.max(retried), u64::max);
+            last.saturating_add(RETENTION) < now
         }),
         Some("budget") => parse::<Budget>(&entry.value).is_some_and(|it| it.is_unused(now)),
         _ => false,

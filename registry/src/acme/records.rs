@@ -7,7 +7,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use registry_client::hex::to_hex;
 use serde::de::DeserializeOwned;
 
-use super::{Account, Budget, Name, Order};
+use super::{Account, Budget, Delays, Name, Order};
 use crate::keys::{ACME, ACME_ORDERS};
 use crate::record::is_newer;
 use crate::store::{Event, Put, Revision};
@@ -23,6 +23,8 @@ pub struct Records {
     pub budgets: BTreeMap<String, Budget>,
     /// By name or wildcard.
     pub orders: BTreeMap<String, Order>,
+    /// How long the CAs have asked all routers to wait.
+    pub pauses: Delays,
     /// Keys of records that this version must not replace: newer or unreadable.
     pub(super) frozen: BTreeSet<String>,
     pub(super) revision: Revision,
@@ -31,6 +33,7 @@ pub struct Records {
 
 /// A record to write.
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "a transaction has only a few")]
 pub enum Change<'a> {
     /// The account; `None` deletes it.
     Account(Option<Account>),
@@ -38,6 +41,8 @@ pub enum Change<'a> {
     Name(&'a str, Name),
     /// A tenant's budget.
     Budget(&'a str, Budget),
+    /// [`Records::pauses`].
+    Pauses(Delays),
 }
 
 /// The keys of one CA.
@@ -46,6 +51,7 @@ pub(super) struct Keys {
     pub(super) account: String,
     pub(super) names: String,
     pub(super) budgets: String,
+    pub(super) pauses: String,
 }
 
 impl Records {
@@ -58,9 +64,19 @@ impl Records {
                 account: format!("{ACME}account/{ca}"),
                 names: format!("{ACME}name/{ca}/"),
                 budgets: format!("{ACME}budget/{ca}/"),
+                pauses: format!("{ACME}pause/{ca}"),
             },
             ..Self::default()
         }
+    }
+
+    /// A copy of a name's record, or an empty one.
+    #[must_use]
+    pub fn name(&self, name: &str) -> Name {
+        self.names
+            .get(name)
+            .map(|it| Name::clone(it))
+            .unwrap_or_default()
     }
 
     /// A tenant's budget.
@@ -90,6 +106,9 @@ impl Records {
         let is_readable = if key == self.keys.account {
             self.account = value.and_then(parse);
             self.account.is_some()
+        } else if key == self.keys.pauses {
+            self.pauses = value.and_then(parse).unwrap_or_default();
+            true
         } else if let Some(name) = key.strip_prefix(&self.keys.names) {
             set(&mut self.names, name, value.and_then(parse).map(Arc::new))
         } else if let Some(tenant) = key.strip_prefix(&self.keys.budgets) {
@@ -112,6 +131,7 @@ impl Change<'_> {
     pub(super) fn encode(&self, keys: &Keys) -> (String, Option<Put>) {
         let (key, value) = match self {
             Self::Account(account) => (keys.account.clone(), account.as_ref().map(json)),
+            Self::Pauses(pauses) => (keys.pauses.clone(), Some(json(pauses))),
             Self::Name(name, record) => (format!("{}{name}", keys.names), Some(json(record))),
             Self::Budget(tenant, it) => (format!("{}{tenant}", keys.budgets), Some(json(it))),
         };

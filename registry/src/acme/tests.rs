@@ -39,8 +39,10 @@ fn issued(not_after: u64) -> Name {
             renew_at: 0,
             check_at: 0,
             window: None,
+            ca: Ca::Primary,
+            early_renewals: 0,
         }),
-        failure: None,
+        ..Name::default()
     }
 }
 
@@ -171,4 +173,49 @@ async fn a_copy_carries_the_records_and_the_view_ignores_them() {
     let (records, _) = Ledger::new(&target, CA).follow().await.unwrap();
     assert_eq!(*records.names[NAME], record);
     assert_eq!(records.account, Some(account));
+}
+
+#[test]
+fn a_name_from_43e6068_is_read_whole_and_written_back_unchanged() {
+    let stored = concat!(
+        r#"{"certificate":{"chain":"c","key":"k","issued":1,"not_after":9,"renew_at":6,"#,
+        r#""check_at":2,"window":[5,7]},"#,
+        r#""failure":{"count":1,"at":6,"error":"e","retry_at":7,"rate_limited":true}}"#,
+    );
+    let name: Name = serde_json::from_str(stored).unwrap();
+    assert_eq!(serde_json::to_string(&name).unwrap(), stored);
+}
+
+#[tokio::test]
+async fn an_unfinished_order_and_a_pause_are_stored_and_not_pruned() {
+    let (_folder, store) = store().await;
+    let (ledger, mut record) = (Ledger::new(&store, CA), Name::default());
+    let order = PendingOrder {
+        url: "order".to_owned(),
+        account: "account".to_owned(),
+        key: keys().seal(NAME, b"key").unwrap(),
+        created: 99 * DAY,
+        attempts: 1,
+        not_found: 0,
+        charge: Some(Charge::NewOrder),
+        challenge: None,
+    };
+    record.pending.insert(Ca::Fallback, order);
+    let pause = Delay {
+        count: 0,
+        since: 1,
+        at: 1,
+        until: 2,
+        error: "busy".to_owned(),
+    };
+    let pauses = Delays::from([(Ca::Primary, pause)]);
+    let read = ledger.read(NAME, "shop").await.unwrap();
+    let changes = [
+        Change::Name(NAME, record.clone()),
+        Change::Pauses(pauses.clone()),
+    ];
+    assert!(ledger.write(&read, &changes).await.unwrap());
+    ledger.prune(100 * DAY).await.unwrap();
+    let read = ledger.read(NAME, "shop").await.unwrap();
+    assert_eq!((read.name(NAME), read.pauses), (record, pauses));
 }

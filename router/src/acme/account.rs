@@ -1,4 +1,4 @@
-//! The one account that all routers use.
+//! The one account that all routers use at a CA.
 
 use instant_acme::{Account, NewAccount};
 use registry::acme::{self, Change, Ledger, LedgerError, Order, REGISTRATION, Records};
@@ -7,17 +7,18 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use super::client::Client;
 use super::context::Context;
 use super::error::AcmeError;
-use super::files;
+use super::files::{self, CaConfig};
 
 /// The account in the store, or a new one. `None` while another job registers it.
 pub(super) async fn open(
     context: &Context,
+    ca: CaConfig<'_>,
     ledger: &Ledger<'_>,
     client: &Client,
 ) -> Result<Option<Account>, AcmeError> {
     let read = ledger.read(REGISTRATION, REGISTRATION).await?;
     match &read.account {
-        Some(stored) => restore(context, ledger, client, &read, stored)
+        Some(stored) => restore(context, ca, ledger, client, &read, stored)
             .await
             .map(Some),
         None if read.is_account_frozen() => {
@@ -33,7 +34,7 @@ pub(super) async fn open(
             let Some(lock) = ledger.lock(&read, REGISTRATION, &order, &[]).await? else {
                 return Ok(None);
             };
-            let registered = register(context, ledger, client, &read);
+            let registered = register(context, ca, ledger, client, &read);
             let registered = ledger.holding(&lock, registered).await;
             ledger.unlock(lock).await;
             registered
@@ -41,7 +42,7 @@ pub(super) async fn open(
     }
 }
 
-/// Deletes an account that the CA no longer knows, so that the next order registers a new one.
+/// Deletes an account that the CA no longer accepts, so that the next order registers a new one.
 pub(super) async fn forget(ledger: &Ledger<'_>, account: &Account) -> Result<(), LedgerError> {
     let read = ledger.read(REGISTRATION, REGISTRATION).await?;
     if read
@@ -56,13 +57,13 @@ pub(super) async fn forget(ledger: &Ledger<'_>, account: &Account) -> Result<(),
 
 async fn register(
     context: &Context,
+    ca: CaConfig<'_>,
     ledger: &Ledger<'_>,
     client: &Client,
     read: &Records,
 ) -> Result<Option<Account>, AcmeError> {
     let config = &context.config;
-    let external = config.external_account.as_ref().map(files::external_key);
-    let external = external.transpose().map_err(AcmeError::other)?;
+    let external = files::external_key(ca).map_err(AcmeError::other)?;
     let contact = contact(config.email.as_deref());
     let request = NewAccount {
         contact: &Vec::from_iter(contact.as_deref()),
@@ -70,7 +71,7 @@ async fn register(
         only_return_existing: false,
     };
     let (account, credentials) = Account::builder_with_http(Box::new(client.clone()))
-        .create(&request, config.directory.clone(), external.as_ref())
+        .create(&request, ca.directory.to_owned(), external.as_ref())
         .await
         .map_err(|error| {
             AcmeError::Other(format!(
@@ -92,6 +93,7 @@ async fn register(
 /// Also brings the record up to date with `acme.email` and `acme.encryption_key`.
 async fn restore(
     context: &Context,
+    ca: CaConfig<'_>,
     ledger: &Ledger<'_>,
     client: &Client,
     read: &Records,
@@ -101,7 +103,7 @@ async fn restore(
     let key = keys.open(REGISTRATION, &stored.key)?;
     let der = PrivatePkcs8KeyDer::from(&key[..]);
     let account = Account::builder_with_http(Box::new(client.clone()))
-        .from_parts(stored.url.clone(), der, config.directory.clone())
+        .from_parts(stored.url.clone(), der, ca.directory.to_owned())
         .await?;
     let mut current = stored.clone();
     if !keys.is_current(REGISTRATION, &stored.key) {

@@ -4,8 +4,9 @@ use std::path::Path;
 
 use config::router::RouterConfig;
 use nix::unistd::{AccessFlags, access};
+use registry::acme::Ca;
 
-use super::files;
+use super::files::{self, CaConfig};
 
 /// Reads every file that `acme:` names. Writes nothing.
 ///
@@ -15,9 +16,12 @@ pub fn check(router: &RouterConfig) -> anyhow::Result<()> {
     let Some(config) = &router.acme else {
         return Ok(());
     };
-    files::tls(config)?;
-    if let Some(account) = &config.external_account {
-        files::external_key(account)?;
+    for ca in [Ca::Primary]
+        .into_iter()
+        .chain(config.fallback.as_ref().map(|_| Ca::Fallback))
+    {
+        files::tls(CaConfig::of(config, ca))?;
+        files::external_key(CaConfig::of(config, ca))?;
     }
     if let Some(file) = &config.encryption_key {
         files::read_encryption_keys(file)?;

@@ -6,7 +6,6 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
-use config::router::AcmeConfig;
 use daemon::timestamp::unix_seconds;
 use http::header::{DATE, RETRY_AFTER};
 use http::{HeaderMap, Request, Response};
@@ -15,7 +14,7 @@ use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
 use serde::Deserialize;
 
 use super::context::now;
-use super::files;
+use super::files::{self, CaConfig};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The largest response; a chain has some kilobytes.
@@ -27,8 +26,16 @@ const CLOCK_TOLERANCE: u64 = 600;
 #[derive(Clone)]
 pub(super) struct Client {
     http: reqwest::Client,
-    /// From the last error response.
-    retry_after: Arc<Mutex<Option<u64>>>,
+    directory: String,
+    last: Arc<Mutex<LastResponse>>,
+}
+
+/// What instant-acme does not expose of a response. Empty if the last request got none.
+#[derive(Clone, Copy, Default)]
+pub(super) struct LastResponse {
+    pub(super) status: Option<u16>,
+    /// In seconds.
+    pub(super) retry_after: Option<u64>,
 }
 
 /// What instant-acme does not expose of a directory.
@@ -39,21 +46,24 @@ pub(super) struct Directory {
 }
 
 impl Client {
-    /// Reads the CA bundle, so that a new one needs no restart, and then the directory.
-    ///
-    /// Fails if this host's clock is wrong: its router would renew or prune every certificate.
-    pub(super) async fn connect(config: &AcmeConfig) -> anyhow::Result<(Self, Directory)> {
+    /// Reads the CA bundle, so that a new one needs no restart.
+    pub(super) fn new(config: CaConfig<'_>) -> anyhow::Result<Self> {
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(files::tls(config)?)
             .https_only(true)
             .redirect(reqwest::redirect::Policy::none())
             .timeout(TIMEOUT)
             .build()?;
-        let client = Self {
+        Ok(Self {
             http,
-            retry_after: Arc::default(),
-        };
-        let response = client.get(&config.directory).await?;
+            directory: config.directory.to_owned(),
+            last: Arc::default(),
+        })
+    }
+
+    /// Fails if this host's clock is wrong: its router would renew or prune every certificate.
+    pub(super) async fn directory(&self) -> anyhow::Result<Directory> {
+        let response = self.get(&self.directory).await?;
         let date = response.headers().get(DATE).and_then(|it| it.to_str().ok());
         if let Some(date) = date.and_then(|it| httpdate::parse_http_date(it).ok()) {
             let offset = unix_seconds(date).abs_diff(now());
@@ -62,9 +72,8 @@ impl Client {
                 "this host's clock differs from the CA's by {offset} s; synchronize it"
             );
         }
-        let directory = serde_json::from_slice(response.body())
-            .with_context(|| format!("{} is not an ACME directory", config.directory))?;
-        Ok((client, directory))
+        serde_json::from_slice(response.body())
+            .with_context(|| format!("{} is not an ACME directory", self.directory))
     }
 
     /// The response, if its status is a success.
@@ -75,15 +84,22 @@ impl Client {
         Ok(response)
     }
 
-    /// Seconds that the CA's last error response asked to wait.
+    pub(super) fn last(&self) -> LastResponse {
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Seconds that the last response asked to wait, if it was an error.
     pub(super) fn retry_after(&self) -> Option<u64> {
-        *self
-            .retry_after
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        let last = self.last();
+        last.retry_after.filter(|_| last.status >= Some(400))
+    }
+
+    fn set_last(&self, last: LastResponse) {
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = last;
     }
 
     async fn send(&self, request: Request<Bytes>) -> anyhow::Result<Response<Bytes>> {
+        self.set_last(LastResponse::default());
         let mut request = reqwest::Request::try_from(request)?;
         // RFC 8555, section 6.1.
         let agent = concat!(
@@ -106,13 +122,10 @@ impl Client {
             }
             body.extend_from_slice(&chunk);
         }
-        if !incoming.status().is_success() {
-            *self
-                .retry_after
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner) =
-                retry_after(incoming.headers(), SystemTime::now());
-        }
+        self.set_last(LastResponse {
+            status: Some(incoming.status().as_u16()),
+            retry_after: retry_after(incoming.headers(), SystemTime::now()),
+        });
         let mut response = Response::new(body.into());
         *response.status_mut() = incoming.status();
         *response.headers_mut() = std::mem::take(incoming.headers_mut());

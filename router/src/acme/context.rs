@@ -2,21 +2,24 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use config::router::{AcmeConfig, ChallengeKind};
 use daemon::timestamp::unix_seconds;
-use registry::acme::{EncryptionKeys, Ledger};
+use registry::acme::{Ca, Change, EncryptionKeys, Ledger, LedgerError, Name, Records};
 use registry::shared::RouteRegistry;
 use registry::store::{Embedded, Store, StoreError};
 
-use super::schedule::Rules;
+use super::files::CaConfig;
+use super::wanted::Wanted;
 use crate::control::Control;
 use crate::observe::metrics::Metrics;
 
+/// How long a change is kept in memory while the store is unreachable.
+const SAVING: Duration = Duration::from_secs(3600);
+
 pub(super) struct Context {
     pub(super) config: AcmeConfig,
-    pub(super) rules: Rules,
     pub(super) control: Arc<Control>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) registry: Option<Arc<RouteRegistry>>,
@@ -40,7 +43,6 @@ impl Context {
             config.challenges.retain(|it| *it != ChallengeKind::Http01);
         }
         Self {
-            rules: Rules::new(config.limits, now()),
             config,
             control: Arc::clone(control),
             metrics: Arc::clone(metrics),
@@ -82,12 +84,63 @@ impl Context {
     /// The records in the store. A store that the registry does not follow may be the wrong one,
     /// and counts as unreachable.
     pub(super) fn ledger(&self) -> Result<Ledger<'_>, StoreError> {
+        self.ledger_of(Ca::Primary)
+    }
+
+    /// The records with a CA's account.
+    pub(super) fn ledger_of(&self, ca: Ca) -> Result<Ledger<'_>, StoreError> {
         let store = match &self.registry {
             Some(registry) => registry.is_reachable().then_some(&registry.store),
             None => self.own_store.get(),
         };
         let store = store.ok_or_else(|| StoreError::Unavailable("not connected".to_owned()))?;
-        Ok(Ledger::new(store, &self.config.directory))
+        Ok(Ledger::new(store, self.ca(ca).directory))
+    }
+
+    pub(super) fn ca(&self, ca: Ca) -> CaConfig<'_> {
+        CaConfig::of(&self.config, ca)
+    }
+
+    /// Writes what `decide` makes of a name's current records. It waits for a store that is
+    /// unreachable: a lost order would count against the CA's limits all the same.
+    pub(super) async fn update<'a>(
+        &self,
+        wanted: &Wanted,
+        decide: impl Fn(&Records) -> Vec<Change<'a>>,
+    ) -> Result<(), LedgerError> {
+        let begun = Instant::now();
+        loop {
+            let written = async {
+                let ledger = self.ledger()?;
+                let read = ledger.read(&wanted.name, &wanted.tenant).await?;
+                let changes = decide(&read);
+                Ok(changes.is_empty() || ledger.write(&read, &changes).await?)
+            };
+            match written.await {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                Err(LedgerError::Store(StoreError::Unavailable(_) | StoreError::Full))
+                    if begun.elapsed() < SAVING =>
+                {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// The same for the name's own record.
+    pub(super) async fn edit(
+        &self,
+        wanted: &Wanted,
+        edit: impl Fn(&mut Name),
+    ) -> Result<(), LedgerError> {
+        let decide = |read: &Records| {
+            let mut record = read.name(&wanted.name);
+            edit(&mut record);
+            vec![Change::Name(&wanted.name, record)]
+        };
+        self.update(wanted, decide).await
     }
 
     /// Whether other routers may share the store.

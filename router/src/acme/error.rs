@@ -4,6 +4,8 @@ use instant_acme::Problem;
 use registry::acme::{LedgerError, SealError};
 use registry::store::StoreError;
 
+use super::fault::{Fault, Setback};
+
 /// Characters of an error that are stored and shown.
 const LONGEST: usize = 500;
 
@@ -18,6 +20,9 @@ pub(super) enum AcmeError {
     Seal(#[from] SealError),
     #[error("{0}")]
     Other(String),
+    /// Not a failed request: whose fault it is, is known.
+    #[error("{1}")]
+    Known(Fault, String),
 }
 
 impl AcmeError {
@@ -29,6 +34,26 @@ impl AcmeError {
     /// Whether the CA reported this type of problem.
     pub(super) fn is(&self, problem: &str) -> bool {
         matches!(self, Self::Problem { kind, .. } if kind == problem)
+    }
+
+    /// The type and the detail of the CA's problem document; empty without one.
+    pub(super) fn problem(&self) -> (&str, &str) {
+        match self {
+            Self::Problem { kind, detail } => (kind, detail),
+            _ => ("", ""),
+        }
+    }
+
+    pub(super) fn blame(self, fault: Fault) -> Self {
+        Self::Known(fault, self.to_string())
+    }
+
+    pub(super) fn setback(&self, fault: Fault, retry_after: Option<u64>) -> Setback {
+        Setback {
+            fault,
+            error: self.line(),
+            retry_after,
+        }
     }
 
     /// One line of bounded length. The CA may quote what a tenant's server sent it.

@@ -1,12 +1,14 @@
-//! One attempt to obtain a certificate: take the name's lock, order, and store the result.
+//! One attempt to obtain a certificate: take the name's lock, order or resume, and store the result.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use certificates::pem::{chain_to_pem, parse_chain};
 use config::router::ChallengeKind;
+use instant_acme::Account;
+use rcgen::KeyPair;
 use registry::acme::{
-    Certificate, Challenge, Change, Failure, Ledger, LedgerError, Lock, Name, Order, Records,
+    Ca, Certificate, Challenge, Cleanup, Ledger, LedgerError, Lock, Name, Records,
 };
 use registry::store::StoreError;
 use registry_client::jitter::fraction;
@@ -15,10 +17,12 @@ use tokio::time::sleep;
 use super::client::Client;
 use super::context::{Context, now};
 use super::error::AcmeError;
-use super::order::{Issued, Request, Solver, order};
-use super::schedule::{Job, Step};
+use super::fault::{Fault, Setback};
+use super::order::{self, Request, Solver};
+use super::outcome::Claim;
+use super::schedule::{Rules, failures};
 use super::wanted::Wanted;
-use super::{account, hook, renewal_info, timing};
+use super::{account, cleanup, hook, renewal_info, timing};
 use crate::tls::AutomaticCertificates;
 
 /// Attempts to take a lock while other orders change the same budgets.
@@ -27,65 +31,60 @@ const CLAIMS: usize = 8;
 const PROPAGATION: Duration = Duration::from_secs(1);
 /// How long this router may take to see its own challenge.
 const FOLLOWING: Duration = Duration::from_secs(10);
-/// How long a result is kept in memory while the store is unreachable.
-const SAVING: Duration = Duration::from_secs(3600);
 
 /// An order that this router holds the lock for.
 struct Attempt<'a> {
     context: &'a Context,
     ledger: &'a Ledger<'a>,
-    wanted: &'a Wanted,
     lock: &'a Lock,
-    order: Order,
-    /// The value of the TXT record that has to be removed.
-    published: Option<String>,
+    claim: Claim<'a>,
+    /// As of the claim, with the DNS-01 records that were added since.
+    record: Name,
+    /// Whether the CA has accepted the order.
+    has_order: bool,
 }
 
-/// Orders a certificate if the store still says that one is due. The order's own failure is stored
-/// with the name.
+/// Orders a certificate if the store still says that one is due at this CA, and returns whether it
+/// did. The order's own failure is stored with the name.
 ///
 /// # Errors
 /// A problem that concerns every name: the CA, the account or the store.
-pub(super) async fn issue(context: &Context, wanted: &Wanted) -> Result<(), AcmeError> {
-    let ledger = context.ledger()?;
-    let read = ledger.read(&wanted.name, &wanted.tenant).await?;
-    if !matches!(context.rules.step(wanted, &read, now()), Step::Order(_)) {
-        return Ok(());
-    }
-    let (client, _) = Client::connect(&context.config)
-        .await
-        .map_err(AcmeError::other)?;
-    let Some(account) = account::open(context, &ledger, &client).await? else {
-        return Ok(());
+pub(super) async fn issue(
+    context: &Context,
+    rules: &Rules,
+    wanted: &Wanted,
+    ca: Ca,
+    client: &Client,
+) -> Result<bool, AcmeError> {
+    let (ledger, accounts) = (context.ledger()?, context.ledger_of(ca)?);
+    client.directory().await.map_err(AcmeError::other)?;
+    let Some(account) = account::open(context, context.ca(ca), &accounts, client).await? else {
+        return Ok(false);
     };
-    let Some((lock, claimed, read)) = claim(context, &ledger, wanted).await? else {
-        return Ok(());
+    let Some((lock, claim, record)) = claim(rules, &ledger, wanted, ca).await? else {
+        return Ok(false);
     };
     let mut attempt = Attempt {
         context,
         ledger: &ledger,
-        wanted,
         lock: &lock,
-        order: claimed,
-        published: None,
+        claim,
+        record,
+        has_order: false,
     };
     let work = async {
-        let request = request(
-            context,
-            wanted,
-            read.names.get(&wanted.name).map(|it| &**it),
-        );
-        let issued = order(&account, &request, &mut attempt).await;
-        let saved = match issued.and_then(|it| certificate(context, &wanted.name, &it)) {
-            Err(error @ AcmeError::Ledger(_)) => Err(error),
-            Err(error) if error.is("accountDoesNotExist") => {
-                let forgotten = account::forget(&ledger, &account).await;
-                Err(forgotten.map_or_else(Into::into, |()| error))
+        let result = attempt.run(client, &account).await;
+        let result = result.map_err(|error| attempt.classify(&error, client));
+        attempt.finish(rules, &result).await?;
+        match result {
+            Err(Setback { fault, error, .. }) if fault.is_outage() => {
+                if fault == Fault::AccountGone {
+                    account::forget(&accounts, &account).await?;
+                }
+                Err(AcmeError::Other(error))
             }
-            result => attempt.finish(result, client.retry_after()).await,
-        };
-        attempt.clean_up().await;
-        saved
+            _ => Ok(true),
+        }
     };
     let saved = ledger.holding(&lock, work).await;
     ledger.unlock(lock).await;
@@ -93,45 +92,37 @@ pub(super) async fn issue(context: &Context, wanted: &Wanted) -> Result<(), Acme
 }
 
 /// Takes the lock and charges the budgets, in one transaction.
-async fn claim(
-    context: &Context,
+async fn claim<'a>(
+    rules: &Rules,
     ledger: &Ledger<'_>,
-    wanted: &Wanted,
-) -> Result<Option<(Lock, Order, Records)>, LedgerError> {
+    wanted: &'a Wanted,
+    ca: Ca,
+) -> Result<Option<(Lock, Claim<'a>, Name)>, LedgerError> {
     for _ in 0..CLAIMS {
-        let (read, now) = (ledger.read(&wanted.name, &wanted.tenant).await?, now());
-        let Step::Order(job) = context.rules.step(wanted, &read, now) else {
+        let read = ledger.read(&wanted.name, &wanted.tenant).await?;
+        let claimed = Claim::new(rules, wanted, &read, now());
+        let Some((claim, changes)) = claimed.filter(|it| it.0.ca == ca) else {
             break;
         };
-        let order = Order {
-            tenant: wanted.tenant.to_string(),
-            renewal: job == Job::Renewal,
-            challenge: None,
-        };
-        let budgets = context
-            .rules
-            .charge_order(wanted, job, &read, now)
-            .into_iter();
-        let changes: Vec<_> = budgets.map(|(who, it)| Change::Budget(who, it)).collect();
-        if let Some(lock) = ledger.lock(&read, &wanted.name, &order, &changes).await? {
-            return Ok(Some((lock, order, read)));
+        if let Some(lock) = ledger
+            .lock(&read, &wanted.name, &claim.lock, &changes)
+            .await?
+        {
+            return Ok(Some((lock, claim, read.name(&wanted.name))));
         }
     }
     Ok(None)
 }
 
-fn request<'a>(context: &Context, wanted: &'a Wanted, record: Option<&Name>) -> Request<'a> {
+fn request<'a>(context: &Context, wanted: &'a Wanted, ca: Ca, record: &Name) -> Request<'a> {
     let mut challenges = match wanted.is_operators() {
         true => vec![ChallengeKind::Dns01],
         false => context.config.challenges.clone(),
     };
-    let failures = record
-        .and_then(|it| it.failure.as_ref())
-        .map_or(0, |it| it.count);
-    let first = failures as usize % challenges.len();
+    let first = failures(record) as usize % challenges.len();
     challenges.rotate_left(first);
-    let previous = record.and_then(|it| it.certificate.as_ref());
-    let advised = previous.filter(|it| it.window.is_some());
+    let previous = record.certificate.as_ref();
+    let advised = previous.filter(|it| it.window.is_some() && it.ca == ca);
     Request {
         name: &wanted.name,
         challenges,
@@ -140,10 +131,21 @@ fn request<'a>(context: &Context, wanted: &'a Wanted, record: Option<&Name>) -> 
 }
 
 /// The record of what the CA returned, if routers can serve it.
-fn certificate(context: &Context, name: &str, issued: &Issued) -> Result<Certificate, AcmeError> {
-    let invalid = |it| AcmeError::Other(format!("the CA returned an invalid certificate: {it}"));
-    let chain = parse_chain(issued.chain.as_bytes()).map_err(|it| invalid(it.to_string()))?;
-    let (chain, key) = (chain_to_pem(&chain), issued.key.as_bytes());
+fn certificate(
+    context: &Context,
+    name: &str,
+    ca: Ca,
+    chain: &str,
+    key: &str,
+) -> Result<Certificate, AcmeError> {
+    let invalid = |it| {
+        AcmeError::Known(
+            Fault::OrderLost,
+            format!("the CA returned an invalid certificate: {it}"),
+        )
+    };
+    let chain = parse_chain(chain.as_bytes()).map_err(|it| invalid(it.to_string()))?;
+    let (chain, key) = (chain_to_pem(&chain), key.as_bytes());
     let parsed = AutomaticCertificates::parse(name, Path::new(name), chain.as_bytes(), key);
     let not_after = parsed.map_err(invalid)?.not_after().try_into().unwrap_or(0);
     let now = now();
@@ -158,107 +160,117 @@ fn certificate(context: &Context, name: &str, issued: &Issued) -> Result<Certifi
         renew_at: timing::renew_at(now, not_after, fraction()),
         check_at: now,
         window: None,
+        ca,
+        early_renewals: 0,
     })
 }
 
 impl Attempt<'_> {
-    /// Stores the result. It waits for a store that is unreachable: a lost certificate would count
-    /// against the CA's limits all the same.
+    async fn run(&mut self, client: &Client, account: &Account) -> Result<Certificate, AcmeError> {
+        let (context, wanted, ca) = (self.context, self.claim.wanted, self.claim.ca);
+        let request = request(context, wanted, ca, &self.record);
+        let (mut order, key) = match self.resumable(account) {
+            Some((url, key)) => {
+                tracing::info!(name = wanted.name, "resuming an ACME order");
+                self.has_order = true;
+                (account.order(url).await?, key)
+            }
+            None => {
+                let key = KeyPair::generate()
+                    .map_err(AcmeError::other)?
+                    .serialize_pem();
+                let sealed = context.keys.seal(&wanted.name, key.as_bytes())?;
+                let order = order::create(client, account, &request).await?;
+                self.has_order = true;
+                let (claim, url) = (&self.claim, order.url());
+                let store = |it: &mut Name| claim.accepted(it, url, account.id(), &sealed, now());
+                context.edit(wanted, store).await?;
+                (order, key)
+            }
+        };
+        let chain = order::complete(client, &mut order, &request, &key, self).await?;
+        certificate(context, &wanted.name, ca, &chain, &key)
+    }
+
+    /// The URL and the private key of the stored order, if this account can complete it.
+    fn resumable(&self, account: &Account) -> Option<(String, String)> {
+        let pending = self.record.pending.get(&self.claim.ca);
+        let pending = pending.filter(|it| it.account == account.id())?;
+        let key = self
+            .context
+            .keys
+            .open(&self.claim.wanted.name, &pending.key);
+        Some((pending.url.clone(), String::from_utf8(key.ok()?).ok()?))
+    }
+
+    fn classify(&self, error: &AcmeError, client: &Client) -> Setback {
+        let (name, last) = (&self.claim.wanted.name, client.last());
+        let fault = match error {
+            AcmeError::Known(fault, _) => *fault,
+            AcmeError::Ledger(_) | AcmeError::Seal(_) => Fault::Outage,
+            _ => Fault::of_request(name, self.has_order, last.status, error.problem()),
+        };
+        match fault {
+            Fault::Unfinished => error.setback(fault, last.retry_after),
+            _ => error.setback(fault, client.retry_after()),
+        }
+    }
+
+    /// Stores the result, and removes the DNS-01 records of an order that has ended.
     async fn finish(
         &self,
-        result: Result<Certificate, AcmeError>,
-        retry_after: Option<u64>,
-    ) -> Result<(), AcmeError> {
-        let (name, tenant) = (&*self.wanted.name, &*self.wanted.tenant);
-        match &result {
-            Ok(_) => tracing::info!(name, tenant, "certificate issued"),
-            Err(error) => tracing::warn!(name, tenant, error = error.line(), "ACME order failed"),
-        }
-        self.context.metrics.acme.count_order(result.is_ok());
-        let begun = Instant::now();
-        loop {
-            match self.save(&result, retry_after).await {
-                Ok(true) => return Ok(()),
-                Ok(false) => {}
-                Err(LedgerError::Store(StoreError::Unavailable(_) | StoreError::Full))
-                    if begun.elapsed() < SAVING =>
-                {
-                    sleep(Duration::from_secs(1)).await;
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-
-    /// False if a record changed in between.
-    async fn save(
-        &self,
-        result: &Result<Certificate, AcmeError>,
-        retry_after: Option<u64>,
-    ) -> Result<bool, LedgerError> {
-        let (name, tenant) = (&*self.wanted.name, &*self.wanted.tenant);
-        let ledger = self.context.ledger()?;
-        let (read, now) = (ledger.read(name, tenant).await?, now());
-        let mut record = read
-            .names
-            .get(name)
-            .map(|it| Name::clone(it))
-            .unwrap_or_default();
-        let mut changes = Vec::new();
+        rules: &Rules,
+        result: &Result<Certificate, Setback>,
+    ) -> Result<(), LedgerError> {
+        let (context, claim) = (self.context, &self.claim);
+        let (name, tenant) = (&*claim.wanted.name, &*claim.wanted.tenant);
+        let ca = context.ca(claim.ca).directory;
         match result {
-            Ok(certificate) => {
-                if record.certificate.is_none() {
-                    let budget = self
-                        .context
-                        .rules
-                        .charge_certificate(read.budget(tenant), now);
-                    changes.push(Change::Budget(tenant, budget));
-                }
-                record.certificate = Some(certificate.clone());
-                record.failure = None;
+            Ok(_) => {
+                tracing::info!(name, tenant, ca, "certificate issued");
+                context.metrics.acme.count_order(true);
             }
-            // This router lost its lock, and another one got the certificate.
-            Err(_)
-                if record
-                    .certificate
-                    .as_ref()
-                    .is_some_and(|it| now < it.renew_at) =>
-            {
-                return Ok(true);
+            Err(it) if matches!(it.fault, Fault::Name | Fault::RateLimit | Fault::OrderLost) => {
+                tracing::warn!(name, tenant, ca, error = it.error, "ACME order failed");
+                context.metrics.acme.count_order(false);
             }
-            Err(error) => {
-                let count = record.failure.map_or(1, |it| it.count.saturating_add(1));
-                let certificate = record.certificate.as_ref();
-                record.failure = Some(Failure {
-                    count,
-                    at: now,
-                    error: error.line(),
-                    retry_at: timing::retry_at(count, certificate, retry_after, now, fraction()),
-                    rate_limited: error.is("rateLimited"),
-                });
+            Err(it) => tracing::info!(name, tenant, ca, error = it.error, "ACME order delayed"),
+        }
+        let decide = |read: &Records| match result {
+            Ok(certificate) => claim.issued(rules, certificate.clone(), read, now()),
+            Err(setback) => claim.failed(rules, setback, read, now(), fraction()),
+        };
+        context.update(claim.wanted, decide).await?;
+        if !self.record.txt_records.is_empty() {
+            let read = self.ledger.read(name, tenant).await?;
+            if read.name(name).pending.is_empty() {
+                cleanup::remove(context, claim.wanted, &self.record).await?;
             }
         }
-        changes.push(Change::Name(name, record));
-        ledger.write(&read, &changes).await
-    }
-
-    async fn clean_up(&mut self) {
-        let name = &self.wanted.name;
-        if let (Some(dns), Some(value)) = (&self.context.config.dns, self.published.take())
-            && let Err(error) = hook::run(dns, "cleanup", name, &value).await
-        {
-            tracing::warn!(name, error = error.line(), "cannot remove a DNS-01 record");
-        }
+        Ok(())
     }
 }
 
 impl Solver for Attempt<'_> {
     async fn answer(&mut self, challenge: Challenge) -> Result<(), AcmeError> {
         let (Challenge::Http(proof) | Challenge::TlsAlpn(proof)) = challenge.clone();
-        self.order.challenge = Some(challenge);
-        self.ledger.update_order(self.lock, &self.order).await?;
+        let store = |record: &mut Name| {
+            if let Some(order) = record.pending.get_mut(&self.claim.ca) {
+                order.challenge = Some(challenge.clone());
+            }
+        };
+        self.context.edit(self.claim.wanted, store).await?;
+        // Older routers look for it only in the lock.
+        self.claim.lock.challenge = Some(challenge);
+        self.ledger
+            .update_order(self.lock, &self.claim.lock)
+            .await?;
         let (published, begun) = (self.context.control.published(), Instant::now());
-        while !published.load().challenges.has(&self.wanted.name, &proof) {
+        while !published
+            .load()
+            .challenges
+            .has(&self.claim.wanted.name, &proof)
+        {
             if begun.elapsed() > FOLLOWING {
                 return Err(StoreError::Unavailable("its watch is behind".to_owned()).into());
             }
@@ -273,8 +285,18 @@ impl Solver for Attempt<'_> {
     async fn publish(&mut self, value: String) -> Result<(), AcmeError> {
         let dns = self.context.config.dns.as_ref();
         let dns = dns.expect("the parser rejects dns-01 without a hook");
-        // A hook that fails may have added the record all the same.
-        let value = self.published.insert(value);
-        hook::run(dns, "present", &self.wanted.name, value).await
+        let wanted = self.claim.wanted;
+        let add = |it: &mut Name| {
+            it.txt_records.insert(value.clone(), Cleanup::default());
+        };
+        if self.record.txt_records.contains_key(&value) {
+            // An interrupted attempt may or may not have added it, and a hook may reject a duplicate.
+            let _ = hook::run(dns, "cleanup", &wanted.name, &value).await;
+        }
+        // Stored first: a hook that fails or is killed may have added the record all the same.
+        add(&mut self.record);
+        self.context.edit(wanted, add).await?;
+        let presented = hook::run(dns, "present", &wanted.name, &value).await;
+        presented.map_err(|error| error.blame(Fault::Name))
     }
 }

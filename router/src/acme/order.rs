@@ -1,21 +1,24 @@
 //! One order at the CA, from the new order to the certificate (RFC 8555, section 7.4).
+//!
+//! Each step follows from the status that the CA reports, so an order can be resumed at any point.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use config::router::ChallengeKind;
 use instant_acme::{
-    Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, Identifier, NewOrder,
-    Order, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType,
+    Identifier, NewOrder, Order, OrderStatus,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use registry::acme::Challenge;
 
+use super::client::Client;
 use super::error::AcmeError;
+use super::fault::Fault;
 
-/// For validation, and again for issuance.
-const POLLING: RetryPolicy = RetryPolicy::new()
-    .backoff(1.3)
-    .timeout(Duration::from_secs(120));
+/// How long one attempt polls. After that the order gives up its slot, and is resumed later.
+const POLLING: Duration = Duration::from_secs(60);
+const FIRST_POLL: Duration = Duration::from_millis(250);
 
 /// Makes the response to a challenge available to the CA.
 pub(super) trait Solver {
@@ -34,40 +37,59 @@ pub(super) struct Request<'a> {
     pub(super) replaces: Option<CertificateIdentifier<'static>>,
 }
 
-/// A chain and its new ECDSA P-256 key, in PEM.
-pub(super) struct Issued {
-    pub(super) chain: String,
-    pub(super) key: String,
+/// Takes an order from its current status to the certificate for `key`. Both are in PEM.
+pub(super) async fn complete(
+    client: &Client,
+    order: &mut Order,
+    request: &Request<'_>,
+    key: &str,
+    solver: &mut impl Solver,
+) -> Result<String, AcmeError> {
+    if order.state().status == OrderStatus::Pending {
+        authorize(client, order, request, solver).await?;
+    }
+    let (begun, mut interval, mut is_finalized) = (Instant::now(), FIRST_POLL, false);
+    loop {
+        match order.state().status {
+            OrderStatus::Invalid => return Err(why_invalid(order).await?),
+            OrderStatus::Valid => {
+                if let Some(chain) = order.certificate().await? {
+                    return Ok(chain);
+                }
+            }
+            OrderStatus::Ready if !is_finalized => {
+                let csr = signing_request(request.name, key).map_err(AcmeError::other)?;
+                order.finalize_csr(&csr).await?;
+                (interval, is_finalized) = (FIRST_POLL, true);
+                continue;
+            }
+            OrderStatus::Pending | OrderStatus::Ready | OrderStatus::Processing => {}
+        }
+        let wait = interval.max(Duration::from_secs(client.last().retry_after.unwrap_or(0)));
+        if wait > POLLING.saturating_sub(begun.elapsed()) {
+            let error = "the CA is still processing the order".to_owned();
+            return Err(AcmeError::Known(Fault::Unfinished, error));
+        }
+        tokio::time::sleep(wait).await;
+        interval = interval.mul_f64(1.3);
+        order.refresh().await?;
+    }
 }
 
-pub(super) async fn order(
+pub(super) async fn create(
+    client: &Client,
     account: &Account,
     request: &Request<'_>,
-    solver: &mut impl Solver,
-) -> Result<Issued, AcmeError> {
-    let mut order = create(account, request).await?;
-    if order.state().status == OrderStatus::Pending {
-        authorize(&mut order, request, solver).await?;
-        let status = order.poll_ready(&POLLING).await;
-        if !matches!(status, Ok(OrderStatus::Ready)) {
-            let general = || AcmeError::Other("the CA marked the order invalid".to_owned());
-            let cause = challenge_error(account, &order).await;
-            return Err(cause.unwrap_or_else(|| status.map_or_else(Into::into, |_| general())));
-        }
-    }
-    let (csr, key) = signing_request(request.name).map_err(AcmeError::other)?;
-    order.finalize_csr(&csr).await?;
-    let chain = order.poll_certificate(&POLLING).await?;
-    Ok(Issued { chain, key })
-}
-
-async fn create(account: &Account, request: &Request<'_>) -> Result<Order, AcmeError> {
+) -> Result<Order, AcmeError> {
     let names = [Identifier::Dns(request.name.to_owned())];
     if let Some(replaced) = &request.replaces {
         let new = NewOrder::new(&names).replaces(replaced.clone());
         match account.new_order(&new).await.map_err(AcmeError::from) {
             // An interrupted order may have replaced it already, or another account ordered it.
-            Err(error) if !error.is("rateLimited") => {
+            Err(error)
+                if !error.is("rateLimited")
+                    && matches!(client.last().status, Some(..429 | 500)) =>
+            {
                 tracing::debug!(error = error.line(), "ordering without `replaces`");
             }
             result => return result,
@@ -77,6 +99,7 @@ async fn create(account: &Account, request: &Request<'_>) -> Result<Order, AcmeE
 }
 
 async fn authorize(
+    client: &Client,
     order: &mut Order,
     request: &Request<'_>,
     solver: &mut impl Solver,
@@ -91,8 +114,19 @@ async fn authorize(
             let mut challenges = authorization.challenges.iter();
             challenges.any(|it| it.r#type == challenge_type(**kind))
         };
-        let kind = *request.challenges.iter().find(offered).ok_or_else(|| {
-            AcmeError::Other("the CA offers none of `acme.challenges` for this name".to_owned())
+        let started = |kind: &&ChallengeKind| {
+            let mut challenges = authorization.challenges.iter();
+            challenges.any(|it| {
+                it.r#type == challenge_type(**kind) && it.status != ChallengeStatus::Pending
+            })
+        };
+        let started = request.challenges.iter().find(started);
+        let kind = started.or_else(|| request.challenges.iter().find(offered));
+        let kind = *kind.ok_or_else(|| {
+            AcmeError::Known(
+                Fault::Name,
+                "the CA offers none of `acme.challenges` for this name".to_owned(),
+            )
         })?;
         let mut challenge = authorization
             .challenge(challenge_type(kind))
@@ -102,25 +136,53 @@ async fn authorize(
         match kind {
             ChallengeKind::Http01 => solver.answer(Challenge::Http(text)).await?,
             ChallengeKind::TlsAlpn01 => solver.answer(Challenge::TlsAlpn(text)).await?,
+            ChallengeKind::Dns01 if started.is_some() => {}
             ChallengeKind::Dns01 => solver.publish(proof.dns_value()).await?,
+        }
+        if started.is_some() {
+            continue;
         }
         tracing::info!(
             name = request.name,
             challenge = kind.name(),
             "validating a name"
         );
-        challenge.set_ready().await?;
+        match challenge.set_ready().await {
+            // The request succeeded, and the CA has validated at once.
+            Err(instant_acme::Error::Api(problem)) if client.last().status == Some(200) => {
+                return Err(invalid(problem.into()));
+            }
+            result => result?,
+        }
     }
     Ok(())
 }
 
 /// Why validation failed. The order itself usually says only that it did.
-async fn challenge_error(account: &Account, order: &Order) -> Option<AcmeError> {
-    let mut order = account.order(order.url().to_owned()).await.ok()?;
-    let mut authorizations = order.authorizations();
-    let authorization = authorizations.next().await?.ok()?;
-    let mut challenges = authorization.challenges.iter();
-    challenges.find_map(|it| it.error.clone()).map(Into::into)
+async fn why_invalid(order: &mut Order) -> Result<AcmeError, AcmeError> {
+    let (mut problem, mut fault) = (order.state().error.clone(), Fault::OrderLost);
+    match order.authorizations().next().await {
+        Some(Ok(authorization)) => {
+            let mut challenges = authorization.challenges.iter();
+            problem = challenges.find_map(|it| it.error.clone()).or(problem);
+            if authorization.status == AuthorizationStatus::Invalid {
+                fault = Fault::Name;
+            }
+        }
+        Some(Err(error)) if problem.is_none() => return Err(error.into()),
+        _ => {}
+    }
+    Ok(match problem {
+        Some(problem) => invalid(problem.into()),
+        None => AcmeError::Known(fault, "the CA marked the order invalid".to_owned()),
+    })
+}
+
+fn invalid(cause: AcmeError) -> AcmeError {
+    match cause.is("serverInternal") || cause.is("rateLimited") {
+        true => cause.blame(Fault::OrderLost),
+        false => cause.blame(Fault::Name),
+    }
 }
 
 fn challenge_type(kind: ChallengeKind) -> ChallengeType {
@@ -131,11 +193,11 @@ fn challenge_type(kind: ChallengeKind) -> ChallengeType {
     }
 }
 
-/// The request in DER, and its new key in PEM.
-fn signing_request(name: &str) -> Result<(Vec<u8>, String), rcgen::Error> {
+/// The request in DER, for a key in PEM.
+fn signing_request(name: &str, key: &str) -> Result<Vec<u8>, rcgen::Error> {
     let mut params = CertificateParams::new([name.to_owned()])?;
     params.distinguished_name = DistinguishedName::new();
-    let key = KeyPair::generate()?;
+    let key = KeyPair::from_pem(key)?;
     let request = params.serialize_request(&key)?;
-    Ok((request.der().to_vec(), key.serialize_pem()))
+    Ok(request.der().to_vec())
 }

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use anyhow::Context as _;
 use certificates::pem::parse_chain;
 use instant_acme::CertificateIdentifier;
-use registry::acme::{Change, Name};
+use registry::acme::{Change, Records};
 use registry_client::jitter::fraction;
 use serde::Deserialize;
 use time::OffsetDateTime;
@@ -23,29 +23,25 @@ use super::wanted::Wanted;
 ///
 /// # Errors
 /// The CA's directory or the store is unreachable.
-pub(super) async fn check(context: &Context, wanted: &Wanted) -> Result<(), AcmeError> {
+pub(super) async fn check(
+    context: &Context,
+    wanted: &Wanted,
+    read: &Records,
+    client: &Client,
+) -> Result<(), AcmeError> {
     let (name, ledger) = (&*wanted.name, context.ledger()?);
-    let read = ledger.read(name, &wanted.tenant).await?;
-    let mut record = read
-        .names
-        .get(name)
-        .map(|it| Name::clone(it))
-        .unwrap_or_default();
-    let Some(certificate) = record
-        .certificate
-        .as_mut()
-        .filter(|it| it.check_at <= now())
+    let mut record = read.name(name);
+    let certificate = record.certificate.as_mut();
+    let Some(certificate) = certificate.filter(|it| (it.check_at..it.renew_at).contains(&now()))
     else {
         return Ok(());
     };
-    let (client, directory) = Client::connect(&context.config)
-        .await
-        .map_err(AcmeError::other)?;
+    let directory = client.directory().await.map_err(AcmeError::other)?;
     let advice = match directory.renewal_info.zip(identifier(&certificate.chain)) {
         None => Advice::Unsupported,
         Some((base, id)) => {
             let url = format!("{}/{id}", base.trim_end_matches('/'));
-            fetch(&client, &url).await.unwrap_or_else(|error| {
+            fetch(client, &url).await.unwrap_or_else(|error| {
                 let error = AcmeError::other(error).line();
                 tracing::warn!(name, error, "cannot get ACME renewal information");
                 Advice::Unavailable
@@ -53,7 +49,7 @@ pub(super) async fn check(context: &Context, wanted: &Wanted) -> Result<(), Acme
         }
     };
     advise(certificate, advice, now(), fraction());
-    ledger.write(&read, &[Change::Name(name, record)]).await?;
+    ledger.write(read, &[Change::Name(name, record)]).await?;
     Ok(())
 }
 

@@ -10,6 +10,7 @@ use config::route::HostMatch;
 use registry::acme::{Certificate, Challenge, EncryptionKeys, Name, Records};
 
 use super::context::now;
+use super::outcome::ORDER_LIFETIME;
 use crate::control::Control;
 use crate::tls::{Cache, Challenges, Loaded};
 
@@ -24,7 +25,7 @@ pub(super) struct Server {
     /// The records that were last looked at.
     seen: BTreeMap<String, Arc<Name>>,
     unusable: Unusable,
-    challenges: Vec<(String, Challenge)>,
+    challenges: BTreeMap<String, Challenge>,
     /// To the thread that writes the cache, so that a slow disk delays no challenge.
     writes: mpsc::Sender<(String, Option<Vec<u8>>)>,
 }
@@ -52,7 +53,7 @@ impl Server {
             keys,
             seen: BTreeMap::new(),
             unusable: Unusable::new(),
-            challenges: Vec::new(),
+            challenges: BTreeMap::new(),
             writes,
         };
         server.publish_certificates();
@@ -86,16 +87,19 @@ impl Server {
         self.unusable
             .retain(|name, _| records.names.contains_key(name));
         if changed {
-let before = self.control.published().load_full();
-self.publish_certificates();
-let new = self.loaded.keys().filter(|it| before.automatic.get(it).is_none());
-let mut rules = new.filter_map(|it| HostMatch::parse(it).ok());
-if rules.any(|it| before.certificates.covers_some(&it)) {
-// A file has a name that another router ordered. The reload decides who owns it,
-// and logs its own errors.
-let _ = self.control.reload();
-}
-}
+            let before = self.control.published().load_full();
+            self.publish_certificates();
+            let new = self
+                .loaded
+                .keys()
+                .filter(|it| before.automatic.get(it).is_none());
+            let mut rules = new.filter_map(|it| HostMatch::parse(it).ok());
+            if rules.any(|it| before.certificates.covers_some(&it)) {
+                // A file has a name that another router ordered. The reload decides who owns it,
+                // and logs its own errors.
+                let _ = self.control.reload();
+            }
+        }
         &self.unusable
     }
 
@@ -137,7 +141,15 @@ let _ = self.control.reload();
     fn update_challenges(&mut self, records: &Records) {
         let orders = records.orders.iter();
         let active = orders.filter_map(|(name, it)| Some((name.clone(), it.challenge.clone()?)));
-        let active: Vec<_> = active.collect();
+        let waiting = records.names.iter().filter_map(|(name, record)| {
+            let newest = record.pending.values().max_by_key(|it| it.created);
+            let order = newest.filter(|it| now() < it.created + ORDER_LIFETIME)?;
+            Some((name.clone(), order.challenge.clone()?))
+        });
+        let mut active: BTreeMap<_, _> = active.collect();
+        for (name, challenge) in waiting {
+            active.entry(name).or_insert(challenge);
+        }
         if active == self.challenges {
             return;
         }

@@ -1,3 +1,6 @@
+mod orders;
+mod owners;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -5,17 +8,18 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use config::route::HostMatch;
 use config::router::AcmeLimits;
 use proptest::prelude::*;
-use registry::acme::{Certificate, EncryptionKeys, Failure, Name, Order, Records};
+use registry::acme::{Ca, Certificate, Change, EncryptionKeys, Failure, Name, Order, Records};
 
-use crate::tls::Cache;
 use super::client::retry_after;
 use super::error::AcmeError;
+use super::outcome::Claim;
 use super::renewal_info::window;
 use super::schedule::{Job, Rules, Step};
 use super::timing::{Advice, advise, renew_at, retry_at, retry_since};
 use super::wanted::Wanted;
 use crate::control::build::build_once;
 use crate::control::tests::Files;
+use crate::tls::Cache;
 
 const NOW: u64 = 1_800_000_000;
 const HOUR: u64 = 3600;
@@ -34,6 +38,7 @@ fn wanted(tenant: &str, number: usize) -> Wanted {
     Wanted {
         name: format!("n{number}.{tenant}.test"),
         tenant: tenant.into(),
+        served: None,
     }
 }
 
@@ -48,6 +53,8 @@ fn certificate(issued: u64) -> Certificate {
         renew_at: issued + 60 * DAY,
         check_at: u64::MAX,
         window: None,
+        ca: Ca::Primary,
+        early_renewals: 0,
     }
 }
 
@@ -70,6 +77,7 @@ fn set(
     let name = Name {
         certificate,
         failure,
+        ..Name::default()
     };
     records.names.insert(of.name.clone(), Arc::new(name));
 }
@@ -78,15 +86,28 @@ fn make_due(records: &mut Records, wanted: &Wanted) {
     set(records, wanted, Some(certificate(NOW - 61 * DAY)), None);
 }
 
+pub(super) fn write<'a>(records: &mut Records, changes: impl IntoIterator<Item = Change<'a>>) {
+    for change in changes {
+        match change {
+            Change::Name(name, it) => drop(records.names.insert(name.to_owned(), Arc::new(it))),
+            Change::Budget(tenant, it) => drop(records.budgets.insert(tenant.to_owned(), it)),
+            Change::Pauses(it) => records.pauses = it,
+            Change::Account(it) => records.account = it,
+        }
+    }
+}
+
+fn claim<'a>(records: &mut Records, wanted: &'a Wanted, now: u64) -> Claim<'a> {
+    let (claim, charges) = Claim::new(&rules(), wanted, records, now).unwrap();
+    write(records, charges);
+    claim
+}
+
 /// Starts orders for one name until a limit is reached; returns how many, and the limit.
 fn exhaust(records: &mut Records, wanted: &Wanted) -> (usize, &'static str) {
     for count in 0..100 {
         match rules().step(wanted, records, NOW) {
-            Step::Order(job) => {
-                for (tenant, budget) in rules().charge_order(wanted, job, records, NOW) {
-                    records.budgets.insert(tenant.to_owned(), budget);
-                }
-            }
+            Step::Order(..) => drop(claim(records, wanted, NOW)),
             Step::Limited(limit, _) => return (count, limit),
             other => panic!("{other:?}"),
         }
@@ -110,7 +131,7 @@ fn new_names_use_up_neither_renewals_nor_other_tenants_orders() {
         );
     }
     let later = rules().step(&wanted("a", 0), &records, NOW + HOUR);
-    assert_eq!(later, Step::Order(Job::First));
+    assert_eq!(later, Step::Order(Job::First, Ca::Primary));
 }
 
 #[test]

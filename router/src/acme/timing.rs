@@ -3,8 +3,8 @@
 use registry::acme::{Certificate, Failure};
 
 const MINUTE: u64 = 60;
-const HOUR: u64 = 60 * MINUTE;
-const DAY: u64 = 24 * HOUR;
+pub(super) const HOUR: u64 = 60 * MINUTE;
+pub(super) const DAY: u64 = 24 * HOUR;
 
 /// Delays after the first, second, ... failure. The first is short, because the next challenge type
 /// may work. Together they stay within Let's Encrypt's 5 failed validations per name and hour.
@@ -18,9 +18,33 @@ const BACKOFF: [u64; 7] = [
     6 * HOUR,
 ];
 /// The longest `Retry-After` that is honoured.
-const LONGEST_RETRY_AFTER: u64 = 7 * DAY;
-/// No certificate is renewed sooner after its issuance, whatever the CA suggests.
-const YOUNGEST: u64 = 5;
+pub(super) const LONGEST_RETRY_AFTER: u64 = 7 * DAY;
+/// The least age at which a certificate is renewed, after 0, 1, ... early renewals in a row. A CA
+/// whose window stays in the past would otherwise cause a loop.
+const YOUNGEST: [u64; 4] = [5, HOUR, DAY, 7 * DAY];
+/// The shortest wait for a CA.
+pub(super) const SHORTEST_PAUSE: u64 = 5;
+/// The longest one, unless the CA asks for more.
+pub(super) const LONGEST_PAUSE: u64 = 10 * MINUTE;
+
+/// When a certificate is valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Validity {
+    pub(super) not_before: u64,
+    pub(super) not_after: u64,
+}
+
+impl Validity {
+    /// When a quarter of the lifetime is left.
+    pub(super) fn last_quarter(self) -> u64 {
+        self.not_after - self.not_after.saturating_sub(self.not_before) / 4
+    }
+
+    /// From when on a renewal that is due waits for no budget.
+    pub(super) fn urgent_at(self) -> u64 {
+        self.last_quarter().min(self.not_after.saturating_sub(DAY))
+    }
+}
 
 /// What the CA said about a certificate's renewal (RFC 9773).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +65,7 @@ pub(super) enum Advice {
 pub(super) fn renew_at(issued: u64, not_after: u64, random: f64) -> u64 {
     let lifetime = not_after.saturating_sub(issued);
     let early = lifetime / 3 + part(lifetime / 10, random);
-    (not_after - early).max(issued + YOUNGEST)
+    (not_after - early).max(issued + YOUNGEST[0])
 }
 
 /// Applies the CA's advice (RFC 9773, sections 4.2 and 4.3).
@@ -58,9 +82,12 @@ pub(super) fn advise(certificate: &mut Certificate, advice: Advice, now: u64, ra
                 let Certificate {
                     issued, not_after, ..
                 } = *certificate;
-                let latest = not_after - not_after.saturating_sub(issued) / 10;
+                let lifetime = not_after.saturating_sub(issued);
+                let latest = not_after - lifetime / 10;
+                let step = (certificate.early_renewals as usize).min(YOUNGEST.len() - 1);
+                let youngest = YOUNGEST[step].min(lifetime / 3).max(YOUNGEST[0]);
                 let chosen = start + part(end - start, random);
-                certificate.renew_at = chosen.min(latest).max(issued + YOUNGEST);
+                certificate.renew_at = chosen.min(latest).max(issued + youngest);
                 certificate.window = Some((start, end));
             }
             retry_after.unwrap_or(6 * HOUR).clamp(MINUTE, DAY)
@@ -99,6 +126,22 @@ pub(super) fn retry_since(failure: &Failure, started: u64) -> u64 {
     match failure.at < started && !failure.rate_limited {
         true => failure.retry_at.min(failure.at + MINUTE),
         false => failure.retry_at,
+    }
+}
+
+/// Seconds to wait for a CA after `count` attempts: twice as long each time.
+pub(super) fn pause(count: u32, random: f64) -> u64 {
+    let delay = (SHORTEST_PAUSE << (count.clamp(1, 16) - 1)).min(LONGEST_PAUSE);
+    delay + part(delay / 4, random)
+}
+
+/// When a wait from `at` to `until` ends. One that would use up more than three quarters of the
+/// time that a certificate has left ends after half of it.
+pub(super) fn before_expiry(at: u64, until: u64, validity: Option<Validity>) -> u64 {
+    let left = validity.map_or(0, |it| it.not_after.saturating_sub(at));
+    match left > 0 && until > at + left - left / 4 {
+        true => until.min(at + (left / 2).max(SHORTEST_PAUSE)),
+        false => until,
     }
 }
 

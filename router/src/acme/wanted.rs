@@ -4,10 +4,15 @@ use std::sync::Arc;
 
 use config::route::HostMatch;
 use config::router::AcmeConfig;
-use registry::acme::OPERATOR;
+use registry::acme::{Name, OPERATOR, Records};
 
+use super::timing::Validity;
+use crate::host::Host;
 use crate::route::{Origin, RouteTarget};
 use crate::snapshot::Snapshot;
+
+/// The tenant of a name that only needs its DNS-01 records removed. No real tenant has this name.
+pub(super) const CLEANUP: &str = "@cleanup";
 
 /// A name or wildcard that needs a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,9 +20,21 @@ pub(super) struct Wanted {
     pub(super) name: String,
     /// Whose budget pays for it.
     pub(super) tenant: Arc<str>,
+    /// Of the unexpired automatic certificate that this router serves for it. The store may not
+    /// have that one, as after a change of CA.
+    pub(super) served: Option<Validity>,
 }
 
 impl Wanted {
+    /// Of the certificate that an order would replace.
+    pub(super) fn validity(&self, record: &Name) -> Option<Validity> {
+        let stored = record.certificate.as_ref().map(|it| Validity {
+            not_before: it.issued,
+            not_after: it.not_after,
+        });
+        stored.or(self.served)
+    }
+
     /// Whether it is one of `acme.dns.names`.
     pub(super) fn is_operators(&self) -> bool {
         &*self.tenant == OPERATOR
@@ -32,6 +49,7 @@ impl Wanted {
 pub(super) fn wanted(
     snapshot: &Snapshot,
     config: &AcmeConfig,
+    now: u64,
     mut in_zone: impl FnMut(&str, &HostMatch) -> bool,
 ) -> Vec<Wanted> {
     let files = &snapshot.certificates;
@@ -39,6 +57,7 @@ pub(super) fn wanted(
     let listed = listed.map(|name| Wanted {
         name: name.to_string(),
         tenant: OPERATOR.into(),
+        served: served(snapshot, name, now),
     });
     let needs_one = |target: &&Arc<RouteTarget>| {
         matches!(target.host, HostMatch::Exact(_))
@@ -50,8 +69,38 @@ pub(super) fn wanted(
     let routed = snapshot.routes.iter().filter(needs_one).map(|it| Wanted {
         name: it.host.to_string(),
         tenant: Arc::clone(&it.upstream.tenant),
+        served: served(snapshot, &it.host, now),
     });
     let mut wanted: Vec<Wanted> = listed.chain(routed).collect();
     wanted.sort_unstable();
     wanted
+}
+
+/// The names with DNS-01 records that are not among `wanted`, which is sorted.
+pub(super) fn abandoned(wanted: &[Wanted], records: &Records) -> Vec<Wanted> {
+    let names = records.names.iter().filter(|(name, record)| {
+        !record.txt_records.is_empty() && wanted.binary_search_by(|it| it.name.cmp(name)).is_err()
+    });
+    names
+        .map(|(name, _)| Wanted {
+            name: name.clone(),
+            tenant: CLEANUP.into(),
+            served: None,
+        })
+        .collect()
+}
+
+fn served(snapshot: &Snapshot, rule: &HostMatch, now: u64) -> Option<Validity> {
+    let certificate = match rule {
+        HostMatch::Exact(name) => {
+            let host = Host::parse(name.as_str()).ok()?;
+            snapshot.automatic.select(&host)?.certificates().first()?
+        }
+        HostMatch::Suffix(_) => snapshot.automatic.get(&rule.to_string())?,
+    };
+    let validity = Validity {
+        not_before: certificate.not_before().try_into().unwrap_or(0),
+        not_after: certificate.not_after().try_into().ok()?,
+    };
+    (now < validity.not_after).then_some(validity)
 }

@@ -35,6 +35,10 @@ pub struct NameStatus {
     pub state: NameState,
     /// When the certificate that this router has for it expires, in Unix seconds.
     pub expires: Option<u64>,
+    /// Whether its renewal is due, and less than a quarter of that certificate's lifetime is left.
+    pub overdue: bool,
+    /// Whether the fallback CA issued it.
+    pub fallback: bool,
     /// When the next order is due, in Unix seconds; `None` if it is due or in progress.
     pub next_attempt: Option<u64>,
     /// Why the last order failed, or which limit holds back the next one.
@@ -101,6 +105,16 @@ impl AcmeMetrics {
         if let Some(soonest) = status.names.iter().filter_map(|it| it.expires).min() {
             page.sample(&[], soonest);
         }
+        page.gauge(
+            "router_acme_renewals_overdue",
+            "Automatic certificates that are due and in the last quarter of their lifetime.",
+            status.names.iter().filter(|it| it.overdue).count() as u64,
+        );
+        page.gauge(
+            "router_acme_fallback_certificates",
+            "Automatic certificates in use that the fallback CA issued.",
+            status.names.iter().filter(|it| it.fallback).count() as u64,
+        );
         page.gauge(
             "router_acme_error",
             "1 while a problem with the CA, the account or the store prevents all orders.",

@@ -16,6 +16,7 @@ use super::upgrade::{Predecessor, Requests, Upgraded, Upgrader};
 use super::vital::Ends;
 use super::watchdog::{Heartbeat, report_liveness};
 use super::workers::Drain;
+use crate::acme::Renewals;
 use crate::observe::metrics::Metrics;
 
 /// Characters of an error that are shown by `systemctl status`.
@@ -30,6 +31,7 @@ pub(super) struct Ending {
     pub(super) failed: Arc<AtomicBool>,
     /// Whether a new process has taken its place.
     pub(super) replaced: Arc<AtomicBool>,
+    pub(super) renewals: Option<Renewals>,
     pub(super) upgrader: Upgrader,
     pub(super) predecessor: Option<Arc<Predecessor>>,
     pub(super) metrics: Arc<Metrics>,
@@ -56,7 +58,7 @@ impl Ending {
             signal(SignalKind::terminate())?,
             signal(SignalKind::interrupt())?,
         ]);
-        let requests = Requests::listen()?;
+        let requests = Requests::listen(self.renewals.take())?;
         // Only now, so that a signal that follows at once is heeded.
         match self.predecessor.take() {
             Some(predecessor) => predecessor.replace(),

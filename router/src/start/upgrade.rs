@@ -27,7 +27,7 @@ use std::path::Path;
 
 pub(super) use predecessor::Upgrader;
 pub(super) use requests::Requests;
-pub use requests::{RequestError, Upgraded, request_upgrade};
+pub use requests::{RequestError, Upgraded, request_renewal, request_upgrade};
 pub use successor::launch_successor;
 pub(super) use successor::{Predecessor, wait_for_routes};
 

@@ -1,4 +1,5 @@
 //! How an upgrade is requested: by SIGUSR2, or by `router upgrade`, which waits for the result.
+//! `router renew` uses the same socket.
 //!
 //! The command connects to the abstract socket `gatehouse-router/PID`. That needs no writable directory and leaves
 //! nothing behind. Such a socket has no permissions, so each side checks the other's credentials.
@@ -10,14 +11,21 @@ use std::time::Duration;
 
 use daemon::control::{self, Listener};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
 
+use crate::acme::Renewals;
+
 const PREFIX: &str = "gatehouse-router/";
 const REQUEST: &[u8; 8] = b"upgrade\n";
+/// Followed by a name and a newline.
+const RENEW: &str = "renew ";
+/// Longest request, in bytes.
+const MAX_REQUEST: u64 = 512;
 /// How long a client may take to send its request, or to read the result.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the command waits: longer than an attempt and its rollback.
@@ -63,6 +71,24 @@ pub enum RequestError {
 /// # Errors
 /// See [`RequestError`].
 pub fn request_upgrade(pid: Option<u32>) -> Result<Upgraded, RequestError> {
+    send(pid, REQUEST)?.map_err(RequestError::Failed)
+}
+
+/// Asks the same router to renew a certificate, and returns the result of [`Renewals::request`].
+///
+/// # Errors
+/// The router was not reached.
+pub fn request_renewal(
+    pid: Option<u32>,
+    name: &str,
+) -> Result<Result<Option<String>, String>, RequestError> {
+    send(pid, format!("{RENEW}{name}\n").as_bytes())
+}
+
+fn send<T: DeserializeOwned>(
+    pid: Option<u32>,
+    request: &[u8],
+) -> Result<Result<T, String>, RequestError> {
     let candidates = pid.map_or_else(
         || listening(&std::fs::read("/proc/net/unix").unwrap_or_default()),
         |pid| vec![pid],
@@ -74,12 +100,11 @@ pub fn request_upgrade(pid: Option<u32>) -> Result<Upgraded, RequestError> {
         return Err(RequestError::Several(pids.collect()));
     }
     let (pid, stream) = routers.pop().ok_or(RequestError::NotFound)?;
-    let exchange = || -> io::Result<Result<Upgraded, String>> {
-        let response = control::exchange(stream, REQUEST, RESULT_TIMEOUT, MAX_RESULT)?;
+    let exchange = || -> io::Result<Result<T, String>> {
+        let response = control::exchange(stream, request, RESULT_TIMEOUT, MAX_RESULT)?;
         Ok(serde_json::from_slice(&response)?)
     };
-    let result = exchange().map_err(|source| RequestError::NoResult { pid, source })?;
-    result.map_err(RequestError::Failed)
+    exchange().map_err(|source| RequestError::NoResult { pid, source })
 }
 
 fn address(pid: u32) -> io::Result<SocketAddr> {
@@ -107,13 +132,14 @@ fn listening(table: &[u8]) -> Vec<u32> {
 pub(in crate::start) struct Requests {
     signal: Signal,
     socket: Option<Listener>,
+    renewals: Option<Renewals>,
 }
 
 /// One request.
 pub(in crate::start) struct Request(Option<UnixStream>);
 
 impl Requests {
-    pub(in crate::start) fn listen() -> io::Result<Self> {
+    pub(in crate::start) fn listen(renewals: Option<Renewals>) -> io::Result<Self> {
         let bind = || Listener::bind_address(&address(std::process::id())?);
         let socket = bind().inspect_err(|error| {
             tracing::warn!(%error, "`router upgrade` cannot reach this process; SIGUSR2 still works");
@@ -121,19 +147,32 @@ impl Requests {
         Ok(Self {
             signal: signal(SignalKind::user_defined2())?,
             socket: socket.ok(),
+            renewals,
         })
     }
 
     pub(in crate::start) async fn next(&mut self) -> Request {
-        let Self { signal, socket } = self;
+        let Self {
+            signal,
+            socket,
+            renewals,
+        } = self;
         let command = async {
             let Some(socket) = socket else {
                 return std::future::pending().await;
             };
             loop {
                 let mut client = socket.accept().await;
-                if asks_for_upgrade(&mut client).await {
+                let request = control::read_request(&mut client, MAX_REQUEST);
+                let Ok(Ok(request)) = timeout(CLIENT_TIMEOUT, request).await else {
+                    continue;
+                };
+                if request == REQUEST {
                     return client;
+                }
+                if let Some(name) = String::from_utf8_lossy(&request).strip_prefix(RENEW) {
+                    let name = name.trim_end().to_owned();
+                    tokio::spawn(renew(renewals.clone(), name, Request(Some(client))));
                 }
             }
         };
@@ -144,13 +183,16 @@ impl Requests {
     }
 }
 
-async fn asks_for_upgrade(client: &mut UnixStream) -> bool {
-    let request = control::read_request(client, REQUEST.len() as u64);
-    matches!(timeout(CLIENT_TIMEOUT, request).await, Ok(Ok(it)) if it == REQUEST)
+async fn renew(renewals: Option<Renewals>, name: String, request: Request) {
+    let result = match renewals {
+        Some(renewals) => renewals.request(&name).await,
+        None => Err("the router was started without an `acme` section".to_owned()),
+    };
+    request.reply(&result).await;
 }
 
 impl Request {
-    pub(in crate::start) async fn reply(self, result: &Result<Upgraded, String>) {
+    pub(in crate::start) async fn reply(self, result: &Result<impl Serialize, String>) {
         if let (Some(mut client), Ok(text)) = (self.0, serde_json::to_vec(result)) {
             // The result is also in the log.
             let _ = timeout(CLIENT_TIMEOUT, client.write_all(&text)).await;
