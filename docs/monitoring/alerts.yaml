@@ -47,6 +47,21 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "The certificate orders for {{ $value }} names fail. The status page has the errors."}
+      - alert: RouterAcmeRenewalOverdue
+        # Relative to the lifetime, so that it also fits short-lived certificates.
+        expr: router_acme_renewals_overdue > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $value }} automatic certificates are near or past their expiry and not renewed. /acme has the reasons."}
+      - alert: RouterAcmeOrdersLimited
+        expr: router_acme_names{state="limited"} > 0
+        for: 1h
+        labels: {severity: info}
+        annotations: {summary: "acme.limits holds back the orders for {{ $value }} names. The status page lists them."}
+      - alert: RouterAcmeFallbackUsed
+        expr: router_acme_fallback_certificates > router_acme_fallback_certificates offset 1h
+        labels: {severity: info}
+        annotations: {summary: "The fallback CA has issued certificates in the last hour. The log has the primary CA's errors."}
       - alert: RouterRoutesWithoutCertificate
         expr: router_routes_without_certificate > 0
         for: 15m

@@ -53,7 +53,7 @@ impl Uncovered {
         }
     }
 
-    pub(super) fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         (self.files.total + self.registry.total) as u64
     }
 }

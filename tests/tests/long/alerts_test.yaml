@@ -68,3 +68,19 @@ tests:
           - {labels: '{alertname="NodeGuardAuditing", instance="rebooted"}', value: 1}
           - {labels: '{alertname="NodeGuardRolledBack", instance="locked-out"}', value: 1}
           - {labels: '{alertname="NodeGuardOpen", instance="open"}', value: 1}
+  - interval: 1m
+    input_series:
+      - {series: 'router_acme_renewals_overdue{instance="stuck"}', values: "1x90"}
+      - {series: 'router_acme_renewals_overdue{instance="renewing"}', values: "0x85 1x5"}
+      - {series: 'router_acme_soonest_expiry_timestamp_seconds{instance="short-lived"}', values: "400000x90"}
+      - {series: 'router_acme_names{instance="limited", state="limited"}', values: "3x90"}
+      - {series: 'router_acme_names{instance="burst", state="limited"}', values: "0x60 3x30"}
+      - {series: 'router_acme_fallback_certificates{instance="now"}', values: "0x60 2x30"}
+      - {series: 'router_acme_fallback_certificates{instance="earlier"}', values: "2x90"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 90m
+        exp_samples:
+          - {labels: '{alertname="RouterAcmeRenewalOverdue", instance="stuck"}', value: 1}
+          - {labels: '{alertname="RouterAcmeOrdersLimited", instance="limited"}', value: 1}
+          - {labels: '{alertname="RouterAcmeFallbackUsed", instance="now"}', value: 1}

@@ -25,7 +25,7 @@ import { counted, find, number, setText } from "./text.js";
  * @property {Record<string, number>} counts
  * @property {boolean} has_errors
  * @property {import("./format.js").EndpointCounts} endpoints
- * @property {{first_expiry: number | null, expired: number, expiring: number}} certificates
+ * @property {{first_expiry: number | null, expired: number, expiring: number, missing: number, failed: number, limited: number, acme_unavailable: boolean}} certificates
  * @property {{rejected: number, loaded: number}} files
  * @property {{state: string, store: string, stale_seconds: number | null, routes: number, revision: number} | null} registry
  */
@@ -73,11 +73,15 @@ function showHealth({ now, endpoints, certificates, files, registry }) {
   const { failing } = endpoints;
   card("endpoint-health", failing > 0 ? "bad" : "good", `${failing > 0 ? number(failing) : "None"} failing`, endpointCounts({ ...endpoints, failing: 0 }));
 
-  const { first_expiry, expired, expiring } = certificates;
+  const { first_expiry, expired, expiring, missing, failed, limited, acme_unavailable } = certificates;
   const first = first_expiry === null ? "" : `the first ${expired > 0 ? "expired" : "expires"} ${relative(first_expiry - now)}`;
-  if (first_expiry === null) card("expiry", "", "None", "");
-  else if (expired > 0) card("expiry", "bad", `${number(expired)} expired`, first);
+  if (expired > 0) card("expiry", "bad", `${number(expired)} expired`, first);
+  else if (missing > 0) card("expiry", "bad", `${number(missing)} missing`, `${counted(missing, "route")} without a certificate`);
+  else if (failed > 0) card("expiry", "bad", `${counted(failed, "order")} failed`, first);
+  else if (acme_unavailable) card("expiry", "bad", "ACME unavailable", first);
   else if (expiring > 0) card("expiry", "warn", `${number(expiring)} expiring soon`, first);
+  else if (limited > 0) card("expiry", "warn", `${counted(limited, "order")} delayed`, first);
+  else if (first_expiry === null) card("expiry", "", "None", "");
   else card("expiry", "good", "All valid", first);
 
   const loaded = `last read ${relative(files.loaded - now)}`;

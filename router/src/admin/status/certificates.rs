@@ -41,7 +41,7 @@ pub(super) fn entries<'a>(view: &'a View<'_>) -> impl Iterator<Item = Entry<'a>>
     let stuck = acme
         .names
         .iter()
-        .filter(|it| matches!(it.state, NameState::Failed | NameState::Limited));
+        .filter(|it| it.overdue || matches!(it.state, NameState::Failed | NameState::Limited));
     let stuck: HashSet<String> = stuck.map(|it| it.name.clone()).collect();
     let automatic = view.snapshot.automatic.iter().map(move |it| {
         let mut entry = entry(Some(&**it), "ACME", it.not_after());

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::problems::{Severity, problems};
 use super::{EndpointCounts, View, certificates, tenants};
 use crate::control::Outcome;
+use crate::observe::acme::NameState;
 use crate::traffic::Traffic;
 
 pub(super) fn overview(view: &View<'_>) -> Value {
@@ -20,6 +21,8 @@ pub(super) fn overview(view: &View<'_>) -> Value {
         endpoints.failing += tenant.endpoints.failing;
     }
     let certificates: Vec<_> = certificates::entries(view).collect();
+    let acme = admin.metrics.acme.status();
+    let orders = |state| acme.names.iter().filter(|it| it.state == state).count();
     let problems = problems(view);
     let status = admin.control.status();
     let rejected = match &status.outcome {
@@ -54,6 +57,10 @@ pub(super) fn overview(view: &View<'_>) -> Value {
             "first_expiry": certificates.iter().map(|it| it.expires).min(),
             "expired": certificates.iter().filter(|it| it.state == "expired").count(),
             "expiring": certificates.iter().filter(|it| it.state == "expires soon").count(),
+            "missing": admin.control.uncovered().total(),
+            "failed": orders(NameState::Failed),
+            "limited": orders(NameState::Limited),
+            "acme_unavailable": acme.error.is_some(),
         },
         "files": { "rejected": rejected, "loaded": unix_seconds(status.loaded_at) },
         "registry": registry(view),
