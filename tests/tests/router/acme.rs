@@ -4,6 +4,7 @@ mod challenges;
 mod failures;
 mod front;
 mod manual;
+mod outages;
 mod renewal;
 
 use harness::edge::router::Router;

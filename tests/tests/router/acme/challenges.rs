@@ -25,7 +25,7 @@ pub(super) fn hook(edge: &Edge, script: &str, more: &str) -> String {
 }
 
 /// A script that updates Pebble's DNS server, and appends its arguments to `hook.calls`.
-fn dns_script(pebble: &Pebble) -> String {
+pub(super) fn dns_script(pebble: &Pebble) -> String {
     let (set, clear) = (pebble.dns_url("/set-txt"), pebble.dns_url("/clear-txt"));
     format!(
         r#"echo "$1 $2" >>"$0.calls"
@@ -208,8 +208,22 @@ fn only_routes_without_a_certificate_file_are_ordered() {
     assert_eq!(status(&router)["names"].as_array().unwrap().len(), 2);
     assert_eq!(pebble.orders(), 2);
 
-    // A file takes precedence from the moment it is there.
-    edge.certificate("shop", &[HOST], KeyKind::Ecdsa).unwrap();
+    // A file from another CA takes the name only if it is named after it.
+    let serial = pebble.verified(edge.https[0], HOST).unwrap();
+    edge.certificate("neighbour", &[HOST], KeyKind::Ecdsa)
+        .unwrap();
+    router
+        .wait_for_log(&["would displace the ACME certificate"])
+        .unwrap();
+    assert_eq!(pebble.verified(edge.https[0], HOST), Some(serial));
+    wait_for_state(&router, HOST, "valid");
+    wait::until_true("`router check` to report the conflict", || {
+        let check = tool(&["check", "--config"]).unwrap();
+        let output = check.args([edge.configuration()]).run().unwrap();
+        !output.status.success() && output.stderr.contains("would displace")
+    })
+    .unwrap();
+    edge.certificate(HOST, &[HOST], KeyKind::Ecdsa).unwrap();
     let client = TlsClient::new(&edge.ca, &["http/1.1"]);
     wait::until_true("the file to be served", || {
         client.connect(edge.https[0], HOST).is_ok()

@@ -147,6 +147,10 @@ fn check_names_the_field_of_an_invalid_file_and_contacts_nobody() {
             "  external_account: {key_id: a, hmac_key: bad.key}\n",
             "acme.external_account.hmac_key: ",
         ),
+        (
+            "  fallback: {directory: 'https://ca.test/dir', ca: missing.pem}\n",
+            "acme.fallback.ca: ",
+        ),
         ("  dns: {command: [/nonexistent]}\n", "acme.dns.command: "),
     ] {
         let output = check(more);

@@ -3,11 +3,14 @@
 use std::fs;
 use std::process::Command;
 
+use harness::edge::router::tool;
 use harness::edge::upgradable::{Upgradable, is_running};
 use harness::edge::{Edge, HOST};
 use harness::process::Process;
+use harness::program::binary;
 use harness::servers::backend::Backend;
 use harness::servers::pebble::Pebble;
+use harness::tool::Tool;
 use harness::wait;
 use serde_json::json;
 
@@ -87,4 +90,41 @@ fn a_new_binary_orders_while_the_old_one_drains() {
     assert!(is_running(old));
     assert_eq!(pebble.verified(edge.https[0], HOST), Some(serial));
     assert_eq!((pebble.accounts(), pebble.orders()), (1, 2));
+}
+
+#[test]
+fn the_operator_renews_by_command_beyond_the_budget_and_other_users_cannot() {
+    let (edge, pebble) = plain_setup("  limits: {orders_per_tenant: 1}\n");
+    let router = edge.start().unwrap();
+    let mut serial = pebble.wait_for(edge.https[0], HOST).unwrap();
+    let pid = router.process.pid().to_string();
+    let renew = |name: &str| {
+        tool(&["renew", "--pid", &pid, name])
+            .unwrap()
+            .run()
+            .unwrap()
+    };
+
+    // The open file gives the other user a path to the binary.
+    let as_nobody =
+        format!("exec setpriv --reuid=65534 /proc/self/fd/3 renew --pid {pid} {HOST} 3<\"$0\"");
+    let shell = Tool::new("sh").args(["-c", &as_nobody]);
+    let refused = shell.args([binary("router").unwrap()]).run().unwrap();
+    assert!(refused.stderr.contains("as root"), "{refused:?}");
+    let unknown = renew("unknown.example.org");
+    assert!(
+        !unknown.status.success() && unknown.stderr.contains("no automatic certificate"),
+        "{unknown:?}"
+    );
+
+    for _ in 0..2 {
+        assert_eq!(renew(HOST).stdout, format!("{HOST}: renewal requested\n"));
+        serial = wait::until("a new certificate", wait::PATIENCE, || {
+            pebble
+                .verified(edge.https[0], HOST)
+                .filter(|it| *it != serial)
+        })
+        .unwrap();
+    }
+    assert_eq!(pebble.issued(), 3);
 }
