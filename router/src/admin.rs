@@ -90,6 +90,11 @@ impl Admin {
             let text = "at the connection limit: new connections are rejected\n";
             return answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, text);
         }
+        if self.metrics.acme.status().is_locked_out() {
+            let text =
+                "cannot use the store's certificates: check acme.encryption_key, and see /acme\n";
+            return answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, text);
+        }
         let mut text = "ok\n".to_owned();
         if let Some(routes) = &self.routes {
             if !routes.knows_routes() {

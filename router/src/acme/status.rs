@@ -64,6 +64,7 @@ pub(super) fn of(
         tenant: (!wanted.is_operators()).then(|| wanted.tenant.to_string()),
         state,
         expires: certificate.and_then(|it| it.not_after().try_into().ok()),
+        is_unusable: known.unusable.contains_key(&wanted.name),
         overdue: is_late && state != NameState::Valid,
         fallback: stored.is_some_and(|it| it.ca == Ca::Fallback),
         next_attempt,

@@ -39,6 +39,9 @@ pub struct NameStatus {
     pub overdue: bool,
     /// Whether the fallback CA issued it.
     pub fallback: bool,
+    /// Whether the store has a certificate that this router cannot use.
+    #[serde(skip)]
+    pub is_unusable: bool,
     /// When the next order is due, in Unix seconds; `None` if it is due or in progress.
     pub next_attempt: Option<u64>,
     /// Why the last order failed, or which limit holds back the next one.
@@ -57,6 +60,15 @@ pub enum NameState {
     Failed,
     /// One of `acme.limits` holds back the order.
     Limited,
+}
+
+impl AcmeStatus {
+    /// Whether the store has certificates, and this router serves none because it cannot use them. A name that is only
+    /// waiting for its first certificate does not count: the CA must reach the router to validate it.
+    pub fn is_locked_out(&self) -> bool {
+        self.names.iter().all(|it| it.expires.is_none())
+            && self.names.iter().any(|it| it.is_unusable)
+    }
 }
 
 impl AcmeMetrics {

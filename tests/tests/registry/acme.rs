@@ -201,6 +201,7 @@ fn a_name_outside_the_zones_and_a_wrong_encryption_key_order_nothing() {
             .contains("acme.encryption_key"),
         "{names}"
     );
+    assert_eq!(router.page("/readyz").unwrap().status, 503);
 
     // As during a rotation: a new key, and the old one after it.
     drop(router);
