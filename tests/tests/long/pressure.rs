@@ -48,14 +48,15 @@ fn a_neighbour_loses_no_request_and_memory_stays_bounded() {
     );
     let router = edge.start_under(&["sh", "-c", &stalled_log]).unwrap();
     let (edge, before) = (&edge, router.process.resident_bytes().unwrap());
+    let mut flooder = edge.connect("small.example.org").unwrap();
+    let long = format!(
+        "GET /{} HTTP/1.1\r\nHost: small.example.org\r\n\r\n",
+        "x".repeat(2000)
+    );
+    (0..1500).for_each(|_| drop(flooder.exchange(&long).unwrap()));
     let end = Instant::now() + Duration::from_secs(45);
     let watch: greedy::Client = |edge| {
         let mut client = edge.connect("small.example.org")?;
-        let long = format!(
-            "GET /{} HTTP/1.1\r\nHost: small.example.org\r\n\r\n",
-            "x".repeat(2000)
-        );
-        (0..10).try_for_each(|_| client.exchange(&long).map(drop))?;
         client.send("GET /watch HTTP/1.1\r\nHost: small.example.org\r\n\r\n")?;
         Ok(client)
     };
