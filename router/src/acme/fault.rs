@@ -53,7 +53,17 @@ impl Fault {
             (_, "unauthorized") if says("account ") && says("deactivated") => Self::AccountGone,
             // RFC 8555, section 7.3.6. An account that the CA revoked is for the operator to settle.
             (401, "unauthorized") if !has_order && !says("revoked") => Self::AccountGone,
-            (_, "caa" | "dns" | "rejectedIdentifier" | "badCSR") => Self::Name,
+            (
+                _,
+                "caa"
+                | "connection"
+                | "dns"
+                | "incorrectResponse"
+                | "tls"
+                | "unsupportedIdentifier"
+                | "rejectedIdentifier"
+                | "badCSR",
+            ) => Self::Name,
             (400..500, _) if has_order => Self::NotFound,
             _ if has_order => Self::Unfinished,
             (404, _) | (_, "" | "unauthorized" | "badNonce" | "serverInternal") => Self::Outage,

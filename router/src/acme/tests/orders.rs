@@ -80,6 +80,8 @@ fn a_failed_request_is_blamed_on_its_cause() {
         ),
         (false, Some(400), ("malformed", ""), Fault::Name),
         (true, Some(403), ("caa", ""), Fault::Name),
+        (true, Some(403), ("incorrectResponse", ""), Fault::Name),
+        (true, Some(400), ("connection", ""), Fault::Name),
         (true, Some(404), ("malformed", ""), Fault::NotFound),
         (true, Some(504), ("", ""), Fault::Unfinished),
         (true, None, ("", ""), Fault::Unfinished),
