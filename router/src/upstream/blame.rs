@@ -53,6 +53,10 @@ impl Blame {
             .update(|it| it || self.failed.borrow().contains(&host));
     }
 
+    pub(super) fn is_proven(&self) -> bool {
+        self.is_proven.get()
+    }
+
     /// Notes a failure. Returns whether the endpoint may be ejected for it.
     pub(super) fn failed(&self, host: HostId) -> bool {
         let mut failed = self.failed.borrow_mut();

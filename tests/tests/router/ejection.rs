@@ -205,3 +205,24 @@ fn a_broken_application_ejects_no_ingress_and_a_broken_ingress_is_ejected() {
         }
     }
 }
+
+#[test]
+fn the_heavier_endpoint_is_ejected_only_if_the_lighter_one_does_better() {
+    for (response, is_ejected) in [(OK, true), (UNAVAILABLE, false)] {
+        let edge = edge("http1", "endpoint_rest: 1h");
+        let light = Backend::answering(edge.port(9001), response).unwrap();
+        let heavy = Backend::answering(edge.port(9002), UNAVAILABLE).unwrap();
+        let endpoints = format!(
+            "'{}', {{address: '{}', weight: 3}}",
+            light.address(),
+            heavy.address()
+        );
+        let text = format!(
+            "tenant: acme\nupstreams: {{web: {{endpoints: [{endpoints}]}}}}\nroutes: [{{host: {HOST}, upstream: web}}]\n"
+        );
+        edge.routes("acme", &text).unwrap();
+        let _router = edge.start().unwrap();
+        lost(&edge, 60);
+        assert_eq!(heavy.count("POST") < 25, is_ejected);
+    }
+}

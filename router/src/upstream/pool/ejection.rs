@@ -83,10 +83,15 @@ impl Pools {
         }
     }
 
-    /// Whether half of the upstream's weight stays available without this endpoint.
+    /// Whether half of the upstream's weight stays available without this endpoint. If another endpoint serves what it
+    /// fails, half of the endpoints are enough.
     fn can_spare(&self, spared: &Rc<EndpointState>, upstream: &Arc<Upstream>) -> bool {
         let states = self.states(upstream);
-        let weight = |at: usize| upstream.weights.as_ref().map_or(1, |it| u32::from(it[at]));
+        let weights = upstream
+            .weights
+            .as_ref()
+            .filter(|_| !spared.blame.is_proven());
+        let weight = |at: usize| weights.map_or(1, |it| u32::from(it[at]));
         let stays = |at: &usize| {
             !Rc::ptr_eq(&states[*at], spared)
                 && !states[*at].rest.is_on()
