@@ -17,7 +17,8 @@ pub(super) struct Clients {
     free: Vec<usize>,
     /// The result of the last search, the first to evict last: each with its idle mark at that time.
     evictable: Vec<(usize, Option<u64>)>,
-    searched: u64,
+    /// When that was. `None` once its result is used up.
+    searched: Option<u64>,
     /// The sum over all entries.
     queued: usize,
     next_measured: usize,
@@ -27,6 +28,8 @@ struct Entry {
     socket: ClientSocket,
     /// Until when it counts as new.
     grace: u64,
+    /// Whether a search has seen it. Keys are reused.
+    is_ranked: bool,
     /// Bytes in the kernel when it was last measured.
     queued: usize,
 }
@@ -50,6 +53,7 @@ impl Clients {
         self.entries[key] = Some(Entry {
             socket,
             grace,
+            is_ranked: false,
             queued: 0,
         });
         key
@@ -78,22 +82,25 @@ impl Clients {
     }
 
     pub(super) fn next_evictable(&mut self, timers: &Timers) -> Option<ClientSocket> {
-        if self.searched != timers.now() {
-            self.search(timers.now());
-        }
         loop {
-            match self.evictable.last() {
-                Some(&(key, mark)) => match &self.entries[key] {
-                    Some(Entry { socket, .. })
-                        if socket.is_spare() && socket.timer().idle_from() == mark =>
-                    {
-                        return Some(socket.clone());
-                    }
-                    _ => drop(self.evictable.pop()),
-                },
-                None if timers.take_new_idle() => self.search(timers.now()),
-                None => return None,
+            if self.searched != Some(timers.now())
+                || (self.evictable.is_empty() && timers.take_new_idle())
+            {
+                self.search(timers.now());
             }
+            let &(key, mark) = self.evictable.last()?;
+            if let Some(Entry {
+                socket,
+                is_ranked: true,
+                ..
+            }) = &self.entries[key]
+                && socket.is_spare()
+                && socket.timer().idle_from() == mark
+            {
+                return Some(socket.clone());
+            }
+            self.evictable.pop();
+            self.searched.take_if(|_| self.evictable.is_empty());
         }
     }
 
@@ -107,15 +114,21 @@ impl Clients {
         spare.sort_unstable_by_key(|(_, _, mark, from)| {
             Reverse((*from > now, mark.is_none(), *from))
         });
-        let ranked = fair_order(spare.iter().map(|it| (Rc::as_ptr(&it.0), 1, it)));
-        let (half, mut evictable) = (spare.len().div_ceil(2), Vec::new());
-        for (held, (account, key, mark, from)) in ranked {
-            // A new connection is safe, unless a tenant's new connections crowd out its neighbours.
-            if *from <= now || (held > half && account.has_neighbours()) {
-                evictable.push((*key, *mark));
-            }
-        }
-        (self.evictable, self.searched) = (evictable, now);
+        let mut ranked = fair_order(spare.iter().map(|it| (Rc::as_ptr(&it.0), 1, it)));
+        // A new connection is safe, unless a tenant's new connections crowd out its neighbours.
+        let crowd = (spare.len() / 2).max(2);
+        ranked.retain(|(held, (account, .., from))| {
+            *from <= now || (*held >= crowd && account.has_neighbours())
+        });
+        // Only the top: by the time that is used up, the largest holder may have opened as many again.
+        let most = ranked.last().map_or(0, |(held, _)| *held);
+        let top = ranked.into_iter().filter(|(held, _)| *held > most / 2);
+        self.evictable = top.map(|(_, (_, key, mark, _))| (*key, *mark)).collect();
+        self.entries
+            .iter_mut()
+            .flatten()
+            .for_each(|it| it.is_ranked = true);
+        self.searched = Some(now);
     }
 
     /// Measures a tenth of the sockets.
@@ -218,5 +231,26 @@ mod tests {
             assert!(socket.is_spare() && clients.evict(&timers) && !socket.is_spare());
         }
         assert!(!clients.evict(&timers));
+    }
+
+    #[tokio::test]
+    async fn a_burst_within_one_tick_never_reaches_a_neighbour() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (timers, mut clients, [large, small]) =
+            (Timers::new(), Clients::default(), Account::pair());
+        for index in 0..40 {
+            let tcp = TcpStream::connect(listener.local_addr().unwrap())
+                .await
+                .unwrap();
+            let socket = ClientSocket::new(
+                tcp,
+                timers.timer(),
+                if index == 0 { &small } else { &large },
+            );
+            socket.timer().mark_idle();
+            clients.insert(socket);
+            assert!(index < 8 || clients.evict(&timers));
+        }
+        assert_eq!(small.traffic.borrow().dropped, [0; 3]);
     }
 }

@@ -93,12 +93,15 @@ fn a_neighbour_loses_no_request_and_memory_stays_bounded() {
             thread::sleep(Duration::from_millis(50));
         }
     });
-    let lost = ["connection", "transfer", "log_record"]
-        .map(|it| router.metric(&dropped("greedy", it)).unwrap());
+    let losses = |tenant| {
+        ["connection", "transfer", "log_record"]
+            .map(|it| router.metric(&dropped(tenant, it)).unwrap())
+    };
+    let lost = losses("greedy");
     eprintln!(
         "{served} requests served, peak {} MiB, the greedy tenant lost {lost:?}",
         peak >> 20
     );
     assert!(!lost.contains(&0) && peak < BOUND);
-    assert_eq!(router.metric(&dropped("neighbour", "")).unwrap(), 0);
+    assert_eq!(losses("neighbour"), [0; 3]);
 }
