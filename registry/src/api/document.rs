@@ -134,6 +134,11 @@ pub(super) fn refine(document: &mut Value) {
     }
     let types = &mut document["components"]["schemas"];
     add_route_options(types);
+    // Whole examples: tools that compose one from the fields may pick options that exclude each other.
+    types["RouteSpec"]["example"] =
+        json!({"endpoints": ["10.0.7.21:31390"], "allow": ["192.0.2.0/24"]});
+    let route = json!({"host": "*-apps-7.k8s.example.org", "endpoint": "10.0.7.21:31390"});
+    types["Announcement"]["example"] = json!({"ttl": 60, "routes": [route]});
     for (name, field, pattern) in FIELDS {
         types[name]["properties"][field]["pattern"] = json!(pattern);
     }
