@@ -3,6 +3,8 @@
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
+pub(crate) mod cancel;
+
 pub(crate) mod edge;
 pub(crate) mod inventory;
 pub mod remote;

@@ -1,6 +1,7 @@
 //! `ssh:` in `cluster.yaml`, for one host and for all of them.
 
 use std::net::Ipv6Addr;
+use std::num::NonZeroU16;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -8,7 +9,7 @@ use serde_json::json;
 
 use crate::error::{InvalidValue, quoted};
 use crate::net::kinds::port;
-use crate::reader::kinds::{FilePath, Text, text};
+use crate::reader::kinds::{FilePath, text};
 use crate::reader::{Fields, Mapping};
 
 /// How a host is reached by SSH. What is absent is left to the user's SSH configuration.
@@ -30,6 +31,27 @@ pub struct Ssh {
     /// `[user@]host[:port]` of a jump host, or several with commas between them (`ssh -J`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bastion: Option<String>,
+}
+
+impl Ssh {
+    /// User, host and port of `ann@bastion:2200`.
+    #[must_use]
+    pub fn split_bastion(bastion: &str) -> (Option<&str>, &str, Option<&str>) {
+        let (user, host) = match bastion.rsplit_once('@') {
+            Some((user, host)) => (Some(user), host),
+            None => (None, bastion),
+        };
+        let is_port = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_digit());
+        let (host, port) = match host.rsplit_once(':') {
+            // Colons of an IPv6 address without brackets are none of a port.
+            Some((host, port)) if is_port(port) && (!host.contains(':') || host.ends_with(']')) => {
+                (host, Some(port))
+            }
+            _ => (host, None),
+        };
+        let host = host.trim_start_matches('[').trim_end_matches(']');
+        (user, host, port)
+    }
 }
 
 /// The settings that hosts share: all but the address.
@@ -75,7 +97,7 @@ impl Mapping for SshDefaults {
             "user",
             "The SSH user. Any user other than root needs passwordless sudo. If unset, `User` in \
              your SSH configuration overrides the default.",
-            ssh_word("a user"),
+            text("a user", Some(WORD), word),
             &json!("root"),
         );
         let key = f.optional(
@@ -86,7 +108,7 @@ impl Mapping for SshDefaults {
         let bastion = f.optional(
             "bastion",
             "Jump host as [user@]host[:port], or a chain of them separated by commas, as for ssh -J.",
-            ssh_word("a jump host"),
+            text("a jump host", Some(WORD), bastions),
         );
         Some(Self(Ssh {
             address: None,
@@ -100,10 +122,6 @@ impl Mapping for SshDefaults {
 
 /// The pattern of [`word`].
 const WORD: &str = "^[^-\\s]\\S*$";
-
-fn ssh_word(expected: &'static str) -> Text<String> {
-    text(expected, Some(WORD), word)
-}
 
 /// A word for ssh's command line: never empty, without blanks, and never an option.
 fn word(value: &str) -> Result<String, InvalidValue> {
@@ -132,4 +150,51 @@ fn host(value: &str) -> Result<String, InvalidValue> {
         quoted(value)
     ));
     Err(reason.help("write the name or address alone"))
+}
+
+/// A chain of jump hosts. `ssh -J` also accepts each as an `ssh://` URL.
+fn bastions(value: &str) -> Result<String, InvalidValue> {
+    let hop = |text: &str| {
+        let plain = text
+            .strip_prefix("ssh://")
+            .map_or(text, |it| it.trim_end_matches('/'));
+        let (user, name, port) = Ssh::split_bastion(plain);
+        let is_valid = !plain.contains("://")
+            && user != Some("")
+            && host(name).is_ok()
+            && port.is_none_or(|it| it.parse::<NonZeroU16>().is_ok());
+        is_valid.then(|| plain.to_owned()).ok_or_else(|| {
+            InvalidValue::new(format!("{} is not a jump host", quoted(text)))
+                .help("write [user@]host[:port], such as admin@bastion.example.org:2222")
+        })
+    };
+    let hops: Result<Vec<_>, _> = word(value)?.split(',').map(hop).collect();
+    Ok(hops?.join(","))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_jump_host_is_read_as_ssh_reads_it() {
+        for user in ["", "ann@", "ann@example.org@"] {
+            for name in ["b", "192.0.2.1", "[fd00::1]"] {
+                for (port, is_valid) in [
+                    ("", true),
+                    (":22", true),
+                    (":0", false),
+                    (":99999", false),
+                    (":", false),
+                ] {
+                    let hop = format!("{user}{name}{port}");
+                    let expected = is_valid.then(|| format!("{hop},{hop}"));
+                    assert_eq!(bastions(&format!("{hop},ssh://{hop}/")).ok(), expected);
+                }
+            }
+        }
+        for invalid in ["a,", "@b", "https://ann@b", "a,-b"] {
+            assert!(bastions(invalid).is_err(), "{invalid}");
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! What the `check` commands report besides syntax: implausible values, and paths that cannot be opened.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read as _};
 use std::path::Path;
 
 use config::error::{Fault, InvalidValue};
@@ -93,6 +93,8 @@ pub fn check_path(kind: PathKind, path: &Path) -> Result<(), InvalidValue> {
         let reason = InvalidValue::new(format!("cannot {action} {name}: {error}"));
         if name.contains('$') {
             reason.help("environment variables are not expanded")
+        } else if kind == PathKind::Executable && path.iter().any(|it| it == "~") {
+            reason.help("`~` is not expanded in a command: write the full path")
         } else if kind == PathKind::Executable && name.contains(' ') {
             reason.help("each argument must be a list item of its own")
         } else {
@@ -111,8 +113,14 @@ fn readable(path: &Path) -> io::Result<()> {
 }
 
 fn writable_directory(path: &Path) -> io::Result<()> {
-    let nearest = path.ancestors().find(|it| it.exists());
+    let nearest = path.ancestors().find(|it| it.symlink_metadata().is_ok());
     let nearest = nearest.unwrap_or(Path::new("."));
+    if !nearest.exists() {
+        return Err(io::Error::other(format!(
+            "{} is a broken symbolic link",
+            secret::shown(nearest)
+        )));
+    }
     if !nearest.is_dir() {
         return Err(io::ErrorKind::NotADirectory.into());
     }
@@ -123,16 +131,44 @@ fn executable(path: &Path) -> io::Result<()> {
     let is_executable = |it: &Path| it.is_file() && access(it, AccessFlags::X_OK).is_ok();
     if path.parent() == Some(Path::new("")) {
         let directories = std::env::var_os("PATH").unwrap_or_default();
-        return match std::env::split_paths(&directories).any(|it| is_executable(&it.join(path))) {
-            true => Ok(()),
-            false => Err(io::Error::other("not found in PATH")),
+        return match std::env::split_paths(&directories)
+            .map(|it| it.join(path))
+            .find(|it| is_executable(it))
+        {
+            Some(file) => interpreter(&file),
+            None => Err(io::Error::other("not found in PATH")),
         };
     }
     fs::metadata(path)?;
     match is_executable(path) {
-        true => Ok(()),
+        true => interpreter(path),
         false => Err(io::Error::other("not an executable file")),
     }
+}
+
+/// Checks the `#!` line of a script.
+fn interpreter(path: &Path) -> io::Result<()> {
+    let mut head = Vec::new();
+    // A binary need not be readable.
+    let _ = File::open(path).and_then(|it| it.take(256).read_to_end(&mut head));
+    let head = String::from_utf8_lossy(&head);
+    let line = head.split('\n').next().unwrap_or_default();
+    let problem = match line
+        .strip_prefix("#!")
+        .and_then(|it| it.split_whitespace().next())
+    {
+        None if line.starts_with("\u{feff}#!") => {
+            "it starts with a byte order mark: save it without one".to_owned()
+        }
+        Some(_) if line.ends_with('\r') => {
+            "it has CRLF line endings: save it with LF line endings".to_owned()
+        }
+        Some(name) if !Path::new(name).is_file() => {
+            format!("its interpreter {name:?} does not exist")
+        }
+        _ => return Ok(()),
+    };
+    Err(io::Error::other(problem))
 }
 
 #[cfg(test)]
@@ -140,9 +176,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_script_needs_a_usable_interpreter() {
+        let script = tempfile::NamedTempFile::new().unwrap();
+        for (text, is_usable) in [
+            ("#!/bin/sh\n", true),
+            ("#! /usr/bin/env sh\n", true),
+            ("#!/usr/bin/env sh\r\n", false),
+            ("\u{feff}#!/bin/sh\n", false),
+            ("#!/typo\n", false),
+        ] {
+            fs::write(&script, text).unwrap();
+            assert_eq!(interpreter(script.path()).is_ok(), is_usable, "{text:?}");
+        }
+    }
+
+    #[test]
     fn each_kind_of_path_accepts_only_what_it_can_use() {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("file"), "").unwrap();
+        std::os::unix::fs::symlink("gone/gone", root.path().join("broken")).unwrap();
+        assert!(check_path(PathKind::StateDirectory, &root.path().join("broken/new")).is_err());
         for (kind, usable) in [
             (PathKind::File, &["file"][..]),
             (PathKind::FileOrDirectory, &["file", "."]),

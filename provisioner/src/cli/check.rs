@@ -10,7 +10,7 @@ use config::cluster::{ClusterSpec, Ssh};
 use config::pool::PoolFile;
 use config::reader::kinds::PathKind;
 use daemon::files::{self, Lint, check_path};
-use registry_client::Credentials;
+use registry_client::{Credentials, Proof};
 
 use crate::host::remote::key::KeyProblem;
 use crate::model::input::read_as;
@@ -22,13 +22,10 @@ use crate::service;
 /// The warnings for a cluster file. They are not errors, because a file may be checked where its secrets are not.
 pub(super) fn cluster(file: &Path, spec: &ClusterSpec) -> Vec<String> {
     let mut lint = Lint::of::<ClusterSpec>(file);
-    // Each step would repeat the problems of the one before.
-    if lint.files.is_empty() {
-        lint.files.extend(contents(spec));
-    }
-    if lint.files.is_empty() && lint.other_paths.is_empty() && spec.bundle.is_some() {
+    lint.files.extend(contents(spec));
+    if lint.other_paths.is_empty() && spec.bundle.is_some() {
         lint.files
-            .extend(Wanted::read(file, None).err().map(|it| it.to_string()));
+            .extend(Wanted::check_bundle(spec).err().map(|it| format!("{it:#}")));
     }
     lint.into_warnings()
 }
@@ -50,13 +47,12 @@ pub(super) fn broker(file: &Path, config: &BrokerConfig, examples: &[Target]) ->
         }
         lint.extend(Lint::of::<PoolFile>(&file));
     }
-    if lint.files.is_empty() {
-        lint.files.extend(invalid);
-    }
+    lint.files.extend(invalid);
     Ok(lint)
 }
 
-/// What is wrong with the content of the files that a cluster needs, apart from its bundle.
+/// What is wrong with the content of the files that a cluster needs, apart from its bundle. [`Lint`] reports those that cannot
+/// be opened.
 fn contents(spec: &ClusterSpec) -> Vec<String> {
     let mut problems = ssh_keys(spec.hosts().map(|(_, host)| &host.ssh));
     let mut report = |field: &str, error: Option<anyhow::Error>| {
@@ -67,14 +63,29 @@ fn contents(spec: &ClusterSpec) -> Vec<String> {
             ca: registry.ca.clone(),
             proof: registry.credentials.clone().into(),
         };
-        report("registry", credentials.load().err().map(Into::into));
+        let files = match &credentials.proof {
+            Proof::Certificate { certificate, key } => vec![certificate, key],
+            Proof::Token(file) => vec![file],
+            Proof::None => Vec::new(),
+        };
+        if files
+            .into_iter()
+            .chain(&credentials.ca)
+            .all(|it| is_readable(it))
+        {
+            report("registry", credentials.load().err().map(Into::into));
+        }
     }
-    if let Some(file) = spec.backup.as_ref().map(|it| &it.recipients) {
+    if let Some(file) = spec.backup.as_ref().map(|it| &it.recipients)
+        && is_readable(file)
+    {
         let parse = |text: String| Ok(Recipients::parse(&text, &file.display().to_string())?);
         let text = read_as(file, |text, _| Ok(text.to_owned()));
         report("backup.recipients", text.and_then(parse).err());
     }
-    if let Some(file) = &spec.image_pulls.ca {
+    if let Some(file) = &spec.image_pulls.ca
+        && is_readable(file)
+    {
         report("image_pulls.ca", pki::read_ca(file).err());
     }
     if let Some(command) = spec.resize.command.first() {
@@ -84,10 +95,17 @@ fn contents(spec: &ClusterSpec) -> Vec<String> {
     problems
 }
 
+fn is_readable(file: &Path) -> bool {
+    check_path(PathKind::File, file).is_ok()
+}
+
 fn ssh_keys<'a>(settings: impl Iterator<Item = &'a Ssh>) -> Vec<String> {
     let files: BTreeSet<&Path> = settings.filter_map(|it| it.key.as_deref()).collect();
     let has_agent = std::env::var_os("SSH_AUTH_SOCK").is_some();
-    let problems = files.into_iter().filter_map(KeyProblem::of);
+    let problems = files
+        .into_iter()
+        .filter(|it| is_readable(it))
+        .filter_map(KeyProblem::of);
     problems
         .filter(|it| !(it.needs_agent && has_agent))
         .map(|it| it.message)

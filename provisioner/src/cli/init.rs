@@ -12,6 +12,7 @@ use config::net::parse_ip_address;
 use daemon::output;
 
 use super::OK;
+use crate::model::render::addons;
 use crate::model::render::registrar::{api_name, apps_pattern};
 use crate::model::stack::Stack;
 use crate::planning::survey::read_spec;
@@ -96,6 +97,7 @@ pub(super) fn init(args: &InitArgs) -> Result<u8> {
 
 pub(super) fn check(args: &CheckArgs) -> Result<u8> {
     let spec = read_spec(&args.file)?;
+    addons::check_switches(&spec).map_err(|it| anyhow!("{}: {it}", args.file.display()))?;
     let summary = summary(&spec)?;
     output::warn(&super::check::cluster(&args.file, &spec));
     output::print(&format!("{} is valid: {summary}", args.file.display()))?;

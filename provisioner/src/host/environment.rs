@@ -1,14 +1,13 @@
 //! What an operation takes from its caller in place of process-wide state: the transport, the clock, the lock holder's name, the
 //! state directory, the cancel token and the callbacks.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use config::cluster::Host;
 
+pub use crate::host::cancel::CancelToken;
 use crate::host::remote::Transport;
 use crate::host::state_home::StateDirectory;
 use crate::model::error::Error;
@@ -110,37 +109,6 @@ impl Clock for SystemClock {
 
     fn sleep(&self, duration: Duration) {
         thread::sleep(duration);
-    }
-}
-
-/// Cancels an operation from another thread or from a signal handler. Clones share their state.
-#[derive(Clone, Debug, Default)]
-pub struct CancelToken(Arc<AtomicBool>);
-
-impl CancelToken {
-    /// Requests cancellation. Running steps finish, but their waits for pods, etcd and the API are cut short.
-    pub fn cancel(&self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether cancellation was requested.
-    #[must_use]
-    pub fn is_cancelled(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    /// Fails if cancellation was requested.
-    pub(crate) fn check(&self) -> Result<(), Error> {
-        match self.is_cancelled() {
-            true => Err(Error::Cancelled("interrupted".to_owned())),
-            false => Ok(()),
-        }
-    }
-}
-
-impl From<Arc<AtomicBool>> for CancelToken {
-    fn from(flag: Arc<AtomicBool>) -> Self {
-        Self(flag)
     }
 }
 

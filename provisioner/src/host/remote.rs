@@ -30,6 +30,7 @@ use nix::unistd::Pid;
 pub use self::executable::Executable;
 pub use self::transport::{Connection, Transport};
 pub use self::trouble::Trouble;
+use crate::host::cancel::CancelToken;
 
 /// How long it may take until the agent runs, without the time to send it. Somebody may have to touch a hardware key.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -39,6 +40,8 @@ const MOST_SILENCE: Duration = Duration::from_secs(30);
 const FAREWELL: Duration = Duration::from_secs(2);
 /// How long a host may take to read one chunk of an upload.
 const STALL: Duration = Duration::from_secs(60);
+/// How often a login checks for cancellation.
+const CANCEL_INTERVAL: Duration = Duration::from_millis(500);
 const CHUNK_BYTES: usize = 256 << 10;
 /// Progress that a host reports more often than this is not shown.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -79,30 +82,40 @@ impl Remote {
     ///
     /// # Errors
     /// What is in the way, with what to do about it.
-    pub fn connect(host: &Host, client: &Client) -> Result<Self, Trouble> {
-        Self::connect_by(&ssh::Route::new(host, client.ssh_config.as_deref()), client)
+    pub fn connect(host: &Host, client: &Client, cancel: &CancelToken) -> Result<Self, Trouble> {
+        Self::connect_by(
+            &ssh::Route::new(host, client.ssh_config.as_deref()),
+            client,
+            cancel,
+        )
     }
 
     /// Checks that a host accepts a new connection, and not only a session on a shared one.
     fn probe(host: &Host, client: &Client) -> Result<(), Trouble> {
         let mut route = ssh::Route::new(host, client.ssh_config.as_deref());
         route.may_share = false;
-        Self::connect_by(&route, client).map(drop)
+        Self::connect_by(&route, client, &CancelToken::default()).map(drop)
     }
 
-    fn connect_by(route: &ssh::Route, client: &Client) -> Result<Self, Trouble> {
+    fn connect_by(
+        route: &ssh::Route,
+        client: &Client,
+        cancel: &CancelToken,
+    ) -> Result<Self, Trouble> {
         let start = ssh::start_script(&client.executable);
         let command = match client.is_here {
             true => ssh::here(&start),
             false => route.command(&start),
         };
-        Self::start(route, command, &client.executable)
+        Self::start(route, command, &client.executable, PATIENCE, cancel)
     }
 
     fn start(
         route: &ssh::Route,
         mut command: Command,
         executable: &Executable,
+        timeout: Duration,
+        cancel: &CancelToken,
     ) -> Result<Self, Trouble> {
         let mut ssh = command.spawn().map_err(Trouble::NoSsh)?;
         let complaints = Arc::new(Mutex::new(Vec::new()));
@@ -140,10 +153,14 @@ impl Remote {
             violation,
             heart: None,
         };
-        match remote.greet(executable) {
+        match remote.greet(executable, timeout, cancel) {
             Ok(()) => {
                 remote.heart = Some(remote.beat());
                 Ok(remote)
+            }
+            Err(_) if cancel.is_cancelled() => {
+                remote.kill();
+                Err(Trouble::Cancelled)
             }
             Err(greeting) => {
                 remote.say_farewell();
@@ -336,14 +353,28 @@ impl Remote {
     }
 
     /// Sends the agent if the host asks for it, and waits until it runs.
-    fn greet(&self, executable: &Executable) -> Result<(), Vec<String>> {
+    fn greet(
+        &self,
+        executable: &Executable,
+        timeout: Duration,
+        cancel: &CancelToken,
+    ) -> Result<(), Vec<String>> {
         let lines = held(&self.lines);
         let mut said = Vec::new();
-        let mut deadline = Instant::now() + PATIENCE;
+        let mut deadline = Instant::now() + timeout;
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let Ok(line) = lines.recv_timeout(left) else {
+            if Instant::now() >= deadline {
+                self.abort(format!(
+                    "did not finish the SSH login within {} s",
+                    timeout.as_secs()
+                ));
                 return Err(said);
+            }
+            let line = match lines.recv_timeout(CANCEL_INTERVAL) {
+                _ if cancel.is_cancelled() => return Err(said),
+                Ok(line) => line,
+                Err(RecvTimeoutError::Timeout) => continue,
+                Err(RecvTimeoutError::Disconnected) => return Err(said),
             };
             // The agent's first heartbeat. What a login shell says before is no concern of ours.
             if line.is_empty() {
@@ -361,7 +392,7 @@ impl Remote {
                     said.push(line);
                     return Err(said);
                 }
-                deadline = Instant::now() + PATIENCE;
+                deadline = Instant::now() + timeout;
             }
             said.push(line);
         }

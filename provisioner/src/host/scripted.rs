@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use agent::protocol::{Answer, Failure, Request, Told};
 use config::cluster::Host;
 
+use crate::host::cancel::CancelToken;
 use crate::host::environment::{Clock, Environment};
 use crate::host::remote::{Connection, Transport, Trouble};
 use crate::host::state_home::StateDirectory;
@@ -43,7 +44,7 @@ impl Clock for VirtualClock {
 struct Hosts(Arc<Respond>);
 
 impl Transport for Hosts {
-    fn connect(&self, host: &Host) -> Result<Box<dyn Connection>, Trouble> {
+    fn connect(&self, host: &Host, _: &CancelToken) -> Result<Box<dyn Connection>, Trouble> {
         Ok(Box::new(Agent {
             host: host.name.clone(),
             respond: Arc::clone(&self.0),

@@ -21,7 +21,8 @@ pub(crate) use self::keys::KeyStore;
 pub(crate) use self::kube::{Kube, Token};
 use crate::host::edge::Edge;
 use crate::host::environment::{Environment, Event};
-use crate::host::remote::{Connection, Failure};
+use crate::host::remote::{Connection, Failure, Trouble};
+use crate::host::wait;
 use crate::model::bundle::Bundle;
 use crate::model::error::Error;
 pub(crate) use crate::model::parallel::all;
@@ -109,7 +110,7 @@ impl<'a> Site<'a> {
 
     /// Connects to hosts of the file. Returns those that cannot be used, with the reasons.
     fn admit(&mut self, hosts: &[Host]) -> Result<BTreeMap<String, String>> {
-        let mut unreachable = self.join(hosts);
+        let mut unreachable = self.join(hosts)?;
         unreachable.extend(self.identify()?);
         Ok(unreachable)
     }
@@ -119,7 +120,7 @@ impl<'a> Site<'a> {
     /// # Errors
     /// Every host that cannot be reached, with the reason.
     pub(crate) fn add(&mut self, hosts: &[Host]) -> Result<()> {
-        refuse(&self.join(hosts))
+        refuse(&self.join(hosts)?)
     }
 
     /// Checks that hosts outside the file can be reached, and disconnects from them again.
@@ -133,12 +134,16 @@ impl<'a> Site<'a> {
         result
     }
 
-    fn join(&mut self, hosts: &[Host]) -> BTreeMap<String, String> {
+    fn join(&mut self, hosts: &[Host]) -> Result<BTreeMap<String, String>> {
         let new: Vec<&Host> = hosts
             .iter()
             .filter(|host| !self.hosts.contains_key(&host.name))
             .collect();
-        let ends = all(&new, |host| self.environment.transport.connect(host));
+        let ends = all(&new, |host| self.log_in(host));
+        // An interrupted login says nothing about its host.
+        if ends.iter().any(|it| matches!(it, Err(Trouble::Cancelled))) {
+            self.environment.cancel.check()?;
+        }
         let mut unreachable = BTreeMap::new();
         for (host, end) in new.into_iter().zip(ends) {
             match end {
@@ -160,7 +165,16 @@ impl<'a> Site<'a> {
                 }
             }
         }
-        unreachable
+        Ok(unreachable)
+    }
+
+    fn log_in(&self, host: &Host) -> Result<Box<dyn Connection>, Trouble> {
+        let Environment {
+            transport, cancel, ..
+        } = self.environment;
+        wait::reporting(self.environment, &host.name, "the SSH login", || {
+            transport.connect(host, cancel)
+        })
     }
 
     /// Connects anew to a host that has been off, and locks it again if it was.
@@ -171,7 +185,7 @@ impl<'a> Site<'a> {
         let found = self.connected(name)?;
         // With the old connection ends its lock.
         held(&found.remote).take();
-        let remote = self.environment.transport.connect(&found.host)?;
+        let remote = self.log_in(&found.host)?;
         *held(&found.remote) = Some(Arc::from(remote));
         match &self.lock {
             Some(lock) if self.locked.contains(name) => self.call(name, lock.clone()).map(drop),

@@ -93,6 +93,11 @@ impl Wanted {
         Self::new(spec, text.to_owned(), bundle).map_err(Error::invalid)
     }
 
+    /// Checks the spec's bundle, whether or not its other files can be read.
+    pub(crate) fn check_bundle(spec: &ClusterSpec) -> Result<()> {
+        Self::with_texts(spec.clone(), Texts::default(), None).map(drop)
+    }
+
     fn new(spec: ClusterSpec, cluster: String, bundle: Option<&Path>) -> Result<Self> {
         let recipients = match &spec.backup {
             Some(backup) => read_as(&backup.recipients, |text, _| Ok(text.to_owned()))?,
@@ -100,6 +105,18 @@ impl Wanted {
         };
         let pull_ca = spec.image_pulls.ca.as_deref().map(pki::read_ca);
         let pull_ca = pull_ca.transpose()?.unwrap_or_default();
+        Self::with_texts(
+            spec,
+            Texts {
+                cluster,
+                recipients,
+                pull_ca,
+            },
+            bundle,
+        )
+    }
+
+    fn with_texts(spec: ClusterSpec, texts: Texts, bundle: Option<&Path>) -> Result<Self> {
         let place = bundle.map(Path::to_owned).or(spec.bundle.clone()).context(
             "no bundle is specified: use --bundle, or set `bundle:` in the cluster file \
              (`provisioner bundle create --help` explains how to create one)",
@@ -130,11 +147,7 @@ impl Wanted {
             previous: Vec::new(),
             linkage: bundle.linkage(),
             spec,
-            texts: Texts {
-                cluster,
-                recipients,
-                pull_ca,
-            },
+            texts,
             bundle,
             stack,
             items,

@@ -1,9 +1,9 @@
 //! Validates `acme:` against the host, without contacting the CA.
 
-use std::path::Path;
-
+use anyhow::anyhow;
+use config::reader::kinds::PathKind;
 use config::router::RouterConfig;
-use nix::unistd::{AccessFlags, access};
+use daemon::files::check_path;
 use registry::acme::Ca;
 
 use super::files::{self, CaConfig};
@@ -27,14 +27,8 @@ pub fn check(router: &RouterConfig) -> anyhow::Result<()> {
         files::read_encryption_keys(file)?;
     }
     if let Some(dns) = &config.dns {
-        let program = Path::new(&dns.command[0]);
-        if !program.is_file() || access(program, AccessFlags::X_OK).is_err() {
-            return Err(files::invalid(
-                "dns.command",
-                program,
-                "is not an executable file",
-            ));
-        }
+        check_path(PathKind::Executable, dns.command[0].as_ref())
+            .map_err(|it| anyhow!("acme.dns.command: {it}"))?;
     }
     Ok(())
 }

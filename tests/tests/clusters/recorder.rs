@@ -9,7 +9,7 @@ use std::{env, fs};
 
 use config::cluster::Host;
 use provisioner::host::remote::Trouble;
-use provisioner::operations::{Client, Connection, Transport};
+use provisioner::operations::{CancelToken, Client, Connection, Transport};
 use provisioner::protocol::{Answer, Failure, Request, Source, Told};
 use serde_json::json;
 
@@ -60,8 +60,8 @@ impl Recorder {
 }
 
 impl Transport for Recorder {
-    fn connect(&self, host: &Host) -> Result<Box<dyn Connection>, Trouble> {
-        let inner = (host.name.clone(), self.inner.connect(host)?);
+    fn connect(&self, host: &Host, cancel: &CancelToken) -> Result<Box<dyn Connection>, Trouble> {
+        let inner = (host.name.clone(), self.inner.connect(host, cancel)?);
         Ok(Box::new(Recorder {
             inner,
             tapes: Arc::clone(&self.tapes),

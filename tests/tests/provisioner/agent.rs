@@ -44,7 +44,7 @@ impl Operator {
     fn connect(&self, to: &Spec) -> Result<Remote, Trouble> {
         self.place
             .namespace
-            .run(|| Remote::connect(to, &self.client))
+            .run(|| Remote::connect(to, &self.client, &Default::default()))
     }
 
     /// Why this host cannot be reached with this configuration.

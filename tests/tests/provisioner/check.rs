@@ -114,6 +114,25 @@ fn check_warns_about_each_unusable_file() {
 }
 
 #[test]
+fn check_reports_each_of_several_faults_once() {
+    let root = set_up();
+    let edit = r#"rm secrets/ssh-key; cp broker.crt backup.pub; sed -i 's,"ctr","bin/ctr",' bundle/bundle.json"#;
+    let warnings = after(root.path(), edit, "check").stderr;
+    for fault in ["No such file", "not an age recipient", "rename bin/ctr"] {
+        assert_eq!(warnings.matches(fault).count(), 1, "{fault}: {warnings}");
+    }
+    let output = after(
+        root.path(),
+        "rm -r bundle; echo 'addons: {linkred: true}' >>cluster.yaml",
+        "check",
+    );
+    assert!(
+        !output.status.success() && output.stderr.contains("addons.linkred"),
+        "{output:?}"
+    );
+}
+
+#[test]
 fn serve_check_fails_if_no_order_could_succeed() {
     let root = set_up();
     let check = |edit| after(root.path(), edit, "serve --check --config broker.yaml");

@@ -1,6 +1,6 @@
 //! `masters` and `workers`.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde_json::json;
 
@@ -40,7 +40,10 @@ impl Mapping for ReadHost {
             json!({}),
         );
         if let Some(address) = &address
-            && (address.value.is_loopback() || address.value.is_unspecified())
+            && (address.value.is_loopback()
+                || address.value.is_unspecified()
+                || address.value.is_multicast()
+                || address.value == Ipv4Addr::BROADCAST)
         {
             let message = format!("other nodes cannot reach a host at {}", address.value);
             f.refuse_item(address, InvalidValue::new(message));

@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use agent::binary::end_of_segments;
 use agent::sha256;
 
 /// A program for Linux, without the parts that only debuggers read: those are most of it.
@@ -71,25 +72,6 @@ fn strip(bytes: &mut Vec<u8>) {
         bytes[0x28..0x30].fill(0);
         bytes[0x3a..0x40].fill(0);
     }
-}
-
-fn end_of_segments(bytes: &[u8]) -> Option<usize> {
-    let number = |at: usize, size: usize| -> Option<usize> {
-        let mut whole = [0; 8];
-        whole[..size].copy_from_slice(bytes.get(at..at.checked_add(size)?)?);
-        usize::try_from(u64::from_le_bytes(whole)).ok()
-    };
-    if !bytes.starts_with(b"\x7fELF\x02\x01") {
-        return None;
-    }
-    let (table, size, count) = (number(0x20, 8)?, number(0x36, 2)?, number(0x38, 2)?);
-    let mut end = table.checked_add(size.checked_mul(count)?)?;
-    for entry in 0..count {
-        let entry = table + entry * size;
-        let (offset, length) = (number(entry + 0x08, 8)?, number(entry + 0x20, 8)?);
-        end = end.max(offset.checked_add(length)?);
-    }
-    (end >= 0x40 && end <= bytes.len()).then_some(end)
 }
 
 #[cfg(test)]

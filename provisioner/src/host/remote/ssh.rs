@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use agent::layout;
-use config::cluster::Host;
+use config::cluster::{Host, Ssh};
 
 use super::Executable;
 
@@ -156,7 +156,7 @@ impl Route {
         let (earlier, last) = bastions
             .rsplit_once(',')
             .map_or((None, bastions), |(earlier, last)| (Some(earlier), last));
-        let (user, host, port) = split(last);
+        let (user, host, port) = Ssh::split_bastion(last);
         let mut words = vec!["ssh".to_owned()];
         words.extend(strict());
         words.extend(earlier.map(|it| format!("-oProxyCommand={}", self.jump(it))));
@@ -183,7 +183,11 @@ impl Route {
 
     /// The bastion's name or address, if `line` is about it and not about the host.
     pub(super) fn bastion_in(&self, line: &str) -> Option<String> {
-        let mut hosts = self.bastion.as_deref()?.split(',').map(|it| split(it).1);
+        let mut hosts = self
+            .bastion
+            .as_deref()?
+            .split(',')
+            .map(|it| Ssh::split_bastion(it).1);
         let is_named = |host: &&str| line.split([' ', '[', ']']).any(|it| it == *host);
         hosts.find(is_named).map(str::to_owned)
     }
@@ -264,24 +268,6 @@ fn settings(address: &str, user: Option<&str>, config: Option<&Path>) -> Option<
     String::from_utf8(output.stdout).ok()
 }
 
-/// User, host and port of `ann@bastion:2200`.
-fn split(bastion: &str) -> (Option<&str>, &str, Option<&str>) {
-    let (user, host) = match bastion.rsplit_once('@') {
-        Some((user, host)) => (Some(user), host),
-        None => (None, bastion),
-    };
-    let is_port = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_digit());
-    let (host, port) = match host.rsplit_once(':') {
-        // Colons of an IPv6 address without brackets are none of a port.
-        Some((host, port)) if is_port(port) && (!host.contains(':') || host.ends_with(']')) => {
-            (host, Some(port))
-        }
-        _ => (host, None),
-    };
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    (user, host, port)
-}
-
 /// Nobody is asked anything, and an unknown host is no host of ours.
 fn strict() -> Vec<String> {
     let options = [
@@ -289,6 +275,8 @@ fn strict() -> Vec<String> {
         "-oStrictHostKeyChecking=yes",
         "-oConnectTimeout=10",
         "-oLogLevel=ERROR",
+        // The operator's command for interactive logins would conflict with ours.
+        "-oRemoteCommand=none",
     ];
     options.map(str::to_owned).into()
 }
@@ -328,7 +316,6 @@ pub(super) fn start_script(executable: &Executable) -> String {
 
 #[cfg(test)]
 mod tests {
-    use config::cluster::Ssh;
     use config::plans::Size;
 
     use super::*;
@@ -375,6 +362,23 @@ mod tests {
         let arguments = route.arguments("true");
         assert_eq!(arguments.last().unwrap(), "env LC_ALL=C sudo -n sh -c true");
         assert!(arguments.windows(2).any(|it| it == ["-p", "2222"]));
+    }
+
+    #[test]
+    fn a_remote_command_in_the_ssh_configuration_is_ignored() {
+        let config = tempfile::NamedTempFile::new().unwrap();
+        fs::write(
+            config.path(),
+            "RemoteCommand tmux new -A\nRequestTTY force\n",
+        )
+        .unwrap();
+        let arguments = Route::new(&host("root", 22, None), Some(config.path())).arguments("true");
+        let output = Command::new("ssh")
+            .arg("-G")
+            .args(arguments)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
     }
 
     #[test]

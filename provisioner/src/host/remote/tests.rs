@@ -15,6 +15,10 @@ const HEARTBEATS: &str = "for n in $(seq 200); do echo; sleep 0.1; done";
 
 /// Connects to a host that runs this script at login.
 fn login(script: &str) -> Result<Remote, Trouble> {
+    login_within(script, PATIENCE, &CancelToken::default())
+}
+
+fn login_within(script: &str, timeout: Duration, cancel: &CancelToken) -> Result<Remote, Trouble> {
     let host = Host {
         name: "w1".into(),
         address: "127.0.0.1".parse().unwrap(),
@@ -32,6 +36,8 @@ fn login(script: &str) -> Result<Remote, Trouble> {
         &ssh::Route::new(&host, None),
         ssh::here(script),
         &executable,
+        timeout,
+        cancel,
     )
 }
 
@@ -91,6 +97,25 @@ fn a_greeting_is_bounded_and_the_agent_is_sent_once() {
     ] {
         let trouble = login(script).unwrap_err().to_string();
         assert!(trouble.contains(wanted), "{trouble}");
+    }
+}
+
+#[test]
+fn a_login_that_hangs_times_out_or_is_cancelled() {
+    for script in [
+        "sleep 20",
+        "for n in $(seq 200); do echo $n; sleep 0.1; done",
+    ] {
+        let cancel = CancelToken::default();
+        let error = login_within(script, SHORT, &cancel)
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("did not finish the SSH login"), "{error}");
+        cancel.cancel();
+        assert!(matches!(
+            login_within(script, PATIENCE, &cancel),
+            Err(Trouble::Cancelled)
+        ));
     }
 }
 

@@ -6,6 +6,7 @@ use agent::protocol::{Answer, Failure, Request, Told};
 use config::cluster::Host;
 
 use super::{Client, Remote, Trouble, ssh};
+use crate::host::cancel::CancelToken;
 
 /// Opens connections to hosts.
 pub trait Transport: Send + Sync {
@@ -13,14 +14,14 @@ pub trait Transport: Send + Sync {
     ///
     /// # Errors
     /// The cause, with advice.
-    fn connect(&self, host: &Host) -> Result<Box<dyn Connection>, Trouble>;
+    fn connect(&self, host: &Host, cancel: &CancelToken) -> Result<Box<dyn Connection>, Trouble>;
 
     /// Checks that a host accepts a new connection, and not only a session on a shared one.
     ///
     /// # Errors
     /// As [`Transport::connect`].
     fn probe(&self, host: &Host) -> Result<(), Trouble> {
-        self.connect(host).map(drop)
+        self.connect(host, &CancelToken::default()).map(drop)
     }
 
     /// What an operator types to run a command on a host as root.
@@ -55,8 +56,8 @@ pub trait Connection: Send + Sync {
 }
 
 impl Transport for Client {
-    fn connect(&self, host: &Host) -> Result<Box<dyn Connection>, Trouble> {
-        Ok(Box::new(Remote::connect(host, self)?))
+    fn connect(&self, host: &Host, cancel: &CancelToken) -> Result<Box<dyn Connection>, Trouble> {
+        Ok(Box::new(Remote::connect(host, self, cancel)?))
     }
 
     fn probe(&self, host: &Host) -> Result<(), Trouble> {

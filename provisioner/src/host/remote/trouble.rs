@@ -2,6 +2,8 @@
 
 use std::io;
 
+use agent::layout::STORE;
+
 use super::key::KeyProblem;
 use super::ssh::{self, Route};
 use crate::model::untrusted;
@@ -12,6 +14,9 @@ pub enum Trouble {
     /// There is no `ssh` here.
     #[error("cannot start ssh ({0}): install the OpenSSH client")]
     NoSsh(io::Error),
+    /// The operation was cancelled during the login.
+    #[error("interrupted")]
+    Cancelled,
     /// Nobody has ever said that this key is the host's.
     #[error(
         "{name}: the SSH host key of {unknown} is unknown. Run `{typed}`, compare the \
@@ -130,6 +135,16 @@ pub enum Trouble {
         /// What the loader says.
         said: String,
     },
+    /// The host cannot store or run the agent.
+    #[error(
+        "{name}: the agent failed to start: {said}. The file system of {STORE} must have free space, and must not be mounted read-only or `noexec`"
+    )]
+    UnusableStore {
+        /// The host's name.
+        name: String,
+        /// The shell's message.
+        said: String,
+    },
     /// The agent was not started for another reason.
     #[error("{name}: the agent failed to start: {said}")]
     NoAgent {
@@ -233,6 +248,20 @@ pub(super) fn understand(route: &Route, greeting: &[String], complaints: &str) -
         "" => causes(None, printed),
         _ => causes(None, complaints.lines()),
     };
+    let has_used_store = greeting
+        .iter()
+        .any(|it| it == ssh::LACKS || it == ssh::STARTS);
+    if has_used_store
+        && line_with(&[
+            "No space left",
+            "quota exceeded",
+            "Read-only",
+            "Permission denied",
+        ])
+        .is_some()
+    {
+        return Trouble::UnusableStore { name, said };
+    }
     Trouble::NoAgent { name, said }
 }
 
@@ -358,7 +387,12 @@ mod tests {
             (
                 started,
                 "sh: 1: exec: /opt/x: Permission denied\n",
-                "the agent failed to start: sh: 1: exec: /opt/x: Permission denied",
+                "the agent failed to start: sh: 1: exec: /opt/x: Permission denied. The file system of /opt/gatehouse/store",
+            ),
+            (
+                vec![ssh::LACKS.to_owned()],
+                "head: error writing 'standard output': No space left on device\n",
+                "/opt/gatehouse/store must have free space",
             ),
         ] {
             let said = understand(&route, &greeting, complaints).to_string();
