@@ -57,4 +57,4 @@ jobs:
           target/debug/provisioner bundle create --kubernetes 1.34.3 --with linkerd=edge-26.8.3 --output target/official.tar
           echo "GATEHOUSE_TEST_BUNDLE=$PWD/target/official.tar" >>"$GITHUB_ENV"
       - run: ./x test clusters
-      - run: ./x test long addons verify restored
+      - run: ./x test long single addons verify restored

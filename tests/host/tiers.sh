@@ -119,7 +119,7 @@ long_tier() {
             migrations) all="$all $CLUSTER $WIREGUARD unisolated-release" ;;
             docker) all="$all edge hosts parts kubernetes-docker" ;;
             private_site) all="$all $CLUSTER docker-registry:docker-registry dnsmasq-base:dnsmasq" ;;
-            tutorial) all="$all $CLUSTER dnsmasq-base:dnsmasq" ;;
+            tutorial | playground) all="$all $CLUSTER dnsmasq-base:dnsmasq" ;;
             official) all="$all $CLUSTER docker-registry:docker-registry" ;;
             floods) all="$all guard second-guard" ;;
             nft_floods | mutants) all="$all guard" ;;
@@ -214,11 +214,11 @@ modules() (
 run_tests() { stage tests nextest "$@"; }
 
 # Property tests try the same inputs each time, unless PROPTEST_RNG_SEED says others. Most tests wait for most of their time,
-# so each core gets three slots.
+# so each core gets three slots. One more keeps the cores busy while clusters wait.
 nextest() {
     programs=${programs-$target/debug} report=$root/target/nextest/default/junit.xml status=0
     rm -f "$report"
-    env PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED-1}" NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS-$((3 * $(nproc)))}" \
+    env PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED-1}" NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS-$((3 * $(nproc) + 1))}" \
         GATEHOUSE_ROUTER="$programs/router" GATEHOUSE_NODEGUARD="$programs/nodeguard" \
         GATEHOUSE_PROVISIONER="$programs/provisioner" GATEHOUSE_NODEGUARD_NEXT="$target/other/debug/nodeguard" \
         GATEHOUSE_PROVISIONER_AGENT="$programs/provisioner-agent" GATEHOUSE_SCHEMATHESIS="$target/tools/schemathesis/bin/schemathesis" \

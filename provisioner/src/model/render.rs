@@ -128,12 +128,22 @@ pub fn peers(spec: &ClusterSpec) -> Vec<Peer> {
 /// Everything that one host needs.
 #[must_use]
 pub fn components(context: &Context<'_>) -> Vec<Component> {
+    components_named(context, |_| true)
+}
+
+/// Those of [`components`] whose name is wanted.
+pub(crate) fn components_named(
+    context: &Context<'_>,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Vec<Component> {
     context
         .stack
         .parts(context.spec, context.role)
+        .filter(|part| is_wanted(part.name))
         .map(|part| component(part, context))
         .chain(addon_binaries(context))
         .chain(wireguard::component(context))
+        .filter(|component| is_wanted(component.name))
         .collect()
 }
 

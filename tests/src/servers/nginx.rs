@@ -255,15 +255,8 @@ pub fn temporary_files(home: &Path) -> String {
 /// Bytes that repeat late, so that a lost, doubled or moved piece shows.
 #[must_use]
 pub fn pattern(length: usize) -> Vec<u8> {
-    let mut state: u32 = 0x9e37_79b9;
-    std::iter::repeat_with(|| {
-        // xorshift32: any generator without a short period would do.
-        state ^= state << 13;
-        state ^= state >> 17;
-        state ^= state << 5;
-        state.to_le_bytes()
-    })
-    .flatten()
-    .take(length)
-    .collect()
+    let mut bytes = vec![0; length];
+    // BLAKE3 is optimized even in debug builds, and every NGINX needs megabytes.
+    blake3::Hasher::new().finalize_xof().fill(&mut bytes);
+    bytes
 }

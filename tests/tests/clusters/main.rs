@@ -5,7 +5,5 @@
 mod operations;
 mod playground;
 mod recorder;
-mod single;
 mod tenants;
 mod unstartable;
-mod walkthrough;

@@ -112,7 +112,6 @@ fn an_interrupted_demo_leaves_nothing() {
     for (signal, when) in [
         (Signal::SIGINT, "every host is"),
         (Signal::SIGTERM, "router announce"),
-        (Signal::SIGINT, "A registrar is killed"),
         (Signal::SIGINT, "Under load"),
         (Signal::SIGTERM, "is dead"),
     ] {

@@ -15,7 +15,8 @@ use harness::hosts::namespace::Namespace;
 use harness::results;
 use serde_json::json;
 
-const ETCD_DISK: &str = "mount -t tmpfs -o size=400m,mode=700 tmpfs /var/lib/etcd";
+/// Just enough for preflight.
+const ETCD_DISK: &str = "mount -t tmpfs -o size=2100m,mode=700 tmpfs /var/lib/etcd";
 
 /// Nobody reaches this host's member, and it reaches nobody.
 const CUT: &str = "nft add table inet cut

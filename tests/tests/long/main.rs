@@ -26,18 +26,19 @@ mod nft_floods;
 mod official;
 mod packages;
 mod passthrough;
+mod playground;
 mod pressure;
 mod private_site;
 mod repairs;
 mod restored;
 mod schemathesis;
 mod simulation;
+mod single;
 mod status_page;
 mod storm;
 mod takeover;
 mod tutorial;
 mod verify;
-#[path = "../clusters/walkthrough.rs"]
 mod walkthrough;
 
 /// Runs a script on a host, and returns its output. It must succeed.

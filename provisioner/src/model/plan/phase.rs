@@ -22,8 +22,7 @@ impl Phase {
     /// What this phase installs on a host.
     #[must_use]
     pub(crate) fn components(&self, context: &Context<'_>) -> Vec<Component> {
-        let mut components = render::components(context);
-        components.retain(|component| self.parts.contains(&component.name));
+        let mut components = render::components_named(context, |it| self.parts.contains(&it));
         let place = |component: &Component| self.parts.iter().position(|it| *it == component.name);
         components.sort_by_key(place);
         components
