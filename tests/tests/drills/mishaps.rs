@@ -205,16 +205,40 @@ fn whatever_breaks_is_named_and_mended() {
     site.provision(&abandon, 0).unwrap();
     site.settled().unwrap();
 
-    // Nothing is changed while what etcd holds cannot be kept.
+    // No member is removed without a snapshot. One may fit after all: if etcd crashes, it frees its preallocated log file.
     let fill = "cat /dev/zero >/var/lib/etcd/fill 2>/dev/null || :";
     site.host("m1").succeed(&["sh", "-c", fill]).unwrap();
     site.remove_hosts(&["m2"]).unwrap();
-    let refused = site.provision(&["apply", "--yes"], 1).unwrap().stderr;
-    let told = line(&refused, "no space left");
-    note("etcd's disk is full", told, "free some space, `apply`");
+    let log = site
+        .provisioner(&["apply", "--yes"])
+        .unwrap()
+        .run()
+        .unwrap()
+        .stderr;
+    let told = line(&log, "MiB are free for /var/lib/etcd");
+    let done = |step| {
+        log.lines()
+            .position(|it| it.contains(step) && it.ends_with(" ok"))
+    };
+    if let Some(removed) = done("remove its etcd member") {
+        assert!(
+            done("pre-change etcd snapshot").is_some_and(|it| it < removed),
+            "{log}"
+        );
+    }
+    note(
+        "etcd's disk is full",
+        told,
+        "free some space, `apply` once the API responds",
+    );
     site.host("m1")
         .succeed(&["rm", "/var/lib/etcd/fill"])
         .unwrap();
+    wait::until_true("the API server to reconnect to etcd", || {
+        let plan = site.provisioner(&["plan"]).unwrap().run().unwrap();
+        plan.status.code() != Some(1)
+    })
+    .unwrap();
     site.apply().unwrap();
     site.settled().unwrap();
 
