@@ -22,7 +22,9 @@ fn every_module_of_the_long_tier_is_a_scenario() {
     let files = fs::read_dir(root().join("tests/tests/long")).unwrap();
     let files = files.map(|it| it.unwrap().file_name().into_string().unwrap());
     let modules = files.filter_map(|it| Some(it.strip_suffix(".rs")?.to_owned()));
-    let mut expected: BTreeSet<String> = modules.filter(|it| it != "main").collect();
+    let mut expected: BTreeSet<String> = modules
+        .filter(|it| it != "main" && it != "walkthrough")
+        .collect();
     expected.extend(["bpf", "benches"].map(str::to_owned));
     assert_eq!(selected(&root(), &[]), expected);
 }
@@ -52,10 +54,10 @@ fn changed_new_and_deleted_files_select_their_scenarios() {
     for (change, expected) in [
         ("echo text >README.md", ""),
         ("echo text >debian/control", "packages"),
-        ("rm -r provisioner", "certificates packages"),
+        ("rm -r provisioner", "certificates packages single"),
         (
             "touch tests/tests/long/storm.rs",
-            "certificates packages storm",
+            "certificates packages single storm",
         ),
     ] {
         run(change);
