@@ -2,7 +2,7 @@
 //! nothing else, so a request takes no lock and wakes no other thread.
 
 mod buffers;
-mod clients;
+mod connections;
 mod context;
 mod socket;
 

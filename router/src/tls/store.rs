@@ -1,13 +1,15 @@
 //! All certificates of the edge, by server name.
 
+mod assembly;
+mod notes;
+mod read;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
-use std::thread;
 use std::time::SystemTime;
 
-use certificates::pem::{read_chain, read_key};
 use certificates::{CertificateError, CertificateProblem};
 use config::route::HostMatch;
 use daemon::timestamp::signed_unix_seconds;
@@ -15,18 +17,18 @@ use hashbrown::HashMap;
 use rustls::ServerConfig;
 
 use super::acme_names::AcmeNames;
-use super::certificate::{PairSource, ServedCertificate, is_authority, names_in};
+use super::certificate::{ServedCertificate, names_in};
 use super::chain;
-use super::choice::{ByName, Choices, Conflict, Facts, History, SystemTrust};
+use super::choice::{Choices, Facts, History, SystemTrust};
 use super::directory::{self, Half, PairFiles};
 use super::entry::CertEntry;
 use super::error::{CertificateErrors, Warning, WarningKind};
 use super::policy::{Foundation, TlsPolicy};
 use super::tickets::SharedTickets;
 use crate::host::Host;
-
-/// Fewer pairs than this are parsed faster than a thread starts.
-const PAIRS_PER_THREAD: usize = 64;
+use assembly::Assembly;
+pub use notes::{LoadNotes, ReadPair, RefusedPair};
+use read::{Loaded, load_pairs, revive};
 
 /// Every certificate of a directory, by the server names they are valid for.
 pub struct CertificateStore {
@@ -45,45 +47,6 @@ pub struct CertificateStore {
 }
 
 type Names = HashMap<Box<str>, Arc<CertEntry>, foldhash::fast::RandomState>;
-
-/// What there is to say of a load beside the certificates.
-#[derive(Debug, Default)]
-pub struct LoadNotes {
-    /// What is served all the same, or is no certificate.
-    pub warnings: Vec<Warning>,
-    /// Pairs that are not taken as they are.
-    pub refused: Vec<RefusedPair>,
-    /// Pairs that were taken as they are.
-    pub read: Vec<ReadPair>,
-    /// Every folder that was looked into, beside the directory.
-    pub folders: Vec<PathBuf>,
-}
-
-/// A pair that is not taken as it is.
-#[derive(Debug)]
-pub struct RefusedPair {
-    /// What it is called.
-    pub name: String,
-    /// Everything that is wrong with its files.
-    pub errors: Vec<CertificateError>,
-    /// Whether what was last good of it is served.
-    pub stays: bool,
-    /// Its only fault is a name that another pair holds: it serves its other names.
-    pub partly: bool,
-}
-
-/// Where a pair was read from.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReadPair {
-    /// What it is called.
-    pub name: String,
-    /// The file of the chain.
-    pub chain: PathBuf,
-    /// The file of the key.
-    pub key: PathBuf,
-    /// Tells its content.
-    pub digest: [u8; 32],
-}
 
 /// Chain and key of a pair that were good when another process read them, by the pair's name.
 pub type Earlier<'a> = &'a dyn Fn(&str) -> Option<(Vec<u8>, Vec<u8>)>;
@@ -459,41 +422,6 @@ fn find<'a>(names: &'a Names, name: &[u8]) -> Option<&'a Arc<CertEntry>> {
     names.get(name)
 }
 
-enum Loaded {
-    Certificate(Arc<ServedCertificate>),
-    /// A file that is no pair and may be there.
-    Nothing(Warning),
-}
-
-type LoadResult = Result<Loaded, Vec<CertificateError>>;
-
-impl LoadNotes {
-    fn add_conflict(&mut self, conflict: Conflict<'_>) {
-        let error = CertificateError {
-            file: conflict.challenger.file().into(),
-            problem: conflict.problem,
-        };
-        let pair = conflict.challenger.pair();
-        if let Some(refused) = self.refused.iter_mut().find(|it| it.name == pair) {
-            return refused.errors.push(error);
-        }
-        self.read.retain(|it| it.name != pair);
-        self.refused.push(RefusedPair {
-            name: pair.to_owned(),
-            errors: vec![error],
-            stays: false,
-            partly: true,
-        });
-    }
-
-    fn into_errors(self) -> CertificateErrors {
-        let errors = self.refused.into_iter().flat_map(|pair| pair.errors);
-        let mut errors: Vec<_> = errors.collect();
-        errors.sort_by(|a, b| a.file.cmp(&b.file));
-        CertificateErrors(errors)
-    }
-}
-
 fn own_foundation(directory: &Path) -> Result<Foundation, CertificateErrors> {
     Foundation::new().map_err(|error| {
         let problem = CertificateProblem::Crypto(error);
@@ -502,101 +430,6 @@ fn own_foundation(directory: &Path) -> Result<Foundation, CertificateErrors> {
             problem,
         }])
     })
-}
-
-/// A certificate from what was last good of its files.
-fn revive(
-    pair: &PairFiles,
-    (chain, key): (Vec<u8>, Vec<u8>),
-    foundation: &Foundation,
-) -> Option<Arc<ServedCertificate>> {
-    let source = PairSource {
-        pair: &pair.name,
-        chain_file: &pair.chain,
-        chain: &chain,
-        key_file: pair.key.as_deref().unwrap_or(&pair.chain),
-        key: &key,
-    };
-    let parsed = ServedCertificate::parse(&source, &foundation.provider);
-    parsed.ok().map(Arc::new)
-}
-
-/// One result per pair, in their order.
-fn load_pairs(
-    pairs: &[PairFiles],
-    foundation: &Foundation,
-    previous: Option<&CertificateStore>,
-) -> Vec<LoadResult> {
-    let load_all = |pairs: &[PairFiles]| -> Vec<LoadResult> {
-        pairs
-            .iter()
-            .map(|pair| load_pair(pair, foundation, previous))
-            .collect()
-    };
-    let threads = thread::available_parallelism()
-        .map_or(1, usize::from)
-        .min(pairs.len().div_ceil(PAIRS_PER_THREAD));
-    if threads < 2 {
-        return load_all(pairs);
-    }
-    let load_all = &load_all;
-    thread::scope(|scope| {
-        let workers: Vec<_> = pairs
-            .chunks(pairs.len().div_ceil(threads))
-            .map(|chunk| scope.spawn(move || load_all(chunk)))
-            .collect();
-        workers
-            .into_iter()
-            .flat_map(|worker| worker.join().expect("loading a pair does not panic"))
-            .collect()
-    })
-}
-
-fn load_pair(
-    pair: &PairFiles,
-    foundation: &Foundation,
-    previous: Option<&CertificateStore>,
-) -> LoadResult {
-    let blame = |file: &Path, problem| CertificateError {
-        file: file.into(),
-        problem,
-    };
-    let chain = read_chain(&pair.chain).map_err(|problem| blame(&pair.chain, problem.into()));
-    let Some(key_file) = &pair.key else {
-        let problem = match chain.map(|chain| is_authority(&chain)) {
-            Ok(Ok(true)) => {
-                let kind = WarningKind::AuthorityIgnored;
-                return Ok(Loaded::Nothing(Warning {
-                    file: pair.chain.clone(),
-                    kind,
-                }));
-            }
-            Ok(Ok(false)) => CertificateProblem::NoKey(pair.chain.with_extension("key")),
-            Ok(Err(problem)) => problem,
-            Err(error) => return Err(vec![error]),
-        };
-        return Err(vec![blame(&pair.chain, problem)]);
-    };
-    let key = read_key(key_file).map_err(|problem| blame(key_file, problem.into()));
-    let (chain, key) = match (chain, key) {
-        (Ok(chain), Ok(key)) => (chain, key),
-        (chain, key) => return Err(chain.err().into_iter().chain(key.err()).collect()),
-    };
-    let source = PairSource {
-        pair: &pair.name,
-        chain_file: &pair.chain,
-        chain: &chain,
-        key_file,
-        key: &key,
-    };
-    let unchanged = previous
-        .and_then(|previous| previous.certificates.get(pair.name.as_str()))
-        .filter(|known| known.file() == pair.chain && *known.digest() == source.digest());
-    match unchanged {
-        Some(known) => Ok(Loaded::Certificate(Arc::clone(known))),
-        None => ServedCertificate::parse(&source, &foundation.provider)
-            .map(|certificate| Loaded::Certificate(Arc::new(certificate))),
-    }
 }
 
 impl History for CertificateStore {
@@ -633,97 +466,6 @@ impl History for Recorded<'_> {
     fn served(&self, _: &str) -> &[Arc<ServedCertificate>] {
         &[]
     }
-}
-
-/// Makes each entry once, however many names it serves, and takes unchanged ones from before.
-struct Assembly<'a> {
-    template: ServerConfig,
-    /// Only if its policy is the same.
-    previous: Option<&'a CertificateStore>,
-    /// By the addresses of the certificates, which all live as long as this.
-    entries: HashMap<Vec<usize>, Arc<CertEntry>, foldhash::fast::RandomState>,
-}
-
-impl Assembly<'_> {
-    fn names(
-        &mut self,
-        choices: ByName<'_>,
-        names_of: impl Fn(&CertificateStore) -> &Names,
-    ) -> Names {
-        let mut names = Names::with_capacity_and_hasher(choices.len(), Default::default());
-        for (name, certificates) in choices {
-            let before = self
-                .previous
-                .and_then(|previous| names_of(previous).get(name));
-            names.insert(name.into(), self.entry(&certificates, before));
-        }
-        names
-    }
-
-    fn entry(
-        &mut self,
-        certificates: &[&Arc<ServedCertificate>],
-        before: Option<&Arc<CertEntry>>,
-    ) -> Arc<CertEntry> {
-        let key: Vec<usize> = certificates
-            .iter()
-            .map(|it| Arc::as_ptr(it) as usize)
-            .collect();
-        let Self {
-            template, entries, ..
-        } = self;
-        if let Some(known) = entries.get(&key) {
-            return Arc::clone(known);
-        }
-        let entry = match (before, certificates) {
-            (Some(before), _) if is_made_of(before, certificates) => Arc::clone(before),
-            (_, [one]) => Arc::new(CertEntry::of_one(template, one)),
-            _ => {
-                let each = certificates.iter().map(|one| self.entry(&[one], None));
-                Arc::new(CertEntry::of_several(each.collect()))
-            }
-        };
-        self.entries.insert(key, Arc::clone(&entry));
-        entry
-    }
-
-    /// The entry of the default certificate's own first name, so that its sibling with another kind
-    /// of key serves those who need it; alone, if that name is served by other certificates.
-    fn default_entry(
-        &mut self,
-        certificate: &Arc<ServedCertificate>,
-        exact: &Names,
-        wildcards: &Names,
-    ) -> Arc<CertEntry> {
-        let first = |own: &[Box<str>], names: &Names| {
-            own.first().and_then(|name| names.get(name)).map(Arc::clone)
-        };
-        first(certificate.exact(), exact)
-            .or_else(|| first(certificate.wildcards(), wildcards))
-            .filter(|entry| {
-                let is_peer = |it: &Arc<ServedCertificate>| {
-                    it.kind() != certificate.kind() || it.names().eq(certificate.names())
-                };
-                let certificates = entry.certificates();
-                let at = certificates
-                    .iter()
-                    .position(|it| Arc::ptr_eq(it, certificate));
-                at.is_some_and(|at| certificates[..at].iter().all(is_peer))
-            })
-            .unwrap_or_else(|| {
-                let before = self.previous.and_then(|previous| previous.default.as_ref());
-                self.entry(&[certificate], before)
-            })
-    }
-}
-
-fn is_made_of(entry: &CertEntry, certificates: &[&Arc<ServedCertificate>]) -> bool {
-    entry.certificates().len() == certificates.len()
-        && entry
-            .certificates()
-            .iter()
-            .zip(certificates)
-            .all(|(a, b)| Arc::ptr_eq(a, b))
 }
 
 /// Now, in seconds of Unix time.

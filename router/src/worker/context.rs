@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 use super::ClientSocket;
 use super::buffers::Buffers;
-use super::clients::Clients;
+use super::connections::Connections;
 use crate::limits::Budget;
 use crate::observe::access_log::Logger;
 use crate::observe::metrics::{Listener, Shard};
@@ -34,7 +34,7 @@ pub(crate) struct Worker {
     settings: RefCell<Rc<Settings>>,
     budget: Arc<Budget>,
     date: RefCell<Rc<str>>,
-    clients: RefCell<Clients>,
+    clients: RefCell<Connections>,
     draining: Cell<bool>,
     closes_idle: Cell<bool>,
 }

@@ -12,7 +12,7 @@ use crate::traffic::Dropped;
 const MAX_MEASURED: usize = 500;
 
 #[derive(Default)]
-pub(super) struct Clients {
+pub(super) struct Connections {
     entries: Vec<Option<Entry>>,
     free: Vec<usize>,
     /// The result of the last search, the first to evict last: each with its idle mark at that time.
@@ -39,7 +39,7 @@ enum Holder {
     Stream(usize),
 }
 
-impl Clients {
+impl Connections {
     pub(super) fn len(&self) -> usize {
         self.entries.len() - self.free.len()
     }
@@ -210,7 +210,7 @@ mod tests {
     async fn the_largest_holder_loses_its_idle_connections_first_and_no_request_is_evicted() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (timers, mut clients, [large, small]) =
-            (Timers::new(), Clients::default(), Account::pair());
+            (Timers::new(), Connections::default(), Account::pair());
         let mut open = async |account, mark: fn(&crate::timers::Timer)| {
             let tcp = TcpStream::connect(listener.local_addr().unwrap())
                 .await
@@ -237,7 +237,7 @@ mod tests {
     async fn a_burst_within_one_tick_never_reaches_a_neighbour() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (timers, mut clients, [large, small]) =
-            (Timers::new(), Clients::default(), Account::pair());
+            (Timers::new(), Connections::default(), Account::pair());
         for index in 0..40 {
             let tcp = TcpStream::connect(listener.local_addr().unwrap())
                 .await
