@@ -1,6 +1,6 @@
 //! The client's address, as a trusted CDN reports it. Pure.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use config::router::TrustedCdn;
 
@@ -21,19 +21,33 @@ pub(crate) fn reported_client<'a>(
     let invalid = Answer::new(400, "invalid-client-address");
     named
         .last()
-        .map(|(_, value)| last_address(value).ok_or(invalid))
+        .map(|(_, value)| last_address(value, &cdn.header).ok_or(invalid))
         .transpose()
 }
 
-fn last_address(list: &[u8]) -> Option<IpAddr> {
+fn last_address(list: &[u8], header: &str) -> Option<IpAddr> {
     let last = list.rsplit(|it| *it == b',').next()?;
     let last = std::str::from_utf8(last.trim_ascii()).ok()?;
-    let with_port = |_| last.parse().map(|it: SocketAddr| it.ip());
-    Some(last.parse().or_else(with_port).ok()?.to_canonical())
+    let bare = |text: &str| {
+        let inner = text.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+        inner.unwrap_or(text).parse::<IpAddr>().ok()
+    };
+    let with_port = || {
+        let (address, port) = last.rsplit_once(':')?;
+        port.parse::<u16>().ok().and(bare(address))
+    };
+    let address = match header {
+        // It always has a port and no brackets, so a short port looks like the end of an IPv6 address.
+        "cloudfront-viewer-address" => with_port(),
+        _ => bare(last).or_else(with_port),
+    };
+    Some(address?.to_canonical())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use config::route::AddressList;
     use proptest::prelude::*;
 
@@ -67,6 +81,22 @@ mod tests {
         assert_eq!(reported([192, 0, 2, 1], &[]), Ok(None));
         for value in ["", "unknown", "10.0.0.1,", "10.0.0.0/8"] {
             reported([192, 0, 2, 1], &[value.as_bytes()]).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn brackets_and_ports_are_optional() {
+        for (header, value) in [
+            ("x-real-ip", "[2001:db8::1]"),
+            ("x-real-ip", "2001:db8:0:0:0:0:0:1:443"),
+            ("cloudfront-viewer-address", "2001:db8::1:46532"),
+            ("cloudfront-viewer-address", "2001:db8::1:4653"),
+        ] {
+            assert_eq!(
+                last_address(value.as_bytes(), header),
+                "2001:db8::1".parse().ok(),
+                "{value}"
+            );
         }
     }
 }
