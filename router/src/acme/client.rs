@@ -142,15 +142,25 @@ impl HttpClient for Client {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let Ok(body) = body.collect().await;
+            let url = head.uri.clone();
             match client
                 .send(Request::from_parts(head, body.to_bytes()))
                 .await
             {
+                Ok(response) if is_error_page(&response) => {
+                    let message = format!("{url} responded with {}", response.status());
+                    Err(instant_acme::Error::Other(message.into()))
+                }
                 Ok(response) => Ok(response.map(Full::new).into()),
                 Err(error) => Err(instant_acme::Error::Other(format!("{error:#}").into())),
             }
         })
     }
+}
+
+/// An error without a problem document, as a proxy in front of the CA sends it. instant-acme would hide its status.
+fn is_error_page(response: &Response<Bytes>) -> bool {
+    response.status().as_u16() >= 400 && !response.body().trim_ascii_start().starts_with(b"{")
 }
 
 /// `Retry-After` in seconds from now (RFC 9110, section 10.2.3).

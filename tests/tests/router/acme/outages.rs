@@ -148,3 +148,13 @@ fn the_dns_record_of_a_removed_route_is_cleaned_up_after_a_crash() {
     let _router = edge.start().unwrap();
     wait_for_hook_calls(&edge, &["present", "cleanup"]);
 }
+
+#[test]
+fn an_error_without_a_problem_document_is_reported_by_its_status() {
+    let (mut edge, pebble) = plain_setup(ONE_ORDER);
+    let _front = broken(&mut edge, &pebble, "/certZ/", "return 502;");
+    let router = edge.start().unwrap();
+    router
+        .wait_for_log(&["ACME order delayed", "responded with 502"])
+        .unwrap();
+}
