@@ -6,11 +6,10 @@ use serde_json::json;
 
 use crate::error::InvalidValue;
 use crate::guard::ReadRouter;
-use crate::net::IpRange;
 use crate::net::kinds::socket_address;
 use crate::reader::kinds::{Boolean, list, mapping};
 use crate::reader::{Fields, Mapping};
-use crate::route::AddressList;
+use crate::route::{RoutePolicy, not_with_passthrough};
 
 /// How routers serve the cluster's two routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,8 +27,16 @@ pub struct Edge {
 pub struct EdgeRoute {
     /// Whether the cluster terminates TLS, and not the routers. Off.
     pub passthrough: bool,
-    /// The clients that may use the route; all when absent.
-    pub allow: Option<Vec<IpRange>>,
+    /// The route's options.
+    pub policy: RoutePolicy,
+}
+
+impl EdgeRoute {
+    /// Whether it has an allow or deny list.
+    #[must_use]
+    pub fn restricts_clients(&self) -> bool {
+        self.policy.allow.is_some() || self.policy.deny.is_some()
+    }
 }
 
 /// An entry of `routers`.
@@ -93,14 +100,15 @@ impl Mapping for EdgeRoute {
             Boolean,
             json!(false),
         );
-        let allow = f.optional(
-            "allow",
-            "Client addresses or CIDR ranges that may use the route, 1 to 256. Default: all clients.",
-            AddressList::kind(),
-        );
+        let policy = RoutePolicy::fields(f);
+        if passthrough == Some(true) {
+            for option in policy.iter().flat_map(|it| it.http_only()) {
+                f.refuse(option, not_with_passthrough());
+            }
+        }
         Some(Self {
             passthrough: passthrough?,
-            allow: allow?,
+            policy: policy?,
         })
     }
 }

@@ -79,7 +79,7 @@ impl Mapping for ClusterSpec {
         );
         let edge = f.defaulted(
             "edge",
-            "TLS passthrough and IP allow lists for the cluster's routes.",
+            "TLS passthrough and route options for the cluster's routes.",
             mapping::<Edge>(),
             json!({}),
         );
@@ -217,15 +217,20 @@ impl Mapping for ClusterSpec {
         }
 
         if let (Some(edge), Some(components), Some(registry)) = (&edge, &components, &registry)
-            && (edge.api.allow.is_some() || edge.apps.allow.is_some())
+            && let Some((option, _)) = edge
+                .api
+                .policy
+                .entries()
+                .chain(edge.apps.policy.entries())
+                .next()
             && !(components.registrar && registry.is_some())
         {
-            let reason = InvalidValue::new(
-                "`allow` has no effect without `registry` and `components.registrar`",
-            );
+            let reason = InvalidValue::new(format!(
+                "`{option}` has no effect without `registry` and `components.registrar`"
+            ));
             f.refuse(
                 "edge",
-                reason.help("set `allow` in the routers' route file instead"),
+                reason.help(format!("set `{option}` in the routers' route file instead")),
             );
         }
         if components.is_some_and(|it| !it.nodeguard)

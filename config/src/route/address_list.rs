@@ -85,7 +85,7 @@ impl AddressList {
     }
 
     /// A field of ranges. An empty list is invalid: some would read it as everyone, others as no one.
-    pub(crate) fn kind() -> List<Text<IpRange>> {
+    fn kind() -> List<Text<IpRange>> {
         list(ip_range()).of_length(1..=Self::MAX_RANGES)
     }
 }

@@ -94,11 +94,12 @@ fn of_application(fixture: &Fixture<'_>, router: &Router) -> Vec<Check> {
         .is_empty()
         .then_some("`components.ingress` is off");
     let spec = fixture.site.spec;
-    let is_denied = |route: &EdgeRoute, host: &str| route.allow.is_some() && router.is_denied(host);
+    let is_denied =
+        |route: &EdgeRoute, host: &str| route.restricts_clients() && router.is_denied(host);
     let no_api = is_denied(&spec.edge.api, &api_name(spec))
-        .then_some("this machine is not in `edge.api.allow`");
+        .then_some("this machine is not in `edge.api.allow`, or is in `deny`");
     let denied_apps = is_denied(&spec.edge.apps, &fixture.hosts()[0])
-        .then_some("this machine is not in `edge.apps.allow`");
+        .then_some("this machine is not in `edge.apps.allow`, or is in `deny`");
     let no_ingress = no_ingress.or(denied_apps);
     let no_mesh = (!components.linkerd)
         .then_some("`components.linkerd` is off")

@@ -1,6 +1,5 @@
 //! Whether the route registry has the routes that the cluster's hosts should announce.
 
-use config::route::RoutePolicy;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -61,12 +60,8 @@ fn outdated(spec: &ClusterSpec, routes: &[Route]) -> Vec<String> {
             .filter(|it| it.host == rule)
             .flat_map(|it| &it.sources);
         let ours = sources.filter(|it| spec.hosts().any(|(_, host)| host.name == it.source));
-        let policy = wanted
-            .allow
-            .as_deref()
-            .map(RoutePolicy::allowing)
-            .unwrap_or_default();
-        for source in ours.filter(|it| it.passthrough != wanted.passthrough || it.policy != policy)
+        for source in
+            ours.filter(|it| it.passthrough != wanted.passthrough || it.policy != wanted.policy)
         {
             problems.push(format!(
                 "{} announces {rule} with other settings than `edge.{field}`: run `provisioner apply` with a bundle that has the current router",
@@ -79,6 +74,8 @@ fn outdated(spec: &ClusterSpec, routes: &[Route]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use config::route::RoutePolicy;
+
     use super::*;
     use crate::model::plan::tests::spec;
 
@@ -115,10 +112,9 @@ mod tests {
         let mut routes: [Route; 1] = [serde_json::from_value(route).unwrap()];
         let mut spec = spec(&[1], &[11]);
         assert!(outdated(&spec, &routes).is_empty());
-        spec.edge.api.allow = Some(vec!["192.0.2.0/24".parse().unwrap()]);
+        spec.edge.api.policy = RoutePolicy::allowing(&["192.0.2.0/24".parse().unwrap()]);
         assert_eq!(outdated(&spec, &routes).len(), 1);
-        routes[0].sources[0].policy =
-            RoutePolicy::allowing(spec.edge.api.allow.as_deref().unwrap());
+        routes[0].sources[0].policy = spec.edge.api.policy.clone();
         assert!(outdated(&spec, &routes).is_empty());
         spec.edge.api.passthrough = true;
         assert_eq!(outdated(&spec, &routes).len(), 1);

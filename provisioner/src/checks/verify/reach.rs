@@ -183,9 +183,10 @@ impl Route {
         is_announced: bool,
         result: Result<Response, String>,
     ) -> Verdict {
-        const DENIED: Verdict = Verdict::Skipped("this machine is not in its allow list");
+        const DENIED: Verdict =
+            Verdict::Skipped("this machine is not in its allow list, or is in its deny list");
         // A route file may have an allow list that the cluster file does not know of.
-        let may_deny = settings.allow.is_some() || !is_announced;
+        let may_deny = settings.restricts_clients() || !is_announced;
         let Response { status, body } = match result {
             Ok(response) => response,
             // TLS alerts, as rustls names them. The second may come from the router, or from an ingress without a default certificate.
@@ -237,7 +238,7 @@ mod tests {
         let open = EdgeRoute::default();
         let private = EdgeRoute {
             passthrough: true,
-            allow: Some(Vec::new()),
+            policy: config::route::RoutePolicy::allowing(&[]),
         };
         for (route, settings, status, text, expected) in [
             (Route::Api, &open, 200, r#"{"gitVersion": "v1"}"#, "Served"),

@@ -145,8 +145,11 @@ fn with_options(mut route: Value, options: &EdgeRoute) -> Value {
         fields.retain(|name, _| name != "protocol" && name != "tls");
         fields.insert("passthrough".to_owned(), true.into());
     }
-    if let Some(allow) = &options.allow {
-        route["allow"] = json!(allow);
+    for (name, value) in options.policy.entries() {
+        // A route stays in passthrough for a while after the file has turned that off.
+        if !(options.passthrough && options.policy.http_only().any(|it| it == name)) {
+            route[name] = value;
+        }
     }
     route
 }

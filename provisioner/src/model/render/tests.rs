@@ -429,6 +429,17 @@ fn the_edge_section_reaches_registrars_and_ingress_controllers() {
     assert!(!text.contains("passthrough") && !text.contains("allow"));
     assert_eq!(trusts_forwarded_fields(&plain), [true, true]);
 
+    let options =
+        "deny: [192.0.2.7], hsts: 0, max_body_size: 1MiB, response_headers: {set: {X-A: '1'}}";
+    let limited = Cluster::new(&format!("{base}edge: {{apps: {{{options}}}}}\n"), 36, None);
+    let config =
+        RegistrarConfig::parse(&routes(&limited).0, Path::new("/registrar.yaml")).expect("valid");
+    assert_eq!(config.routes[0].policy, limited.spec.edge.apps.policy);
+    assert_eq!(config.routes[0].policy.entries().count(), 4);
+    let both = format!("{base}edge: {{apps: {{passthrough: true, {options}}}}}\n");
+    let error = ClusterSpec::parse(&both, Path::new("/cluster.yaml")).expect_err("HTTP options");
+    assert!(error.to_string().contains("edge.apps.hsts"), "{error}");
+
     let edge =
         "edge: {api: {passthrough: true, allow: [192.0.2.0/24]}, apps: {passthrough: true}}\n";
     let passed = Cluster::new(&(base + edge), 36, None);
