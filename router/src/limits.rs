@@ -8,12 +8,14 @@ mod account;
 mod budget;
 pub(crate) mod buffers;
 pub(crate) mod clients;
+mod log_share;
 mod share;
 mod tenant;
 mod usage;
 
 pub(crate) use account::{Account, Accounts, Claim, Shared};
 pub use budget::Budget;
+pub(crate) use log_share::may_log;
 pub use share::{fair_order, is_within_share};
 pub use tenant::{Tenant, Tenants};
 pub(crate) use usage::Slots;

@@ -147,6 +147,9 @@ fn serve(
             RegistryApi::start(section, routes, &control, &metrics, &listeners).map(Arc::new)
         });
     let api = api.transpose()?;
+    if let Some(predecessor) = &predecessor {
+        predecessor.inherit_usage(&control);
+    }
     let (published, log) = (control.published(), logs.sender());
     let workers = workers::start(
         published,

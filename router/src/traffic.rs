@@ -12,6 +12,11 @@ const PERIOD: u64 = 30;
 /// Zero of the clock that all threads share.
 pub(crate) static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
+/// The time since [`EPOCH`].
+pub(crate) fn nanoseconds() -> u64 {
+    u64::try_from(EPOCH.elapsed().as_nanos()).unwrap_or(u64::MAX / 2)
+}
+
 /// Counts over some interval.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Traffic {

@@ -9,11 +9,12 @@ pub mod health;
 mod http2;
 mod pool;
 mod presence;
+mod read_ahead;
 mod rest;
 mod stream;
 mod upload;
 
-pub(crate) use admission::Admitted;
+pub(crate) use admission::{Admitted, Gate};
 pub(crate) use blame::HostId;
 pub use endpoint::{Endpoint, Named, Retired, Upstream};
 pub(crate) use http2::Place;

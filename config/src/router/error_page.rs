@@ -42,6 +42,11 @@ impl ErrorPage {
     }
 }
 
+impl ErrorPage {
+    /// The header that tells a page from an endpoint's response (RFC 9209).
+    pub const HEADER: (&str, &str) = ("proxy-status", "gatehouse; error=proxy_internal_response");
+}
+
 impl Mapping for ErrorPage {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let statuses = f.required(

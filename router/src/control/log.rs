@@ -7,6 +7,7 @@ use config::ConfigErrors;
 
 use super::publish::ReloadReport;
 use super::registry::EditOutcome;
+use crate::limits::may_log;
 use crate::observe::metrics::{RegistrySize, SnapshotSize};
 
 /// Lines of one kind that are logged at once, before the rest is only counted.
@@ -81,7 +82,9 @@ pub(super) fn registry(outcome: &EditOutcome, size: &RegistrySize, took: Duratio
 pub(super) fn left_out(outcome: &EditOutcome) {
     for left_out in outcome.left_out.iter().take(MAX_LOGGED) {
         let (host, tenant, why) = (&left_out.host, &left_out.tenant, &left_out.why);
-        tracing::warn!(%host, %tenant, %why, "registry route skipped");
+        if may_log(tenant) {
+            tracing::warn!(%host, %tenant, %why, "registry route skipped");
+        }
     }
     let more = outcome.left_out.len().saturating_sub(MAX_LOGGED);
     if more > 0 {

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::Control;
 use super::resolver::{Addresses, Found, MOST_AT_ONCE, Resolver};
-use crate::limits::{fair_order, is_within_share};
+use crate::limits::{fair_order, is_within_share, may_log};
 use crate::observe::metrics::Metrics;
 
 /// How often lookups are started and their results published.
@@ -43,6 +43,11 @@ pub async fn refresh_names(control: Arc<Control>, metrics: Arc<Metrics>) {
             let Ok((result, name)) = finished else {
                 continue;
             };
+            let tenant = schedule
+                .0
+                .get(&name)
+                .and_then(|it| it.running.clone())
+                .unwrap_or_default();
             let is_news = schedule.finished(
                 &name,
                 result.as_ref().map(|it| it.ttl).map_err(String::clone),
@@ -50,20 +55,22 @@ pub async fn refresh_names(control: Arc<Control>, metrics: Arc<Metrics>) {
             );
             match result {
                 Ok(Found { addresses, .. }) => {
-                    if is_news {
-                        tracing::info!(%name, "endpoint name resolves again");
+                    if is_news && may_log(&tenant) {
+                        tracing::info!(%tenant, %name, "endpoint name resolves again");
                     }
                     if files
                         .addresses
                         .get(&name)
                         .is_some_and(|it| *it != addresses)
                     {
-                        tracing::info!(%name, ?addresses, "endpoint name has new addresses");
+                        if may_log(&tenant) {
+                            tracing::info!(%tenant, %name, ?addresses, "endpoint name has new addresses");
+                        }
                         changed.insert(name, addresses);
                     }
                 }
-                Err(error) if is_news => {
-                    tracing::warn!(%name, error, "cannot resolve an endpoint name; keeping its last good addresses");
+                Err(error) if is_news && may_log(&tenant) => {
+                    tracing::warn!(%tenant, %name, error, "cannot resolve an endpoint name; keeping its last good addresses");
                 }
                 Err(_) => {}
             }

@@ -1,12 +1,11 @@
 //! The attempts of one request: one, and more where that is safe.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use super::failure::Failure;
 use super::respond::Answer;
 use crate::settings::Settings;
-use crate::upstream::{EndpointState, Http2Lease, Lease, NoEndpoint, Pools, Tried, Upstream};
+use crate::upstream::{EndpointState, Gate, Http2Lease, Lease, NoEndpoint, Pools, Tried};
 
 /// How often a request is sent anew because an endpoint did not look at it. Each time may meet a
 /// connection that ends after few requests, and costs the endpoint next to nothing.
@@ -26,12 +25,12 @@ impl Attempts {
     pub(crate) async fn lease(
         &mut self,
         pools: &Pools,
-        upstream: &Arc<Upstream>,
+        gate: &Rc<Gate>,
         settings: &Settings,
     ) -> Result<Lease, Answer> {
         loop {
             match pools
-                .http1(upstream, settings, &mut self.tried, self.again)
+                .http1(gate, settings, &mut self.tried, self.again)
                 .await
             {
                 Ok(lease) => return Ok(lease),
@@ -44,11 +43,11 @@ impl Attempts {
     pub(crate) async fn lease_http2(
         &mut self,
         pools: &Pools,
-        upstream: &Arc<Upstream>,
+        gate: &Rc<Gate>,
         settings: &Settings,
     ) -> Result<Http2Lease, Answer> {
         loop {
-            match pools.http2(upstream, settings, &mut self.tried).await {
+            match pools.http2(gate, settings, &mut self.tried).await {
                 Ok(lease) => return Ok(lease),
                 Err(error) => self.all_tried(&error)?,
             }

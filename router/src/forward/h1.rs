@@ -250,8 +250,8 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         let address = log.client_address(&settings, &self.client, request.all_fields());
         let admitted = address.and_then(|address| {
             let target = decide(&snapshot, &self.client.certificate, request.host.name)?;
-            log.routed(target, request.host.name, &self.client.socket, &self.worker);
-            let admitted = policy::admit(&self.worker, settings, target, address, request.framing)?;
+            let gate = log.routed(target, request.host.name, &self.client.socket, &self.worker);
+            let admitted = policy::admit(&gate, settings, target, address, request.framing)?;
             Ok((address, admitted))
         });
         let (address, (admitted, settings)) = match admitted {
@@ -330,7 +330,10 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         }
         let mut attempts = Attempts::default();
         loop {
-            let mut lease = match attempts.lease(&worker.pools, upstream, settings).await {
+            let mut lease = match attempts
+                .lease(&worker.pools, plan.admitted.gate(), settings)
+                .await
+            {
                 Ok(lease) => lease,
                 Err(answer) => return Box::pin(self.fail(answer, bodyless, &plan, log)).await,
             };
@@ -435,7 +438,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             facts: plan.request,
         };
         match exchange
-            .run(&worker, plan.admitted.upstream(), parts, log)
+            .run(&worker, plan.admitted.gate(), parts, log)
             .await
         {
             Ok(persistent) => Some(persistent),
@@ -493,6 +496,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
     /// Closes our side. With a deadline: what was answered before may fill the socket of a client
     /// that reads nothing.
     async fn close(&mut self) {
+        self.client.socket.mark_closing();
         if !self.timer.is_evicted() {
             self.timer.mark_busy();
             self.timer.set(SILENCE);

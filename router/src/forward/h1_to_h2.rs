@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use crate::http1::body::{self, BodyDecoder, Decoded, Event};
 use crate::http1::head::{Framing, Version};
 use crate::http1::rewrite::{self, FieldSink};
 use crate::timers::Timer;
-use crate::upstream::Upstream;
+use crate::upstream::Gate;
 use crate::worker::{MOST_BYTES, Worker};
 
 /// Pieces of a body up to this size are copied, so that they do not hold a whole buffer each.
@@ -77,7 +77,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> FromHttp1<'_, C> {
     pub(crate) async fn run(
         self,
         worker: &Worker,
-        upstream: &Arc<Upstream>,
+        gate: &Rc<Gate>,
         parts: &Parts,
         log: &mut Transaction,
     ) -> Result<bool, FromHttp1Error> {
@@ -93,7 +93,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> FromHttp1<'_, C> {
         };
         let request = (parts, self.framing.is_bodyless());
         let by = (worker, self.settings, self.timer);
-        let sent = http2_upstream::send(by, upstream, request, &mut client, log);
+        let sent = http2_upstream::send(by, gate, request, &mut client, log);
         let mut arrived = Box::pin(sent).await?;
         let absent = arrived.forbids_body || arrived.body.is_end_stream();
         if absent && !arrived.forbids_body {
@@ -130,7 +130,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> FromHttp1<'_, C> {
             .answer(&mut arrived, framed, (self.settings, self.timer), &mut sent)
             .await;
         log.transferred(None, arrived.upload.bytes, sent);
-        arrived.report((worker, self.settings), upstream, result.as_ref().err());
+        arrived.report((worker, self.settings), gate, result.as_ref().err());
         worker.buffers.give(client.out);
         result.map_err(FromHttp1Error::Begun)?;
         Ok(persistent)

@@ -1,7 +1,7 @@
 //! One stream of a client of HTTP/2 and its answer from an endpoint of HTTP/2.
 
 use std::future::poll_fn;
-use std::sync::Arc;
+use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use super::stream::{Failed, Reply};
 use crate::http1::head::Framing;
 use crate::http1::{is_forbidden_in_trailers, rewrite};
 use crate::timers::Timer;
-use crate::upstream::{Upload, Upstream};
+use crate::upstream::{Gate, Upload};
 use crate::worker::Worker;
 
 /// The client's stream during the exchange.
@@ -40,7 +40,7 @@ pub(crate) async fn forward(
     reply: &mut Reply,
     worker: &Worker,
     settings: &RequestSettings,
-    upstream: &Arc<Upstream>,
+    gate: &Rc<Gate>,
     log: &mut Transaction,
 ) -> Result<(), Failed> {
     let timer = worker.timers.stream_timer(log.account(worker));
@@ -55,8 +55,7 @@ pub(crate) async fn forward(
         expects: expects_continue(parts),
     };
     let by = (worker, settings, &timer);
-    let mut arrived =
-        http2_upstream::send(by, upstream, (parts, bodyless), &mut client, log).await?;
+    let mut arrived = http2_upstream::send(by, gate, (parts, bodyless), &mut client, log).await?;
     let mut response = Response::new(());
     *response.status_mut() = arrived.head.status;
     rewrite::response_fields(fields(&arrived.head.headers), response.headers_mut());
@@ -76,7 +75,7 @@ pub(crate) async fn forward(
         }
     };
     log.transferred(None, arrived.upload.bytes, sent);
-    arrived.report((worker, settings), upstream, result.as_ref().err());
+    arrived.report((worker, settings), gate, result.as_ref().err());
     result.map_err(Failed::Exchange)
 }
 

@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use crate::http1::response::Fault;
 use crate::http1::rewrite::{self, FieldSink, Forwarding};
 use crate::http1::target;
 use crate::timers::Timer;
-use crate::upstream::{Active, HostId, Place, Upstream};
+use crate::upstream::{Active, Gate, HostId, Place};
 use crate::worker::Worker;
 
 /// A request's head as HTTP/2 wants it (RFC 9113, section 8.3.1). Fields follow the same policy as
@@ -88,7 +88,7 @@ impl Arrived {
     pub(crate) fn report(
         &self,
         (worker, settings): (&Worker, &RequestSettings),
-        upstream: &Arc<Upstream>,
+        gate: &Rc<Gate>,
         failure: Option<&Failure>,
     ) {
         let verdict = verdict(
@@ -99,7 +99,7 @@ impl Arrived {
         );
         worker
             .pools
-            .report(upstream, &self.active, self.host, verdict, settings);
+            .report(&gate.upstream, &self.active, self.host, verdict, settings);
     }
 
     pub(crate) fn is_upload_blocked(&self) -> bool {
@@ -157,7 +157,7 @@ enum Broken {
 /// a request without a body that died before an answer is sent once more if that is safe.
 pub(crate) async fn send(
     (worker, settings, timer): (&Worker, &RequestSettings, &Timer),
-    upstream: &Arc<Upstream>,
+    gate: &Rc<Gate>,
     (parts, bodyless): (&Parts, bool),
     source: &mut impl Source,
     log: &mut Transaction,
@@ -167,7 +167,7 @@ pub(crate) async fn send(
     loop {
         let lease = tokio::select! {
             biased;
-            lease = attempts.lease_http2(&worker.pools, upstream, settings) => lease?,
+            lease = attempts.lease_http2(&worker.pools, gate, settings) => lease?,
             () = poll_fn(|cx| source.poll_gone(cx)) => {
                 return Err(Failed::Exchange(Failure::ClientGone));
             }
@@ -181,7 +181,7 @@ pub(crate) async fn send(
             });
             worker
                 .pools
-                .report(upstream, &lease.active, log.host, verdict, settings);
+                .report(&gate.upstream, &lease.active, log.host, verdict, settings);
         };
         let (error, unread) = match lease.place.open(request, bodyless) {
             Ok((answer, mut out)) => {

@@ -15,7 +15,7 @@ use crate::observe::access_log::{Record, RequestLine};
 use crate::observe::metrics::{ClientProtocol, UpstreamConnection};
 use crate::route::RouteTarget;
 use crate::settings::Settings;
-use crate::upstream::HostId;
+use crate::upstream::{Gate, HostId};
 use crate::worker::{ClientSocket, Worker};
 
 /// One request, from its head's last byte to its answer's.
@@ -31,7 +31,7 @@ pub(crate) struct Transaction {
     status: u16,
     reason: Option<&'static str>,
     request_bytes: u64,
-    response_bytes: u64,
+    pub(super) response_bytes: u64,
 }
 
 impl Transaction {
@@ -134,8 +134,9 @@ impl Transaction {
         host: &str,
         socket: &ClientSocket,
         worker: &Worker,
-    ) {
-        socket.charge_to(self.account.insert(worker.pools.account(&target.upstream)));
+    ) -> Rc<Gate> {
+        let gate = worker.pools.gate(&target.upstream);
+        socket.charge_to(self.account.insert(Rc::clone(&gate.account)));
         self.host = HostId::of(host);
         if !target.policy.is_empty() && Edits::are_needed_for(&target.policy) {
             Rc::make_mut(self.edits.get_or_insert_default()).policy = target.policy.clone();
@@ -143,6 +144,7 @@ impl Transaction {
         if let Some(record) = &mut self.record {
             record.routed(&target.upstream.tenant, &target.upstream.name);
         }
+        gate
     }
 
     /// A connection for it has been found.

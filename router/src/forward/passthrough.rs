@@ -37,7 +37,8 @@ const RELAYED: u16 = 200;
 pub(crate) struct Passing {
     pub(crate) tcp: ClientSocket,
     pub(crate) peer: SocketAddr,
-    pub(crate) local: SocketAddr,
+    /// The address that the client connected to, if a load balancer named one.
+    pub(crate) local: Option<SocketAddr>,
     /// The server name in the ClientHello.
     pub(crate) name: Box<str>,
     /// Everything that was read from the client so far.
@@ -52,8 +53,8 @@ pub(crate) async fn serve(mut client: Passing, target: Arc<RouteTarget>, worker:
     if settings.access_log {
         log.passed(client.peer, &client.name);
     }
-    log.routed(&target, &client.name, &client.tcp, &worker);
-    let admitted = policy::admit(&worker, settings, &target, client.peer.ip(), Framing::None);
+    let gate = log.routed(&target, &client.name, &client.tcp, &worker);
+    let admitted = policy::admit(&gate, settings, &target, client.peer.ip(), Framing::None);
     drop(target);
     let result = match admitted {
         Ok((admitted, settings)) => {
@@ -70,6 +71,7 @@ pub(crate) async fn serve(mut client: Passing, target: Arc<RouteTarget>, worker:
         let sent = client.tcp.tcp().try_write(&alert).unwrap_or(0);
         log.answered(&worker, answer, sent);
     }
+    client.tcp.count_sent(log.response_bytes);
     log.end(&worker);
 }
 
@@ -83,9 +85,10 @@ async fn forward(
     let mut opening = std::mem::take(&mut client.hello);
     let hello_bytes = opening.len() as u64;
     if upstream.protocol.sends_proxy_header() {
+        let local = client.local.or_else(|| client.tcp.tcp().local_addr().ok());
         let addresses = Addresses {
             source: client.peer,
-            destination: client.local,
+            destination: local.ok_or(Failure::ClientGone.answer())?,
         };
         opening.splice(..0, proxy_protocol::write(Some(addresses)));
     }
@@ -93,7 +96,7 @@ async fn forward(
     let mut attempts = Attempts::default();
     let (mut lease, reply) = loop {
         // Boxed: an open connection does not need the room.
-        let mut lease = Box::pin(attempts.lease(&worker.pools, upstream, settings)).await?;
+        let mut lease = Box::pin(attempts.lease(&worker.pools, admitted.gate(), settings)).await?;
         log.attempted(worker, lease.address(), false);
         timer.set(settings.timeouts().handshake);
         let reply = open(&mut lease.stream, &opening, &timer).await;

@@ -13,9 +13,8 @@ use crate::http1::head::Framing;
 use crate::limits::clients::{ClientLimit, ClientPermit};
 use crate::route::RouteTarget;
 use crate::settings::Settings;
-use crate::traffic::EPOCH;
-use crate::upstream::Admitted;
-use crate::worker::Worker;
+use crate::traffic::nanoseconds;
+use crate::upstream::{Admitted, Gate};
 
 /// The settings of one admitted request: the operator's, as its route narrows them.
 pub(crate) struct RequestSettings {
@@ -57,7 +56,7 @@ pub(crate) fn check(
 /// Admits a request. The client's limits come first, so that a client over them does not use up its tenant's.
 #[inline]
 pub(super) fn admit(
-    worker: &Worker,
+    gate: &Rc<Gate>,
     operator: Rc<Settings>,
     target: &RouteTarget,
     client: IpAddr,
@@ -68,7 +67,7 @@ pub(super) fn admit(
         true => None,
         false => Some(admit_client(&operator, target, client)?),
     };
-    let admitted = worker.pools.admit(&target.upstream, &operator)?;
+    let admitted = gate.request(&operator)?;
     Ok((admitted, RequestSettings { operator, route }))
 }
 
@@ -78,7 +77,7 @@ fn admit_client(
     target: &RouteTarget,
     client: IpAddr,
 ) -> Result<Box<RouteSettings>, Answer> {
-    let now = u64::try_from(EPOCH.elapsed().as_nanos()).unwrap_or(u64::MAX / 2);
+    let now = nanoseconds();
     let clients = &target.upstream.owner.clients;
     Ok(Box::new(RouteSettings {
         _permit: clients.admit(&target.host, &target.policy, client, now)?,

@@ -1,6 +1,7 @@
 //! Answers that the router gives itself. They name nothing of what lies behind it.
 
 use bytes::{Bytes, BytesMut};
+use config::router::ErrorPage;
 use http::StatusCode;
 
 use crate::error_pages::ErrorPages;
@@ -55,9 +56,13 @@ impl Answer {
             true => format!("retry-after: {RETRY_AFTER}\r\n"),
             false => String::new(),
         };
+        let (name, value) = ErrorPage::HEADER;
+        let mark = pages
+            .get(self.status)
+            .map_or_else(String::new, |_| format!("{name}: {value}\r\n"));
         let head = format!(
             "HTTP/1.1 {} {}\r\ndate: {date}\r\ncontent-type: {content_type}\r\n\
-             content-length: {}\r\n{retry}{connection}\r\n",
+             content-length: {}\r\n{retry}{mark}{connection}\r\n",
             self.status,
             phrase(self.status),
             body.len(),

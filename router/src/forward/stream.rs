@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use config::route::UpstreamProtocol;
+use config::router::ErrorPage;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, DATE, RETRY_AFTER};
@@ -132,8 +133,8 @@ async fn forward(
     let path = path(parts)?;
     let address = log.client_address(&settings, client, fields(&parts.headers))?;
     let target = decide(&snapshot, &client.certificate, authority.name)?;
-    log.routed(target, authority.name, &client.socket, worker);
-    let (admitted, settings) = &policy::admit(worker, settings, target, address, framing)?;
+    let gate = log.routed(target, authority.name, &client.socket, worker);
+    let (admitted, settings) = &policy::admit(&gate, settings, target, address, framing)?;
     let _serving = client.socket.serving();
     reply.edits.clone_from(&log.edits);
     let upstream = admitted.upstream();
@@ -152,7 +153,7 @@ async fn forward(
             edits.apply_to_map(Message::Request, &mut parts.headers);
         }
         let body = (body, framing);
-        let over = h2_to_h2::forward(&parts, body, reply, worker, settings, upstream, log);
+        let over = h2_to_h2::forward(&parts, body, reply, worker, settings, &gate, log);
         // Boxed, so that the usual stream's task stays small.
         return Box::pin(over).await;
     }
@@ -165,7 +166,7 @@ async fn forward(
     let mut attempts = Attempts::default();
     let mut body = Some(body);
     loop {
-        let mut lease = attempts.lease(&worker.pools, upstream, settings).await?;
+        let mut lease = attempts.lease(&worker.pools, &gate, settings).await?;
         log.attempted(worker, lease.address(), lease.reused);
         let timer = worker.timers.stream_timer(log.account(worker));
         let mut exchange = StreamExchange::new(
@@ -237,6 +238,10 @@ impl Reply {
         }
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         headers.insert(CONTENT_LENGTH, body.len().into());
+        if worker.settings().error_pages.get(answer.status).is_some() {
+            let (name, value) = ErrorPage::HEADER;
+            headers.insert(name, HeaderValue::from_static(value));
+        }
         if answer.limited {
             headers.insert(RETRY_AFTER, HeaderValue::from_static(respond::RETRY_AFTER));
         }

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::os::fd::AsFd;
+use std::time::Duration;
 
 use nix::sys::socket::getsockopt;
 use nix::{getsockopt_impl, libc, sockopt_impl};
@@ -15,6 +16,9 @@ const RECEIVE_BYTES: usize = 128 << 10;
 
 /// What a transfer is charged while its receiver is behind: the endpoint's socket or HTTP/2 window, and the router's own buffers.
 pub(crate) const TRANSFER_BYTES: usize = 512 << 10;
+
+/// How long the kernel keeps a closed socket whose peer takes nothing.
+const ORPHAN_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Counters = [u32; 6];
 
@@ -42,4 +46,14 @@ pub(crate) fn queued_bytes(socket: &impl AsFd) -> usize {
     getsockopt(socket, MemoryInfo).map_or(0, |[received, .., unacknowledged]| {
         received as usize + unacknowledged as usize
     })
+}
+
+/// The memory of a socket's send queue.
+pub(crate) fn unsent_bytes(socket: &impl AsFd) -> usize {
+    getsockopt(socket, MemoryInfo).map_or(0, |[.., unacknowledged]| unacknowledged as usize)
+}
+
+/// For a socket that is about to be closed.
+pub(crate) fn limit_orphan_time(socket: &impl AsFd) -> io::Result<()> {
+    SockRef::from(socket).set_tcp_user_timeout(Some(ORPHAN_TIMEOUT))
 }

@@ -23,6 +23,15 @@ impl Slots {
         self.0.fetch_update(Relaxed, Relaxed, next).is_ok()
     }
 
+    pub(crate) fn taken(&self) -> u32 {
+        self.0.load(Relaxed)
+    }
+
+    /// Changes how many slots another process holds, whatever the limit.
+    pub(crate) fn adjust(&self, before: u32, after: u32) {
+        self.0.fetch_add(after.wrapping_sub(before), Relaxed);
+    }
+
     pub(crate) fn release(&self) {
         self.0.fetch_sub(1, Relaxed);
     }
@@ -44,8 +53,13 @@ impl Rate {
     }
 
     /// When the bucket is full again.
-    pub(super) fn full_at(&self) -> u64 {
+    pub(crate) fn full_at(&self) -> u64 {
         self.0.load(Relaxed)
+    }
+
+    /// Continues the bucket of another process, which is full again after `refill` nanoseconds.
+    pub(crate) fn inherit(&self, refill: u64, now: u64) {
+        self.0.fetch_max(now + refill.min(SECOND), Relaxed);
     }
 
     /// Returns the token of a request that another limit rejected.

@@ -10,7 +10,7 @@ use rustls::{HandshakeKind, ProtocolVersion};
 
 use super::{proxied, refused_names};
 use crate::forward::passthrough::{self, Passing};
-use crate::forward::{self, Batched, Client, passthrough_route};
+use crate::forward::{self, Batched, Client};
 use crate::host::Host;
 use crate::observe::access_log::Tls;
 use crate::observe::metrics::Handshake;
@@ -22,27 +22,33 @@ use crate::worker::{ClientSocket, Worker};
 type Served = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Serves one connection. Each phase is boxed and takes only the memory that it needs itself: most connections are idle.
-pub(crate) async fn serve(tcp: ClientSocket, peer: SocketAddr, worker: Rc<Worker>) {
-    let served = Box::pin(establish(tcp, peer, worker)).await;
+pub(crate) async fn serve(tcp: ClientSocket, peer: SocketAddr, port: u16, worker: Rc<Worker>) {
+    let served = Box::pin(establish(tcp, peer, port, worker)).await;
     if let Some(served) = served {
         served.await;
     }
 }
 
 /// Shakes hands, and gives what serves the client from then on.
-async fn establish(mut tcp: ClientSocket, peer: SocketAddr, worker: Rc<Worker>) -> Option<Served> {
+async fn establish(
+    mut tcp: ClientSocket,
+    peer: SocketAddr,
+    port: u16,
+    worker: Rc<Worker>,
+) -> Option<Served> {
     let timer = tcp.timer();
     let (peer, local) = match proxied::read(&mut tcp, peer, &worker, &timer).await.ok()? {
-        Some(named) => (named.source, named.destination),
-        None => (peer, tcp.tcp().local_addr().ok()?),
+        Some(named) => (named.source, Some(named.destination)),
+        None => (peer, None),
     };
     timer.set(worker.snapshot().settings.timeouts.handshake);
     let hello = step(Hello::read(&mut tcp), peer, &timer, &worker).await?;
     let passthrough = hello.with_server_name(|name| {
         let snapshot = worker.snapshot();
         let target = snapshot.routes.lookup(&Host::parse(name).ok()?)?;
-        tcp.charge_to(&worker.pools.account(&target.upstream));
-        passthrough_route(&snapshot, name).map(|it| (Arc::clone(it), name.into()))
+        tcp.charge_to(&worker.pools.gate(&target.upstream).account);
+        let is_passthrough = target.upstream.protocol.is_passthrough();
+        is_passthrough.then(|| (Arc::clone(target), name.into()))
     });
     if let Some((target, name)) = passthrough {
         let hello = hello.bytes;
@@ -81,7 +87,7 @@ async fn establish(mut tcp: ClientSocket, peer: SocketAddr, worker: Rc<Worker>) 
     let client = Client {
         socket: tcp,
         peer,
-        local_port: local.port(),
+        local_port: local.map_or(port, |it| it.port()),
         certificate: accepted.certificate,
         trusted: worker.snapshot().settings.trusts(peer.ip()),
         tls,

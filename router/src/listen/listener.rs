@@ -123,14 +123,16 @@ pub(crate) async fn serve<F>(
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
-                if !make_room(&worker, &mut warnings).await || stream.set_nodelay(true).is_err() {
+                if !make_room(&worker, &mut warnings).await {
                     continue;
                 }
                 let (socket, open) = worker.open_connection(stream, kind);
                 let served = handle(socket, peer, Rc::clone(&worker));
                 tokio::task::spawn_local(async move {
                     served.await;
-                    drop(open);
+                    if open.socket.is_behind() {
+                        Box::pin(open.finish_sending()).await;
+                    }
                 });
             }
             Err(error) if is_of_one_connection(&error) => {}

@@ -1,8 +1,10 @@
 //! The access log: one line of JSON per request, formatted off the request path.
 //!
 //! A worker fills a [`Record`], pushes it to its own [`Logger`] and goes on. Full batches go through
-//! a bounded queue to one log thread, which emits them as tracing events of the target `access`.
+//! a bounded queue to one log thread, which writes them as JSON, or as tracing events for the text format.
 //! When the log cannot keep up, records beyond a tenant's share are dropped and counted; requests never wait for it.
+
+mod value;
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -12,11 +14,11 @@ use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError, sync_cha
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
-use daemon::timestamp::rfc3339;
-
+use super::logging::Output;
 use super::metrics::{ClientProtocol, Shard};
 use crate::limits::{Account, Claim, Shared};
 use crate::traffic::Dropped;
+use value::{Timestamps, Value as _};
 
 /// Target of the tracing events, and so the value of `target` in each line.
 pub const TARGET: &str = "access";
@@ -138,6 +140,21 @@ impl Part {
     }
 }
 
+/// Appends a line of JSON to `$json` or, if that is `None`, emits a tracing event.
+macro_rules! emit {
+    ($json:expr, target: $target:expr, $($name:ident = $value:expr,)*) => {
+        if let Some(out) = $json {
+            let start = out.len();
+            $($value.write(concat!(",\"", stringify!($name), "\":"), out);)*
+            $target.write(",\"target\":", out);
+            out[start] = b'{';
+            out.extend_from_slice(b"}\n");
+        } else {
+            tracing::info!(target: $target, $($name = $value.traced(),)*);
+        }
+    };
+}
+
 impl Record {
     /// A record of a request that begins. Long strings are cut, and the line says so.
     pub fn new(
@@ -207,8 +224,8 @@ impl Record {
         self.parts.upstream = Part::append(&mut self.text, upstream.as_bytes(), NAME_LIMIT, cut);
     }
 
-    /// Emits the record as a tracing event; `text` holds its strings.
-    fn emit(&self, text: &[u8]) {
+    /// Emits the record; `text` holds its strings.
+    fn emit(&self, text: &[u8], timestamps: &mut Timestamps, json: Option<&mut Vec<u8>>) {
         let part = |part: Part| part.of(text);
         let (method, host, path) = (
             part(self.parts.method),
@@ -218,12 +235,12 @@ impl Record {
         let (tenant, upstream) = (part(self.parts.tenant), part(self.parts.upstream));
         let user_agent = part(self.parts.user_agent);
         let (request_id, traceparent) = (part(self.parts.request_id), part(self.parts.traceparent));
-        let time = rfc3339(self.time);
         let microseconds = u64::try_from(self.duration.as_micros()).unwrap_or(u64::MAX);
-        tracing::info!(
+        emit!(
+            json,
             target: TARGET,
-            time = time.as_str(),
-            client = %self.client,
+            time = timestamps.format(self.time),
+            client = self.client,
             protocol = self.protocol.label(),
             tls = self.tls.map(|tls| tls.version),
             sni = self.tls.map(|tls| tls.sni),
@@ -238,7 +255,7 @@ impl Record {
             duration_us = microseconds,
             tenant = tenant.as_deref(),
             upstream = upstream.as_deref(),
-            endpoint = self.endpoint.map(tracing::field::display),
+            endpoint = self.endpoint,
             reused = self.endpoint.map(|_| self.reused),
             retries = (self.retries != 0).then_some(self.retries),
             user_agent = user_agent.as_deref(),
@@ -268,9 +285,19 @@ impl Batch {
         }
     }
 
-    fn emit(&self) {
+    fn emit(&self, output: &Output) {
+        let mut json = output.is_json().then(|| Vec::with_capacity(1024));
+        let mut timestamps = Timestamps::default();
         for (start, record) in &self.records {
-            record.emit(&self.text[*start as usize..]);
+            record.emit(
+                &self.text[*start as usize..],
+                &mut timestamps,
+                json.as_mut(),
+            );
+            if let Some(line) = &mut json {
+                output.write_line(line);
+                line.clear();
+            }
         }
     }
 }
@@ -377,17 +404,17 @@ pub struct AccessLog {
 }
 
 impl AccessLog {
-    /// Starts the log thread. `written` is called after each run of batches, to flush the output.
+    /// Starts the log thread.
     ///
     /// # Errors
     /// The thread cannot be started.
-    pub fn start(written: impl FnMut() + Send + 'static) -> std::io::Result<Self> {
+    pub fn start(output: Output) -> std::io::Result<Self> {
         let (queue, batches) = sync_channel(QUEUE);
         let (alive, ended) = sync_channel(1);
         std::thread::Builder::new()
             .name("access-log".to_owned())
             .spawn(move || {
-                run(&batches, written);
+                run(&batches, &output);
                 drop(alive);
             })?;
         Ok(Self { queue, ended })
@@ -412,18 +439,18 @@ impl AccessLog {
     }
 }
 
-fn run(queue: &Receiver<Message>, mut written: impl FnMut()) {
+fn run(queue: &Receiver<Message>, output: &Output) {
     while let Ok(first) = queue.recv() {
         let mut next = Ok(first);
         loop {
             match next {
-                Ok(Message::Batch(batch)) => batch.emit(),
+                Ok(Message::Batch(batch)) => batch.emit(output),
                 Err(TryRecvError::Empty) => break,
-                Ok(Message::Finish) | Err(TryRecvError::Disconnected) => return written(),
+                Ok(Message::Finish) | Err(TryRecvError::Disconnected) => return output.flush(),
             }
             next = queue.try_recv();
             if matches!(next, Err(TryRecvError::Empty)) {
-                written();
+                output.flush();
                 std::thread::sleep(REST);
                 next = queue.try_recv();
             }
@@ -457,20 +484,32 @@ mod tests {
 
     /// What the log thread would write for the records.
     fn written(records: Vec<Record>) -> Vec<serde_json::Value> {
-        let output = Output::memory();
-        let layer = access_layer(LogFormat::Json, output.clone());
-        let subscriber = tracing_subscriber::registry().with(layer);
+        let text = formatted(records, LogFormat::Json);
+        text.lines()
+            .map(|line| serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}")))
+            .collect()
+    }
+
+    fn formatted(records: Vec<Record>, format: LogFormat) -> String {
+        let output = Output::memory(format);
+        let subscriber = tracing_subscriber::registry().with(access_layer(output.clone()));
         let (queue, batches) = sync_channel(QUEUE);
         let mut logger = LogSender(queue).logger(Arc::default());
         records
             .into_iter()
             .for_each(|record| logger.push(record, &Rc::default()));
         drop(logger);
-        tracing::subscriber::with_default(subscriber, || run(&batches, || {}));
-        let text = String::from_utf8(output.contents()).expect("JSON is UTF-8");
-        text.lines()
-            .map(|line| serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}")))
-            .collect()
+        tracing::subscriber::with_default(subscriber, || run(&batches, &output));
+        String::from_utf8(output.contents()).unwrap()
+    }
+
+    #[test]
+    fn the_text_format_has_the_fields_too() {
+        let text = formatted(vec![record(RequestLine::default())], LogFormat::Text);
+        assert!(
+            text.contains(r#"client=192.0.2.7:4711 protocol="h2" tls="1.3""#),
+            "{text}"
+        );
     }
 
     #[test]
@@ -608,12 +647,12 @@ mod tests {
 
     #[test]
     fn finish_writes_what_was_handed_over() {
-        let (sent, count) = sync_channel(8);
-        let log = AccessLog::start(move || sent.try_send(()).unwrap_or(())).unwrap();
+        let output = Output::memory(LogFormat::Json);
+        let log = AccessLog::start(output.clone()).unwrap();
         let mut logger = log.sender().logger(Arc::default());
         logger.push(record(RequestLine::default()), &Rc::default());
         logger.flush();
         log.finish(Duration::from_secs(10));
-        assert!(count.try_recv().is_ok());
+        assert!(output.contents().ends_with(b"}\n"));
     }
 }

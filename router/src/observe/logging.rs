@@ -50,16 +50,14 @@ pub struct Logs {
 pub fn start(format: LogFormat, filter: Option<&str>) -> Result<Logs, LoggingError> {
     let environment = std::env::var(EnvFilter::DEFAULT_ENV).ok();
     let filter = filter.or(environment.as_deref()).map(with_present_names);
-    let output = Output::stdout();
-    let layer = access_layer(format, output.clone());
+    let output = Output::stdout(format);
+    let layer = access_layer(output.clone());
     let apart = Apart {
         target: access_log::TARGET,
         layer,
     };
     let diagnostics = logging::start(format, filter.as_deref(), Some(apart))?;
-    // Whoever reads the access log may go away; the router stays.
-    let flushed = output.clone();
-    let access = AccessLog::start(move || drop(flushed.lock().flush()))?;
+    let access = AccessLog::start(output.clone())?;
     Ok(Logs {
         access,
         output,
@@ -103,22 +101,18 @@ impl Logs {
     }
 }
 
-/// The layer that writes events of the access log, and only them.
-pub(super) fn access_layer<S>(format: LogFormat, output: Output) -> Box<dyn Layer<S> + Send + Sync>
+/// The layer that writes the access log as text, and no other events.
+pub(super) fn access_layer<S>(output: Output) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: Subscriber + for<'span> LookupSpan<'span>,
 {
     // The configuration, which may name a file, is read after the layers are built.
-    let layers = [false, true].map(|terminal| formatted(format, output.clone(), terminal));
+    let layers = [false, true].map(|terminal| formatted(output.clone(), terminal));
     Vec::from(layers).boxed()
 }
 
 /// Writes the events while the output is, or is not, a terminal.
-fn formatted<S>(
-    format: LogFormat,
-    output: Output,
-    terminal: bool,
-) -> Box<dyn Layer<S> + Send + Sync>
+fn formatted<S>(output: Output, terminal: bool) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: Subscriber + for<'span> LookupSpan<'span>,
 {
@@ -128,12 +122,6 @@ where
         .with_ansi(terminal)
         .with_level(false)
         .without_time();
-    let layer = if format.is_json(terminal) {
-        let json = layer.json().flatten_event(true);
-        json.with_current_span(false).with_span_list(false).boxed()
-    } else {
-        layer.boxed()
-    };
     let only = filter_fn(move |event| {
         event.target() == access_log::TARGET && is_terminal.load(Relaxed) == terminal
     });
@@ -142,9 +130,10 @@ where
         .boxed()
 }
 
-/// A buffered output that the access log's layer writes and its thread flushes.
+/// A buffered output that the access log's thread writes and flushes.
 #[derive(Clone)]
 pub struct Output {
+    format: LogFormat,
     sink: Arc<Mutex<BufWriter<Sink>>>,
     is_terminal: Arc<AtomicBool>,
 }
@@ -170,13 +159,14 @@ impl Write for Stdout {
 }
 
 impl Output {
-    fn stdout() -> Self {
+    fn stdout(format: LogFormat) -> Self {
         let sink = Sink::Stdout(Lossy::new(Stdout, &UNWRITTEN));
-        Self::new(sink, io::stdout().is_terminal())
+        Self::new(format, sink, io::stdout().is_terminal())
     }
 
-    fn new(sink: Sink, is_terminal: bool) -> Self {
+    fn new(format: LogFormat, sink: Sink, is_terminal: bool) -> Self {
         Self {
+            format,
             sink: Arc::new(Mutex::new(BufWriter::with_capacity(64 * 1024, sink))),
             is_terminal: Arc::new(AtomicBool::new(is_terminal)),
         }
@@ -201,6 +191,19 @@ impl Output {
         }
     }
 
+    pub(super) fn is_json(&self) -> bool {
+        self.format.is_json(self.is_terminal.load(Relaxed))
+    }
+
+    /// The sink counts what it cannot write.
+    pub(super) fn write_line(&self, line: &[u8]) {
+        let _ = self.lock().write_all(line);
+    }
+
+    pub(super) fn flush(&self) {
+        let _ = self.lock().flush();
+    }
+
     fn reopen(&self) {
         if let Sink::File(file) = self.lock().get_mut() {
             let file = file.output();
@@ -217,15 +220,13 @@ impl Output {
     }
 
     #[cfg(test)]
-    pub(super) fn memory() -> Self {
-        Self::new(Sink::Memory(Vec::new()), false)
+    pub(super) fn memory(format: LogFormat) -> Self {
+        Self::new(format, Sink::Memory(Vec::new()), false)
     }
 
     #[cfg(test)]
     pub(super) fn contents(&self) -> Vec<u8> {
-        let mut writer = self.lock();
-        writer.flush().unwrap();
-        match writer.get_ref() {
+        match self.lock().get_ref() {
             Sink::Memory(bytes) => bytes.clone(),
             Sink::Stdout(_) | Sink::File(_) => Vec::new(),
         }

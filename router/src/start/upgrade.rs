@@ -12,6 +12,7 @@
 //!   tells systemd the new main PID
 //!                                 Done ---------->    is the main process
 //!   stops accepting, drains
+//!                             InFlight ---------->    counts those requests against the limits
 //! ```
 //!
 //! The old process accepts clients until `Ready`. After any failure before that, it ends the new process, opens the
@@ -21,6 +22,7 @@ mod channel;
 mod predecessor;
 mod requests;
 mod successor;
+mod usage;
 
 use std::collections::{BTreeSet, HashSet};
 use std::path::Path;

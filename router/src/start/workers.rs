@@ -119,6 +119,7 @@ pub(super) fn start(
                     for socket in &sockets {
                         listen::probe_clients(socket, config.timeouts.client_keepalive)?;
                         buffers::limit_unsent(socket)?;
+                        socket2::SockRef::from(socket).set_tcp_nodelay(true)?;
                     }
                     Ok(sockets)
                 })
@@ -202,12 +203,13 @@ fn run(
             )));
         }
         for listener in https {
+            let port = listener.local_addr()?.port();
             let listener = TcpListener::from_std(listener)?;
             accepting.push(tokio::task::spawn_local(listen::serve(
                 listener,
                 Listener::Https,
                 Rc::clone(&worker),
-                listen::serve_https,
+                move |tcp, peer, worker| listen::serve_https(tcp, peer, port, worker),
             )));
         }
         let mut ticks = tokio::time::interval(TICK);

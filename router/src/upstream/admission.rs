@@ -16,7 +16,7 @@ use crate::limits::{
 };
 use crate::observe::metrics::Shard;
 use crate::settings::Settings;
-use crate::traffic::EPOCH;
+use crate::traffic::{EPOCH, nanoseconds};
 
 /// The gates of one worker.
 pub(crate) struct Admission {
@@ -33,8 +33,8 @@ struct WorkerLoad {
 
 /// One worker's access to one upstream. Requests hold this instead of the shared reference count.
 pub(crate) struct Gate {
-    upstream: Arc<Upstream>,
-    pub(super) account: Rc<Account>,
+    pub(crate) upstream: Arc<Upstream>,
+    pub(crate) account: Rc<Account>,
     worker: Rc<WorkerLoad>,
 }
 
@@ -159,14 +159,6 @@ impl Gate {
         ]
     }
 
-    /// The counters of the tenant and of the upstream.
-    fn usage(&self) -> [&Usage; 2] {
-        [
-            &self.upstream.owner.usage,
-            self.upstream.usage.get_or_init(Arc::default),
-        ]
-    }
-
     fn permit(
         self: &Rc<Self>,
         resource: Resource,
@@ -179,7 +171,7 @@ impl Gate {
         };
         for (level, limit) in limits.into_iter().enumerate() {
             let Some(limit) = limit else { continue };
-            permit.taken[level] = resource.slots(self.usage()[level]).take(limit);
+            permit.taken[level] = resource.slots(self.upstream.usage_at(level)).take(limit);
             if !permit.taken[level] {
                 return Err(self.reject(resource.limits()[level]));
             }
@@ -191,14 +183,14 @@ impl Gate {
         if of_tenant.is_none() && of_upstream.is_none() {
             return Ok(());
         }
-        let now = u64::try_from(EPOCH.elapsed().as_nanos()).unwrap_or(u64::MAX / 2);
-        let [tenant, upstream] = self.usage();
-        if of_upstream.is_some_and(|rate| !upstream.rate.take(rate, now)) {
+        let now = nanoseconds();
+        let bucket = |level| &self.upstream.usage_at(level).rate;
+        if of_upstream.is_some_and(|rate| !bucket(1).take(rate, now)) {
             return Err(self.reject(Limit::UpstreamRate));
         }
-        if of_tenant.is_some_and(|rate| !tenant.rate.take(rate, now)) {
+        if of_tenant.is_some_and(|rate| !bucket(0).take(rate, now)) {
             if let Some(rate) = of_upstream {
-                upstream.rate.refund(rate);
+                bucket(1).refund(rate);
             }
             return Err(self.reject(Limit::TenantRate));
         }
@@ -231,6 +223,10 @@ impl Resource {
 }
 
 impl Admitted {
+    pub(crate) fn gate(&self) -> &Rc<Gate> {
+        &self.permit.gate
+    }
+
     /// Where the request goes.
     pub(crate) fn upstream(&self) -> &Arc<Upstream> {
         &self.permit.gate.upstream
@@ -255,7 +251,9 @@ impl Drop for Admitted {
 impl Drop for Permit {
     fn drop(&mut self) {
         for level in (0..2).filter(|level| self.taken[*level]) {
-            self.resource.slots(self.gate.usage()[level]).release();
+            self.resource
+                .slots(self.gate.upstream.usage_at(level))
+                .release();
         }
     }
 }

@@ -53,6 +53,10 @@ impl Blame {
             .update(|it| it || self.failed.borrow().contains(&host));
     }
 
+    pub(super) fn is_suspect(&self) -> bool {
+        !self.failed.borrow().is_empty()
+    }
+
     pub(super) fn is_proven(&self) -> bool {
         self.is_proven.get()
     }

@@ -11,6 +11,7 @@ use tokio_rustls::TlsConnector;
 
 use super::endpoint::Endpoint;
 use super::presence;
+use super::read_ahead::ReadAhead;
 use super::stream::Stream;
 use crate::limits::{Limit, buffers};
 use crate::proxy_protocol;
@@ -95,7 +96,7 @@ pub(crate) async fn connect(
             Wanted::Http2 => &tls.http2,
         };
         let stream = TlsConnector::from(config.clone())
-            .connect(tls.server_name.clone(), tcp)
+            .connect(tls.server_name.clone(), ReadAhead::new(tcp))
             .await
             .map_err(ConnectError::Tls)?;
         if wanted == Wanted::Http2 && stream.get_ref().1.alpn_protocol() != Some(b"h2") {

@@ -70,6 +70,14 @@ impl Upstream {
         }
     }
 
+    /// The counters of its tenant at level 0, and its own at level 1.
+    pub(crate) fn usage_at(&self, level: usize) -> &Usage {
+        match level {
+            0 => &self.owner.usage,
+            _ => self.usage.get_or_init(Arc::default),
+        }
+    }
+
     /// Whether its last attempts have all failed.
     pub fn is_failing(&self) -> bool {
         self.failures.load(Relaxed) >= FAILING

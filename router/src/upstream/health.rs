@@ -28,6 +28,7 @@ use registry_client::types::Check;
 use self::probe::{ProbeError, probe};
 use self::schedule::{Change, Schedule};
 use super::Endpoint;
+use crate::limits::may_log;
 use crate::observe::metrics::Metrics;
 
 /// Checks that are under way at once. More are late, not lost: endpoints keep their last state. One
@@ -151,7 +152,7 @@ async fn run(
                     }
                 };
                 if let Some(id) = checks.remove(&task)
-                    && let Some(change) = schedule.finished(id, outcome.is_ok(), now())
+                    && let Some(change) = schedule.finished(id, outcome.is_ok(), now()) && may_log(&change.tenant)
                 {
                     log(&change, outcome.err());
                 }
@@ -164,14 +165,15 @@ async fn run(
 
 fn log(change: &Change, error: Option<ProbeError>) {
     let Change {
+        tenant,
         host,
         endpoint,
         failures,
     } = change;
     match error {
         Some(error) => {
-            tracing::warn!(%host, %endpoint, failures, %error, "endpoint is unhealthy and is skipped");
+            tracing::warn!(%tenant, %host, %endpoint, failures, %error, "endpoint is unhealthy and is skipped");
         }
-        None => tracing::info!(%host, %endpoint, "endpoint is healthy again"),
+        None => tracing::info!(%tenant, %host, %endpoint, "endpoint is healthy again"),
     }
 }

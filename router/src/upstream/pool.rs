@@ -18,7 +18,7 @@ use std::task::{Context, Poll, Waker};
 use hashbrown::HashMap;
 use tokio::io::{AsyncRead, ReadBuf};
 
-use super::admission::{Admission, Admitted, Descriptor, Permit};
+use super::admission::{Admission, Descriptor, Gate, Permit};
 use super::balance::{Balance, LeastOfTwo, Load, Weighted};
 use super::blame::Blame;
 use super::connect::{ConnectError, Wanted, connect};
@@ -38,6 +38,8 @@ pub(crate) struct Pools {
     metrics: Arc<Shard>,
     admission: Admission,
     random: Cell<u64>,
+    /// Whether an endpoint may have failed its last request.
+    has_suspects: Cell<bool>,
     /// By id, as are `endpoints`. Both hold what is in use or was lately, and nothing else, so that
     /// walking over them costs what the traffic is and not what there are routes.
     upstreams: RefCell<HashMap<u64, UpstreamState>>,
@@ -117,14 +119,15 @@ impl Pools {
             timers,
             metrics,
             random: Cell::new(seed | 1),
+            has_suspects: Cell::new(false),
             upstreams: RefCell::default(),
             endpoints: RefCell::default(),
         }
     }
 
-    /// The account of an upstream's tenant.
-    pub(crate) fn account(&self, upstream: &Arc<Upstream>) -> Rc<Account> {
-        Rc::clone(&self.admission.gate(upstream).account)
+    /// Where requests for `upstream` are admitted.
+    pub(crate) fn gate(&self, upstream: &Arc<Upstream>) -> Rc<Gate> {
+        self.admission.gate(upstream)
     }
 
     /// The account of clients that have not named a tenant's host.
@@ -132,26 +135,17 @@ impl Pools {
         &self.admission.accounts.anonymous
     }
 
-    /// Admits a request for `upstream`, unless that would exceed a limit.
-    pub(crate) fn admit(
-        &self,
-        upstream: &Arc<Upstream>,
-        settings: &Settings,
-    ) -> Result<Admitted, Limit> {
-        self.admission.gate(upstream).request(settings)
-    }
-
-    /// A connection of HTTP/1.1 to the best endpoint of `upstream` that `tried` does not name.
+    /// A connection of HTTP/1.1 to the best endpoint that `tried` does not name.
     /// Endpoints that cannot be connected to are passed over and rest. `fresh` asks for a
     /// connection that has carried nothing yet.
     pub(crate) async fn http1(
         &self,
-        upstream: &Arc<Upstream>,
+        gate: &Rc<Gate>,
         settings: &Settings,
         tried: &mut Tried,
         fresh: bool,
     ) -> Result<Lease, NoEndpoint> {
-        let gate = self.admission.gate(upstream);
+        let upstream = &gate.upstream;
         let permit = gate.connection()?;
         let mut last = None;
         loop {
@@ -196,11 +190,11 @@ impl Pools {
     /// A place for a request of HTTP/2 to the best endpoint that `tried` does not name.
     pub(crate) async fn http2(
         &self,
-        upstream: &Arc<Upstream>,
+        gate: &Rc<Gate>,
         settings: &Settings,
         tried: &mut Tried,
     ) -> Result<Http2Lease, NoEndpoint> {
-        let gate = self.admission.gate(upstream);
+        let upstream = &gate.upstream;
         let mut last = None;
         loop {
             let Some(endpoint) = self.choose(upstream, settings, tried) else {
@@ -209,7 +203,7 @@ impl Pools {
             let active = endpoint.active();
             let place = endpoint
                 .http2
-                .place(&endpoint.endpoint, &gate, settings, &self.timers);
+                .place(&endpoint.endpoint, gate, settings, &self.timers);
             match Box::pin(place).await {
                 Ok((place, reused)) => {
                     if !reused {
@@ -294,6 +288,8 @@ impl Pools {
             });
             state.http2.sweep(now);
         }
+        self.has_suspects
+            .set(endpoints.values().any(|it| it.blame.is_suspect()));
         self.upstreams.borrow_mut().retain(|_, known| {
             !known.upstream.retired.get() && known.endpoints.iter().any(|it| it.is_awake(now))
         });

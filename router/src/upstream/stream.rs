@@ -8,12 +8,14 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
+use super::read_ahead::ReadAhead;
 use crate::fairness;
+use crate::limits::buffers;
 
 /// A connection to an endpoint.
 pub(crate) enum Stream {
     Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream<ReadAhead<TcpStream>>>),
 }
 
 impl Stream {
@@ -21,8 +23,14 @@ impl Stream {
     pub(super) fn tcp(&self) -> &TcpStream {
         match self {
             Self::Plain(tcp) => tcp,
-            Self::Tls(tls) => tls.get_ref().0,
+            Self::Tls(tls) => &tls.get_ref().0.io,
         }
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        let _ = buffers::limit_orphan_time(self.tcp());
     }
 }
 

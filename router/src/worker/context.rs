@@ -16,7 +16,7 @@ use crate::observe::access_log::Logger;
 use crate::observe::metrics::{Listener, Shard};
 use crate::settings::Settings;
 use crate::snapshot::Snapshot;
-use crate::timers::Timers;
+use crate::timers::{TICK, Timers};
 use crate::upstream::Pools;
 
 /// One core's share.
@@ -47,6 +47,7 @@ pub(crate) struct OpenConnection {
     worker: Rc<Worker>,
     kind: Listener,
     key: usize,
+    pub(crate) socket: ClientSocket,
 }
 
 impl Worker {
@@ -151,7 +152,15 @@ impl Worker {
             self.clients.borrow_mut().insert(socket.clone()),
         );
         self.metrics.connection(kind);
-        (socket, OpenConnection { worker, kind, key })
+        (
+            socket.clone(),
+            OpenConnection {
+                worker,
+                kind,
+                key,
+                socket,
+            },
+        )
     }
 
     /// Tells one connection to close, to make room. False if none can be spared.
@@ -189,6 +198,34 @@ impl Worker {
             self.pools.sweep();
             // Also when no request comes by: an old snapshot is not kept for long.
             drop(self.snapshot());
+        }
+    }
+}
+
+impl OpenConnection {
+    /// Keeps a finished connection charged to its tenant until the client has read most of the rest. Resets it after
+    /// `body_idle` without progress, or if it is evicted. A drain leaves the rest to the kernel.
+    pub(crate) async fn finish_sending(&self) {
+        let Self { worker, socket, .. } = self;
+        let timer = socket.timer();
+        let (mut least, mut deadline) = (usize::MAX, 0);
+        socket.end_output();
+        timer.set_blocked(false);
+        while !worker.is_draining()
+            && let Some(unsent) = socket.excess_unsent()
+        {
+            if unsent < least {
+                (least, deadline) = (
+                    unsent,
+                    worker.timers.later(worker.settings().timeouts.body_idle),
+                );
+            }
+            if timer.is_evicted() || worker.timers.now() >= deadline {
+                return socket.reset();
+            }
+            timer.mark_busy();
+            timer.set(4 * TICK);
+            timer.expired().await;
         }
     }
 }

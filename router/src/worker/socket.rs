@@ -5,7 +5,7 @@ use std::io::{self, IoSlice};
 use std::net::Shutdown;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use socket2::SockRef;
@@ -14,6 +14,9 @@ use tokio::net::TcpStream;
 
 use crate::limits::{Account, buffers};
 use crate::timers::Timer;
+
+/// What a closed socket may leave in the kernel, where no tenant pays for it.
+const MAX_ORPHANED: usize = 16 * 1024;
 
 /// A client's connection. Clones are the same connection.
 #[derive(Clone)]
@@ -25,6 +28,9 @@ struct State {
     account: RefCell<Rc<Account>>,
     requests: Cell<u32>,
     is_reset: Cell<bool>,
+    is_closing: Cell<bool>,
+    /// Bytes written.
+    sent: Cell<u64>,
 }
 
 /// Counts an admitted request on its connection until dropped.
@@ -39,6 +45,8 @@ impl ClientSocket {
             account: RefCell::new(Rc::clone(account)),
             requests: Cell::new(0),
             is_reset: Cell::new(false),
+            is_closing: Cell::new(false),
+            sent: Cell::new(0),
         }))
     }
 
@@ -74,6 +82,30 @@ impl ClientSocket {
 
     pub(super) fn queued_bytes(&self) -> usize {
         buffers::queued_bytes(&*self.tcp())
+    }
+
+    /// Whoever writes to [`Self::tcp`] directly must call this.
+    pub(crate) fn count_sent(&self, bytes: u64) {
+        self.0.sent.update(|it| it + bytes);
+    }
+
+    /// Whether closing it now would leave too much in the kernel. Takes no system call after a short response.
+    pub(crate) fn is_behind(&self) -> bool {
+        let is_discarded = self.0.is_reset.get() || self.0.timer.has_stalled();
+        !is_discarded && self.0.sent.get() > MAX_ORPHANED as u64 && self.excess_unsent().is_some()
+    }
+
+    pub(super) fn excess_unsent(&self) -> Option<usize> {
+        buffers::unsent_bytes(&*self.tcp()).checked_sub(MAX_ORPHANED)
+    }
+
+    /// The connection is dropped right after its shutdown, which then needs no system call.
+    pub(crate) fn mark_closing(&self) {
+        self.0.is_closing.set(true);
+    }
+
+    pub(super) fn end_output(&self) {
+        let _ = SockRef::from(&*self.tcp()).shutdown(Shutdown::Write);
     }
 
     /// Ends the connection in any state, and discards what is queued.
@@ -126,7 +158,9 @@ impl AsyncWrite for ClientSocket {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.tcp()).poll_write(cx, buf)
+        let written = ready!(Pin::new(&mut *self.tcp()).poll_write(cx, buf))?;
+        self.count_sent(written as u64);
+        Poll::Ready(Ok(written))
     }
 
     fn poll_write_vectored(
@@ -134,7 +168,9 @@ impl AsyncWrite for ClientSocket {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.tcp()).poll_write_vectored(cx, bufs)
+        let written = ready!(Pin::new(&mut *self.tcp()).poll_write_vectored(cx, bufs))?;
+        self.count_sent(written as u64);
+        Poll::Ready(Ok(written))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -146,6 +182,9 @@ impl AsyncWrite for ClientSocket {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.0.is_closing.get() {
+            return Poll::Ready(Ok(()));
+        }
         Pin::new(&mut *self.tcp()).poll_shutdown(cx)
     }
 }

@@ -322,6 +322,10 @@ fn an_error_page_is_reloaded_and_a_tenant_cannot_change_it() {
         let response = site.post(path, "/", &[], &[]).unwrap();
         assert_eq!((response.status, &response.body[..]), (403, &b"first"[..]));
         assert_eq!(response.headers["content-type"], "text/html; charset=utf-8");
+        assert_eq!(
+            response.headers["proxy-status"],
+            "gatehouse; error=proxy_internal_response"
+        );
         assert_eq!(response.headers[HSTS], "max-age=86400");
     }
     folder::write(&site.edge.folder().join("page.html"), "second").unwrap();

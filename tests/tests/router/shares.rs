@@ -1,5 +1,8 @@
 //! When client connections or buffer memory run out, the tenant that holds the most loses.
 
+use harness::edge::{Edge, HOST};
+use harness::servers::backend::Backend;
+use harness::tool::Tool;
 use harness::wait;
 
 use crate::greedy::{NEIGHBOUR, SQUATTERS, STALLERS, dropped, edge, request};
@@ -47,4 +50,37 @@ fn a_stalled_passthrough_download_ends_after_body_idle() {
         .unwrap();
     let _held = open(&edge).unwrap();
     router.wait_for_metric("router_requests_total{", 1).unwrap();
+}
+
+#[test]
+fn the_unread_end_of_a_response_is_charged_until_it_is_read_or_times_out() {
+    // More than the client's socket takes, and less than both sockets do.
+    const BYTES: usize = 180_000;
+    let mut edge = Edge::with_backend("unread", 9001).unwrap();
+    edge.more = "timeouts: {body_idle: 8s}\n".into();
+    let response = format!(
+        "HTTP/1.1 200 OK\r\nContent-Length: {BYTES}\r\n\r\n{}",
+        "x".repeat(BYTES)
+    );
+    let _backend = Backend::answering(edge.port(9001), response).unwrap();
+    let router = edge.start().unwrap();
+    let [mut slow, _stalled] = [(); 2].map(|()| {
+        let mut client = edge.connect(HOST).unwrap();
+        client
+            .send(format!(
+                "GET / HTTP/1.1\r\nHost: {HOST}\r\nConnection: close\r\n\r\n"
+            ))
+            .unwrap();
+        client
+    });
+    router.wait_for_metric("router_requests_total{", 2).unwrap();
+    // Ends the lingering.
+    slow.finish().unwrap();
+    let buffered = || router.metric("router_buffered_bytes ").unwrap();
+    wait::until_true("the charge", || buffered() > 0).unwrap();
+    assert_eq!(slow.response("GET").unwrap().body.len(), BYTES);
+    wait::until_true("the charge to end", || buffered() == 0).unwrap();
+    let listener = edge.https[0].to_string();
+    let left = Tool::new("ss").args(["-Htn", "state", "fin-wait-1", "src", &listener]);
+    assert_eq!(left.succeed().unwrap().trim(), "");
 }

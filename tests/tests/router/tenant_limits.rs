@@ -5,6 +5,7 @@ use std::time::Instant;
 use harness::ca::KeyKind;
 use harness::clients::http1::{Connection, Response, TlsClient};
 use harness::clients::http2::{self, H2Connection};
+use harness::edge::upgradable::Upgradable;
 use harness::edge::{Edge, HOST};
 use harness::servers::backend::Backend;
 use harness::servers::http2::Http2Backend;
@@ -281,4 +282,44 @@ fn traffic_is_counted_by_tenant_over_all_workers() {
     assert_eq!(first("/status/tenants")["name"], "globex");
     assert_eq!(first("/status/tenants?failing=true")["name"], "acme");
     assert_eq!(first("/status/routes?failing=true")["state"], "failing");
+}
+
+#[test]
+fn requests_of_the_old_process_stay_counted_after_an_upgrade() {
+    let limit = "limits: {requests: 2}";
+    for (tenant, upstream) in [(limit, ""), ("", limit)] {
+        let (mut edge, _backend) = two_tenants("limit-upgrade", tenant, upstream);
+        edge.more = "timeouts: {drain: 10m}\n".into();
+        let mut router = Upgradable::start(&edge).unwrap();
+        let old = [(); 2].map(|()| watch(&edge, HOST).unwrap());
+        router.upgrade().unwrap();
+        let mut new = Vec::new();
+        for request in old {
+            for _ in 0..5 {
+                assert_eq!(
+                    [HOST, NEIGHBOUR].map(|it| get(&edge, it).status),
+                    [503, 200]
+                );
+            }
+            drop(request);
+            new.push(
+                wait::until("a free slot", wait::PATIENCE, || watch(&edge, HOST).ok()).unwrap(),
+            );
+        }
+    }
+}
+
+#[test]
+fn an_upgrade_grants_no_new_burst() {
+    let (edge, _backend) = two_tenants("rate-upgrade", "limits: {requests_per_second: 10}", "");
+    let mut router = Upgradable::start(&edge).unwrap();
+    let burst = || (0..15).filter(|_| get(&edge, HOST).status == 200).count();
+    let (start, before) = (Instant::now(), burst());
+    router.upgrade().unwrap();
+    let served = before + burst();
+    // The old process may still accept one, with its own copy of the bucket.
+    assert!(
+        served as u128 <= 11 + start.elapsed().as_millis() / 100,
+        "{served}"
+    );
 }

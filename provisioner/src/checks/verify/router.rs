@@ -94,7 +94,7 @@ impl Router {
         Ok(router)
     }
 
-    /// Whether a route's allow list rejects this machine.
+    /// Whether a route's allow or deny list rejects this machine.
     pub(super) fn is_denied(&self, host: &str) -> bool {
         match self.request(host, "/readyz", &[], Vec::new()) {
             Ok(response) => response.body == "403 Forbidden\n",
@@ -224,7 +224,15 @@ async fn locate(spec: &ClusterSpec) -> Vec<SocketAddr> {
     single.map(|it| SocketAddr::new(it.base(), HTTPS)).collect()
 }
 
+/// Replaces an operator's error page with the router's own text, by which the checks recognize the router.
 async fn read(mut response: reqwest::Response) -> Result<Response> {
+    let (status, (name, value)) = (response.status(), config::router::ErrorPage::HEADER);
+    if response.headers().get(name).is_some_and(|it| it == value) {
+        return Ok(Response {
+            status,
+            body: format!("{status}\n"),
+        });
+    }
     let mut body = Vec::new();
     while body.len() < LONGEST_BODY
         && let Some(chunk) = response.chunk().await?
@@ -232,7 +240,7 @@ async fn read(mut response: reqwest::Response) -> Result<Response> {
         body.extend_from_slice(&chunk);
     }
     Ok(Response {
-        status: response.status(),
+        status,
         body: String::from_utf8_lossy(&body).into_owned(),
     })
 }

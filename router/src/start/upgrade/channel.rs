@@ -38,13 +38,31 @@ pub(super) enum Message {
         served: BTreeSet<String>,
     },
     Prepared,
-    Released,
+    Released {
+        #[serde(default)]
+        usage: Vec<Used>,
+    },
     Ready,
     Done,
+    /// The current `requests` of each entry in `Released`.
+    InFlight {
+        requests: Vec<u32>,
+    },
     /// The new process exits.
     Failed {
         reason: String,
     },
+}
+
+/// What a tenant or an upstream uses of its limits.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Used {
+    pub(super) tenant: String,
+    /// A host rule that leads to the upstream; `None` for the tenant itself.
+    pub(super) host: Option<String>,
+    pub(super) requests: u32,
+    /// The time until its rate allows a whole burst again.
+    pub(super) refill_ns: u64,
 }
 
 pub(super) struct Channel {
@@ -60,6 +78,13 @@ impl Channel {
         stream.set_write_timeout(Some(WRITE_TIMEOUT))?;
         let line = Vec::new();
         Ok(Self { stream, line })
+    }
+
+    pub(super) fn try_clone(&self) -> io::Result<Self> {
+        Ok(Self {
+            stream: self.stream.try_clone()?,
+            line: self.line.clone(),
+        })
     }
 
     pub(super) fn send(&mut self, message: &Message) -> io::Result<()> {
@@ -136,11 +161,11 @@ mod tests {
     fn sockets_arrive_between_messages() {
         let (mut old, mut new) = pair();
         let sockets = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        old.send(&Message::Released).unwrap();
+        old.send(&Message::Done).unwrap();
         old.send_sockets(&sockets).unwrap();
         old.send(&Message::Done).unwrap();
         drop(old);
-        assert_eq!(new.receive().unwrap(), Message::Released);
+        assert_eq!(new.receive().unwrap(), Message::Done);
         let addresses = |sockets: &[TcpListener]| -> Vec<_> {
             sockets.iter().map(|it| it.local_addr().unwrap()).collect()
         };
@@ -160,5 +185,16 @@ mod tests {
         new.stream.write_all(&line[20..]).unwrap();
         let version = "9".to_owned();
         assert_eq!(old.receive().unwrap(), Message::Hello { pid: 7, version });
+    }
+
+    #[test]
+    fn versions_with_and_without_usage_understand_each_other() {
+        let read = |text: &str| serde_json::from_str::<Message>(text).unwrap();
+        assert_eq!(
+            read(r#"{"message": "released"}"#),
+            Message::Released { usage: Vec::new() }
+        );
+        // An older version reads `Released` as this one reads `Done`.
+        assert_eq!(read(r#"{"message": "done", "usage": [{}]}"#), Message::Done);
     }
 }

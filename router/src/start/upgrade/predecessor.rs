@@ -16,6 +16,7 @@ use nix::unistd::Pid;
 use super::super::listeners::Listeners;
 use super::super::registry_api::RegistryApi;
 use super::channel::{Channel, Message};
+use super::usage::Outgoing;
 use super::{Upgraded, command, served_files};
 use crate::control::Control;
 
@@ -80,13 +81,15 @@ impl Upgrader {
         if let Some(registry) = &self.registry {
             registry.release()?;
         }
+        let (outgoing, usage) = Outgoing::list(&self.control.published().load_full());
         // If it has exited, the next read says so.
-        let _ = attempt.channel.send(&Message::Released);
+        let _ = attempt.channel.send(&Message::Released { usage });
         attempt.expect(&Message::Ready)?;
         try_notify(&format!("MAINPID={pid}\nSTATUS="))
             .context("cannot notify the service manager of the new main process")?;
         // It is the main process now, whether or not it reads this.
         let _ = attempt.channel.send(&Message::Done);
+        outgoing.report(&attempt.channel);
         Ok(Upgraded { pid, version })
     }
 }

@@ -6,7 +6,7 @@ use std::io;
 use std::net::TcpListener;
 use std::os::fd::AsFd as _;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
@@ -14,7 +14,8 @@ use config::router::RouterConfig;
 use registry::shared::RouteRegistry;
 
 use super::super::listeners::Listeners;
-use super::channel::{Channel, Message};
+use super::channel::{Channel, Message, Used};
+use super::usage::Inherited;
 use super::{command, served_files};
 use crate::control::{Control, Outcome};
 
@@ -56,6 +57,8 @@ pub(in crate::start) fn wait_for_routes(registry: &RouteRegistry) -> anyhow::Res
 pub(in crate::start) struct Predecessor {
     channel: Mutex<Channel>,
     served: BTreeSet<String>,
+    usage: OnceLock<Vec<Used>>,
+    inherited: Mutex<Inherited>,
 }
 
 impl Predecessor {
@@ -72,7 +75,15 @@ impl Predecessor {
             bail!("unexpected message");
         };
         let channel = Mutex::new(channel);
-        Ok((Self { channel, served }, sockets))
+        Ok((
+            Self {
+                channel,
+                served,
+                usage: OnceLock::new(),
+                inherited: Mutex::default(),
+            },
+            sockets,
+        ))
     }
 
     /// Does what can fail without disturbing the old process, then waits until that has closed the embedded store.
@@ -95,8 +106,18 @@ impl Predecessor {
         let mut channel = self.channel();
         channel.send(&Message::Prepared)?;
         let released = channel.receive().context("the old process is gone")?;
-        ensure!(released == Message::Released, "unexpected {released:?}");
+        let Message::Released { usage } = released else {
+            bail!("unexpected {released:?}");
+        };
+        self.usage.get_or_init(|| usage);
         Ok(())
+    }
+
+    /// Continues the counts of its limits. Call it when all routes are known, before the first request.
+    pub(in crate::start) fn inherit_usage(&self, control: &Control) {
+        if let Some(usage) = self.usage.get() {
+            *self.inherited() = Inherited::new(usage, &control.published().load_full());
+        }
     }
 
     /// Fails if this process would stop serving a route file or certificate that the old one serves.
@@ -130,6 +151,7 @@ impl Predecessor {
         if let Err(error) = done.and_then(|()| channel.receive()) {
             tracing::warn!(%error, "the old process did not confirm the upgrade");
         }
+        std::mem::take(&mut *self.inherited()).follow(&channel);
         // Until now the old process could detect this one's exit by the end of the channel.
         if let Ok(null) = File::open("/dev/null") {
             let _ = nix::unistd::dup2_stdin(null);
@@ -139,6 +161,12 @@ impl Predecessor {
     /// Tells the old process why this one exits.
     pub(in crate::start) fn report(&self, reason: String) {
         let _ = self.channel().send(&Message::Failed { reason });
+    }
+
+    fn inherited(&self) -> MutexGuard<'_, Inherited> {
+        self.inherited
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn channel(&self) -> MutexGuard<'_, Channel> {

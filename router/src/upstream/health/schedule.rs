@@ -81,6 +81,7 @@ pub(super) struct Job {
 /// An endpoint became unhealthy, or healthy again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Change {
+    pub(super) tenant: Arc<str>,
     pub(super) host: HostMatch,
     pub(super) endpoint: SocketAddr,
     /// In a row; 0 is healthy again.
@@ -179,6 +180,7 @@ impl Schedule {
             self.unhealthy -= 1;
         }
         Some(Change {
+            tenant: Arc::clone(&checked.endpoint.tenant),
             host: checked.spec.host.clone(),
             endpoint: checked.endpoint.address,
             failures: checked.state.failures,

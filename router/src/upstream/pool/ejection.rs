@@ -8,6 +8,7 @@ use config::route::UpstreamProtocol;
 use config::router::Timeouts;
 
 use super::{Active, EndpointState, Idle, Pools};
+use crate::limits::may_log;
 use crate::observe::metrics::Connect;
 use crate::settings::Settings;
 use crate::upstream::admission::Gate;
@@ -49,6 +50,10 @@ impl Pools {
         if verdict != Verdict::Unknown {
             upstream.count_attempt(verdict != Verdict::Served);
         }
+        let blame = || {
+            self.has_suspects.set(true);
+            state.blame.failed(host)
+        };
         let reason = match verdict {
             Verdict::Served => {
                 // A request from before the ejection proves nothing about the endpoint now.
@@ -56,7 +61,7 @@ impl Pools {
                     state.rest.end(self.timers.now(), timeouts.slow_start);
                 }
                 state.blame.served(host);
-                if upstream.endpoints.len() > 1 {
+                if self.has_suspects.get() && upstream.endpoints.len() > 1 {
                     self.states(upstream)
                         .iter()
                         .for_each(|it| it.blame.served_elsewhere(host));
@@ -67,17 +72,16 @@ impl Pools {
             // Ejecting the only endpoint would change nothing.
             _ if upstream.endpoints.len() == 1 => return,
             Verdict::Suspect(reason) => {
-                let (is_repeated, is_at_fault) =
-                    (state.rest.suspect(later), state.blame.failed(host));
+                let (is_repeated, is_at_fault) = (state.rest.suspect(later), blame());
                 if !(is_repeated && is_at_fault && self.can_spare(state, upstream)) {
                     return;
                 }
                 reason
             }
-            Verdict::Failed(reason) if state.blame.failed(host) => reason,
+            Verdict::Failed(reason) if blame() => reason,
             Verdict::Failed(_) => return,
         };
-        if self.rest(state, timeouts.endpoint_rest) {
+        if self.rest(state, timeouts.endpoint_rest) && may_log(&state.endpoint.tenant) {
             let (tenant, endpoint) = (&*upstream.tenant, state.endpoint.address);
             tracing::warn!(tenant, %endpoint, reason, "endpoint ejected after failed requests");
         }
@@ -142,8 +146,9 @@ impl Pools {
     /// Notes that `state` could not be connected to: it rests.
     pub(crate) fn failed(&self, state: &EndpointState, error: &ConnectError, rest: Duration) {
         self.metrics.upstream_connect(outcome(error));
-        if self.rest(state, rest) {
+        if self.rest(state, rest) && may_log(&state.endpoint.tenant) {
             tracing::warn!(
+                tenant = &*state.endpoint.tenant,
                 endpoint = %state.endpoint.address,
                 %error,
                 rest_ms = rest.as_millis() as u64,
@@ -155,8 +160,9 @@ impl Pools {
     /// Notes that the host of `state` has left a connection without acknowledging anything: it
     /// rests.
     pub(crate) fn lost(&self, state: &EndpointState, rest: Duration) {
-        if self.rest(state, rest) {
+        if self.rest(state, rest) && may_log(&state.endpoint.tenant) {
             tracing::warn!(
+                tenant = &*state.endpoint.tenant,
                 endpoint = %state.endpoint.address,
                 rest_ms = rest.as_millis() as u64,
                 "endpoint ejected: its host does not acknowledge packets"

@@ -77,9 +77,8 @@ impl Scene {
 
     async fn lease(&self, upstream: &Arc<Upstream>) -> Lease {
         let mut tried = Tried::default();
-        let lease = self
-            .pools
-            .http1(upstream, &self.settings, &mut tried, false);
+        let gate = self.pools.gate(upstream);
+        let lease = self.pools.http1(&gate, &self.settings, &mut tried, false);
         lease.await.expect("a listener")
     }
 
