@@ -124,7 +124,8 @@ long_tier() {
             floods) all="$all guard second-guard" ;;
             nft_floods | mutants) all="$all guard" ;;
             boots) all="$all guard hosts" ;;
-            broker_kills | pressure) all="$all edge" ;;
+            broker_kills) all="$all edge" ;;
+            pressure) all="$all edge pebble:pebble" ;;
             simulation) all="$all iproute2:ip" ;;
             storm) all="$all edge etcd" ;;
             schemathesis) all="$all edge schemathesis" ;;
