@@ -28,7 +28,7 @@ NEEDS_BPF='rustc-web:/usr/bin/rustc libstd-rust-web-dev-bpf:/usr/lib/rustlib/bpf
 # Some of the benches' rivals are written in C++.
 NEEDS_BENCHES='cmake:cmake make:make g++:c++'
 NEEDS_PACKAGES='debhelper:dh dpkg-dev:dpkg-buildpackage'
-NEEDS_PEERS="debian-archive-keyring:/usr/share/keyrings/debian-archive-keyring.gpg $NEEDS_BENCHES"
+NEEDS_PEERS="debian-archive-keyring:/usr/share/keyrings/debian-archive-keyring.gpg linux-perf:perf $NEEDS_BENCHES"
 NEEDS_FIREWALLS='iproute2:ip nftables:nft iptables:iptables-legacy ipset:ipset ethtool:ethtool util-linux:taskset'
 NEEDS_ENCRYPTION='wireguard-go:wireguard-go wireguard-tools:wg libnginx-mod-stream:/usr/lib/nginx/modules/ngx_stream_module.so'
 
@@ -117,8 +117,8 @@ Builds and downloads:
 
 Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME --help):
 
-  bench router    Compare the router with current NGINX and HAProxy (Debian testing) and pingora-proxy: CPU time, latency
-                  and memory. Needs root; about 15 minutes. Writes docs/results/router.md.
+  bench router    Compare the router with current NGINX and HAProxy (Debian testing) and pingora-proxy: CPU time, system
+                  calls, latency and memory. Needs root; about 25 minutes. Writes docs/results/router.md.
 
   bench nodeguard Compare the node guard with iptables plus ipset and with an nftables firewall: CPU time per packet,
                   time to change a policy, and the cost of the idle daemon. Needs root; about 10 minutes. Writes
@@ -372,12 +372,15 @@ exec_as_root() {
     exec "$@"
 }
 
+# What the packages ship, and so what benchmarks and drills measure. A binary built alone gets other features in its dependencies.
+build_release() { quick_cargo build --locked --release --bin router --bin nodeguard --bin provisioner --bin provisioner-agent; }
+
 packages() {
     # shellcheck disable=SC2086
     set_up cargo-web:rust $NEEDS_BUILD $NEEDS_PACKAGES
     # Each is newer than those of earlier commits.
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)+$(git log -1 --format=%cd.%h --date=format:%Y%m%d%H%M%S)
-    stage build quick_cargo build --locked --release --bin router --bin nodeguard --bin provisioner --bin provisioner-agent
+    stage build build_release
     stage packages debian/build.sh "$target/release" "$version" "$target/packages/release"
     ls "$target"/packages/release/*.deb
     finish
@@ -464,10 +467,10 @@ tool() {
 
 bench() {
     case ${1-} in
-        router) shift; bench_beside router "$NEEDS_PEERS" "$@" ;;
-        nodeguard) shift; bench_in_namespaces nodeguard nodeguard "$NEEDS_FIREWALLS" "$@" ;;
-        encryption) shift; bench_in_namespaces encryption router "$NEEDS_EDGE $NEEDS_ENCRYPTION" "$@" ;;
-        registry) shift; bench_beside registry "$NEEDS_ETCD" "$@" ;;
+        router) shift; bench_beside router driver "$NEEDS_PEERS" "$@" ;;
+        nodeguard) shift; bench_in_namespaces nodeguard "$NEEDS_FIREWALLS" "$@" ;;
+        encryption) shift; bench_in_namespaces encryption "$NEEDS_EDGE $NEEDS_ENCRYPTION" "$@" ;;
+        registry) shift; bench_beside registry release "$NEEDS_ETCD" "$@" ;;
         broker) shift; demo_cluster broker-timing "$@" ;;
         fleet) bench_fleet ;;
         *) wrong "bench: choose router, nodeguard, encryption, registry, broker or fleet" ;;
@@ -480,31 +483,31 @@ bench_fleet() {
     exec "$target/debug/fleet-bench"
 }
 
-# What stands beside the router on this machine, and the packages it needs.
+# bench_beside NAME PROFILE NEEDS ARGUMENT...: PROFILE is the driver's. The registry's driver times lookups in its own process.
 bench_beside() {
-    what=$1 needs=$2
-    shift 2
+    what=$1 profile=$2 needs=$3
+    shift 3
     # shellcheck disable=SC2086
     set_up cargo-web:rust $NEEDS_BUILD $NEEDS_EDGE $needs
     [ "$what" != router ] || stage 'NGINX and HAProxy' unpack_peers
-    # Two builds on purpose: in one, pingora's choice of features would change the router that is measured.
-    stage 'build router' cargo build --locked --release --package router
-    stage 'build bench' cargo build --locked --release --package gatehouse-benches
+    case " $* " in *' --router'[\ =]* | *' --help '*) ;; *) stage 'build for release' build_release ;; esac
+    stage 'build bench' quick_cargo build --locked --profile "$profile" --package gatehouse-benches
     hand_over
-    GATEHOUSE_PEERS=$target/peers GATEHOUSE_ROUTER=$target/release/router exec "$target/release/gatehouse-benches" "$what" "$@"
+    GATEHOUSE_PEERS=$target/peers GATEHOUSE_ROUTER=$target/release/router exec "$target/$profile/gatehouse-benches" "$what" "$@"
 }
 
-# bench_in_namespaces NAME BINARY NEEDS ARGUMENT...
+# bench_in_namespaces NAME NEEDS ARGUMENT...
 bench_in_namespaces() {
-    what=$1 binary=$2 needs=$3
-    shift 3
+    what=$1 needs=$2
+    shift 2
     [ "$(id -u)" = 0 ] || die "this command needs root for network namespaces: run sudo ./x bench $what"
     # shellcheck disable=SC2086
     set_up cargo-web:rust $NEEDS_BUILD $needs
     # What is measured is built as it ships. The driver is not measured, and shares its dependencies with the tests.
-    stage "build $binary" quick_cargo build --locked --release --bin "$binary"
+    stage 'build for release' build_release
     # With a test among the targets, crates get the features that `./x test` builds them with.
-    stage 'build bench' quick_cargo build --locked --workspace --exclude gatehouse-benches --bin "gatehouse-bench-$what" --test bpf_object
+    stage 'build bench' quick_cargo build --locked --workspace --exclude gatehouse-benches --exclude gatehouse-bench-rival \
+        --bin "gatehouse-bench-$what" --test bpf_object
     hand_over
     GATEHOUSE_NODEGUARD=$target/release/nodeguard GATEHOUSE_ROUTER=$target/release/router exec "$target/debug/gatehouse-bench-$what" "$@"
 }

@@ -9,6 +9,7 @@ use harness::servers::nginx::temporary_files;
 
 use crate::process::{self, Cores, Process};
 use crate::site::Site;
+use crate::tenants::Credentials;
 
 /// Path of an answer of [`SMALL_BYTES`].
 pub(crate) const SMALL: &str = "/small";
@@ -32,10 +33,42 @@ const FIELDS: [&str; 5] = [
     "Forwarded",
 ];
 
-/// Starts the backend on the client's core. With `tls` it terminates TLS with that site's certificate.
+/// How the backend terminates TLS.
+pub(crate) struct Tls<'a> {
+    /// Has the server certificate.
+    pub(crate) site: &'a Site,
+    /// If set, a client must present one of these certificates.
+    pub(crate) clients: Option<&'a Credentials>,
+}
+
+impl Tls<'_> {
+    /// The end of the `listen` directive, and the directives that follow it.
+    fn directives(self) -> String {
+        let (certificate, key) = (self.site.certificate.display(), self.site.key.display());
+        let verify = self.clients.map_or_else(String::new, |it| {
+            // NGINX requires `ssl_client_certificate` and sends its names in the handshake, where those of all tenants do not fit.
+            let (named, trusted) = (it.server_ca.display(), it.client_cas.display());
+            format!(
+                ";
+        ssl_verify_client on;
+        ssl_client_certificate {named};
+        ssl_trusted_certificate {trusted}"
+            )
+        });
+        format!(
+            " ssl;
+        ssl_protocols TLSv1.3;
+        ssl_conf_command Ciphersuites TLS_AES_128_GCM_SHA256;
+        ssl_certificate {certificate};
+        ssl_certificate_key {key}{verify}"
+        )
+    }
+}
+
+/// Starts the backend on the client's core.
 pub(crate) fn start(
     address: SocketAddr,
-    tls: Option<&Site>,
+    tls: Option<Tls<'_>>,
     home: &Path,
     cores: Cores,
 ) -> Result<Process> {
@@ -58,13 +91,8 @@ pub(crate) fn start(
     Ok(backend)
 }
 
-fn configuration(address: SocketAddr, tls: Option<&Site>, home: &Path) -> String {
-    let tls = tls.map_or_else(String::new, |site| {
-        let (certificate, key) = (site.certificate.display(), site.key.display());
-        format!(
-            " ssl; ssl_protocols TLSv1.3; ssl_certificate {certificate}; ssl_certificate_key {key}"
-        )
-    });
+fn configuration(address: SocketAddr, tls: Option<Tls<'_>>, home: &Path) -> String {
+    let tls = tls.map_or_else(String::new, Tls::directives);
     let temporary = temporary_files(home);
     let home = home.display();
     let small = "x".repeat(SMALL_BYTES);
@@ -80,7 +108,7 @@ user root;
 worker_processes 1;
 pid {home}/nginx.pid;
 error_log stderr error;
-events {{ worker_connections 4096; }}
+events {{ worker_connections 8192; }}
 http {{
     access_log off;
     {temporary}

@@ -13,6 +13,7 @@ use crate::process;
 /// Where the contenders' binaries are.
 pub(crate) struct Built {
     pub(crate) router: PathBuf,
+    pub(crate) baseline: PathBuf,
     pub(crate) rival: PathBuf,
     /// A root directory with Debian's current NGINX and HAProxy and their libraries.
     peers: Option<PathBuf>,
@@ -54,43 +55,35 @@ impl Built {
     }
 }
 
-/// Builds what was not handed in. Two builds, so that the rival's features do not reach the
-/// router's dependencies.
+/// Finds the contenders' binaries. The rival is built here, so that only runs that use it wait for it.
 pub(crate) fn build(bench: &RouterBench, contenders: &[Contender]) -> Result<Built> {
-    let program = |given: &Option<PathBuf>, contender: Contender, package: &str, name: &str| {
-        if !contenders.contains(&contender) {
-            return Ok(PathBuf::new());
-        }
-        if let Some(path) = given {
-            return fs::canonicalize(path).with_context(|| format!("{name}: {}", path.display()));
-        }
-        cargo_build(package, name)
-    };
     let router = match contenders.contains(&Contender::Router) {
         true => router(bench.router.as_ref())?,
         false => PathBuf::new(),
     };
+    let baseline = bench.baseline.as_deref().map(existing).transpose()?;
+    let rival = match (contenders.contains(&Contender::Pingora), &bench.rival) {
+        (true, Some(path)) => existing(path)?,
+        (true, None) => cargo_build("gatehouse-bench-rival", "rival")?,
+        (false, _) => PathBuf::new(),
+    };
     Ok(Built {
         router,
+        baseline: baseline.unwrap_or_default(),
+        rival,
         peers: std::env::var_os("GATEHOUSE_PEERS").map(PathBuf::from),
-        rival: program(
-            &bench.rival,
-            Contender::Pingora,
-            "gatehouse-benches",
-            "rival",
-        )?,
     })
 }
 
-/// The router that is measured: the one handed in, the one that `./x bench` has built, or a new one.
+/// The router that is measured: the one handed in, or the one that `./x bench` has built.
 pub(crate) fn router(given: Option<&PathBuf>) -> Result<PathBuf> {
     let built = std::env::var_os("GATEHOUSE_ROUTER").map(PathBuf::from);
-    match given.cloned().or(built) {
-        Some(path) => {
-            fs::canonicalize(&path).with_context(|| format!("router: {}", path.display()))
-        }
-        None => cargo_build("router", "router"),
-    }
+    let path = given.cloned().or(built);
+    existing(&path.context("no router binary is given; run `./x bench`, or pass --router")?)
+}
+
+fn existing(binary: &Path) -> Result<PathBuf> {
+    fs::canonicalize(binary).with_context(|| format!("binary {}", binary.display()))
 }
 
 fn cargo_build(package: &str, name: &str) -> Result<PathBuf> {
@@ -113,7 +106,7 @@ fn cargo_build(package: &str, name: &str) -> Result<PathBuf> {
     let path = folder.join("release").join(name);
     ensure!(
         path.is_file(),
-        "{} was not built; run by `cargo run --release`",
+        "{} was not built; run `./x bench router`, or pass --rival",
         path.display()
     );
     Ok(path)

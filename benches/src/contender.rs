@@ -1,6 +1,7 @@
 //! Who takes part.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -12,6 +13,8 @@ use crate::built::Built;
 use crate::contenders::{haproxy, nginx, pingora, router};
 use crate::load::Target;
 use crate::process::Process;
+use crate::row::Row;
+use crate::tenants::{Credentials, TENANTS};
 
 /// A proxy that is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
@@ -19,11 +22,14 @@ use crate::process::Process;
 pub(crate) enum Contender {
     /// Gatehouse's router.
     Router,
+    /// The router binary of `--baseline`.
+    #[value(skip)]
+    Baseline,
     /// Debian's NGINX.
     Nginx,
     /// Debian's HAProxy.
     Haproxy,
-    /// `src/bin/rival.rs`, on pingora-proxy.
+    /// `benches/rival`, on pingora-proxy.
     Pingora,
 }
 
@@ -34,8 +40,12 @@ pub(crate) enum Setup {
     Proxy,
     /// The same for a second tenant too, which has limits and this backend.
     TwoTenants(SocketAddr),
-    /// Passes TLS through to this backend, chosen by SNI.
-    Passthrough(SocketAddr),
+    /// Terminates TLS for one tenant, and uses mutual TLS to the backend.
+    MutualTls,
+    /// The same for [`TENANTS`] tenants, with an access log.
+    ManyTenants,
+    /// Passes TLS through to the backend, chosen by SNI.
+    Passthrough,
 }
 
 impl Setup {
@@ -43,7 +53,19 @@ impl Setup {
     pub(crate) fn neighbour(self) -> Option<SocketAddr> {
         match self {
             Self::TwoTenants(backend) => Some(backend),
-            Self::Proxy | Self::Passthrough(_) => None,
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_mutual_tls(self) -> bool {
+        matches!(self, Self::MutualTls | Self::ManyTenants)
+    }
+
+    /// The tenants whose requests go to [`Place::backend`].
+    pub(crate) fn tenants(self) -> Range<u32> {
+        match self {
+            Self::ManyTenants => 0..TENANTS,
+            _ => 0..1,
         }
     }
 }
@@ -63,12 +85,17 @@ pub(crate) struct Place {
     pub(crate) certificate: PathBuf,
     /// PEM private key.
     pub(crate) key: PathBuf,
+    /// Set if the backend requires mutual TLS.
+    pub(crate) credentials: Option<Credentials>,
+    /// Set if requests are to be logged.
+    pub(crate) access_log: Option<PathBuf>,
 }
 
 impl Contender {
     /// Everybody.
-    pub(crate) const ALL: [Contender; 4] = [
+    pub(crate) const ALL: [Contender; 5] = [
         Contender::Router,
+        Contender::Baseline,
         Contender::Nginx,
         Contender::Haproxy,
         Contender::Pingora,
@@ -78,16 +105,29 @@ impl Contender {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Contender::Router => "router",
+            Contender::Baseline => "baseline",
             Contender::Nginx => "nginx",
             Contender::Haproxy => "haproxy",
             Contender::Pingora => "pingora",
         }
     }
 
+    /// Whether the router's targets are relative to it.
+    pub(crate) fn is_peer(self) -> bool {
+        !matches!(self, Contender::Router | Contender::Baseline)
+    }
+
+    /// The pingora proxy has no access log, passthrough or limits.
+    pub(crate) fn takes_part_in(self, row: Row) -> bool {
+        self != Contender::Pingora
+            || !matches!(row, Row::Tenants | Row::Passthrough | Row::NoisyNeighbour)
+    }
+
     /// Writes the configuration and gives the command that runs it in the foreground.
     pub(crate) fn command(self, place: &Place, built: &Built) -> Result<Launch> {
         match self {
             Contender::Router => router::launch(place, &built.router),
+            Contender::Baseline => router::launch(place, &built.baseline),
             Contender::Nginx => nginx::launch(place, built),
             Contender::Haproxy => haproxy::launch(place, built),
             Contender::Pingora => Ok(pingora::launch(place, &built.rival)),
@@ -98,6 +138,7 @@ impl Contender {
     pub(crate) fn version(self, built: &Built) -> Result<String> {
         match self {
             Contender::Router => Ok(router::version(&built.router)),
+            Contender::Baseline => Ok(router::version(&built.baseline)),
             Contender::Nginx => built.peer_version("nginx", "-V"),
             Contender::Haproxy => built.peer_version("haproxy", "-vv"),
             Contender::Pingora => Ok(pingora::version()),
@@ -110,7 +151,7 @@ pub(crate) struct Standing {
     pub(crate) contender: Contender,
     pub(crate) process: Process,
     pub(crate) target: Target,
-    pub(crate) configuration: String,
+    pub(crate) access_log: Option<PathBuf>,
 }
 
 /// A contender ready to start.

@@ -17,6 +17,7 @@ use crate::backend::{LARGE, SMALL};
 use crate::load::exchange::Version;
 use crate::load::h2load::{Plan, Scheme};
 use crate::row::Row;
+use crate::tenants::{self, TENANTS};
 
 /// Where a load goes.
 pub(crate) struct Target {
@@ -53,15 +54,17 @@ pub(crate) fn run(row: Row, requests: u32, target: &Target) -> Result<Done> {
                 ..h1
             })
         }
-        Row::H1 => h2load::run(&h1),
-        Row::H2 => h2load::run(&Plan {
+        Row::H1 | Row::MtlsH1 => h2load::run(&h1),
+        Row::H2 | Row::MtlsH2 => h2load::run(&Plan {
             scheme: Scheme::TlsH2,
             connections: 16,
             streams: 16,
             ..h1
         }),
-        Row::BodyH1 | Row::Passthrough => h2load::run(&Plan { path: LARGE, ..h1 }),
-        Row::BodyH2 => {
+        Row::BodyH1 | Row::MtlsBodyH1 | Row::Passthrough => {
+            h2load::run(&Plan { path: LARGE, ..h1 })
+        }
+        Row::BodyH2 | Row::MtlsBodyH2 => {
             let scheme = Scheme::TlsH2;
             h2load::run(&Plan {
                 scheme,
@@ -71,9 +74,17 @@ pub(crate) fn run(row: Row, requests: u32, target: &Target) -> Result<Done> {
                 ..h1
             })
         }
+        Row::Tenants => {
+            let mut tenant = 0;
+            // Even the shortest warm-up must open every tenant's connection to the backend.
+            hosts::run(target, requests.max(TENANTS), || {
+                tenant = (tenant + 1) % TENANTS;
+                tenants::host(tenant)
+            })
+        }
         Row::Handshake => handshake::run(Version::Tls13, requests, target),
         Row::HandshakeTls12 => handshake::run(Version::Tls12, requests, target),
-        Row::Latency | Row::Memory | Row::Idle | Row::NoisyNeighbour => {
+        Row::Latency | Row::Memory | Row::MtlsMemory | Row::Idle | Row::NoisyNeighbour => {
             bail!("the row {} has a load of its own", row.name())
         }
     }

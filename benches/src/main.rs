@@ -6,10 +6,12 @@
 //! contender spends per request, and the ratio to its peers within the same round.
 #![forbid(unsafe_code)]
 
+mod access_log;
 mod backend;
 mod built;
 mod contender;
 mod contenders;
+mod interval;
 mod load;
 mod machine;
 mod measure;
@@ -27,6 +29,8 @@ mod runner;
 mod site;
 mod statistics;
 mod summary;
+mod system_calls;
+mod tenants;
 mod window;
 
 use std::path::PathBuf;
@@ -64,16 +68,17 @@ enum Command {
     RegistryMemory(RegistryMemory),
 }
 
-/// What to run. Without --contender and --rows everything is run and the results are written to
+/// What to run. Without --contender, --rows and --baseline everything is run and the results are written to
 /// docs/results; a partial run is only printed, unless --out says where to write it.
 #[derive(Args)]
 pub(crate) struct RouterBench {
-    /// Rounds; each goes over all contenders.
-    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=100))]
+    /// Rounds; each goes over all contenders. A confidence interval needs 6. The memory rows and
+    /// `noisy-neighbour` stop after 7.
+    #[arg(long, default_value_t = 17, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// About how long one window of load lasts on a core of 2025, in seconds. It fixes the number
     /// of requests; contenders always get the same number.
-    #[arg(long, default_value_t = 2.0, value_parser = seconds)]
+    #[arg(long, default_value_t = 1.0, value_parser = seconds)]
     seconds: f64,
     /// Rows to run, comma separated.
     #[arg(long, value_enum, value_delimiter = ',')]
@@ -81,10 +86,12 @@ pub(crate) struct RouterBench {
     /// Contenders to run, comma separated.
     #[arg(long, visible_alias = "contenders", value_enum, value_delimiter = ',')]
     contender: Vec<Contender>,
-    /// The router's binary, or else the variable GATEHOUSE_ROUTER; built by cargo (release) when
-    /// both are absent.
+    /// The router's binary. Default: the variable GATEHOUSE_ROUTER, which `./x bench` sets to the packages' build.
     #[arg(long)]
     router: Option<PathBuf>,
+    /// A second router binary to compare the first with. It takes part in every row, and does not count as a peer.
+    #[arg(long)]
+    baseline: Option<PathBuf>,
     /// The pingora rival's binary; built by cargo (release) when absent.
     #[arg(long)]
     rival: Option<PathBuf>,

@@ -43,8 +43,6 @@ impl Scenario {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Results {
     pub(crate) windows: Vec<Window>,
-    /// Each contender's configuration, with the limits.
-    pub(crate) configurations: Vec<(Contender, String)>,
 }
 
 /// What tenant B saw in one window.

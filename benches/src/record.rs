@@ -1,5 +1,7 @@
 //! What a run measured, as it goes into router.json: nothing in here is computed.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::contender::Contender;
@@ -16,7 +18,10 @@ pub(crate) struct Record {
     /// The client of the keep-alive rows.
     pub(crate) client: String,
     pub(crate) contenders: Vec<Participant>,
+    pub(crate) configurations: BTreeMap<Row, BTreeMap<Contender, String>>,
     pub(crate) windows: Vec<Window>,
+    /// One more window for each CPU row and contender, whose `used` is a number of system calls.
+    pub(crate) system_calls: Vec<Window>,
     pub(crate) neighbour: neighbour::Results,
     pub(crate) discarded: Vec<Discarded>,
 }
@@ -38,7 +43,6 @@ pub(crate) struct Settings {
 pub(crate) struct Participant {
     pub(crate) contender: Contender,
     pub(crate) version: String,
-    pub(crate) configuration: String,
     /// Forwarding fields as they reached the backend, `Name: value`.
     pub(crate) forwarded: Vec<String>,
     /// What it chose when a client offered TLS 1.3, and TLS 1.2.

@@ -55,7 +55,7 @@ pub(crate) struct RegistryBench {
     /// Parts to run, comma-separated.
     #[arg(long, value_enum, value_delimiter = ',')]
     parts: Vec<Part>,
-    /// Router binary. Default: GATEHOUSE_ROUTER, or else a release build by cargo.
+    /// Router binary. Default: GATEHOUSE_ROUTER, which `./x bench` sets.
     #[arg(long)]
     router: Option<PathBuf>,
     /// Directory for registry.md and registry.json, instead of docs/results and target/results.

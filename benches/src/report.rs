@@ -6,9 +6,10 @@ use crate::contender::Contender;
 use crate::neighbour::{self, steady::CONNECTIONS};
 use crate::publication;
 use crate::record::Record;
-use crate::row::Unit;
+use crate::row::{RESTART_ROUNDS, Unit};
 use crate::statistics::shown;
-use crate::summary::RowSummary;
+use crate::summary::{RowSummary, Verdict};
+use crate::tenants::TENANTS;
 use crate::window::LATENCY_RATE;
 
 /// The whole document.
@@ -53,7 +54,8 @@ fn write_summary(text: &mut String, record: &Record) -> fmt::Result {
         text,
         "\
 The router beside NGINX, HAProxy and a proxy built on pingora. Lower is better. The ratio is the
-router's cost divided by the best peer's: the median of all rounds, and their range.
+router's cost divided by the best peer's: the median of all rounds, and its 95 % confidence interval.
+A target is met or missed only if the whole interval is on one side of it.
 [The profile](router-profile.md) explains the rows that miss their target.
 
 | Measurement | Router | Best peer | Ratio | Target |
@@ -69,18 +71,19 @@ router's cost divided by the best peer's: the median of all rounds, and their ra
             format!("{median:.1} {}", summary.row.unit().label())
         };
         let verdict = match summary.verdict() {
-            Some(true) => "met",
-            Some(false) => "**missed**",
+            Some(Verdict::Met) => "met",
+            Some(Verdict::Missed) => "**missed**",
+            Some(Verdict::Inconclusive) => "inconclusive",
             None => "too few rounds",
         };
         writeln!(
             text,
-            "| {} | {} | {} ({}) | {} | {:.2}: {verdict} |",
+            "| {} | {} | {} ({}) | {} | {}: {verdict} |",
             summary.row.title(),
             cost(Contender::Router),
             cost(peer),
             peer.name(),
-            shown(&ratio, 2),
+            ratio.shown(2),
             summary.row.target(),
         )?;
     }
@@ -91,21 +94,25 @@ fn write_row(text: &mut String, summary: &RowSummary) -> fmt::Result {
     let (row, unit) = (summary.row, summary.row.unit());
     let cpu = unit == Unit::CpuPerRequest;
     writeln!(text, "### {}: {}\n", row.name(), row.title())?;
-    let columns = if cpu { " requests/s | Core busy |" } else { "" };
+    let columns = if cpu {
+        " requests/s | Core busy | System calls per request |"
+    } else {
+        ""
+    };
     let label = unit.label();
     writeln!(
         text,
-        "| | {label}: median (range) |{columns} router / this | Windows |"
+        "| | {label}: median (range) |{columns} router / this (95 % interval) | Windows |"
     )?;
     writeln!(
         text,
         "|---|---|{}---|---|",
-        if cpu { "---|---|" } else { "" }
+        if cpu { "---|---|---|" } else { "" }
     )?;
     for line in &summary.lines {
         let ratio = line
             .router_ratio
-            .map_or_else(String::new, |ratio| shown(&ratio, 3));
+            .map_or_else(String::new, |ratio| ratio.shown(3));
         write!(
             text,
             "| {} | {} |",
@@ -114,7 +121,10 @@ fn write_row(text: &mut String, summary: &RowSummary) -> fmt::Result {
         )?;
         if let Some(load) = line.load {
             let busy = load.busy.median * 100.0;
-            write!(text, " {:.0} | {busy:.0} % |", load.rate.median)?;
+            let calls = line
+                .system_calls
+                .map_or_else(String::new, |it| format!("{it:.2}"));
+            write!(text, " {:.0} | {busy:.0} % | {calls} |", load.rate.median)?;
         }
         writeln!(text, " {ratio} | {} |", line.windows)?;
     }
@@ -143,7 +153,7 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
     let (rig, core) = (settings.rig_core, settings.contender_core);
     writeln!(text, "## Method\n")?;
     let client = format!(
-        "{}; rustls for handshakes, latency and idle connections",
+        "{}; rustls for handshakes, tenants, latency and idle connections",
         record.client
     );
     let contenders = record.contenders.iter();
@@ -160,13 +170,24 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
 `./x bench router` writes this page. Raw numbers and the configurations are in `target/results`.
 
 - Each contender has one thread, pinned to core {core}. Client and backend share core {rig}. There are
-  {rounds} rounds; in each, every contender gets the same load in turn, and the order rotates.
+  {rounds} rounds; in each, every contender gets the same load in turn, and the order rotates. The memory
+  rows and the noisy neighbour start a new process for each window, and have at most {RESTART_ROUNDS} rounds.
+- `./x bench` builds the router as `./x package` does, and the pingora proxy with the same profile.
 - Ratios are computed within a round, so that a disturbance of a whole round cancels out. A window
   counts only if every request succeeded with the expected status. A warm-up is not counted.
+- The interval is the sign test's: two of the rounds' ratios, chosen by rank. It assumes independent rounds
+  but no distribution, and says nothing about other machines.
+- System calls are counted with `perf stat` over all threads, in one more window that is not timed.
 - CPU is the user and kernel time of the contender's processes, divided by requests. Requests per
   second are for information: the client's core is often the bottleneck.
 - HTTP/1.1 rows use 32 connections. HTTP/2 rows use 16, with 16 streams each for 1 KiB and 4 for
   64 KiB. The backend is NGINX, serving from memory over keep-alive connections.
+- TLS on both sides is the path to a cluster's ingress: HTTP/1.1 over kept-alive TLS 1.3 connections, with both
+  certificates verified. The backend allows only TLS_AES_128_GCM_SHA256. Other rows forward plain HTTP.
+- Each of the {TENANTS} tenants has its own host, upstream, client certificate and backend connection. They get
+  requests for 1 KiB in turn, over 32 shared HTTP/1.1 connections under one wildcard certificate. The access
+  logs are JSON, in a file in memory; a window counts only if every request and tenant is logged. NGINX buffers
+  64 KiB. HAProxy sends its ring buffer to a Unix socket, and is not charged for writing the file.
 - The client offers TLS_AES_128_GCM_SHA256 and X25519 only (TLS 1.2: ECDHE-ECDSA-AES128-GCM-SHA256),
   checks that it got them, and never resumes a session. All contenders use one ECDSA P-256
   certificate. The machine's OpenSSL configuration is ignored.
@@ -174,13 +195,13 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
   Client, backend and contender have real-time priority, and an idle-priority loop keeps both cores awake.
   The typical p99 is the median of the p99s of each quarter second, because the virtual machine's own
   stalls decide the p99 of a whole window.
-- Memory is the proportional set size of a new process, without the kernel's socket buffers. The
+- Memory is the proportional set size of a new process while no other contender runs, without the kernel's socket buffers. The
   peak is taken during the four request rows. The idle figure is the growth for {idle} TLS 1.3
   connections that carried one request each.
 - NGINX and HAProxy are Debian testing's, with their own libraries, and
   [tuned](../../benches/src/contenders): upstream keep-alive; for NGINX 64 KiB buffers and no response
   buffering; for HAProxy splice in passthrough, and its default buffers, since larger ones cost it more.
-  The pingora proxy has no passthrough.\n"
+  The pingora proxy has no passthrough and no access log.\n"
     )?;
     writeln!(text, "Every contender sets the same forwarding headers:\n")?;
     writeln!(text, "| | Headers at the backend |\n|---|---|")?;

@@ -17,7 +17,6 @@ fn record(windows: Vec<Window>) -> Record {
     let participant = |contender| Participant {
         contender,
         version: "1.0".to_owned(),
-        configuration: "workers: 1\n".to_owned(),
         forwarded: vec!["X-Forwarded-Proto: https".to_owned()],
         tls: vec![choice.clone()],
     };
@@ -43,7 +42,9 @@ fn record(windows: Vec<Window>) -> Record {
             participant(Contender::Router),
             participant(Contender::Nginx),
         ],
+        configurations: Default::default(),
         windows,
+        system_calls: Vec::new(),
         neighbour: neighbour::Results::default(),
         discarded: Vec::new(),
     }
@@ -82,10 +83,16 @@ fn three(row: Row) -> Record {
 
 #[test]
 fn a_row_shows_cost_rate_share_and_ratio() {
-    let text = document(&three(Row::H1));
-    let expected = "| nginx | 20.00 (20.00 to 20.00) | 10000 | 20 % | 0.700 (0.500 to 0.900) | 6 |";
+    let mut record = three(Row::H1);
+    record.system_calls = vec![
+        window(Row::H2, 6, Contender::Nginx, 900),
+        window(Row::H1, 6, Contender::Nginx, 425),
+    ];
+    let text = document(&record);
+    let expected =
+        "| nginx | 20.00 (20.00 to 20.00) | 10000 | 20 % | 4.25 | 0.700 (0.500 to 0.900) | 6 |";
     assert!(text.contains(expected), "{text}");
-    let expected = "| router | 14.00 (10.00 to 18.00) | 10000 | 14 % |  | 6 |";
+    let expected = "| router | 14.00 (10.00 to 18.00) | 10000 | 14 % |  |  | 6 |";
     assert!(text.contains(expected), "{text}");
 }
 
@@ -104,7 +111,7 @@ fn the_best_peer_is_the_one_that_costs_least_and_decides() {
         .retain(|window| window.contender != Contender::Haproxy);
     let text = document(&record);
     assert!(
-        text.contains("| 20.0 µs (nginx) | 0.70 (0.50 to 0.90) | 0.75: met |"),
+        text.contains("| 20.0 µs (nginx) | 0.70 (0.50 to 0.90) | 0.75: inconclusive |"),
         "{text}"
     );
 }
@@ -121,10 +128,27 @@ fn a_missing_window_leaves_the_verdict_open() {
 }
 
 #[test]
-fn memory_and_latency_need_only_match_the_best_peer() {
-    for row in [Row::Latency, Row::Memory, Row::Idle] {
-        let text = document(&three(row));
-        assert!(text.contains("| 1.00: **missed** |"), "{text}");
+fn each_row_has_its_target_and_a_baseline_is_no_peer() {
+    for (row, router, expected) in [
+        (Row::MtlsH1, 7_500, "0.75: met"),
+        (Row::Tenants, 7_600, "0.75: **missed**"),
+        (Row::Handshake, 7_600, "0.75: **missed**"),
+        (Row::Redirect, 9_900, "below 1.00: met"),
+        (Row::Passthrough, 10_000, "below 1.00: **missed**"),
+        (Row::Latency, 10_000, "1.00: met"),
+        (Row::Idle, 10_000, "1.00: met"),
+        (Row::Memory, 10_000, "1.00: met"),
+        (Row::MtlsMemory, 10_100, "1.00: **missed**"),
+    ] {
+        let costs = [
+            (Contender::Router, router),
+            (Contender::Baseline, router / 2),
+            (Contender::Nginx, 10_000),
+        ];
+        let round = |round| costs.map(|(contender, used)| window(row, round, contender, used));
+        let text = document(&record((0..6).flat_map(round).collect()));
+        assert!(text.contains(&format!("| {expected} |")), "{text}");
+        assert!(text.contains("| 2.000 (2.000 to 2.000) |"), "{text}");
     }
 }
 
@@ -147,7 +171,7 @@ fn without_the_router_there_is_no_verdict() {
     let text = document(&record);
     assert!(!text.contains("Best peer"), "{text}");
     assert!(
-        text.contains("| nginx | 20.00 (20.00 to 20.00) | 10000 | 20 % |  | 6 |"),
+        text.contains("| nginx | 20.00 (20.00 to 20.00) | 10000 | 20 % |  |  | 6 |"),
         "{text}"
     );
 }

@@ -1,12 +1,31 @@
 //! What is measured.
 
+use std::fmt;
+
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
+
+use crate::contender::Setup;
+
+/// The most rounds of the rows that start a new process for each window, which takes long.
+pub(crate) const RESTART_ROUNDS: u32 = 7;
 
 /// One kind of load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Row {
+    /// `h1` with mutual TLS to the backend.
+    MtlsH1,
+    /// `h2` with mutual TLS to the backend.
+    MtlsH2,
+    /// `body-h1` with mutual TLS to the backend.
+    MtlsBodyH1,
+    /// `body-h2` with mutual TLS to the backend.
+    MtlsBodyH2,
+    /// `mtls-h1` for 1,000 tenants in turn, with the access log on.
+    Tenants,
+    /// `memory` with mutual TLS to the backend.
+    MtlsMemory,
     /// Plain HTTP/1.1, answered with a redirect.
     Redirect,
     /// TLS and HTTP/1.1, 1 KiB answers.
@@ -48,9 +67,40 @@ pub(crate) enum Unit {
     Bytes,
 }
 
+/// What the router may use, as a multiple of the best peer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Goal {
+    AtMost(f64),
+    Below(f64),
+}
+
+impl Goal {
+    pub(crate) fn allows(self, ratio: f64) -> bool {
+        match self {
+            Goal::AtMost(limit) => ratio <= limit,
+            Goal::Below(limit) => ratio < limit,
+        }
+    }
+}
+
+impl fmt::Display for Goal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Goal::AtMost(limit) => write!(f, "{limit:.2}"),
+            Goal::Below(limit) => write!(f, "below {limit:.2}"),
+        }
+    }
+}
+
 impl Row {
     /// Every row, in the order of the report.
-    pub(crate) const ALL: [Row; 12] = [
+    pub(crate) const ALL: [Row; 18] = [
+        Row::MtlsH1,
+        Row::MtlsH2,
+        Row::MtlsBodyH1,
+        Row::MtlsBodyH2,
+        Row::Tenants,
+        Row::MtlsMemory,
         Row::Redirect,
         Row::H1,
         Row::H2,
@@ -68,6 +118,12 @@ impl Row {
     /// The name on the command line and in raw results.
     pub(crate) fn name(self) -> &'static str {
         match self {
+            Row::MtlsH1 => "mtls-h1",
+            Row::MtlsH2 => "mtls-h2",
+            Row::MtlsBodyH1 => "mtls-body-h1",
+            Row::MtlsBodyH2 => "mtls-body-h2",
+            Row::Tenants => "tenants",
+            Row::MtlsMemory => "mtls-memory",
             Row::Redirect => "redirect",
             Row::H1 => "h1",
             Row::H2 => "h2",
@@ -86,6 +142,12 @@ impl Row {
     /// What the row measures, in a few words.
     pub(crate) fn title(self) -> &'static str {
         match self {
+            Row::MtlsH1 => "CPU per request, TLS on both sides, HTTP/1.1, 1 KiB",
+            Row::MtlsH2 => "CPU per request, TLS on both sides, HTTP/2, 1 KiB",
+            Row::MtlsBodyH1 => "CPU per request, TLS on both sides, HTTP/1.1, 64 KiB",
+            Row::MtlsBodyH2 => "CPU per request, TLS on both sides, HTTP/2, 64 KiB",
+            Row::Tenants => "CPU per request, TLS on both sides, 1,000 tenants, access log",
+            Row::MtlsMemory => "Peak memory under load, TLS on both sides",
             Row::Redirect => "CPU per redirect to HTTPS",
             Row::H1 => "CPU per request, HTTP/1.1, 1 KiB",
             Row::H2 => "CPU per request, HTTP/2, 1 KiB",
@@ -101,11 +163,24 @@ impl Row {
         }
     }
 
-    /// The most that the router may use, as a multiple of the best peer.
-    pub(crate) fn target(self) -> f64 {
-        match self.unit() {
-            Unit::CpuPerRequest => 0.75,
-            Unit::BytesPerConnection | Unit::Latency | Unit::Bytes => 1.0,
+    pub(crate) fn target(self) -> Goal {
+        match (self, self.unit()) {
+            // The kernel's share alone is near or above 0.75.
+            (Row::Redirect | Row::Passthrough, _) => Goal::Below(1.0),
+            (_, Unit::CpuPerRequest) => Goal::AtMost(0.75),
+            _ => Goal::AtMost(1.0),
+        }
+    }
+
+    /// How contenders are configured. `noisy-neighbour` adds its second tenant to this.
+    pub(crate) fn setup(self) -> Setup {
+        match self {
+            Row::MtlsH1 | Row::MtlsH2 | Row::MtlsBodyH1 | Row::MtlsBodyH2 | Row::MtlsMemory => {
+                Setup::MutualTls
+            }
+            Row::Tenants => Setup::ManyTenants,
+            Row::Passthrough => Setup::Passthrough,
+            _ => Setup::Proxy,
         }
     }
 
@@ -113,7 +188,7 @@ impl Row {
         match self {
             Row::Idle => Unit::BytesPerConnection,
             Row::Latency | Row::NoisyNeighbour => Unit::Latency,
-            Row::Memory => Unit::Bytes,
+            Row::Memory | Row::MtlsMemory => Unit::Bytes,
             _ => Unit::CpuPerRequest,
         }
     }
@@ -124,7 +199,9 @@ impl Row {
             Row::Redirect => 40_000.0,
             Row::H1 | Row::H2 => 16_000.0,
             Row::BodyH1 | Row::BodyH2 | Row::Passthrough => 6_000.0,
-            Row::Memory => 2_000.0,
+            Row::MtlsH1 | Row::MtlsH2 | Row::Tenants => 12_000.0,
+            Row::MtlsBodyH1 | Row::MtlsBodyH2 => 3_000.0,
+            Row::Memory | Row::MtlsMemory => 2_000.0,
             Row::Latency => f64::from(crate::window::LATENCY_RATE),
             Row::Handshake | Row::HandshakeTls12 => 1_500.0,
             Row::NoisyNeighbour => f64::from(crate::neighbour::steady::RATE),

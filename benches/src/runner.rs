@@ -1,15 +1,17 @@
 //! The run: who is loaded when, and what is written at the end.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
+use clap::ValueEnum;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::RouterBench;
-use crate::backend;
+use crate::backend::{self, Tls};
 use crate::built::{Built, build};
 use crate::contender::{Contender, Place, Setup, Standing, first_line};
 use crate::load::Target;
@@ -22,8 +24,9 @@ use crate::quiet::Quiet;
 use crate::record::{Discarded, Participant, Record, Settings, Window};
 use crate::report;
 use crate::results;
-use crate::row::Row;
+use crate::row::{RESTART_ROUNDS, Row, Unit};
 use crate::site::Site;
+use crate::tenants::Credentials;
 use crate::window;
 
 /// Times a window is tried before the contender goes without it.
@@ -33,9 +36,11 @@ const SPARE_FILES: u64 = 200;
 
 /// Runs the bench and writes or prints its results.
 pub(crate) fn run(bench: RouterBench) -> Result<()> {
-    let everything = bench.rows.is_empty() && bench.contender.is_empty();
+    let everything =
+        bench.rows.is_empty() && bench.contender.is_empty() && bench.baseline.is_none();
     let rows = chosen(&bench.rows, &Row::ALL);
-    let contenders = chosen(&bench.contender, &Contender::ALL);
+    let mut contenders = chosen(&bench.contender, Contender::value_variants());
+    contenders.extend(bench.baseline.as_ref().map(|_| Contender::Baseline));
     let built = build(&bench, &contenders)?;
     raise_file_limit(u64::from(bench.idle_connections) + SPARE_FILES)?;
     let is_published = everything && bench.out.is_none();
@@ -50,15 +55,15 @@ pub(crate) fn run(bench: RouterBench) -> Result<()> {
     };
     let mut rig = Rig::start(settings, machine, built, cores, &contenders)?;
     for row in rows {
+        let mut contenders = contenders.clone();
+        contenders.retain(|it| it.takes_part_in(row));
+        let backend = rig.backend(row.setup())?;
         match row {
-            Row::Idle | Row::Memory => rig.restart_each(row, &contenders)?,
-            Row::Passthrough => rig.pass_through(&contenders)?,
-            Row::NoisyNeighbour => rig.disturb(&contenders)?,
-            row => {
-                let mut standing = std::mem::take(&mut rig.standing);
-                rig.load(row, &mut standing)?;
-                rig.standing = standing;
+            Row::Idle | Row::Memory | Row::MtlsMemory => {
+                rig.restart_each(row, &contenders, &backend)?
             }
+            Row::NoisyNeighbour => rig.disturb(&contenders, &backend)?,
+            row => rig.load(row, &contenders, &backend)?,
         }
     }
     let record = rig.record;
@@ -74,13 +79,17 @@ pub(crate) fn run(bench: RouterBench) -> Result<()> {
     Ok(())
 }
 
-/// Everything that runs.
+/// A backend that is up.
+struct Backend {
+    process: Process,
+    address: SocketAddr,
+}
+
+/// What all rows share. Each row starts its own processes: one left running would share its binary's
+/// pages with the contender of a memory row, and so lower its proportional set size.
 struct Rig {
-    // Fields are dropped in this order: contenders, their backend, the folder they use.
-    standing: Vec<Standing>,
-    backend_process: Process,
     site: Site,
-    backend: SocketAddr,
+    credentials: Credentials,
     built: Built,
     cores: Cores,
     record: Record,
@@ -96,51 +105,71 @@ impl Rig {
         cores: Cores,
         contenders: &[Contender],
     ) -> Result<Self> {
-        let mut site = Site::new()?;
-        let address = site.address()?;
-        let process = backend::start(address, None, &site.home("backend")?, cores)?;
+        let site = Site::new()?;
         let record = Record {
             machine,
             settings,
             client: first_line("h2load", &["--version"]),
             contenders: Vec::new(),
+            configurations: BTreeMap::new(),
             windows: Vec::new(),
+            system_calls: Vec::new(),
             neighbour: neighbour::Results::default(),
             discarded: Vec::new(),
         };
         let mut rig = Rig {
-            standing: Vec::new(),
-            backend_process: process,
+            credentials: Credentials::issue(&site).context("client certificates")?,
             site,
-            backend: address,
             built,
             cores,
             record,
             interrupted: interruption()?,
         };
+        let backend = rig.backend(Setup::Proxy)?;
         for contender in contenders {
-            let standing = rig.raise(*contender, contender.name(), Setup::Proxy)?;
+            let standing = rig.raise(*contender, Row::H1, Setup::Proxy, &backend)?;
             rig.record.contenders.push(Participant {
                 contender: *contender,
                 version: contender.version(&rig.built)?,
-                configuration: standing.configuration.clone(),
                 forwarded: forwarded(&standing.target)
                     .with_context(|| format!("request through {}", contender.name()))?,
                 tls: choices(&standing.target)
                     .with_context(|| format!("handshake with {}", contender.name()))?,
             });
-            rig.standing.push(standing);
         }
         Ok(rig)
     }
 
-    /// Starts a contender and waits for its listeners.
-    fn raise(&mut self, contender: Contender, home: &str, setup: Setup) -> Result<Standing> {
+    /// Starts the backend that contenders with this setup expect.
+    fn backend(&mut self, setup: Setup) -> Result<Backend> {
+        let address = self.site.address()?;
+        let site = &self.site;
+        let clients = setup.is_mutual_tls().then_some(&self.credentials);
+        let tls =
+            (clients.is_some() || setup == Setup::Passthrough).then_some(Tls { site, clients });
+        let process = backend::start(address, tls, &site.home("backend")?, self.cores)?;
+        Ok(Backend { process, address })
+    }
+
+    /// Starts a contender, waits for its listeners and records its configuration.
+    fn raise(
+        &mut self,
+        contender: Contender,
+        row: Row,
+        setup: Setup,
+        backend: &Backend,
+    ) -> Result<Standing> {
+        let (http, https) = (self.site.address()?, self.site.address()?);
+        let home = self
+            .site
+            .home(&format!("{}-{}", contender.name(), https.port()))?;
         let place = Place {
-            home: self.site.home(home)?,
-            http: self.site.address()?,
-            https: self.site.address()?,
-            backend: self.backend,
+            access_log: (setup == Setup::ManyTenants).then(|| home.join("access.log")),
+            credentials: setup.is_mutual_tls().then(|| self.credentials.clone()),
+            home,
+            http,
+            https,
+            backend: backend.address,
             setup,
             certificate: self.site.certificate.clone(),
             key: self.site.key.clone(),
@@ -148,7 +177,7 @@ impl Rig {
         let launch = contender.command(&place, &self.built)?;
         let (name, core) = (contender.name(), self.cores.contender);
         let mut process = Process::start(name, &launch.command, core, &place.home)?;
-        if !matches!(setup, Setup::Passthrough(_)) {
+        if setup != Setup::Passthrough {
             process.wait_for(place.http)?;
         }
         process.wait_for(place.https)?;
@@ -158,105 +187,114 @@ impl Rig {
             https: place.https,
             authority,
         };
+        let configurations = self.record.configurations.entry(row).or_default();
+        configurations.insert(contender, launch.configuration);
         Ok(Standing {
             contender,
             process,
             target,
-            configuration: launch.configuration,
+            access_log: place.access_log,
         })
     }
 
-    /// One row of load: a warm-up each, then rounds over all contenders.
-    fn load(&mut self, row: Row, all: &mut [Standing]) -> Result<()> {
+    /// One row of load: a warm-up each, rounds over all contenders, then a count of their system calls.
+    fn load(&mut self, row: Row, contenders: &[Contender], backend: &Backend) -> Result<()> {
+        let all = contenders
+            .iter()
+            .map(|it| self.raise(*it, row, row.setup(), backend));
+        let mut all = all.collect::<Result<Vec<_>>>()?;
+        let rounds = self.record.settings.rounds;
         let requests = row.requests(self.record.settings.seconds);
         let _quiet = match row {
-            Row::Latency => Some(self.quiet(all)?),
+            Row::Latency => Some(self.quiet(&all, backend)?),
             _ => None,
         };
-        for standing in &*all {
+        for standing in &all {
             // A failure here shows up again, and is recorded, in the first round.
-            let _ = window::take(row, 0, requests / 4, standing);
+            let _ = window::take(row, 0, requests / 2, standing);
         }
-        for round in 0..self.record.settings.rounds {
-            progress(row, round, self.record.settings.rounds);
+        for round in 0..rounds {
+            progress(row, round, rounds);
             for turn in rotated(all.len(), round) {
                 // A contender that dies makes no comparison; it makes a bug report.
                 all[turn].process.check()?;
                 let standing = &all[turn];
                 let measure = || window::take(row, round, requests, standing);
                 check(&self.interrupted)?;
-                attempt(&mut self.record, row, round, standing.contender, measure);
+                let window = attempt(&mut self.record, row, round, standing.contender, measure);
+                self.record.windows.extend(window);
             }
         }
-        Ok(())
+        if row.unit() == Unit::CpuPerRequest {
+            for standing in &all {
+                let count = || window::count_calls(row, rounds, requests, standing);
+                let window = attempt(&mut self.record, row, rounds, standing.contender, count);
+                self.record.system_calls.extend(window);
+            }
+        }
+        check(&self.interrupted)
     }
 
-    fn quiet(&self, all: &[Standing]) -> Result<Quiet> {
-        let mut pids = self.backend_process.pids()?;
+    fn quiet(&self, all: &[Standing], backend: &Backend) -> Result<Quiet> {
+        let mut pids = backend.process.pids()?;
         for standing in all {
             pids.extend(standing.process.pids()?);
         }
         Quiet::begin(pids, self.cores, &self.site.home("quiet")?)
     }
 
-    /// The row `passthrough`, with contenders and a TLS backend of its own.
-    fn pass_through(&mut self, contenders: &[Contender]) -> Result<()> {
-        let (address, home) = (self.site.address()?, self.site.home("tls-backend")?);
-        let _backend = backend::start(address, Some(&self.site), &home, self.cores)?;
-        let mut all = Vec::new();
-        for contender in contenders.iter().filter(|it| **it != Contender::Pingora) {
-            let home = format!("{}-passthrough", contender.name());
-            all.push(self.raise(*contender, &home, Setup::Passthrough(address))?);
-        }
-        self.load(Row::Passthrough, &mut all)
-    }
-
     /// A row of memory: a new process for each window, so that nothing kept from other rows hides a cost.
-    fn restart_each(&mut self, row: Row, contenders: &[Contender]) -> Result<()> {
+    fn restart_each(
+        &mut self,
+        row: Row,
+        contenders: &[Contender],
+        backend: &Backend,
+    ) -> Result<()> {
         let count = match row {
             Row::Idle => self.record.settings.idle_connections,
             _ => row.requests(self.record.settings.seconds),
         };
-        for round in 0..self.record.settings.rounds {
-            progress(row, round, self.record.settings.rounds);
+        let rounds = self.record.settings.rounds.min(RESTART_ROUNDS);
+        for round in 0..rounds {
+            progress(row, round, rounds);
             for turn in rotated(contenders.len(), round) {
                 let contender = contenders[turn];
-                let home = format!("{}-{}-{round}", contender.name(), row.name());
                 check(&self.interrupted)?;
-                let standing = self.raise(contender, &home, Setup::Proxy)?;
+                let standing = self.raise(contender, row, row.setup(), backend)?;
                 let measure = || window::take(row, round, count, &standing);
-                attempt(&mut self.record, row, round, contender, measure);
+                let window = attempt(&mut self.record, row, round, contender, measure);
+                self.record.windows.extend(window);
             }
         }
         Ok(())
     }
 
     /// The row `noisy-neighbour`: each window has a new contender, with two tenants.
-    fn disturb(&mut self, contenders: &[Contender]) -> Result<()> {
-        let Settings {
-            rounds, seconds, ..
-        } = self.record.settings;
-        let requests = Row::NoisyNeighbour.requests(seconds);
-        let mut contenders = contenders.to_vec();
-        contenders.retain(|it| *it != Contender::Pingora);
-        let _quiet = self.quiet(&[])?;
+    fn disturb(&mut self, contenders: &[Contender], backend: &Backend) -> Result<()> {
+        let rounds = self.record.settings.rounds.min(RESTART_ROUNDS);
+        let requests = Row::NoisyNeighbour.requests(self.record.settings.seconds);
+        let _quiet = self.quiet(&[], backend)?;
         for round in 0..rounds {
             progress(Row::NoisyNeighbour, round, rounds);
             for scenario in Scenario::ALL {
                 for turn in rotated(contenders.len(), round) {
                     check(&self.interrupted)?;
-                    let (contender, backend) = (contenders[turn], self.site.address()?);
+                    let (contender, noisy) = (contenders[turn], self.site.address()?);
                     let name = format!("{}-{scenario:?}-{round}", contender.name());
-                    let mut standing = self.raise(contender, &name, Setup::TwoTenants(backend))?;
+                    let mut standing = self.raise(
+                        contender,
+                        Row::NoisyNeighbour,
+                        Setup::TwoTenants(noisy),
+                        backend,
+                    )?;
                     let (target, home) =
                         (&standing.target, self.site.home(&format!("{name}-noise"))?);
                     let measure = || steady::run(requests, steady::RATE, target);
                     let latencies =
-                        noise::during(scenario, backend, target, &home, self.cores, measure)
+                        noise::during(scenario, noisy, target, &home, self.cores, measure)
                             .context(name)?;
                     standing.process.check()?;
-                    let results = &mut self.record.neighbour;
-                    results.windows.push(neighbour::Window {
+                    self.record.neighbour.windows.push(neighbour::Window {
                         scenario,
                         round,
                         contender,
@@ -265,11 +303,6 @@ impl Rig {
                         p99_us: latencies.typical_p99(),
                         whole_p99_us: latencies.p99(),
                     });
-                    if (round, scenario) == (0, Scenario::Alone) {
-                        results
-                            .configurations
-                            .push((contender, standing.configuration));
-                    }
                 }
             }
         }
@@ -300,13 +333,10 @@ fn attempt(
     round: u32,
     contender: Contender,
     measure: impl Fn() -> Result<Window>,
-) {
+) -> Option<Window> {
     for _ in 0..ATTEMPTS {
         match measure() {
-            Ok(window) => {
-                record.windows.push(window);
-                return;
-            }
+            Ok(window) => return Some(window),
             Err(error) => {
                 let reason = format!("{error:#}");
                 eprintln!("{}, {}: {reason}", row.name(), contender.name());
@@ -319,6 +349,7 @@ fn attempt(
             }
         }
     }
+    None
 }
 
 /// That a contender does the same header work as its peers: every field reaches the backend.

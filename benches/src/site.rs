@@ -27,6 +27,8 @@ pub(crate) struct Site {
     pub(crate) key: PathBuf,
     /// The throw-away authority that signed it.
     pub(crate) authority: CertificateDer<'static>,
+    /// The same CA as a PEM file.
+    pub(crate) ca: PathBuf,
     ports: RangeInclusive<u16>,
 }
 
@@ -37,16 +39,19 @@ impl Site {
             .prefix("gatehouse-bench-")
             .tempdir_in(memory_folder())
             .context("temporary folder")?;
-        let (certificate_pem, key_pem, authority) = certificate().context("certificate")?;
+        let (certificate_pem, key_pem, issuer) = certificate().context("certificate")?;
         let certificate = folder.path().join("bench.crt");
         let key = folder.path().join("bench.key");
         fs::write(&certificate, certificate_pem).context("certificate")?;
         fs::write(&key, key_pem).context("key")?;
+        let ca = folder.path().join("ca.crt");
+        fs::write(&ca, issuer.pem()).context("CA certificate")?;
         Ok(Site {
             folder,
             certificate,
             key,
-            authority,
+            authority: issuer.der().clone(),
+            ca,
             ports: PORTS,
         })
     }
@@ -83,7 +88,7 @@ pub(crate) fn memory_folder() -> PathBuf {
     }
 }
 
-fn certificate() -> Result<(String, String, CertificateDer<'static>)> {
+fn certificate() -> Result<(String, String, CertifiedIssuer<'static, KeyPair>)> {
     // KeyPair::generate makes ECDSA P-256, as Let's Encrypt clients do by default.
     let mut authority = CertificateParams::default();
     authority
@@ -96,5 +101,5 @@ fn certificate() -> Result<(String, String, CertificateDer<'static>)> {
         .push(ExtendedKeyUsagePurpose::ServerAuth);
     let key = KeyPair::generate()?;
     let leaf = leaf.signed_by(&key, &authority)?;
-    Ok((leaf.pem(), key.serialize_pem(), authority.der().clone()))
+    Ok((leaf.pem(), key.serialize_pem(), authority))
 }

@@ -1,12 +1,18 @@
 //! From windows to medians, ratios and a verdict.
 
 use crate::contender::Contender;
+use crate::interval::Estimate;
 use crate::record::{Record, Window};
 use crate::row::{Row, Unit};
 use crate::statistics::{Spread, paired_ratios};
 
-/// Fewer say little about a spread.
-pub(crate) const ROUNDS_FOR_A_VERDICT: usize = 5;
+/// Where a ratio's confidence interval lies relative to its target.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Verdict {
+    Met,
+    Missed,
+    Inconclusive,
+}
 
 /// One row of the bench; only rows that were run have one.
 #[derive(Debug, PartialEq)]
@@ -14,7 +20,7 @@ pub(crate) struct RowSummary {
     pub(crate) row: Row,
     pub(crate) lines: Vec<Line>,
     /// The peer with the lowest median, and the router's ratio to it.
-    pub(crate) best_peer: Option<(Contender, Spread)>,
+    pub(crate) best_peer: Option<(Contender, Estimate)>,
 }
 
 /// One contender in a row.
@@ -27,7 +33,9 @@ pub(crate) struct Line {
     /// How fast it went; `None` in rows that do not measure CPU time.
     pub(crate) load: Option<LoadSummary>,
     /// The router's cost as a multiple of this contender's, by round.
-    pub(crate) router_ratio: Option<Spread>,
+    pub(crate) router_ratio: Option<Estimate>,
+    /// Per request.
+    pub(crate) system_calls: Option<f64>,
 }
 
 /// For information beside the cost.
@@ -48,23 +56,24 @@ impl RowSummary {
             .collect()
     }
 
-    /// Whether the target holds for the median; `None` without a ratio, or when
-    /// somebody has fewer than [`ROUNDS_FOR_A_VERDICT`] windows.
-    pub(crate) fn verdict(&self) -> Option<bool> {
-        let (_, ratio) = self.best_peer?;
-        let enough = self
-            .lines
-            .iter()
-            .all(|line| line.windows >= ROUNDS_FOR_A_VERDICT);
-        enough.then_some(ratio.median <= self.row.target())
+    /// `None` unless the ratio to every peer has an interval.
+    pub(crate) fn verdict(&self) -> Option<Verdict> {
+        for peer in self.lines.iter().filter(|it| it.contender.is_peer()) {
+            peer.router_ratio?.interval?;
+        }
+        let (low, high) = self.best_peer?.1.interval?;
+        let target = self.row.target();
+        Some(match (target.allows(low), target.allows(high)) {
+            (_, true) => Verdict::Met,
+            (true, false) => Verdict::Inconclusive,
+            (false, false) => Verdict::Missed,
+        })
     }
 
     fn of_row(record: &Record, row: Row) -> Option<Self> {
         let line = |contender| Line::of(record, row, contender);
         let lines: Vec<Line> = Contender::ALL.into_iter().filter_map(line).collect();
-        let peers = lines
-            .iter()
-            .filter(|line| line.contender != Contender::Router);
+        let peers = lines.iter().filter(|line| line.contender.is_peer());
         let best = peers.min_by(|one, other| one.cost.median.total_cmp(&other.cost.median));
         let best_peer = best.and_then(|best| Some((best.contender, best.router_ratio?)));
         (!lines.is_empty()).then_some(RowSummary {
@@ -81,12 +90,15 @@ impl Line {
         let scale = row.unit().scale();
         let router = costs(&self::windows(record, row, Contender::Router));
         let ratios = paired_ratios(&router, &costs(&windows));
+        let mut counted = record.system_calls.iter();
+        let counted = counted.find(|it| (it.row, it.contender) == (row, contender));
         Some(Line {
+            system_calls: counted.map(Window::cost),
             contender,
             windows: windows.len(),
             cost: Spread::of(windows.iter().map(|window| window.cost() / scale))?,
             load: LoadSummary::of(&windows).filter(|_| row.unit() == Unit::CpuPerRequest),
-            router_ratio: Spread::of(ratios).filter(|_| contender != Contender::Router),
+            router_ratio: Estimate::of(ratios).filter(|_| contender != Contender::Router),
         })
     }
 }

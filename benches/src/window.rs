@@ -5,12 +5,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
+use crate::access_log::Tail;
 use crate::contender::Standing;
-use crate::load::{self, idle};
+use crate::load::{self, hosts, idle};
 use crate::measure;
 use crate::neighbour::steady;
 use crate::record::Window;
 use crate::row::Row;
+use crate::system_calls;
+use crate::tenants::TENANTS;
 
 /// What is left to a contender after the load to close connections; idle time costs no CPU.
 const SETTLE: Duration = Duration::from_millis(50);
@@ -25,7 +28,7 @@ pub(crate) fn take(row: Row, round: u32, count: u32, standing: &Standing) -> Res
     let (count, used, wall) = match row {
         Row::Idle => (count, idle_memory(count, standing)?, start.elapsed()),
         Row::Latency => (1, p99(count, standing)?, start.elapsed()),
-        Row::Memory => (1, peak_memory(count, standing)?, start.elapsed()),
+        Row::Memory | Row::MtlsMemory => (1, peak_memory(count, standing)?, start.elapsed()),
         _ => cpu(row, count, standing)?,
     };
     Ok(Window {
@@ -38,9 +41,22 @@ pub(crate) fn take(row: Row, round: u32, count: u32, standing: &Standing) -> Res
     })
 }
 
+/// A window that counts system calls. Counting costs CPU time, so it is not one of the timed ones.
+pub(crate) fn count_calls(
+    row: Row,
+    round: u32,
+    requests: u32,
+    standing: &Standing,
+) -> Result<Window> {
+    let pids = standing.process.pids()?;
+    let (used, window) = system_calls::during(&pids, || take(row, round, requests, standing))?;
+    Ok(Window { used, ..window })
+}
+
 /// Requests, their CPU time in nanoseconds, and how long they took.
 fn cpu(row: Row, requests: u32, standing: &Standing) -> Result<(u32, u64, Duration)> {
     let pids = standing.process.pids()?;
+    let log = standing.access_log.as_deref().map(Tail::open).transpose()?;
     let before = measure::cpu(&pids)?;
     let done = load::run(row, requests, &standing.target)?;
     thread::sleep(SETTLE);
@@ -48,6 +64,12 @@ fn cpu(row: Row, requests: u32, standing: &Standing) -> Result<(u32, u64, Durati
         .checked_sub(before)
         .context("CPU time went backwards")?;
     ensure!(pids == standing.process.pids()?, "processes came or went");
+    if let Some(log) = log {
+        log.wait_for(
+            done.requests as usize + hosts::CONNECTIONS,
+            TENANTS as usize,
+        )?;
+    }
     Ok((done.requests, nanoseconds(used), done.wall))
 }
 

@@ -144,7 +144,7 @@ long_tier() {
     for name in $names; do
         case $name in
             bpf) bpf_scenario ;;
-            benches) run_tests 'all()' --no-fail-fast --package gatehouse-benches --package gatehouse-bench-nodeguard ;;
+            benches) run_tests 'all()' --no-fail-fast --package gatehouse-benches --package gatehouse-bench-nodeguard --package gatehouse-bench-rival ;;
         esac
     done
 }
@@ -184,7 +184,7 @@ drills_tier() {
     done
     prepare "rustfmt nextest $all" --bins --examples --test long --test drills
     # Their times are those of what people get.
-    stage 'build for release' quick_cargo build --locked --release --bin router --bin nodeguard --bin provisioner --bin provisioner-agent
+    stage 'build for release' build_release
     programs=$target/release
     [ "$names" = "$known" ] || { run_tests "$(modules drills $names)" --no-fail-fast --test drills; return; }
     collect_results

@@ -1,7 +1,6 @@
 //! NGINX as the edge.
 
 use std::fs;
-use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -11,13 +10,23 @@ use crate::built::Built;
 use crate::contender::{Launch, Place, Setup};
 use crate::neighbour::{MAX_RATE, MAX_REQUESTS, NOISY_HOST};
 use crate::site::HOST;
+use crate::tenants;
+
+/// The fields of the router's access log, as far as NGINX has them.
+const LOG_FORMAT: &str = concat!(
+    r#"{"time":"$time_iso8601","client":"$remote_addr:$remote_port","protocol":"$server_protocol","#,
+    r#""tls":"$ssl_protocol","resumed":"$ssl_session_reused","method":"$request_method","host":"$host","#,
+    r#""path":"$request_uri","status":$status,"request_bytes":$request_length,"#,
+    r#""response_bytes":$body_bytes_sent,"duration":$request_time,"tenant":"$proxy_host","#,
+    r#""upstream":"workers","endpoint":"$upstream_addr","target":"access"}"#,
+);
 
 /// Writes `nginx.conf`. Responses pass through one buffer of 64 KiB, and never through a file.
 pub(crate) fn launch(place: &Place, built: &Built) -> Result<Launch> {
     let configuration = match place.setup {
-        Setup::Passthrough(backend) => {
+        Setup::Passthrough => {
             let module = built.peer_file("usr/lib/nginx/modules/ngx_stream_module.so")?;
-            passthrough(place, backend, &module)
+            passthrough(place, &module)
         }
         _ => configuration(place),
     };
@@ -41,11 +50,11 @@ fn configuration(place: &Place) -> String {
     let Place {
         http,
         https,
-        backend,
         certificate,
         key,
         home,
         setup,
+        ..
     } = place;
     let neighbour = setup.neighbour().map_or_else(String::new, |backend| {
         format!(
@@ -71,6 +80,15 @@ fn configuration(place: &Place) -> String {
 "
         )
     });
+    let tenants: String = setup.tenants().map(|it| tenant(place, it)).collect();
+    let log = match &place.access_log {
+        Some(file) => format!(
+            "log_format json escape=json '{LOG_FORMAT}';
+    access_log {} json buffer=64k flush=100ms;",
+            file.display()
+        ),
+        None => "access_log off;".to_owned(),
+    };
     let temporary = temporary_files(home);
     let (certificate, key, home) = (certificate.display(), key.display(), home.display());
     format!(
@@ -83,7 +101,9 @@ pid {home}/nginx.pid;
 error_log stderr error;
 events {{ worker_connections 9500; }}
 http {{
-    access_log off;
+    {log}
+    server_names_hash_max_size 8192;
+    server_names_hash_bucket_size 128;
     http2 on;
     proxy_buffering off;
     proxy_buffer_size 64k;
@@ -96,12 +116,6 @@ http {{
     ssl_certificate {certificate};
     ssl_certificate_key {key};
     ssl_protocols TLSv1.2 TLSv1.3;
-    upstream workers {{
-        server {backend};
-        keepalive 256;
-        keepalive_requests 1000000000;
-        keepalive_timeout 55s;
-    }}
     server {{
         listen {http} default_server;
         return 308 https://$host$request_uri;
@@ -110,11 +124,42 @@ http {{
         listen {https} default_server ssl;
         return 404;
     }}
+{tenants}{neighbour}}}
+"
+    )
+}
+
+fn tenant(place: &Place, tenant: u32) -> String {
+    let Place { https, backend, .. } = place;
+    let (name, host) = (tenants::name(tenant), tenants::host(tenant));
+    let pass = match &place.credentials {
+        Some(credentials) => {
+            let pair = credentials.pair(tenant);
+            let (ca, pair) = (credentials.server_ca.display(), pair.display());
+            format!(
+                "proxy_pass https://{name};
+            proxy_ssl_verify on;
+            proxy_ssl_trusted_certificate {ca};
+            proxy_ssl_server_name on;
+            proxy_ssl_name {HOST};
+            proxy_ssl_certificate {pair};
+            proxy_ssl_certificate_key {pair};"
+            )
+        }
+        None => format!("proxy_pass http://{name};"),
+    };
+    format!(
+        "    upstream {name} {{
+        server {backend};
+        keepalive 256;
+        keepalive_requests 1000000000;
+        keepalive_timeout 55s;
+    }}
     server {{
         listen {https} ssl;
-        server_name {HOST};
+        server_name {host};
         location / {{
-            proxy_pass http://workers;
+            {pass}
             proxy_http_version 1.1;
             proxy_set_header Host $http_host;
             proxy_set_header Connection \"\";
@@ -125,12 +170,12 @@ http {{
             proxy_set_header Forwarded \"for=$remote_addr;host=$host;proto=https\";
         }}
     }}
-{neighbour}}}
 "
     )
 }
 
-fn passthrough(place: &Place, backend: SocketAddr, module: &Path) -> String {
+fn passthrough(place: &Place, module: &Path) -> String {
+    let backend = place.backend;
     let (https, home, module) = (place.https, place.home.display(), module.display());
     format!(
         "\

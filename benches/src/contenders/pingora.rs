@@ -1,4 +1,4 @@
-//! The rival on pingora-proxy; its program is `src/bin/rival.rs`.
+//! The rival on pingora-proxy; its program is `benches/rival`.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,6 +14,10 @@ pub(crate) fn launch(place: &Place, binary: &Path) -> Launch {
     command.arg("--key").arg(&place.key);
     command.arg("--host").arg(HOST);
     command.arg("--upstream").arg(place.backend.to_string());
+    if let Some(credentials) = &place.credentials {
+        command.arg("--upstream-ca").arg(&credentials.server_ca);
+        command.arg("--client-pair").arg(credentials.pair(0));
+    }
     // Where it was built is nobody's concern.
     let arguments: Vec<_> = command.get_args().map(|it| it.to_string_lossy()).collect();
     let configuration = format!("rival {}\n", arguments.join(" "));

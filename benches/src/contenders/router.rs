@@ -6,12 +6,14 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use harness::folder::write_secret;
 
 use crate::contender::{Launch, Place, Setup, first_line};
 use crate::neighbour::{MAX_RATE, MAX_REQUESTS, NOISY_HOST};
 use crate::site::HOST;
+use crate::tenants::{self, SECRET_FILE};
 
-/// Writes `router.yaml`, one route file and a certificate folder.
+/// Writes `router.yaml`, a route file for each tenant and a certificate folder.
 pub(crate) fn launch(place: &Place, binary: &Path) -> Result<Launch> {
     let certificates = place.home.join("certificates");
     let routes = place.home.join("routes.d");
@@ -22,14 +24,25 @@ pub(crate) fn launch(place: &Place, binary: &Path) -> Result<Launch> {
     fs::copy(&place.key, &key).context("key")?;
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).context("key")?;
 
-    let settings = settings(place, &certificates);
-    let route = route(place);
+    let mut settings = settings(place, &certificates);
+    if let Some(credentials) = &place.credentials {
+        let state = place.home.join("state");
+        fs::create_dir_all(&state).context("state directory")?;
+        write_secret(&state.join(SECRET_FILE), fs::read(&credentials.secret)?)?;
+        settings.push_str("registry: {state: state}\n");
+    }
     let path = place.home.join("router.yaml");
     fs::write(&path, &settings).context("router.yaml")?;
-    fs::write(routes.join("bench.yaml"), &route).context("route file")?;
     let mut command = Command::new(binary);
     command.arg("run").arg("--config").arg(&path);
-    let mut configuration = format!("{settings}\n# routes.d/bench.yaml\n{route}");
+    let mut configuration = settings;
+    let mut add = |tenant: &str, route: &str| {
+        configuration.push_str(&format!("\n# routes.d/{tenant}.yaml\n{route}"));
+        fs::write(routes.join(tenant).with_extension("yaml"), route).context("route file")
+    };
+    for tenant in place.setup.tenants() {
+        add(&tenants::name(tenant), &route(place, tenant))?;
+    }
     if let Some(backend) = place.setup.neighbour() {
         let route = format!(
             "\
@@ -41,8 +54,7 @@ routes:
   - {{host: \"{NOISY_HOST}\", upstream: workers}}
 "
         );
-        fs::write(routes.join("noisy.yaml"), &route).context("route file")?;
-        configuration = format!("{configuration}\n# routes.d/noisy.yaml\n{route}");
+        add("noisy", &route)?;
     }
     Ok(Launch {
         command,
@@ -57,6 +69,10 @@ pub(crate) fn version(binary: &Path) -> String {
 fn settings(place: &Place, certificates: &Path) -> String {
     let Place { http, https, .. } = place;
     let certificates = certificates.display();
+    let log = match &place.access_log {
+        Some(file) => format!("access_log_file: {}", file.display()),
+        None => "access_log: false".to_owned(),
+    };
     format!(
         "\
 http: {{addresses: [\"{http}\"], redirect: 308}}
@@ -65,25 +81,30 @@ certificates: {{directory: {certificates}, default: bench}}
 routes: [routes.d]
 state: state
 workers: 1
-access_log: false
+{log}
 timeouts: {{client_idle: 600s}}
 limits: {{idle_per_endpoint: 256}}
 "
     )
 }
 
-fn route(place: &Place) -> String {
-    let (backend, protocol) = match place.setup {
-        Setup::Passthrough(backend) => (backend, "passthrough: true"),
-        _ => (place.backend, "protocol: http1"),
+fn route(place: &Place, tenant: u32) -> String {
+    let (name, host, backend) = (tenants::name(tenant), tenants::host(tenant), place.backend);
+    let protocol = match place.setup {
+        Setup::Passthrough => "passthrough: true",
+        _ => "protocol: http1",
     };
+    let tls = place.credentials.as_ref().map_or_else(String::new, |it| {
+        let ca = it.server_ca.display();
+        format!(", tls: {{server_name: {HOST}, ca: {ca}, client_certificate: true}}")
+    });
     format!(
         "\
-tenant: bench
+tenant: {name}
 upstreams:
-  workers: {{{protocol}, endpoints: [\"{backend}\"]}}
+  workers: {{{protocol}, endpoints: [\"{backend}\"]{tls}}}
 routes:
-  - {{host: \"{HOST}\", upstream: workers}}
+  - {{host: \"{host}\", upstream: workers}}
 "
     )
 }

@@ -8,8 +8,8 @@ use super::exchange::{Connection, Version, client};
 use super::{Done, Target};
 use crate::backend::SMALL;
 
-/// As many as h2load has in the row `h1`.
-const CONNECTIONS: usize = 32;
+/// As many as h2load has in the row `h1`. Each opens with a request that is not counted.
+pub(crate) const CONNECTIONS: usize = 32;
 
 /// Sends at least `requests` requests, each for the host that `host` names: one on each connection,
 /// then all answers are read, and so on. It is the client that waits then, so a router finds several

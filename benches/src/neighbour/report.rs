@@ -45,7 +45,7 @@ fn lines(windows: &[Window], scenario: Scenario) -> Vec<Line> {
 /// Whether the router had no errors and a median p99 no worse than any peer's. `None` without both.
 fn verdict(lines: &[Line]) -> Option<bool> {
     let router = lines.iter().find(|it| it.contender == Contender::Router)?;
-    let peers = lines.iter().filter(|it| it.contender != Contender::Router);
+    let peers = lines.iter().filter(|it| it.contender.is_peer());
     let best = peers
         .filter_map(|it| Some(it.p99?.median))
         .reduce(f64::min)?;

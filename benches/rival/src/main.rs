@@ -11,12 +11,13 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use async_trait::async_trait;
 use clap::Parser;
+use pingora_core::connectors::ConnectorOptions;
 use pingora_core::listeners::tls::TlsSettings;
 use pingora_core::server::Server;
 use pingora_core::server::configuration::ServerConf;
 use pingora_core::upstreams::peer::HttpPeer;
 use pingora_http::{RequestHeader, ResponseHeader};
-use pingora_proxy::{ProxyHttp, Session, http_proxy_service};
+use pingora_proxy::{ProxyHttp, ProxyServiceBuilder, Session};
 
 // The router has an allocator of its own; a rival without one would lose for that alone.
 #[global_allocator]
@@ -43,6 +44,12 @@ struct Arguments {
     /// Where its requests go.
     #[arg(long)]
     upstream: SocketAddr,
+    /// Use mutual TLS to the upstream, whose certificate must be from this CA and for the routed host.
+    #[arg(long, requires = "client_pair")]
+    upstream_ca: Option<String>,
+    /// PEM file with the client certificate and its key.
+    #[arg(long, requires = "upstream_ca")]
+    client_pair: Option<String>,
 }
 
 fn main() -> Result<()> {
@@ -63,10 +70,19 @@ fn main() -> Result<()> {
     };
     let mut server = Server::new_with_opt_and_conf(None, settings);
     server.bootstrap();
-    let rival = Rival {
-        routes: HashMap::from([(arguments.host, arguments.upstream)]),
+    let peer = match arguments.upstream_ca {
+        Some(_) => HttpPeer::new(arguments.upstream, true, arguments.host.clone()),
+        None => HttpPeer::new(arguments.upstream, false, String::new()),
     };
-    let mut service = http_proxy_service(&server.configuration, rival);
+    let rival = Rival {
+        routes: HashMap::from([(arguments.host, peer)]),
+    };
+    let mut connector = ConnectorOptions::from_server_conf(&server.configuration);
+    connector.ca_file = arguments.upstream_ca;
+    connector.cert_key_file = arguments.client_pair.map(|it| (it.clone(), it));
+    let mut service = ProxyServiceBuilder::new(&server.configuration, rival)
+        .client_options(connector)
+        .build();
     service.add_tcp(&arguments.http.to_string());
     let mut tls = TlsSettings::intermediate(&arguments.certificate, &arguments.key)
         .map_err(|error| anyhow::anyhow!("TLS settings: {error}"))?;
@@ -77,7 +93,7 @@ fn main() -> Result<()> {
 }
 
 struct Rival {
-    routes: HashMap<String, SocketAddr>,
+    routes: HashMap<String, HttpPeer>,
 }
 
 /// What one request learned on its way.
@@ -132,8 +148,8 @@ impl ProxyHttp for Rival {
             .host
             .as_deref()
             .and_then(|host| self.routes.get(host));
-        let upstream = *upstream.expect("request_filter answers requests without a route");
-        Ok(Box::new(HttpPeer::new(upstream, false, String::new())))
+        let upstream = upstream.expect("request_filter answers requests without a route");
+        Ok(Box::new(upstream.clone()))
     }
 
     async fn upstream_request_filter(
