@@ -373,14 +373,14 @@ exec_as_root() {
 }
 
 # What the packages ship, and so what benchmarks and drills measure. A binary built alone gets other features in its dependencies.
-build_release() { quick_cargo build --locked --release --bin router --bin nodeguard --bin provisioner --bin provisioner-agent; }
+build_shipped() { quick_cargo build --locked --release --bin router --bin nodeguard --bin provisioner --bin provisioner-agent; }
 
 packages() {
     # shellcheck disable=SC2086
     set_up cargo-web:rust $NEEDS_BUILD $NEEDS_PACKAGES
     # Each is newer than those of earlier commits.
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)+$(git log -1 --format=%cd.%h --date=format:%Y%m%d%H%M%S)
-    stage build build_release
+    stage build build_shipped
     stage packages debian/build.sh "$target/release" "$version" "$target/packages/release"
     ls "$target"/packages/release/*.deb
     finish
@@ -490,7 +490,7 @@ bench_beside() {
     # shellcheck disable=SC2086
     set_up cargo-web:rust $NEEDS_BUILD $NEEDS_EDGE $needs
     [ "$what" != router ] || stage 'NGINX and HAProxy' unpack_peers
-    case " $* " in *' --router'[\ =]* | *' --help '*) ;; *) stage 'build for release' build_release ;; esac
+    case " $* " in *' --router'[\ =]* | *' --help '*) ;; *) stage 'build for release' build_shipped ;; esac
     stage 'build bench' quick_cargo build --locked --profile "$profile" --package gatehouse-benches
     hand_over
     GATEHOUSE_PEERS=$target/peers GATEHOUSE_ROUTER=$target/release/router exec "$target/$profile/gatehouse-benches" "$what" "$@"
@@ -504,7 +504,7 @@ bench_in_namespaces() {
     # shellcheck disable=SC2086
     set_up cargo-web:rust $NEEDS_BUILD $needs
     # What is measured is built as it ships. The driver is not measured, and shares its dependencies with the tests.
-    stage 'build for release' build_release
+    stage 'build for release' build_shipped
     # With a test among the targets, crates get the features that `./x test` builds them with.
     stage 'build bench' quick_cargo build --locked --workspace --exclude gatehouse-benches --exclude gatehouse-bench-rival \
         --bin "gatehouse-bench-$what" --test bpf_object

@@ -184,7 +184,7 @@ drills_tier() {
     done
     prepare "rustfmt nextest $all" --bins --examples --test long --test drills
     # Their times are those of what people get.
-    stage 'build for release' build_release
+    stage 'build for release' build_shipped
     programs=$target/release
     [ "$names" = "$known" ] || { run_tests "$(modules drills $names)" --no-fail-fast --test drills; return; }
     collect_results
