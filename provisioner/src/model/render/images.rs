@@ -29,7 +29,7 @@ fn items(context: &Context<'_>) -> Vec<&'static str> {
 pub(super) fn component(context: &Context<'_>) -> Component {
     let names = items(context);
     Component {
-        commands: names.iter().flat_map(|it| load(context, it)).collect(),
+        commands: load(context, &names),
         files: names
             .iter()
             .map(|name| File {
@@ -41,13 +41,19 @@ pub(super) fn component(context: &Context<'_>) -> Component {
     }
 }
 
-fn load(context: &Context<'_>, item: &str) -> Vec<Vec<String>> {
-    let mut import = import(context.stack);
-    import.push(layout::program(item));
-    let image = full_name(reference(context, item));
-    let pin =
-        (context.stack.runtime == Runtime::Containerd).then(|| label(&image, ["pinned", "bundle"]));
-    [import].into_iter().chain(pin).collect()
+/// Imports images in parallel, then pins them.
+fn load(context: &Context<'_>, items: &[&str]) -> Vec<Vec<String>> {
+    if items.is_empty() {
+        return Vec::new();
+    }
+    let files = Vec::from_iter(items.iter().map(|it| layout::program(it))).join(" ");
+    let for_each = ["sh", "-c", r#"echo "$0" | xargs -n 1 -P 0 "$@""#, &files].map(str::to_owned);
+    let mut commands = vec![[for_each.to_vec(), import(context.stack)].concat()];
+    if context.stack.runtime == Runtime::Containerd {
+        let pin = |item: &&str| label(&full_name(reference(context, item)), ["pinned", "bundle"]);
+        commands.extend(items.iter().map(pin));
+    }
+    commands
 }
 
 /// Sets [`PINNED`] and [`OURS`]; an empty value removes a label.
@@ -93,7 +99,7 @@ pub fn repair(context: &Context<'_>, listed: &str) -> Option<(Component, String)
     let mut surplus: BTreeSet<String> = listed.lines().map(full_name).collect();
     let mut missing = items(context);
     missing.retain(|it| !surplus.remove(&full_name(reference(context, it))));
-    let mut commands: Vec<_> = missing.iter().flat_map(|it| load(context, it)).collect();
+    let mut commands = load(context, &missing);
     if context.stack.runtime == Runtime::Containerd {
         commands.extend(
             surplus
