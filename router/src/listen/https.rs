@@ -145,7 +145,7 @@ mod tests {
     /// With the connection's state kept more than once, the second one was 4,400 bytes.
     #[test]
     fn an_idle_connection_takes_little() {
-        assert!(size_of_future(serve) <= 512);
+        assert!(size_of_future(|tcp, peer, worker| serve(tcp, peer, 443, worker)) <= 512);
         let http1 = |accepted: Accepted<ClientSocket>, client, worker| {
             forward::h1::serve(accepted.stream, client, worker)
         };
