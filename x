@@ -108,6 +108,9 @@ Builds and downloads:
   bpf [write]     Rebuild the node guard's BPF object from ebpf/ and compare it with the committed one. After a change
                   in ebpf/, use `write` to replace the committed object.
 
+  hot-code        Rewrite router/hot-code.txt, the functions that the router runs in its benchmark. Release builds place
+                  them together, which saves memory; an outdated list only saves less. Needs root and an idle machine.
+
   host-root       Build target/hosts/root, the Debian 12 root of the test hosts, from the Debian mirror (or
                   GATEHOUSE_MIRROR): 1 to 2 minutes, 300 MB. Other commands do this on first use.
 
@@ -542,7 +545,7 @@ main() {
     [ $# = 0 ] || shift
     caller=$PWD
     cd "$root"
-    for part in conda kubernetes parts peers root qemu needs tiers pages leftovers fresh; do
+    for part in conda kubernetes parts peers root qemu needs tiers pages leftovers fresh hot_code; do
         # shellcheck disable=SC1090 # each is checked by itself
         . "$root/tests/host/$part.sh"
     done
@@ -559,6 +562,7 @@ main() {
         package) packages ;;
         bpf) bpf "$@" ;;
         results) results "$@" ;;
+        hot-code) hot_code ;;
         host-root) only_download hosts ;;
         kubernetes) only_download parts kubernetes kubernetes-previous kubernetes-docker ;;
         lint) lint ;;

@@ -1,5 +1,6 @@
-//! Links the binary statically: cluster hosts run it as their registrar.
+//! Links the binary statically, because cluster hosts run it as their registrar, and groups its hot code.
 
 fn main() -> std::io::Result<()> {
-    linking::link_binaries_statically()
+    linking::link_binaries_statically()?;
+    linking::group_functions(include_str!("hot-code.txt"))
 }
