@@ -137,7 +137,7 @@ impl Transaction {
     ) -> Rc<Gate> {
         let gate = worker.pools.gate(&target.upstream);
         socket.charge_to(self.account.insert(Rc::clone(&gate.account)));
-        self.host = HostId::of(host);
+        self.host = HostId::of(host, &target.host);
         if !target.policy.is_empty() && Edits::are_needed_for(&target.policy) {
             Rc::make_mut(self.edits.get_or_insert_default()).policy = target.policy.clone();
         }

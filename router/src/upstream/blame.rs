@@ -1,28 +1,34 @@
 //! Whether failed requests are the fault of an endpoint, or of one application behind it. Pure.
 //!
-//! An ingress serves many hosts, and a broken application fails on all of its endpoints alike. So an endpoint that has served
-//! other hosts is at fault only if another endpoint serves a host that it fails, or if it fails many hosts.
+//! An ingress serves many hosts, and a broken application fails on all of its endpoints alike. So an endpoint that has other
+//! hosts is at fault only if another endpoint serves a host that it fails, or if it fails many hosts. It has other hosts if the
+//! route is a wildcard, or if it has served them recently.
 
 use std::cell::{Cell, RefCell};
+
+use config::route::HostMatch;
 
 /// Different hosts that must fail in a row for the endpoint to be at fault without a comparison.
 const MANY_HOSTS: usize = 8;
 
-/// A hash of a request's host name.
+/// A request's host name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct HostId(u32);
+pub(crate) struct HostId {
+    /// FNV-1a. A collision only makes two of one tenant's hosts count as one.
+    hash: u32,
+    has_wildcard_route: bool,
+}
 
 impl HostId {
-    /// FNV-1a. A collision only makes two of one tenant's hosts count as one.
     #[inline]
-    pub(crate) fn of(host: &str) -> Self {
-        let bytes = host
+    pub(crate) fn of(host: &str, route: &HostMatch) -> Self {
+let bytes = host
             .trim_end_matches('.')
             .bytes()
             .map(|it| u32::from(it.to_ascii_lowercase()));
-        Self(bytes.fold(0x811c_9dc5, |hash, byte| {
+        Self { hash: bytes.fold(0x811c_9dc5, |hash, byte| {
             (hash ^ byte).wrapping_mul(0x0100_0193)
-        }))
+        }), has_wildcard_route: matches!(route, HostMatch::Suffix(_)) }
     }
 }
 
@@ -67,7 +73,7 @@ impl Blame {
         if !failed.contains(&host) && failed.len() < MANY_HOSTS {
             failed.push(host);
         }
-        let has_other_hosts = self.served.get().into_iter().flatten().any(|it| it != host);
+        let has_other_hosts = host.has_wildcard_route || self.served.get().into_iter().flatten().any(|it| it != host);
         !has_other_hosts || self.is_proven.get() || failed.len() == MANY_HOSTS
     }
 }
@@ -76,11 +82,24 @@ impl Blame {
 mod tests {
     use super::*;
 
+    fn exact(host: &str) -> HostId {
+        HostId::of(host, &"exact.example.org".parse().unwrap())
+    }
+
+    #[test]
+    fn the_first_request_to_a_wildcard_route_blames_no_endpoint() {
+        let (blame, route) = (Blame::default(), "*.example.org".parse().unwrap());
+        let host = HostId::of("broken.example.org", &route);
+        assert!(!blame.failed(host));
+        blame.served_elsewhere(host);
+        assert!(blame.failed(host));
+    }
+
     #[test]
     fn an_ingress_is_at_fault_only_for_what_its_peer_serves_or_for_many_hosts() {
-        let (blame, [shop, broken]) = (Blame::default(), ["shop", "broken"].map(HostId::of));
+        let (blame, [shop, broken]) = (Blame::default(), ["shop", "broken"].map(exact));
         blame.served(broken);
-        assert!(blame.failed(HostId::of("BROKEN.")), "it has no other host");
+        assert!(blame.failed(exact("BROKEN.")), "it has no other host");
         blame.served(shop);
         for _ in 0..2 * MANY_HOSTS {
             blame.served_elsewhere(shop);
@@ -90,7 +109,7 @@ mod tests {
         assert!(blame.failed(broken));
         blame.served(shop);
         assert_eq!(
-            (1..100).find(|it: &usize| blame.failed(HostId::of(&it.to_string()))),
+            (1..100).find(|it: &usize| blame.failed(exact(&it.to_string()))),
             Some(MANY_HOSTS)
         );
     }

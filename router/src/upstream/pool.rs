@@ -58,6 +58,8 @@ pub(crate) struct EndpointState {
     active: Cell<usize>,
     rest: Rest,
     blame: Blame,
+    /// Until when `blame` is kept without an open connection, on the worker's coarse clock.
+    blame_expires: Cell<u64>,
     idle: RefCell<Vec<Idle>>,
 }
 
@@ -326,7 +328,7 @@ impl Pools {
                         http2: Http2Pool::default(),
                         active: Cell::new(0),
                         rest: Rest::default(),
-                        blame: Blame::default(),
+                        blame: Blame::default(), blame_expires: Cell::new(0),
                         idle: RefCell::default(),
                     })
                 }))
@@ -385,7 +387,7 @@ impl EndpointState {
     /// Whether there is anything to remember about it.
     fn is_awake(&self, now: u64) -> bool {
         self.active.get() > 0
-            || self.rest.is_known(now)
+            || self.rest.is_known(now) || self.blame_expires.get() > now
             || !self.idle.borrow().is_empty()
             || self.http2.is_open()
     }

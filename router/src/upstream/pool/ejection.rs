@@ -49,6 +49,7 @@ impl Pools {
         let later = |after| self.timers.later(after);
         if verdict != Verdict::Unknown {
             upstream.count_attempt(verdict != Verdict::Served);
+            state.blame_expires.set(later(timeouts.upstream_idle));
         }
         let blame = || {
             self.has_suspects.set(true);

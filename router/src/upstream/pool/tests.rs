@@ -10,7 +10,7 @@ use config::route::UpstreamProtocol;
 use registry::route::{RegistryEndpoint, RegistryRoute, RegistryUpdate, RouteChange};
 use tokio::net::TcpListener;
 
-use super::{Lease, Pools, Tried};
+use super::{Lease, Pools, Tried, Verdict};
 use crate::control::Control;
 use crate::control::tests::Files;
 use crate::host::Host;
@@ -18,7 +18,7 @@ use crate::limits::Budget;
 use crate::observe::metrics::Metrics;
 use crate::settings::Settings;
 use crate::timers::Timers;
-use crate::upstream::Upstream;
+use crate::upstream::{HostId, Upstream};
 use crate::upstream::health::Unhealthy;
 
 /// A worker's pools and a control plane with one route of the registry.
@@ -161,6 +161,19 @@ async fn a_request_goes_on_when_its_endpoint_is_withdrawn_and_leaves_nothing() {
     drop(late);
     scene.pools.sweep();
     assert_eq!(scene.pools.known(), (0, 0));
+}
+
+#[tokio::test]
+async fn an_endpoint_that_closes_every_connection_is_not_blamed_for_one_broken_host() {
+    let scene = Scene::new();
+    let ((_a, a), (_b, b)) = (listener().await, listener().await);
+    let upstream = scene.announce(&[a, b]);
+    for (host, verdict) in [("shop.example.org", Verdict::Served), ("broken.example.org", Verdict::Failed("no response"))] {
+        scene.pools.sweep();
+        let (lease, host) = (scene.lease_on(&upstream, a).await, HostId::of(host, &host.parse().unwrap()));
+        scene.pools.report(&upstream, &lease.active, host, verdict, &scene.settings);
+    }
+    assert_eq!(scene.pools.rests(&upstream), [false, false]);
 }
 
 #[tokio::test]
