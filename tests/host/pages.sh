@@ -9,7 +9,7 @@ results() {
             filter="$(modules guard isolation) + $(modules long mutants floods boots)" ;;
         registry-drills)
             needs='edge etcd nftables:nft' page=registry_drills_page
-            filter="$(modules registry drills stolen tickets) + $(modules router virtual_address) + $(modules long storm)" ;;
+            filter="$(modules registry stolen tickets) + $(modules router virtual_address) + $(modules long registry_drills storm)" ;;
         *) wrong "results: choose nodeguard or registry-drills" ;;
     esac
     require_root

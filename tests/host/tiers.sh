@@ -127,6 +127,7 @@ long_tier() {
             broker_kills) all="$all edge" ;;
             pressure) all="$all edge pebble:pebble" ;;
             simulation) all="$all iproute2:ip" ;;
+            registry_drills) all="$all edge etcd nftables:nft" ;;
             storm) all="$all edge etcd" ;;
             schemathesis) all="$all edge schemathesis" ;;
             packages) all="$all $CLUSTER second-guard debs" ;;

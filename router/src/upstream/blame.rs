@@ -22,13 +22,16 @@ pub(crate) struct HostId {
 impl HostId {
     #[inline]
     pub(crate) fn of(host: &str, route: &HostMatch) -> Self {
-let bytes = host
+        let bytes = host
             .trim_end_matches('.')
             .bytes()
             .map(|it| u32::from(it.to_ascii_lowercase()));
-        Self { hash: bytes.fold(0x811c_9dc5, |hash, byte| {
-            (hash ^ byte).wrapping_mul(0x0100_0193)
-        }), has_wildcard_route: matches!(route, HostMatch::Suffix(_)) }
+        Self {
+            hash: bytes.fold(0x811c_9dc5, |hash, byte| {
+                (hash ^ byte).wrapping_mul(0x0100_0193)
+            }),
+            has_wildcard_route: matches!(route, HostMatch::Suffix(_)),
+        }
     }
 }
 
@@ -73,7 +76,8 @@ impl Blame {
         if !failed.contains(&host) && failed.len() < MANY_HOSTS {
             failed.push(host);
         }
-        let has_other_hosts = host.has_wildcard_route || self.served.get().into_iter().flatten().any(|it| it != host);
+        let has_other_hosts =
+            host.has_wildcard_route || self.served.get().into_iter().flatten().any(|it| it != host);
         !has_other_hosts || self.is_proven.get() || failed.len() == MANY_HOSTS
     }
 }

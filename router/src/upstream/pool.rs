@@ -328,7 +328,8 @@ impl Pools {
                         http2: Http2Pool::default(),
                         active: Cell::new(0),
                         rest: Rest::default(),
-                        blame: Blame::default(), blame_expires: Cell::new(0),
+                        blame: Blame::default(),
+                        blame_expires: Cell::new(0),
                         idle: RefCell::default(),
                     })
                 }))
@@ -387,7 +388,8 @@ impl EndpointState {
     /// Whether there is anything to remember about it.
     fn is_awake(&self, now: u64) -> bool {
         self.active.get() > 0
-            || self.rest.is_known(now) || self.blame_expires.get() > now
+            || self.rest.is_known(now)
+            || self.blame_expires.get() > now
             || !self.idle.borrow().is_empty()
             || self.http2.is_open()
     }

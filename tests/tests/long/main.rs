@@ -29,6 +29,7 @@ mod passthrough;
 mod playground;
 mod pressure;
 mod private_site;
+mod registry_drills;
 mod repairs;
 mod restored;
 mod schemathesis;

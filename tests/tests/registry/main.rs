@@ -4,7 +4,6 @@
 
 mod acme;
 mod binary_upgrade;
-mod drills;
 mod dry_run;
 mod embedded_store;
 mod etcd_store;

@@ -193,7 +193,13 @@ fn a_broken_application_ejects_no_ingress_and_a_broken_ingress_is_ejected() {
             .unwrap()
         });
         let router = edge.start().unwrap();
-        for (application, ejections) in [("broken", 0), ("shop", 0), ("broken", 0), ("shop", 0), ("split", 1)] {
+        for (application, ejections) in [
+            ("broken", 0),
+            ("shop", 0),
+            ("broken", 0),
+            ("shop", 0),
+            ("split", 1),
+        ] {
             for _ in 0..20 {
                 crate::tenant_limits::get(&edge, &format!("{application}.acme.example.org"));
             }

@@ -18,8 +18,8 @@ use crate::limits::Budget;
 use crate::observe::metrics::Metrics;
 use crate::settings::Settings;
 use crate::timers::Timers;
-use crate::upstream::{HostId, Upstream};
 use crate::upstream::health::Unhealthy;
+use crate::upstream::{HostId, Upstream};
 
 /// A worker's pools and a control plane with one route of the registry.
 struct Scene {
@@ -168,10 +168,18 @@ async fn an_endpoint_that_closes_every_connection_is_not_blamed_for_one_broken_h
     let scene = Scene::new();
     let ((_a, a), (_b, b)) = (listener().await, listener().await);
     let upstream = scene.announce(&[a, b]);
-    for (host, verdict) in [("shop.example.org", Verdict::Served), ("broken.example.org", Verdict::Failed("no response"))] {
+    for (host, verdict) in [
+        ("shop.example.org", Verdict::Served),
+        ("broken.example.org", Verdict::Failed("no response")),
+    ] {
         scene.pools.sweep();
-        let (lease, host) = (scene.lease_on(&upstream, a).await, HostId::of(host, &host.parse().unwrap()));
-        scene.pools.report(&upstream, &lease.active, host, verdict, &scene.settings);
+        let (lease, host) = (
+            scene.lease_on(&upstream, a).await,
+            HostId::of(host, &host.parse().unwrap()),
+        );
+        scene
+            .pools
+            .report(&upstream, &lease.active, host, verdict, &scene.settings);
     }
     assert_eq!(scene.pools.rests(&upstream), [false, false]);
 }
