@@ -10,6 +10,8 @@ use daemon::logging::{self, LogFormat};
 use crate::balance::{self, BalanceArgs};
 use crate::binary;
 use crate::host;
+use crate::storage::controller::{self, ControllerArgs};
+use crate::storage::jobs;
 use crate::wireguard;
 
 /// The part of the provisioner that runs on hosts. The provisioner uploads and starts it.
@@ -38,6 +40,15 @@ pub enum Command {
     /// Maintain the WireGuard tunnels between this host and the other nodes
     #[command(hide = true)]
     Wireguard,
+    /// Provide this worker's persistent volumes
+    #[command(hide = true)]
+    StorageController(ControllerArgs),
+    /// Run one job on this worker's persistent volumes
+    #[command(hide = true)]
+    Storage {
+        /// The job, as JSON
+        job: String,
+    },
 }
 
 impl Command {
@@ -48,6 +59,10 @@ impl Command {
             Self::Agent => ("agent", host::serve(io::stdin(), io::stdout())),
             Self::Balance(args) => ("balance", with_logging(|| balance::run(args))),
             Self::Wireguard => ("wireguard", with_logging(wireguard::run)),
+            Self::StorageController(args) => {
+                ("storage-controller", with_logging(|| controller::run(args)))
+            }
+            Self::Storage { job } => ("storage", jobs::run(job)),
         };
         match result {
             Ok(()) => ExitCode::SUCCESS,

@@ -13,6 +13,11 @@ pub const RUNTIME: &str = "/run/gatehouse";
 /// Units.
 pub const UNITS: &str = "/etc/systemd/system";
 
+/// The registrar's configuration.
+pub const REGISTRAR_CONFIG: &str = "/etc/gatehouse/registrar.yaml";
+/// The host's token for the route registry.
+pub const REGISTRAR_TOKEN: &str = "/etc/gatehouse/registrar.token";
+
 /// flannel's VXLAN device.
 pub const FLANNEL_DEVICE: &str = "flannel.1";
 /// The file that names the host's pod subnet.

@@ -1,7 +1,7 @@
 //! What the provisioner runs on hosts, and the types that both sides exchange.
 //!
-//! [`host`] executes the provisioner's [requests](protocol) for the length of an SSH connection. The load balancer and the
-//! WireGuard daemon run as units. [`cli`] starts all three.
+//! [`host`] executes the provisioner's [requests](protocol) for the length of an SSH connection. The load balancer, the
+//! WireGuard daemon and the [`storage`] controller run as units. [`cli`] starts them all.
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
@@ -23,6 +23,7 @@ pub mod protocol;
 pub mod host;
 
 mod balance;
+pub mod storage;
 mod wireguard;
 
 pub mod cli;

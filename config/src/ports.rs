@@ -36,6 +36,8 @@ pub const INGRESS_HTTPS: u16 = 31390;
 pub const FLANNEL_VXLAN: u16 = 8472;
 /// WireGuard between a cluster's nodes (UDP).
 pub const WIREGUARD: u16 = 51820;
+/// Where masters read a worker's volumes for scheduled backups, by mutual TLS.
+pub const VOLUME_EXPORT: u16 = 10270;
 
 /// The isolated ports that routers connect to.
 pub const ROUTED: [u16; 3] = [API_SERVER, INGRESS_HTTP, INGRESS_HTTPS];

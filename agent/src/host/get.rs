@@ -28,7 +28,7 @@ const CONNECT: Duration = Duration::from_secs(2);
 
 /// Whom to trust, and how to prove oneself.
 #[derive(Clone, Debug)]
-pub(crate) struct Trust(Arc<ClientConfig>);
+pub(crate) struct Trust(pub(crate) Arc<ClientConfig>);
 
 impl Trust {
     /// Trusts the authorities in the PEM file `ca` alone. `identity` is the stem of a client's certificate and key.

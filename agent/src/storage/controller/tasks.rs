@@ -1,0 +1,302 @@
+//! What the controller has to do, given the objects and the disk. Pure.
+
+use serde_json::{Map, Value, json};
+
+use super::api::{Objects, text};
+use crate::storage::volume::{self, HELD, Image, Inventory, LABEL_PREFIX, Volume};
+
+/// The scheduler's choice for a claim.
+pub(super) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Task {
+    Provision(Volume),
+    /// A claim gets an event with this reason and message.
+    Warn(Value, &'static str, String),
+    Mount(Volume, Image),
+    Keep(Image),
+    /// No volume names this image.
+    Retire(Image),
+    /// Publish the bytes in use.
+    Report(Volume, u64),
+    Grow(Volume, Image, u64),
+    /// Delete the object, and the data if the reclaim policy says so.
+    Release(Volume),
+}
+
+impl Task {
+    /// The claim that gets an event if this fails, and the event's reason.
+    pub(super) fn subject(&self) -> Option<(&Value, &'static str)> {
+        let (volume, reason) = match self {
+            Self::Provision(volume) => (volume, "ProvisioningFailed"),
+            Self::Mount(volume, _) => (volume, "FailedMount"),
+            Self::Grow(volume, ..) => (volume, "VolumeResizeFailed"),
+            _ => return None,
+        };
+        volume.is_bound().then(|| (super::claim(volume), reason))
+    }
+}
+
+pub(super) fn plan(node: &str, objects: &Objects, disk: &Inventory) -> Vec<Task> {
+    let new = Vec::from_iter(
+        objects
+            .claims
+            .iter()
+            .filter_map(|it| for_new_claim(node, it, objects)),
+    );
+    let provisioned = new.iter().filter_map(|it| {
+        if let Task::Provision(it) = it {
+            Some(it)
+        } else {
+            None
+        }
+    });
+    let named = Vec::from_iter(
+        objects
+            .volumes
+            .iter()
+            .chain(provisioned)
+            .filter_map(|it| disk.image(&it.location)),
+    );
+    let mut tasks = Vec::from_iter(
+        disk.images
+            .iter()
+            .filter(|it| !named.contains(it))
+            .cloned()
+            .map(Task::Retire),
+    );
+    for volume in &objects.volumes {
+        match disk.image(&volume.location) {
+            _ if !volume.is_wanted() => tasks.push(Task::Release(volume.clone())),
+            Some(image) => tasks.extend(for_image(volume, image, objects)),
+            None if volume.is_bound() => {
+                let message = format!(
+                    "the volume's data is not on {node}: restore it from a backup, or delete the claim"
+                );
+                tasks.push(Task::Warn(
+                    super::claim(volume).clone(),
+                    "VolumeMissing",
+                    message,
+                ));
+            }
+            None => {}
+        }
+    }
+    // Last, when deleted volumes have made room.
+    tasks.extend(new);
+    tasks
+}
+
+fn for_image(volume: &Volume, image: &Image, objects: &Objects) -> Vec<Task> {
+    let mut tasks = vec![Task::Keep(image.clone())];
+    match image.used {
+        None => tasks.push(Task::Mount(volume.clone(), image.clone())),
+        Some(used)
+            if volume
+                .used()
+                .is_none_or(|it| it.abs_diff(used) > (used / 20).max(8 << 20)) =>
+        {
+            tasks.push(Task::Report(volume.clone(), used))
+        }
+        Some(_) => {}
+    }
+    let claim = objects
+        .claims
+        .iter()
+        .find(|it| it["metadata"]["uid"] == volume.claim_field("uid"));
+    if let Some(bytes) = claim
+        .and_then(requested)
+        .filter(|it| *it > volume.capacity && volume.annotation(HELD).is_none())
+    {
+        tasks.push(Task::Grow(
+            volume.clone(),
+            Image {
+                is_staged: false,
+                ..image.clone()
+            },
+            bytes,
+        ));
+    }
+    tasks
+}
+
+fn for_new_claim(node: &str, claim: &Value, objects: &Objects) -> Option<Task> {
+    let (metadata, spec) = (&claim["metadata"], &claim["spec"]);
+    // Older charts use the annotation, which takes precedence.
+    let class = metadata["annotations"]
+        .get("volume.beta.kubernetes.io/storage-class")
+        .unwrap_or(&spec["storageClassName"]);
+    let class = objects
+        .classes
+        .iter()
+        .find(|it| it["metadata"]["name"] == *class)?;
+    let name = format!("pvc-{}", text(&metadata["uid"]));
+    if !text(&spec["volumeName"]).is_empty()
+        || metadata["deletionTimestamp"].is_string()
+        || objects.volumes.iter().any(|it| it.name() == name)
+    {
+        return None;
+    }
+    let reference = volume::claim_reference(metadata);
+    if let Some(message) = unsupported(spec, class) {
+        return Some(Task::Warn(
+            reference,
+            "ProvisioningFailed",
+            message.to_owned(),
+        ));
+    }
+    let spec = json!({
+        "claimRef": reference,
+        "accessModes": spec["accessModes"],
+        "storageClassName": class["metadata"]["name"],
+        "persistentVolumeReclaimPolicy": class["reclaimPolicy"],
+        "mountOptions": class["mountOptions"],
+    });
+    let bytes = requested(claim).filter(|_| metadata["annotations"][SELECTED_NODE] == node)?;
+    Some(Task::Provision(Volume::new(&name, node, 0, bytes, spec)))
+}
+
+fn unsupported(claim: &Value, class: &Value) -> Option<&'static str> {
+    let is_set = |it: &Value| it.as_object().is_some_and(|it| !it.is_empty());
+    let mut modes = claim["accessModes"].as_array().into_iter().flatten();
+    let rules = [
+        (
+            modes.any(|it| text(it).ends_with("Many")),
+            "a volume is on one worker: use the access mode ReadWriteOnce",
+        ),
+        (
+            claim["volumeMode"] == "Block",
+            "raw block volumes are not supported: use the volume mode Filesystem",
+        ),
+        (
+            is_set(&claim["dataSource"]) || is_set(&claim["dataSourceRef"]),
+            "clones and snapshots are not supported: remove the data source",
+        ),
+        (
+            is_set(&claim["selector"]),
+            "a claim with a selector binds only to an existing volume: remove the selector",
+        ),
+        (
+            !text(&claim["volumeAttributesClassName"]).is_empty(),
+            "volume attributes are not supported: remove volumeAttributesClassName",
+        ),
+        (
+            class["volumeBindingMode"] != "WaitForFirstConsumer",
+            "the StorageClass must set volumeBindingMode: WaitForFirstConsumer",
+        ),
+        (
+            is_set(&class["parameters"]),
+            "this provisioner has no parameters: remove them from the StorageClass",
+        ),
+    ];
+    rules
+        .into_iter()
+        .find_map(|(applies, message)| applies.then_some(message))
+}
+
+fn requested(claim: &Value) -> Option<u64> {
+    volume::bytes(&claim["spec"]["resources"]["requests"]["storage"]).map(volume::image_size)
+}
+
+/// A merge patch, after which the Node has the labels of exactly the volumes that pods may use here.
+pub(super) fn label_changes(
+    node: &Value,
+    volumes: &[Volume],
+    disk: &Inventory,
+) -> Map<String, Value> {
+    let usable = volumes
+        .iter()
+        .filter(|it| it.annotation(HELD).is_none() && disk.is_mounted(&it.location));
+    let mut changes = Map::from_iter(usable.map(|it| (volume::node_label(it.name()), json!(""))));
+    let labels = node["metadata"]["labels"]
+        .as_object()
+        .into_iter()
+        .flat_map(Map::keys);
+    for label in labels.filter(|it| it.starts_with(LABEL_PREFIX)) {
+        if changes.remove(label).is_none() {
+            changes.insert(label.clone(), Value::Null);
+        }
+    }
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn objects() -> Objects {
+        Objects {
+            classes: vec![
+                json!({"metadata": {"name": "c"}, "volumeBindingMode": "WaitForFirstConsumer", "reclaimPolicy": "Retain"}),
+            ],
+            claims: vec![json!({
+                "metadata": {"namespace": "shop", "name": "data", "uid": "1", "annotations": {SELECTED_NODE: "w1"}},
+                "spec": {"storageClassName": "c", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1G"}}},
+            })],
+            ..Objects::default()
+        }
+    }
+
+    #[test]
+    fn only_the_selected_worker_provisions_a_claim() {
+        assert_eq!(plan("w2", &objects(), &Inventory::default()), []);
+        let [Task::Provision(volume)] = &plan("w1", &objects(), &Inventory::default())[..] else {
+            panic!()
+        };
+        assert_eq!(
+            (volume.claim(), volume.capacity),
+            ("shop/data".to_owned(), 954 << 20)
+        );
+        assert_eq!(
+            volume.object["spec"]["persistentVolumeReclaimPolicy"],
+            "Retain"
+        );
+    }
+
+    #[test]
+    fn an_unsupported_claim_gets_an_event_and_no_volume() {
+        let fields = json!({"accessModes": ["ReadWriteMany"], "volumeMode": "Block", "dataSource": {"name": "a"}, "selector": {"matchLabels": {}}});
+        for (field, value) in fields.as_object().unwrap() {
+            let mut objects = objects();
+            objects.claims[0]["spec"][field] = value.clone();
+            assert!(
+                matches!(
+                    plan("w1", &objects, &Inventory::default())[..],
+                    [Task::Warn(..)]
+                ),
+                "{field}"
+            );
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn only_the_named_copy_is_served_and_bound_data_is_never_replaced(
+            copies in proptest::collection::btree_set(0..3_u64, 0..3),
+            mounted in 0..4_u64,
+            (is_held, is_deleted, has_label) in any::<(bool, bool, bool)>(),
+        ) {
+            let spec = json!({"claimRef": {"uid": "1"}, "persistentVolumeReclaimPolicy": "Delete"});
+            let mut volume = Volume::new("pvc-1", "w1", 1, 1 << 30, spec);
+            volume.object["metadata"]["annotations"][HELD] = json!(is_held.then_some("yes"));
+            volume.object["metadata"]["deletionTimestamp"] = json!(is_deleted.then_some("now"));
+            let image = |&copy| Image { volume: "pvc-1".to_owned(), copy, used: (copy == mounted).then_some(0), ..Image::default() };
+            let disk = Inventory { images: copies.iter().map(image).collect(), ..Inventory::default() };
+            let objects = Objects { volumes: vec![volume], ..objects() };
+            for task in plan("w1", &objects, &disk) {
+                match task {
+                    Task::Mount(_, image) => prop_assert_eq!(image.copy, 1),
+                    Task::Retire(image) => prop_assert_ne!(image.copy, 1),
+                    task => prop_assert!(!matches!(task, Task::Provision(_) | Task::Release(_))),
+                }
+            }
+            let label = volume::node_label("pvc-1");
+            let node = json!({"metadata": {"labels": {if has_label { &label } else { "other" }: ""}}});
+            let changes = label_changes(&node, &objects.volumes, &disk);
+            prop_assert_eq!(changes.get(&label).map_or(has_label, Value::is_string), mounted == 1 && copies.contains(&1) && !is_held);
+            prop_assert!(!changes.contains_key("other"));
+        }
+    }
+}

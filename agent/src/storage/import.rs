@@ -1,0 +1,104 @@
+//! Receives a volume. What the worker already serves is untouched until the new data is complete and on disk.
+
+use std::fs::{self, File};
+use std::io::BufRead;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use nix::fcntl::{AT_FDCWD, PosixFadviseAdvice, RenameFlags, posix_fadvise, renameat2};
+use nix::mount::MsFlags;
+use nix::sched::{CloneFlags, unshare};
+
+use super::sparse::Map;
+use super::volume::{self, Image};
+use super::{disk, stream};
+use crate::host::run::SYSTEM_PATH;
+
+/// Stages the archive of an image, and reads it back from the disk.
+pub(super) fn image(image: &Image, input: impl BufRead) -> Result<()> {
+    let create = |bytes| {
+        disk::allocate(&Image {
+            bytes,
+            ..image.clone()
+        })
+    };
+    let ((map, file), digest) = stream::receive(input, |it| Map::extract(it, create))?;
+    let drop_cache = || posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+    file.sync_all()?;
+    drop_cache()?;
+    let mut hasher = blake3::Hasher::new();
+    map.archive(&file, &mut hasher)?;
+    ensure!(
+        hasher.finalize().to_string() == digest,
+        "the copy differs from what was written: check the disk"
+    );
+    Ok(drop_cache()?)
+}
+
+/// Stages an image with the files of a static volume.
+pub(super) fn files_as_image(image: &Image, input: impl BufRead) -> Result<()> {
+    // The size follows from the blocks in use, and each may be a file of its own.
+    disk::create(image, 4096)?;
+    // No pod sees this mount, and it ends with this process.
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    nix::mount::mount(
+        None::<&str>,
+        "/",
+        None::<&str>,
+        MsFlags::MS_REC | MsFlags::MS_SLAVE,
+        None::<&str>,
+    )?;
+    let target = format!("{}/import", volume::ROOT);
+    disk::mount(&disk::path(image), &target)?;
+    extract(&format!("{target}/data"), input)?;
+    Ok(nix::mount::umount(&*target)?)
+}
+
+/// Replaces a static directory atomically. Running pods keep the old one, until [`discard_replaced`].
+pub(super) fn directory(number: u32, input: impl BufRead) -> Result<()> {
+    let (path, other) = (volume::directory(number), replaced(number));
+    discard_replaced(number)?;
+    fs::create_dir_all(&path)?;
+    fs::create_dir(&other)?;
+    extract(&other, input).inspect_err(|_| drop(discard_replaced(number)))?;
+    renameat2(
+        AT_FDCWD,
+        &*other,
+        AT_FDCWD,
+        &*path,
+        RenameFlags::RENAME_EXCHANGE,
+    )
+    .with_context(|| format!("cannot replace {path}"))?;
+    Ok(File::open(volume::STATIC_ROOT)?.sync_all()?)
+}
+
+pub(super) fn discard_replaced(number: u32) -> Result<()> {
+    disk::unless_missing(fs::remove_dir_all(replaced(number)))
+}
+
+fn replaced(number: u32) -> String {
+    format!("{}.replaced", volume::directory(number))
+}
+
+fn extract(directory: &str, input: impl BufRead) -> Result<()> {
+    let mut tar = Command::new("tar")
+        .args([
+            "--extract",
+            "--ignore-zeros",
+            "--xattrs",
+            "--xattrs-include=*",
+            "--numeric-owner",
+            "--directory",
+            directory,
+        ])
+        .env_clear()
+        .env("PATH", SYSTEM_PATH)
+        .stdin(Stdio::piped())
+        .spawn()?;
+    let pipe = tar.stdin.take().expect("it is piped");
+    let received = stream::receive(input, |it| stream::copy(it, pipe, |_| Ok(())));
+    let status = tar.wait()?;
+    received?;
+    ensure!(status.success(), "tar failed with {status}");
+    Ok(nix::unistd::syncfs(File::open(directory)?)?)
+}

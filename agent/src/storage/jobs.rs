@@ -1,0 +1,123 @@
+//! What the provisioner asks of a worker's volumes. Each job is a process of its own, and writes a [result](super::stream).
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+
+use super::stream::write_result;
+use super::volume::{Image, Location, Store};
+use super::{disk, export, import, pause, server};
+
+/// One job.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Job {
+    /// Report the [`Inventory`](super::volume::Inventory).
+    List,
+    /// Report a volume's approximate size, then send its data.
+    Export {
+        /// The volume.
+        location: Location,
+        /// Whether its pods are stopped, so that no local copy is needed.
+        is_stopped: bool,
+    },
+    /// On a master: the same, from a worker's controller.
+    Fetch {
+        /// The volume.
+        location: Location,
+        /// Where the controller listens.
+        worker: SocketAddr,
+        /// The stem of the client certificate.
+        identity: String,
+    },
+    /// Receive a volume's data.
+    Import {
+        /// Where it goes.
+        location: Location,
+        /// The copy that the PersistentVolume names. Other staged copies are left over from earlier attempts.
+        current: Option<u64>,
+        /// If a static volume's files become an image: its size.
+        convert: Option<u64>,
+    },
+    /// Delete all other copies of this volume.
+    KeepOnly(Location),
+    /// Empty these static directories. Their files are kept beside them.
+    SetAside(Vec<u32>),
+    /// Stop kubelet, and the pods that use local volumes.
+    StopPods,
+}
+
+impl Job {
+    /// The agent's arguments for it.
+    #[must_use]
+    pub fn arguments(&self) -> [String; 2] {
+        ["storage".to_owned(), serde_json::json!(self).to_string()]
+    }
+
+    /// The command with which a running agent starts it.
+    #[must_use]
+    pub fn command(&self) -> Vec<String> {
+        ["/proc/self/exe".to_owned()]
+            .into_iter()
+            .chain(self.arguments())
+            .collect()
+    }
+}
+
+pub(crate) fn run(job: &str) -> Result<()> {
+    // Without the line buffer of `Stdout`.
+    let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let result = match serde_json::from_str(job)? {
+        Job::List => return write_result(output, disk::inventory()),
+        Job::Export {
+            location,
+            is_stopped,
+        } => return export::run(&location, is_stopped, output),
+        Job::Fetch {
+            location,
+            worker,
+            identity,
+        } => return server::fetch(worker, &identity, &location, output),
+        Job::Import {
+            location,
+            current,
+            convert,
+        } => receive(location, current, convert, BufReader::new(io::stdin())),
+        Job::KeepOnly(Location { volume, store }) => match store {
+            Store::Image(copy) => disk::delete(|it| it.volume == volume && it.copy != copy),
+            Store::Directory(number) => import::discard_replaced(number),
+        },
+        Job::SetAside(numbers) => numbers.into_iter().try_for_each(disk::set_aside),
+        Job::StopPods => pause::stop_pods(),
+    };
+    write_result(output, result)
+}
+
+fn receive(
+    Location { volume, store }: Location,
+    current: Option<u64>,
+    convert: Option<u64>,
+    input: impl BufRead,
+) -> Result<()> {
+    let copy = match store {
+        Store::Image(copy) => copy,
+        Store::Directory(number) => return import::directory(number, input),
+    };
+    disk::delete(|it| it.volume == volume && it.is_staged && Some(it.copy) != current)?;
+    let image = Image {
+        volume,
+        copy,
+        bytes: convert.unwrap_or_default(),
+        is_staged: true,
+        used: None,
+    };
+    let result = match convert {
+        Some(_) => import::files_as_image(&image, input),
+        None => import::image(&image, input),
+    };
+    result.inspect_err(|_| drop(disk::remove(&image)))
+}
