@@ -139,6 +139,10 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
                   Time an order, up to the first kubectl, against `provisioner apply` of the same cluster. Needs root;
                   about a minute for each round (default: 5). Prints the figures of docs/results/broker.md.
 
+  bench volumes   Compare pgbench on a volume with a plain directory, and a move with rsync; measure the size of a second
+                  backup, and memory. Needs root and 20 GB in TMPDIR; about 10 minutes. Prints the figures of
+                  docs/results/volumes.md.
+
   bench fleet     Measure the broker with 100 to 1,000 simulated clusters: latency of last_operation, time of a health
                   sweep, and memory. About 2 minutes. Prints the first table of docs/results/broker.md.
 
@@ -475,9 +479,17 @@ bench() {
         encryption) shift; bench_in_namespaces encryption "$NEEDS_EDGE $NEEDS_ENCRYPTION" "$@" ;;
         registry) shift; bench_beside registry release "$NEEDS_ETCD" "$@" ;;
         broker) shift; demo_cluster broker-timing "$@" ;;
+        volumes) bench_volumes ;;
         fleet) bench_fleet ;;
-        *) wrong "bench: choose router, nodeguard, encryption, registry, broker or fleet" ;;
+        *) wrong "bench: choose router, nodeguard, encryption, registry, volumes, broker or fleet" ;;
     esac
+}
+
+bench_volumes() {
+    prepare_cluster 'kubernetes postgres rsync:rsync'
+    build_shipped
+    export GATEHOUSE_PROVISIONER="$target/release/provisioner" GATEHOUSE_PROVISIONER_AGENT="$target/release/provisioner-agent"
+    exec_as_root "$target/debug/demo" volume-timing
 }
 
 bench_fleet() {

@@ -57,6 +57,14 @@ pub trait Driver: Send + Sync {
     /// Why the cluster is not running.
     fn restore(&self, target: &Target, file: &Path, context: &dyn Context) -> Result<(), Failure>;
 
+    /// Deletes what a deleted cluster's backups keep outside its backup directory.
+    ///
+    /// # Errors
+    /// If something may be left.
+    fn purge(&self, _target: &Target) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// Resets the hosts that allow it, and removes the cluster from the route registry.
     ///
     /// # Errors
@@ -122,6 +130,14 @@ pub struct Target {
     pub abandon: Vec<String>,
     /// All hosts of both files, by node name.
     pub hosts: BTreeMap<String, Host>,
+    /// The nodes and claims whose volumes may be deleted.
+    #[serde(default)]
+    pub accepted_losses: Vec<String>,
+    /// The newest verified backup.
+    pub backup: Option<PathBuf>,
+    /// Whether the next backup is the final one.
+    #[serde(default)]
+    pub is_being_deleted: bool,
 }
 
 /// What a cluster reports of one of its nodes. `None` is unknown.
@@ -129,7 +145,7 @@ pub struct Target {
 pub struct NodeFacts {
     /// Whether a worker's Node exists and is Ready, or a master's etcd member exists and is healthy.
     pub is_up: Option<bool>,
-    /// The bound claims whose volumes are on it, as `NAMESPACE/NAME`.
+    /// The bound claims whose volumes would be lost with it, as `NAMESPACE/NAME`.
     pub claims: Option<Vec<String>>,
 }
 
@@ -149,8 +165,14 @@ pub struct Report {
     pub masters_down: Vec<String>,
     /// Hosts of [`Target::file`] that SSH cannot reach.
     pub unreachable: Vec<String>,
-    /// [`NodeFacts::claims`] of the nodes that have any. `None` if they cannot be listed.
+    /// The bound claims of the nodes that have any. `None` if they cannot be listed.
     pub claims: Option<BTreeMap<String, Vec<String>>>,
+    /// Those whose volumes can be moved or, if their node is down, restored from [`Target::backup`].
+    pub portable: BTreeMap<String, Vec<String>>,
+    /// The nodes for whose portable volumes the other workers have no room.
+    pub without_room: Vec<String>,
+    /// What the tenant must know about its volumes, such as the age of restored data.
+    pub volume_notices: Vec<String>,
     /// Whether [`Driver::apply`] would refuse to start, for another reason than a host that is down or unreachable.
     pub is_blocked: bool,
     /// What [`Driver::apply`] would do.
@@ -163,13 +185,22 @@ impl Report {
         Some(down.all(|it| it != node))
     }
 
+    pub(crate) fn claims_on(&self, node: &str) -> Option<Vec<String>> {
+        Some(self.claims.as_ref()?.get(node).cloned().unwrap_or_default())
+    }
+
+    pub(crate) fn is_portable(&self, node: &str, claim: &String) -> bool {
+        self.portable.get(node).is_some_and(|it| it.contains(claim))
+    }
+
     pub(crate) fn facts(&self, node: &str) -> NodeFacts {
+        let has_room = self.without_room.iter().all(|it| it != node);
+        let is_lost = |claim: &String| !has_room || !self.is_portable(node, claim);
         NodeFacts {
             is_up: self.is_up(node),
             claims: self
-                .claims
-                .as_ref()
-                .map(|it| it.get(node).cloned().unwrap_or_default()),
+                .claims_on(node)
+                .map(|it| it.into_iter().filter(is_lost).collect()),
         }
     }
 }

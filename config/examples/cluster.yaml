@@ -101,7 +101,15 @@ backup:
   every: 24h
   command: [restic, backup, --stdin]   # default: keep the last seven on the master
 
-# PersistentVolumes on the workers' local disks, in the storage class `local`. Default: none.
+# Where backups keep the data of persistent volumes.
+volume_backups:
+  quota: 100GiB
+  s3:                     # default: a directory beside the backup files
+    url: https://s3.example.org/backups
+    credentials: s3.credentials
+    ca: s3-ca.pem         # default: the system's CAs
+
+# Static directories as the default storage class `local`. Default: none; claims get volumes on demand.
 volumes:
   count: 4                # on each worker
   size: 20GiB             # declared capacity of each; not enforced

@@ -24,4 +24,4 @@ plans:
     workers: 2
     sizes: [medium, large]
     cluster:
-      volumes: {count: 4, size: 20GiB}
+      volume_backups: {quota: 200GiB}

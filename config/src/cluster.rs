@@ -72,6 +72,8 @@ pub struct ClusterSpec {
     pub backup: Option<Backup>,
     /// Persistent volumes on the workers' own disks. There are none when absent.
     pub volumes: Option<Volumes>,
+    /// Where backups keep the data of volumes.
+    pub volume_backups: VolumeBackups,
     /// What runs containers. The one that the version's stack prefers when absent.
     pub runtime: Option<Runtime>,
     /// Whether workers may have control groups of version 1 under a Kubernetes that is no longer made for them.
@@ -122,6 +124,26 @@ pub struct Volumes {
     pub count: usize,
     /// What each is taken for, in bytes. Nobody keeps a pod from writing more.
     pub size: u64,
+}
+
+/// Where backups keep the data of volumes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VolumeBackups {
+    /// The most bytes that it may take.
+    pub quota: u64,
+    /// Without it, the data is beside the backup files.
+    pub s3: Option<S3>,
+}
+
+/// A bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct S3 {
+    /// The server, the bucket and an optional prefix.
+    pub url: String,
+    /// An AWS credentials file.
+    pub credentials: PathBuf,
+    /// The CAs that sign the server's certificate; the system's when absent.
+    pub ca: Option<PathBuf>,
 }
 
 /// What happens to pods whose disruption budget keeps them where they are.

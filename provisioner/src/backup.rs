@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! take: a master's etcd --snapshot, piece by piece--> archive (tar) --age--> destination: a file, or another program
+//! volumes: each worker --a snapshot of each volume--> restic on this machine; the archive lists the snapshots
 //! trial: archive --> a temporary etcd in a sandbox        restore: archive --> every master
 //! ```
 //!
@@ -10,9 +11,11 @@
 pub(crate) mod archive;
 pub(crate) mod destination;
 pub(crate) mod kept;
+pub(crate) mod restic;
 pub(crate) mod secrets;
 pub(crate) mod take;
 pub(crate) mod trial;
+pub(crate) mod volumes;
 
 use agent::layout;
 use anyhow::{Context as _, Result};

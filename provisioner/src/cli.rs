@@ -114,7 +114,7 @@ enum Command {
     ///
     /// Works even if the API servers and etcd are down.
     Destroy(reset::DestroyArgs),
-    /// Create and verify encrypted backups of etcd and the cluster's keys
+    /// Create and verify encrypted backups of etcd, the volumes and the cluster's keys
     Backup(backup::BackupArgs),
     /// Restore a cluster from a backup
     ///

@@ -22,7 +22,9 @@ use crate::host::environment::Event;
 use crate::host::site::{KeyStore, Site};
 use crate::model::error::Error;
 use crate::model::plan::{Action, Change, Plan, Step, names};
-use crate::phases::{addons, etcd, guard, ingress, nodes, registry, removal, sizes, wireguard};
+use crate::phases::{
+    addons, etcd, guard, ingress, nodes, registry, removal, sizes, volumes, wireguard,
+};
 
 /// How long a component may take to work after its start.
 const START_SECONDS: u64 = 120;
@@ -182,6 +184,7 @@ fn act(site: &Site<'_>, keys: &KeyStore, step: &Step) -> Result<()> {
         Action::Ingress(change) => ingress::run(site, host, change),
         Action::Addon(name, change) => crate::installers::run(site, name, change),
         Action::Node(change) => nodes::run(site, host, change),
+        Action::Volume(change) => volumes::run(site, host, change),
         Action::Resize => sizes::run(site, host),
         Action::Registry(change) => registry::run(site, host, change),
         Action::Reset(role) => {

@@ -3,6 +3,7 @@
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
+pub(crate) mod catalog;
 pub(crate) mod input;
 pub(crate) mod parallel;
 pub(crate) mod problem;

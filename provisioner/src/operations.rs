@@ -24,7 +24,7 @@ pub use self::destroy::{DestroyOptions, Destroyed, clean_registry, destroy, rese
 pub use self::expiry::{CertificateStatus, HostCertificate, certificate_status};
 pub use self::locks::{break_locks, locks};
 pub use self::plan::{Departures, Preview, plan};
-pub use self::restore::{RestoreOptions, restore};
+pub use self::restore::{RestoreOptions, RestoredVolumes, restore, restore_claims};
 pub use self::status::{NodeState, Status, StatusOptions, status};
 pub use self::verify::{VerifyOptions, verify};
 pub use crate::checks::verify::{Check, Outcome};

@@ -17,6 +17,7 @@ pub(crate) mod registry;
 pub(crate) mod removal;
 pub(crate) mod rollout;
 pub(crate) mod sizes;
+pub(crate) mod volumes;
 pub(crate) mod wireguard;
 pub(crate) mod workers;
 

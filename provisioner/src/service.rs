@@ -25,11 +25,13 @@ use config::plans::Plan;
 
 use self::session::Session;
 pub(crate) use self::workspace::Workspace;
-use crate::operations::backup::{self, BackupOptions, Destination, Recipients};
+use crate::operations::backup::{
+    self, BackupOptions, Destination, Recipients, Retention, VolumeBackup, VolumeOptions,
+};
 use crate::operations::credentials::{self, Revoked, Role};
 use crate::operations::{
     self, ApplyOptions, Departures, DestroyOptions, Error, Executable, RestoreOptions,
-    StatusOptions, Wanted,
+    RestoredVolumes, StatusOptions, Wanted,
 };
 
 /// Works on real hosts.
@@ -51,6 +53,18 @@ impl Provisioner {
             build: own.sha256().to_owned(),
             recipients: service.key.recipients(),
         })
+    }
+
+    /// The volumes in the cluster's newest backup. One that cannot be read has none, so their worker is held.
+    fn newest_volumes(&self, target: &Target) -> Option<VolumeBackup> {
+        backup::volumes_of(target.backup.as_ref()?, &self.config.backups.key, None).ok()?
+    }
+
+    fn departures(&self, target: &Target) -> Departures {
+        Departures {
+            backup: self.newest_volumes(target).map(Arc::new),
+            ..departures(target)
+        }
     }
 
     /// Read at each use, so that a new CA needs no restart.
@@ -78,7 +92,7 @@ impl Driver for Provisioner {
     fn apply(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {
         let wanted = wanted(target)?;
         let options = ApplyOptions {
-            departures: departures(target),
+            departures: self.departures(target),
             is_unattended: true,
             ..ApplyOptions::default()
         };
@@ -89,7 +103,7 @@ impl Driver for Provisioner {
     fn check(&self, target: &Target, context: &dyn Context) -> Result<Report, Failure> {
         let wanted = wanted(target)?;
         let options = StatusOptions {
-            plan: Some(departures(target)),
+            plan: Some(self.departures(target)),
             // What a binding's kubeconfig trusts.
             router_ca: Some(self.router_ca()?.unwrap_or_default()),
         };
@@ -110,14 +124,39 @@ impl Driver for Provisioner {
     fn backup(&self, target: &Target, file: &Path, context: &dyn Context) -> Result<(), Failure> {
         let wanted = wanted(target)?;
         Session::open(self, target, context)?.run(|environment| {
+            // `file` moves into the cluster's directory once it is verified.
+            let directory = VolumeBackup::directory_in(
+                &self.config.backups.directory.join(&target.name),
+                &target.name,
+            );
+            let retention = Retention::WithFile(file.file_name().unwrap_or_default().into());
             let options = BackupOptions {
                 spec_text: &target.file,
                 recipients: &Recipients::parse(&self.recipients, "backups.key")?,
                 destination: Destination::File(file),
                 pre_change: false,
+                volumes: VolumeOptions {
+                    directory: Some((directory.clone(), retention)),
+                    bundle: None,
+                    previous: self.newest_volumes(target),
+                    is_final: target.is_being_deleted,
+                },
             };
-            backup::create(&wanted.spec, options, environment)?;
+            let created = backup::create(&wanted.spec, options, environment)?;
+            for error in &created.failed_volumes {
+                tracing::warn!(cluster = target.name, error, "a backup is incomplete");
+            }
             context.progress("verifying it");
+            if let Some(volumes) =
+                backup::volumes_of(file, &self.config.backups.key, Some(&directory))?
+            {
+                backup::verify_volumes(
+                    &volumes,
+                    &wanted.spec,
+                    &wanted.bundle,
+                    &environment.cancel,
+                )?;
+            }
             backup::verify_untrusted(
                 file,
                 &self.config.backups.key,
@@ -144,10 +183,35 @@ impl Driver for Provisioner {
             // It was verified when it was taken, and the hosts have nothing to lose.
             skip_verify: true,
             revoked: Some(&revoked),
+            volumes: RestoredVolumes::Missing,
+            volume_directory: None,
         };
         Session::open(self, target, context)?
             .without_removal_gate()
             .run(|it| operations::restore(&wanted, &options, it))
+    }
+
+    fn purge(&self, target: &Target) -> Result<(), Failure> {
+        let Some(volumes) = self
+            .newest_volumes(target)
+            .filter(|it| it.catalog.s3.is_some())
+        else {
+            return Ok(());
+        };
+        // A deleted cluster has no hosts, without which its file is invalid.
+        let mut file: serde_json::Value = serde_json::from_str(&target.file).unwrap_or_default();
+        file["plan"] = "single".into();
+        file["masters"] = serde_json::json!([{"name": "master-1", "address": "192.0.2.1"}]);
+        let spec = parse(&file.to_string(), target)?;
+        let bundle = operations::Bundle::open(&spec.bundle.clone().unwrap_or_default())
+            .map_err(Error::invalid);
+        let purged = bundle.and_then(|it| backup::purge_volumes(&volumes, &spec, &it));
+        purged.map_err(|it| {
+            Failure::new(
+                FailureKind::Step,
+                format!("cannot delete the volumes' backups from S3: {it}"),
+            )
+        })
     }
 
     fn destroy(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {
@@ -236,7 +300,8 @@ pub(crate) fn wanted(target: &Target) -> Result<Wanted, Failure> {
 pub(crate) fn departures(target: &Target) -> Departures {
     Departures {
         abandon: target.abandon.iter().cloned().collect(),
-        abandon_all: false,
+        accept_data_loss: target.accepted_losses.iter().cloned().collect(),
+        ..Departures::default()
     }
 }
 

@@ -37,7 +37,8 @@ only_download() {
 packages_for() {
     for need; do
         case $need in
-            nextest | kubernetes*) echo "$NEEDS_CONDA" ;;
+            nextest | seaweedfs | kubernetes*) echo "$NEEDS_CONDA" ;;
+            postgres) echo 'libpq5:/usr/lib/*/libpq.so.5 libxml2:/usr/lib/*/libxml2.so.2 libreadline8:/usr/lib/*/libreadline.so.8' ;;
             edge) echo "$NEEDS_EDGE faketime:faketime" ;;
             etcd) echo "$NEEDS_ETCD" ;;
             guard) echo "$NEEDS_GUARD" ;;
@@ -62,6 +63,10 @@ download() {
             qemu) qemu_root ;;
             parts) build_parts ;;
             promtool) fetch_promtool ;;
+            postgres) fetch_postgres ;;
+            seaweedfs)
+                conda_forge "$cache/seaweedfs-4.18" 1 bin \
+                    linux-64/seaweedfs-4.18-hfc2019e_0.conda:9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288 ;;
             kubernetes*) fetch_kubernetes "$need" ;;
             schemathesis | checkov) python_tool "$need" ;;
         esac || return
@@ -132,6 +137,16 @@ fetch_promtool() (
     [ ! -x "$target/promtool" ] || return 0
     cd "$scratch" && apt-get -q download prometheus || return
     dpkg-deb --fsys-tarfile prometheus_*.deb | tar --extract ./usr/bin/promtool && mv usr/bin/promtool "$target"
+)
+
+# Likewise.
+fetch_postgres() (
+    postgres=$cache/postgres-15
+    mkdir -p "$cache" && exec 5>"$postgres.lock" && flock 5 || return
+    [ ! -d "$postgres" ] || return 0
+    cd "$scratch" && apt-get -q download postgresql-15 postgresql-client-15 || return
+    for package in postgresql-*.deb; do dpkg-deb -x "$package" "$postgres.partial" || return; done
+    mv "$postgres.partial" "$postgres"
 )
 
 # python_tool NAME: with every version and hash pinned. A copy of the list marks it as finished. Some leave files in TMPDIR.

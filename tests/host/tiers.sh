@@ -114,6 +114,9 @@ long_tier() {
     for name in $names; do
         case $name in
             changes) all="$all $CLUSTER kubernetes-previous" ;;
+            volumes) all="$all $CLUSTER seaweedfs" ;;
+            database) all="$all $CLUSTER kubernetes-previous postgres" ;;
+            broker_volumes) all="$all $CLUSTER postgres seaweedfs" ;;
             takeover) all="$all $CLUSTER first-release" ;;
             grows | isolation) all="$all $CLUSTER $WIREGUARD" ;;
             migrations) all="$all $CLUSTER $WIREGUARD unisolated-release" ;;

@@ -104,7 +104,7 @@ fn replace(
     };
     let (role, claims) = (
         find(cluster, node)?.role,
-        cluster.claims_on(node).join(", "),
+        cluster.claims_at_risk(node).join(", "),
     );
     if role == Role::Single {
         return refuse("it is the only host; delete the cluster and undelete it");

@@ -122,7 +122,7 @@ impl Refusal {
             Self::Claims(claims) => (
                 FailureKind::DataLoss,
                 format!(
-                    "removing {name} would delete volumes: delete their claims, or list them in the parameter accept_data_loss: {}",
+                    "removing {name} would delete volumes that cannot be moved: delete their claims, or list them in the parameter accept_data_loss: {}",
                     claims.join(", ")
                 ),
             ),

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use config::roles::Role;
+
 use crate::decisions::slots::Review;
 use crate::driver::Report;
 use crate::model::clock::{Millis, after};
@@ -28,6 +30,10 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         checked: now,
         problems: bounded(&report.problems),
         tenant_problems: bounded(&report.tenant_problems),
+        volume_notices: match report.claims {
+            Some(_) => bounded(&report.volume_notices),
+            None => before.volume_notices,
+        },
         certificate_days: report.certificate_days,
         unknown_since: report
             .workers_down
@@ -35,6 +41,13 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
             .then(|| since(before.unknown_since)),
         ..Health::default()
     };
+    // A spare brings room for volumes.
+    let workers = cluster
+        .members(Role::Worker)
+        .filter(|it| it.stage == Stage::Joined)
+        .count();
+    let expects_spare =
+        workers <= cluster.shape.workers && workers < cluster.shape.limit(Role::Worker);
     for slot in cluster
         .slots
         .iter_mut()
@@ -64,7 +77,18 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         if slot.request.is_none() && !cluster.operation.is_in_progress() {
             slot.consent = None;
         }
-        if let Some(claims) = facts.claims.filter(|it| !it.is_empty()) {
+        if let Some(claims) = report.claims_on(&slot.name).filter(|it| !it.is_empty()) {
+            if expects_spare || !report.without_room.contains(&slot.name) {
+                let fixed = Vec::from_iter(
+                    claims
+                        .iter()
+                        .filter(|it| !report.is_portable(&slot.name, it))
+                        .cloned(),
+                );
+                health
+                    .at_risk
+                    .extend((fixed != claims).then(|| (slot.name.clone(), bounded(&fixed))));
+            }
             health.claims.insert(slot.name.clone(), bounded(&claims));
         }
     }

@@ -171,7 +171,7 @@ fn accept_loss(cluster: &mut Cluster, shape: &Shape, claims: &[String]) -> Resul
         let name = &cluster.slots[index].name;
         let held = cluster
             .down_since(name)
-            .map_or(&[][..], |_| cluster.claims_on(name));
+            .map_or(&[][..], |_| cluster.claims_at_risk(name));
         let is_given_up = !held.is_empty() && held.iter().all(|it| claims.contains(it));
         let slot = &mut cluster.slots[index];
         if slot.request.is_none() || is_given_up {

@@ -5,7 +5,7 @@ use config::roles::Role;
 use serde_json::{Value, json};
 
 use super::Target;
-use crate::model::record::{Cluster, Shape, Slot, SlotState, Stage};
+use crate::model::record::{Cluster, Consent, OperationKind, Shape, Slot, SlotState, Stage};
 
 /// Settings that a running cluster cannot change, as a field and an optional subfield.
 const IMMUTABLE: [(&str, Option<&str>); 4] = [
@@ -54,12 +54,24 @@ pub(crate) fn target(
         .slots
         .iter()
         .filter(|it| it.state == SlotState::Dead);
+    let accepted = cluster.slots.iter().flat_map(|it| match &it.consent {
+        Some(Consent::Operator) => vec![it.name.clone()],
+        Some(Consent::Tenant(claims)) => claims.clone(),
+        None => Vec::new(),
+    });
     Target {
         name: cluster.name.clone(),
         file: current,
         base: config.plans.clone(),
         previous: has_departures.then(|| file(&masters, &workers)),
         abandon: dead.map(|it| it.name.clone()).collect(),
+        accepted_losses: accepted.collect(),
+        backup: cluster
+            .backups
+            .first()
+            .map(|it| config.backups.directory.join(&cluster.name).join(&it.file)),
+        is_being_deleted: cluster.operation.kind == OperationKind::Delete
+            && cluster.operation.is_in_progress(),
         hosts: contacted
             .filter_map(|it| Some((it.name.clone(), it.host.clone()?)))
             .collect(),
@@ -173,7 +185,7 @@ mod tests {
         assert_eq!(spec.dns.name_servers.len(), 1);
         assert_eq!(spec.networks.pods.to_string(), "10.244.0.0/16");
         assert_eq!(spec.dns.zone.to_string(), "k8s.example.org");
-        assert!(spec.volumes.is_some());
+        assert_eq!(spec.volume_backups.quota, 200 << 30);
     }
 
     #[test]

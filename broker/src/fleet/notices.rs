@@ -25,7 +25,7 @@ pub(crate) fn all(cluster: &Cluster, now: Millis) -> Vec<String> {
     notices.extend(blocked.map(|it| format!("maintenance is blocked: {}", it.for_tenant())));
     if cluster.is_healthy() && !cluster.operation.is_in_progress() {
         for extra in cluster.members(Role::Worker).skip(cluster.shape.workers) {
-            let (name, claims) = (&extra.name, cluster.claims_on(&extra.name).join(", "));
+            let (name, claims) = (&extra.name, cluster.claims_at_risk(&extra.name).join(", "));
             notices.extend((!claims.is_empty()).then(|| {
                 format!("{name} exceeds the ordered workers, and is kept for the volumes of {claims}: delete the claims, or raise workers")
             }));
@@ -34,7 +34,7 @@ pub(crate) fn all(cluster: &Cluster, now: Millis) -> Vec<String> {
     notices
 }
 
-/// The volumes that are lost or unavailable.
+/// The volumes that are lost, unavailable or restored.
 pub(crate) fn of_data(cluster: &Cluster, now: Millis) -> Vec<String> {
     let recent = cluster.losses.iter().filter(|it| now < it.at + LOSS_MILLIS);
     let lost = recent.map(|it| {
@@ -50,10 +50,14 @@ pub(crate) fn of_data(cluster: &Cluster, now: Millis) -> Vec<String> {
         format!(
             "{} is down, and is held for the volumes of {}: to give them up, delete the claims or list them in the parameter accept_data_loss",
             it.name,
-            cluster.claims_on(&it.name).join(", ")
+            cluster.claims_at_risk(&it.name).join(", ")
         )
     });
-    lost.chain(held).collect()
+    let restored = cluster
+        .health
+        .iter()
+        .flat_map(|it| it.volume_notices.clone());
+    lost.chain(held).chain(restored).collect()
 }
 
 /// The hosts that are down and stay for their volumes.
@@ -67,7 +71,7 @@ pub(crate) fn held(cluster: &Cluster) -> impl Iterator<Item = &Slot> {
 /// Whether the last check found a claim on the host whose loss nobody has accepted.
 pub(super) fn has_needed_volumes(cluster: &Cluster, slot: &Slot) -> bool {
     !cluster
-        .claims_on(&slot.name)
+        .claims_at_risk(&slot.name)
         .iter()
         .all(|it| slot.may_lose(it))
 }

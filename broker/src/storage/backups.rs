@@ -47,6 +47,14 @@ pub(crate) fn add<E>(
     Ok(result)
 }
 
+/// The newest backup file in a cluster's directory.
+pub(crate) fn newest(directory: &Path) -> Option<PathBuf> {
+    let files = fs::read_dir(directory).ok()?.flatten().map(|it| it.path());
+    files
+        .filter(|it| it.extension().is_some_and(|it| it == "backup"))
+        .max()
+}
+
 /// Deletes a file, if it exists.
 pub(crate) fn remove_file(file: &Path) -> io::Result<()> {
     unless_missing(fs::remove_file(file))

@@ -162,6 +162,17 @@ impl Backend for Claim<'_> {
 
     fn purge(&self, cluster: &Cluster, _: &Permit) -> Result<(), Failure> {
         let directory = self.broker.config.backups.directory.join(&cluster.name);
+        // The record lists no backup any more, and the cluster's own bundle may be gone.
+        let policy = &self.broker.view.policy;
+        let mut target = driver::target(
+            cluster,
+            &cluster.shape,
+            policy.releases.last().unwrap_or(&cluster.release),
+            policy.shared(cluster),
+            &self.broker.config,
+        );
+        target.backup = backups::newest(&directory);
+        self.broker.driver.purge(&target)?;
         backups::remove_directory(&directory).map_err(|it| file_failure(&directory, &it))?;
         self.write(async |transaction| {
             transaction.delete(keys::instance(&cluster.account, &cluster.instance_id));

@@ -18,7 +18,7 @@ use super::edge::RouterEntry;
 use super::ssh::SshDefaults;
 use super::{
     Backup, ClusterSpec, Components, Dns, Edge, Eviction, Firewall, ImagePulls, IngressConfig,
-    Monitoring, Registry, Resize, Runtime, Version, Volumes,
+    Monitoring, Registry, Resize, Runtime, Version, VolumeBackups, Volumes,
 };
 use crate::error::InvalidValue;
 use crate::guard::{Protocol, Router};
@@ -137,9 +137,15 @@ impl Mapping for ClusterSpec {
         );
         let volumes = f.optional(
             "volumes",
-            "PersistentVolumes on the workers' local disks, in the storage class `local`. \
-             Default: none.",
+            "A fixed number of directories on each worker, as the default storage class `local`. \
+             Default: none; claims get volumes on demand.",
             mapping::<Volumes>(),
+        );
+        let volume_backups = f.defaulted(
+            "volume_backups",
+            "Where backups keep the data of persistent volumes.",
+            mapping::<VolumeBackups>(),
+            json!({}),
         );
         let runtime = f.optional(
             "runtime",
@@ -288,6 +294,7 @@ impl Mapping for ClusterSpec {
             resize: resize?,
             backup: backup?,
             volumes: volumes?,
+            volume_backups: volume_backups?,
             runtime: runtime?,
             allow_cgroup_v1: allow_cgroup_v1?,
             bundle: bundle?,

@@ -4,6 +4,7 @@
 //! backup.json     the [`Manifest`]
 //! cluster.yaml    as it was
 //! keys/...        what masters share, by its paths there
+//! volumes.json    the [`VolumeBackup`], if there are volumes
 //! etcd.db         the snapshot; last, since it is long
 //! ```
 
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use tar::{Archive, Builder, Header};
 use zeroize::Zeroizing;
 
+use crate::model::catalog::VolumeBackup;
 use crate::model::input::read_as;
 
 /// The one that this program writes. A later one may add fields and files.
@@ -30,6 +32,7 @@ const MOST_TEXT: u64 = 16 << 20;
 const CLASSIC_KEY: &str = "AGE-SECRET-KEY-1";
 const MANIFEST: &str = "backup.json";
 const CLUSTER: &str = "cluster.yaml";
+const VOLUMES: &str = "volumes.json";
 const SNAPSHOT: &str = "etcd.db";
 
 /// What a backup says of itself.
@@ -65,6 +68,8 @@ pub(crate) struct Backup {
     pub cluster: String,
     /// The masters' authorities and keys.
     pub keys: Keys,
+    /// Where the data of its volumes is.
+    pub volumes: Option<VolumeBackup>,
 }
 
 /// Never its keys.
@@ -97,6 +102,13 @@ pub(crate) fn write(
         (CLUSTER.to_owned(), &backup.cluster),
     ];
     texts.extend(backup.keys.iter().map(|(it, text)| (place(*it), &***text)));
+    let volumes = backup
+        .volumes
+        .as_ref()
+        .map(serde_json::to_string_pretty)
+        .transpose()?
+        .map(Zeroizing::new);
+    texts.extend(volumes.iter().map(|it| (VOLUMES.to_owned(), it.as_str())));
     for (name, text) in texts {
         let mut header = header(text.len() as u64);
         tar.append_data(&mut header, name, text.as_bytes())?;
@@ -206,8 +218,15 @@ fn understand(mut texts: BTreeMap<String, Zeroizing<String>>) -> Result<Backup> 
     }
     let manifest = serde_json::from_str(&manifest).context(MANIFEST)?;
     let keys = Shared::ALL.map(|it| Ok((it, text(&place(it))?)));
+    // serde's error may quote the password.
+    let parse = |text: Zeroizing<String>| {
+        serde_json::from_str(&text)
+            .ok()
+            .with_context(|| format!("cannot parse {VOLUMES}"))
+    };
     Ok(Backup {
         manifest,
+        volumes: text(VOLUMES).ok().map(parse).transpose()?,
         cluster: text(CLUSTER)?.to_string(),
         keys: keys.into_iter().collect::<Result<_>>()?,
     })
@@ -224,6 +243,7 @@ mod tests {
 
     fn backup(snapshot: &[u8]) -> Backup {
         Backup {
+            volumes: None,
             manifest: Manifest {
                 format: FORMAT,
                 cluster: "acme-7".to_owned(),

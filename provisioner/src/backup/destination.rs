@@ -12,7 +12,7 @@ use daemon::files::Replacement;
 use daemon::timestamp::rfc3339;
 
 /// How many backups of one cluster stay in a folder.
-const KEPT: usize = 7;
+pub(super) const KEPT: usize = 7;
 
 /// Has `take` write a file, which is at `place` only once it is whole.
 ///
@@ -40,10 +40,15 @@ pub(crate) fn folder<T>(
     let mut builder = DirBuilder::new();
     let made = builder.recursive(true).mode(0o700).create(folder);
     made.with_context(name)?;
-    let new = folder.join(format!("{cluster}-{}.backup", rfc3339(now)));
+    let new = folder.join(file_name(cluster, now));
     let taken = file(&new, take)?;
     forget_old(folder, cluster, &new).with_context(name)?;
     Ok(taken)
+}
+
+/// The name that [`folder`] gives to a backup.
+pub(crate) fn file_name(cluster: &str, now: SystemTime) -> String {
+    format!("{cluster}-{}.backup", rfc3339(now))
 }
 
 /// Starts a program with the backup as its standard input, and not before that is whole: a program takes the end of its input

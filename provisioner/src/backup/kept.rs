@@ -120,6 +120,7 @@ pub(crate) fn take(
         }
     };
     let backup = Backup {
+        volumes: None,
         manifest: description.manifest,
         cluster,
         keys,

@@ -19,6 +19,7 @@ use zeroize::Zeroizing;
 use super::archive::{self, Backup, Keys, Manifest};
 use super::{COUNT, counted, snapshot_tool};
 use crate::host::site::Site;
+use crate::model::catalog::VolumeBackup;
 use crate::model::stack;
 
 /// The largest database that etcd recommends.
@@ -33,7 +34,8 @@ struct Status {
     revision: i64,
 }
 
-/// Writes a backup of the cluster, and says what is in it. `cluster`: its file.
+/// Writes a backup of the cluster, and says what is in it. `cluster`: its file. `volumes` runs after the etcd snapshot, and
+/// gets the master that took it.
 ///
 /// # Errors
 /// No master has an etcd that answers, or the output takes no more.
@@ -42,20 +44,22 @@ pub(crate) fn take(
     cluster: String,
     recipients: &[Box<dyn Recipient + Send>],
     output: impl Write,
+    volumes: impl FnOnce(&str) -> Result<Option<VolumeBackup>>,
 ) -> Result<Manifest> {
     // Of its own: a timer may take one at the same moment.
     let snapshot = format!("{FOLDER}/snapshot-{}.db", rfc3339(SystemTime::now()));
     let (master, (manifest, keys)) = on_some_master(site, |master| save(site, master, &snapshot))?;
-    let backup = Backup {
-        manifest,
-        cluster,
-        keys,
-    };
-    let sent = send(site, &master, &snapshot, &backup, recipients, output);
+    let sent = volumes(&master).and_then(|volumes| {
+        let backup = Backup {
+            manifest,
+            cluster,
+            keys,
+            volumes,
+        };
+        send(site, &master, &snapshot, &backup, recipients, output).map(|()| backup.manifest)
+    });
     let removed = site.run(&master, &["rm", "-f", &snapshot], "");
-    sent?;
-    removed?;
-    Ok(backup.manifest)
+    sent.and_then(|manifest| removed.map(|_| manifest))
 }
 
 /// What the first master gives that can; which.

@@ -8,6 +8,7 @@ pub(crate) mod isolation;
 pub(crate) mod mutual_tls;
 pub(crate) mod network;
 pub(crate) mod routes;
+pub(crate) mod volumes;
 pub(crate) mod webhooks;
 
 use anyhow::{Context as _, Result};

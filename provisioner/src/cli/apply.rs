@@ -3,7 +3,7 @@
 use anyhow::Result;
 use clap::Args;
 
-use super::plan::DepartureArgs;
+use super::plan::{DepartureArgs, RescueArgs};
 use super::terminal::approver;
 use super::{ClusterArgs, exit_code};
 use crate::model::plan::Approval;
@@ -21,6 +21,8 @@ pub(super) struct ApplyArgs {
     force_lock: bool,
     #[command(flatten)]
     departures: DepartureArgs,
+    #[command(flatten)]
+    rescue: RescueArgs,
     /// Switch to another ingress controller even if its responses differ from the current one's
     #[arg(long = "accept-response-changes", alias = "accept-answers")]
     accept_answers: bool,
@@ -31,7 +33,7 @@ pub(super) fn run(args: &ApplyArgs) -> Result<u8> {
     let mut environment = args.cluster.spec.interruptible(true)?;
     environment.approve = approver(&wanted.spec, Approval::default(), args.yes);
     let options = ApplyOptions {
-        departures: args.departures.departures(),
+        departures: args.rescue.add_to(args.departures.departures())?,
         force_lock: args.force_lock,
         accept_response_changes: args.accept_answers,
         is_unattended: false,

@@ -1,28 +1,32 @@
 //! `provisioner backup`.
 
 use std::io::{self, IsTerminal as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Args, Subcommand};
 use daemon::output;
 
-use super::{ClusterArgs, OK};
+use super::{ClusterArgs, FAILED, OK};
 use crate::backup::destination;
 use crate::model::bundle::Bundle;
 use crate::model::input::read_as;
-use crate::operations::backup::{self, BackupOptions, Destination, KeyPair, Manifest, Recipients};
+use crate::operations::CancelToken;
+use crate::operations::backup::{
+    self, BackupOptions, Destination, KeyPair, Manifest, Recipients, Retention, VolumeBackup,
+    VolumeOptions,
+};
 
 const EXAMPLES: &str = "\
 Examples:
   provisioner backup key --output backup.key >backup.pub
       Generate a key pair, once. backup.key decrypts the backups: store it separately.
   provisioner backup create --recipients backup.pub --output acme-7.backup
-      Back up etcd, the masters' CAs and keys, and cluster.yaml.
+      Back up etcd, the masters' CAs and keys, and cluster.yaml. Volumes go to acme-7.volumes.
   provisioner backup create --recipients backup.pub | restic backup --stdin
       Pipe the backup to another command.
   provisioner backup verify acme-7.backup --identity backup.key
-      Restore it to a temporary etcd on this machine, and decrypt its secrets.
+      Restore it to a temporary etcd on this machine, decrypt its secrets, and read its volumes.
   provisioner restore acme-7.backup --identity backup.key
       Restore it on all masters.";
 
@@ -38,7 +42,7 @@ pub(super) struct BackupArgs {
 enum BackupCommand {
     /// Create a backup, encrypted to the recipients' public keys
     Create(CreateArgs),
-    /// Test a backup: restore it to a temporary etcd on this machine, and decrypt its secrets
+    /// Test a backup: restore it to a temporary etcd on this machine, decrypt its secrets, and read its volumes
     Verify(BackupFile),
     /// Generate a private key for backups, and print its public key
     Key {
@@ -51,7 +55,7 @@ enum BackupCommand {
 #[derive(Debug, Args)]
 struct CreateArgs {
     #[command(flatten)]
-    cluster: super::SpecArgs,
+    cluster: ClusterArgs,
     /// File of public keys, one per line, from `backup key` or `age-keygen -pq`
     #[arg(long, short, value_name = "FILE")]
     recipients: PathBuf,
@@ -66,6 +70,9 @@ struct CreateArgs {
         conflicts_with = "output"
     )]
     folder: Option<PathBuf>,
+    /// Directory for the data of volumes; default: CLUSTER.volumes beside the backup file
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["folder", "kept"])]
+    volume_directory: Option<PathBuf>,
     /// Run locally on this master; does nothing unless it is the etcd leader
     #[arg(long, value_name = "HOST", hide = true)]
     here: Option<String>,
@@ -85,6 +92,9 @@ pub(super) struct BackupFile {
     /// File with a private key that decrypts the backup
     #[arg(long, short, value_name = "FILE")]
     pub(super) identity: PathBuf,
+    /// Directory with the data of its volumes; default: CLUSTER.volumes beside the backup file
+    #[arg(long, value_name = "DIR")]
+    pub(super) volume_directory: Option<PathBuf>,
     #[command(flatten)]
     pub(super) cluster: ClusterArgs,
 }
@@ -94,18 +104,29 @@ pub(super) fn run(args: &BackupArgs) -> Result<u8> {
         BackupCommand::Create(args) => create(args),
         BackupCommand::Verify(args) => {
             let spec = args.cluster.spec.read()?.0;
-            let bundle = args.cluster.bundle.clone().or(spec.bundle);
+            let bundle = args.cluster.bundle.clone().or(spec.bundle.clone());
             let bundle =
                 bundle.context("verification needs the etcd from a bundle: use --bundle")?;
             if let Err(error) = sandbox::check() {
                 output::complain(&format!("warning: etcd runs unconfined: {error}\n"));
             }
-            let (manifest, secrets) =
-                backup::verify(&args.backup, &args.identity, &Bundle::open(&bundle)?)?;
+            let bundle = Bundle::open(&bundle)?;
+            let (manifest, secrets) = backup::verify(&args.backup, &args.identity, &bundle)?;
+            let volumes = backup::volumes_of(
+                &args.backup,
+                &args.identity,
+                args.volume_directory.as_deref(),
+            )?;
+            let volumes = volumes
+                .map(|it| backup::verify_volumes(&it, &spec, &bundle, &CancelToken::default()))
+                .transpose()?;
             let (described, count) = (told(&manifest), secrets.readable);
             output::print(&format!(
                 "verified: {described}; {count} secrets decrypted\n"
             ))?;
+            for line in volumes.unwrap_or_default() {
+                output::print(&format!("verified: {line}\n"))?;
+            }
             if secrets.unproven > 0 {
                 output::complain(&format!(
                     "warning: {} secrets use a provider other than secretbox: only the names of their keys were checked\n",
@@ -134,7 +155,7 @@ pub(super) fn run(args: &BackupArgs) -> Result<u8> {
 }
 
 fn create(args: &CreateArgs) -> Result<u8> {
-    let (spec, text) = args.cluster.read()?;
+    let (spec, text) = args.cluster.spec.read()?;
     let recipients = read_as(&args.recipients, |text, _| Ok(text.to_owned()))?;
     let recipients = Recipients::parse(&recipients, &args.recipients.display().to_string())?;
     let has_destination = args.output.is_some() || args.folder.is_some() || args.to_command;
@@ -145,7 +166,7 @@ fn create(args: &CreateArgs) -> Result<u8> {
     }
     let cluster = super::SpecArgs {
         is_here: args.here.is_some(),
-        ..args.cluster.clone()
+        ..args.cluster.spec.clone()
     };
     let environment = cluster.interruptible(false)?;
     let mut stdout = io::stdout();
@@ -159,16 +180,42 @@ fn create(args: &CreateArgs) -> Result<u8> {
             (None, None) => Destination::Stream(&mut stdout),
         },
         pre_change: args.kept,
+        volumes: VolumeOptions {
+            directory: args
+                .volume_directory
+                .clone()
+                .map(|it| (it, Retention::Manual)),
+            bundle: args.cluster.bundle.clone(),
+            ..VolumeOptions::default()
+        },
     };
-    let manifest = match &args.here {
+    let created = match &args.here {
         None => Some(backup::create(&spec, options, &environment)?),
         Some(host) => backup::create_on_leader(spec, host, options, &environment)?,
     };
-    output::complain(&match manifest {
-        Some(manifest) => format!("{}\n", told(&manifest)),
-        None => "skipped: another master is the etcd leader and takes the backup\n".to_owned(),
-    });
-    Ok(OK)
+    let Some(created) = created else {
+        output::complain("skipped: another master is the etcd leader and takes the backup\n");
+        return Ok(OK);
+    };
+    output::complain(&format!("{}\n", told(&created.manifest)));
+    for failure in &created.failed_volumes {
+        output::complain(&format!("error: {failure}\n"));
+    }
+    Ok(if created.failed_volumes.is_empty() {
+        OK
+    } else {
+        FAILED
+    })
+}
+
+pub(super) fn required_volumes(
+    file: &Path,
+    identity: &Path,
+    directory: Option<&Path>,
+) -> Result<VolumeBackup> {
+    let volumes =
+        backup::volumes_of(file, identity, directory)?.filter(|it| !it.catalog.volumes.is_empty());
+    volumes.with_context(|| format!("{} has no volumes: use another backup", file.display()))
 }
 
 fn told(manifest: &Manifest) -> String {

@@ -58,6 +58,22 @@ fn contents(spec: &ClusterSpec) -> Vec<String> {
     let mut report = |field: &str, error: Option<anyhow::Error>| {
         problems.extend(error.map(|error| format!("{field}: {error:#}")));
     };
+    if let Some(s3) = &spec.volume_backups.s3 {
+        report(
+            "volume_backups.s3.credentials",
+            s3.credentials
+                .is_file()
+                .then(|| crate::backup::restic::credentials(s3).err())
+                .flatten(),
+        );
+        report(
+            "volume_backups.s3.ca",
+            s3.ca
+                .as_deref()
+                .filter(|it| it.is_file())
+                .and_then(|it| crate::model::pki::read_ca(it).err()),
+        );
+    }
     if let Some(registry) = &spec.registry {
         let credentials = Credentials {
             ca: registry.ca.clone(),

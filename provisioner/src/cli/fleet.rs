@@ -122,7 +122,7 @@ struct ReplaceArgs {
     cluster: String,
     /// Name of the node, such as worker-2
     node: String,
-    /// Delete the volumes on it; no backup has their data
+    /// Delete the volumes on it instead of moving them
     #[arg(long)]
     accept_data_loss: bool,
     /// Withdraw an earlier request

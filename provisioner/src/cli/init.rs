@@ -30,9 +30,6 @@ const OPTIONAL: &str = "\
 
 # Daily backups by the masters. `provisioner backup key --output backup.key >backup.pub` makes the key.
 #backup: {recipients: backup.pub}
-
-# Persistent volumes on each worker's disk.
-#volumes: {count: 4, size: 20Gi}
 ";
 
 #[derive(Debug, Args)]
@@ -179,7 +176,7 @@ mod tests {
     fn the_file_is_valid_with_and_without_its_optional_settings() {
         for workers in [&[][..], &["10.0.7.21", "10.0.7.22"]] {
             let text = text(&args(PathBuf::new(), "acme", workers));
-            let uncommented = ["ssh", "registry", "  ", "backup", "volumes"]
+            let uncommented = ["ssh", "registry", "  ", "backup"]
                 .iter()
                 .fold(text.clone(), |all, it| {
                     all.replace(&format!("\n#{it}"), &format!("\n{it}"))

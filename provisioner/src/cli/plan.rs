@@ -21,6 +21,8 @@ pub(super) struct PlanArgs {
     cluster: ClusterArgs,
     #[command(flatten)]
     departures: DepartureArgs,
+    #[command(flatten)]
+    rescue: RescueArgs,
     /// Print JSON: {"problems": [...], "steps": [...]}
     #[arg(long)]
     json: bool,
@@ -35,6 +37,44 @@ pub(super) struct DepartureArgs {
     /// An earlier cluster.yaml that has the hosts to remove. Needed if it was never applied from this machine
     #[arg(long, value_name = "FILE")]
     previous: Option<PathBuf>,
+    /// Delete this removed worker's volumes instead of moving them. May be repeated
+    #[arg(long, value_name = "HOST")]
+    accept_data_loss: Vec<String>,
+}
+
+/// Where the volumes of abandoned workers come from.
+#[derive(Debug, Args)]
+pub(super) struct RescueArgs {
+    /// Restore the volumes of abandoned workers from this backup
+    #[arg(
+        long,
+        value_name = "BACKUP",
+        requires = "abandon",
+        requires = "restore_identity"
+    )]
+    restore_from: Option<PathBuf>,
+    /// File with a private key that decrypts that backup
+    #[arg(long, value_name = "FILE", requires = "restore_from")]
+    restore_identity: Option<PathBuf>,
+    /// Directory with the data of its volumes; default: CLUSTER.volumes beside the backup
+    #[arg(long, value_name = "DIR", requires = "restore_from")]
+    volume_directory: Option<PathBuf>,
+}
+
+impl RescueArgs {
+    pub(super) fn add_to(&self, mut departures: Departures) -> Result<Departures> {
+        if let Some((file, identity)) = self
+            .restore_from
+            .as_ref()
+            .zip(self.restore_identity.as_ref())
+        {
+            departures.backup = Some(
+                super::backup::required_volumes(file, identity, self.volume_directory.as_deref())?
+                    .into(),
+            );
+        }
+        Ok(departures)
+    }
 }
 
 impl DepartureArgs {
@@ -62,7 +102,8 @@ impl DepartureArgs {
         }
         Departures {
             abandon: self.abandon.iter().cloned().collect(),
-            abandon_all: false,
+            accept_data_loss: self.accept_data_loss.iter().cloned().collect(),
+            ..Departures::default()
         }
     }
 }
@@ -113,7 +154,7 @@ fn preview(args: &PlanArgs) -> Result<Preview> {
     let environment = args.cluster.spec.environment()?;
     Ok(operations::plan(
         &wanted,
-        &args.departures.departures(),
+        &args.rescue.add_to(args.departures.departures())?,
         &environment,
     )?)
 }

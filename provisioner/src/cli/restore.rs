@@ -3,13 +3,13 @@
 use anyhow::Result;
 use clap::Args;
 
-use super::backup::BackupFile;
+use super::backup::{BackupFile, required_volumes};
 use super::exit_code;
 use super::ordered::ORDERED;
 use super::plan::DepartureArgs;
 use super::terminal::approver;
 use crate::model::plan::Approval;
-use crate::operations::{self, Departures, RestoreOptions};
+use crate::operations::{self, Departures, RestoreOptions, RestoredVolumes};
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
@@ -23,6 +23,12 @@ pub(super) struct RestoreArgs {
     /// Do not run `backup verify` on this machine first
     #[arg(long)]
     skip_verify: bool,
+    /// Which volumes get the backup's data
+    #[arg(long, value_enum, default_value_t, value_name = "WHICH")]
+    volumes: RestoredVolumes,
+    /// Restore only this claim's volume, and nothing else. May be repeated
+    #[arg(long, value_name = "NAMESPACE/NAME", conflicts_with_all = ["volumes", "abandon", "previous", "accept_data_loss"])]
+    claim: Vec<String>,
 }
 
 pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
@@ -30,10 +36,21 @@ pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
         backup,
         identity,
         cluster,
+        volume_directory,
     } = &args.from;
     let wanted = args.departures.wanted(cluster)?;
     let mut environment = cluster.spec.interruptible(true)?;
     environment.approve = approver(&wanted.spec, Approval::of_harmless_steps(), args.yes);
+    let volume_directory = volume_directory.as_deref();
+    if !args.claim.is_empty() {
+        let volumes = required_volumes(backup, identity, volume_directory)?;
+        return exit_code(operations::restore_claims(
+            &wanted,
+            volumes,
+            &args.claim,
+            &environment,
+        ));
+    }
     let options = RestoreOptions {
         backup,
         identity,
@@ -44,6 +61,8 @@ pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
         },
         revoked: ORDERED.get().map(|it| &it.revoked),
         skip_verify: args.skip_verify,
+        volumes: args.volumes,
+        volume_directory,
     };
     exit_code(operations::restore(&wanted, &options, &environment))
 }

@@ -71,6 +71,17 @@ fn for_people(status: &Status) -> String {
     if let Some(backups) = &status.backups {
         section(&mut text, "backups", &backups.summary(), &backups.problems);
     }
+    let volumes = &status.volumes;
+    if !volumes.items.is_empty() || !volumes.problems.is_empty() {
+        let problems = own("volumes", &volumes.problems);
+        let count = format!("{} in use", volumes.items.len());
+        section(
+            &mut text,
+            "volumes",
+            summary(&count, &volumes.problems, &problems),
+            &[problems, volumes.lines()].concat(),
+        );
+    }
     section(
         &mut text,
         "isolation",
@@ -137,7 +148,7 @@ fn for_people(status: &Status) -> String {
     text
 }
 
-fn summary(healthy: &'static str, problems: &[String], of_platform: &[String]) -> &'static str {
+fn summary<'a>(healthy: &'a str, problems: &[String], of_platform: &[String]) -> &'a str {
     match (problems, of_platform) {
         ([], _) => healthy,
         (_, []) => "see the tenant's problems",

@@ -92,6 +92,9 @@ pub(super) fn approver(spec: &ClusterSpec, approval: Approval, yes: bool) -> App
                 "All changes to {cluster} since {taken} will be lost. Its API is unavailable \
                  during the restore."
             )),
+            Proposal::RestoreClaim { claim, taken } => Some(format!(
+                "All changes to the volume of {claim} since {taken} will be lost, and its pods restart."
+            )),
             Proposal::Defragment => Some(DEFRAGMENT.to_owned()),
             Proposal::FinishCaRotation => Some(
                 "Pods that started before the new CAs were trusted will lose access to the \

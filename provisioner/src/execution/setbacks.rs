@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::model::plan::action::VolumeChange;
 use crate::model::plan::{Action, Plan, Step};
 use crate::phases::{self, nodes};
 
@@ -124,7 +125,11 @@ pub(crate) enum Consequence {
 fn is_add_on(step: &Step) -> bool {
     matches!(
         step.action,
-        Action::Manifest(_) | Action::RemoveManifest(_) | Action::Ingress(_) | Action::Addon(..)
+        Action::Manifest(_)
+            | Action::RemoveManifest(_)
+            | Action::Ingress(_)
+            | Action::Addon(..)
+            | Action::Volume(VolumeChange::Resume(_) | VolumeChange::Forget(_))
     )
 }
 

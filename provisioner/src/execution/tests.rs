@@ -186,6 +186,7 @@ fn a_restore_stops_nothing_until_every_master_is_ready_and_moves_no_data_until_a
         sha256,
     };
     let backup = &Backup {
+        volumes: None,
         manifest,
         cluster: String::new(),
         keys: Shared::ALL.map(|it| (it, String::new().into())).into(),

@@ -174,6 +174,13 @@ pub enum Proposal<'a> {
         /// When the backup was taken: `2026-12-23T14:00:00Z`.
         taken: &'a str,
     },
+    /// One claim's data is replaced with a backup's.
+    RestoreClaim {
+        /// `NAMESPACE/NAME`
+        claim: &'a str,
+        /// When its data was backed up.
+        taken: &'a str,
+    },
     /// etcd is compacted and defragmented.
     Defragment,
     /// The old CAs are removed.

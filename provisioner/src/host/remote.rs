@@ -7,6 +7,7 @@ mod answers;
 mod executable;
 pub(crate) mod key;
 mod lines;
+mod pipe;
 mod ssh;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
 pub use self::executable::Executable;
+pub(crate) use self::pipe::Pipe;
 pub use self::transport::{Connection, Transport};
 pub use self::trouble::Trouble;
 use crate::host::cancel::CancelToken;

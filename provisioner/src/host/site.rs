@@ -5,6 +5,7 @@ mod commands;
 mod etcd;
 mod keys;
 mod kube;
+mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;

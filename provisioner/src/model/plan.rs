@@ -8,6 +8,7 @@ mod harmless;
 pub(crate) mod isolation;
 pub(crate) mod names;
 mod phase;
+pub(crate) mod placement;
 pub(crate) mod reserved;
 mod text;
 pub(crate) mod view;
@@ -27,7 +28,7 @@ use serde::Serialize;
 pub(crate) use text::shown;
 pub(crate) use view::View;
 
-use self::action::{AddonChange, EtcdChange, NodeChange};
+use self::action::{AddonChange, EtcdChange, NodeChange, VolumeChange};
 pub(crate) use crate::model::state::Seen;
 
 /// What has to happen, in this order. Empty: the hosts are as they should be.
@@ -119,6 +120,7 @@ impl Step {
                 action,
                 Action::Reset(_)
                     | Action::Resize
+                    | Action::Volume(VolumeChange::Move(_) | VolumeChange::Rescue(_))
                     | Action::Node(
                         NodeChange::Vacate
                             | NodeChange::Drain

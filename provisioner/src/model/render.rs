@@ -23,6 +23,7 @@ pub mod nodeguard;
 pub mod registrar;
 pub mod reserved;
 mod scheduler;
+mod storage;
 mod unit;
 pub mod volumes;
 pub(crate) mod wireguard;
@@ -34,7 +35,6 @@ mod tests;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-pub use addons::volumes::NODE as VOLUMES_NODE;
 pub use addons::{ingress, manifests};
 use agent::component::{Authority, Certificate, Component, Content, File, Probe, Shared};
 use agent::isolation::{Isolation, Stage};
@@ -174,6 +174,7 @@ fn component(part: &Part, context: &Context<'_>) -> Component {
         "ingress-certificate" => ingress_certificate::component(),
         "kubelet" => cgroups::complete(context, kubelet::component(context)),
         "kube-proxy" => kube_proxy::component(context),
+        "storage" => storage::component(context),
         "registrar" => registrar::component(context),
         _ => unreachable!("a test renders every part of the table"),
     }

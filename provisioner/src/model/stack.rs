@@ -82,6 +82,7 @@ impl Stack {
         TABLE
             .iter()
             .filter(move |part| part.belongs(spec, self.runtime, role))
+            .filter(|part| part.name != "storage" || self.has_storage())
     }
 
     /// The item that runs the load balancers and the WireGuard daemon: the agent, or `provisioner` in a bundle without one.
@@ -91,6 +92,12 @@ impl Stack {
             true => agent::binary::NAME,
             false => "provisioner",
         }
+    }
+
+    /// Whether claims get volumes on demand. A bundle without restic could not back them up.
+    #[must_use]
+    pub fn has_storage(&self) -> bool {
+        self.versions.contains_key("restic") && !self.has_old_binaries
     }
 
     /// Whether kube-proxy runs `conntrack`.

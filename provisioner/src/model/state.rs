@@ -15,6 +15,8 @@ mod volumes;
 use std::collections::BTreeMap;
 
 use agent::facts::Facts;
+use agent::storage::stream;
+use agent::storage::volume::{self, Inventory};
 use config::cluster::{Host, IngressController, Version};
 use config::roles::Role;
 use serde_json::Value;
@@ -31,6 +33,8 @@ use crate::model::render::admin;
 /// How long an API server may take to respond to a query.
 pub(crate) const QUERY_SECONDS: u64 = 5;
 
+/// The query for a worker's volumes.
+pub(crate) const INVENTORY: &str = "volumes";
 /// The query for an API server's version.
 const VERSION: &str = "version";
 
@@ -45,6 +49,8 @@ pub(crate) struct ClusterState {
     pub blocking_budgets: Option<Vec<String>>,
     /// The volumes that have, or had, a claim.
     pub volumes: Option<Vec<Volume>>,
+    /// The volumes that Gatehouse provides.
+    pub provided: Option<Vec<volume::Volume>>,
     /// The resources that pods request.
     pub requests: Option<Requests>,
     /// The recorded version of each applied add-on, by key.
@@ -74,6 +80,13 @@ pub(crate) struct Seen<'a> {
     pub host: &'a Host,
     /// What is.
     pub facts: &'a Facts,
+}
+
+impl Seen<'_> {
+    /// What a worker reports of its volumes.
+    pub(crate) fn inventory(&self) -> Option<Inventory> {
+        stream::read_result(self.facts.answer(INVENTORY)?.as_bytes()).ok()
+    }
 }
 
 /// The commands that each master runs for [`ClusterState::parse`], by name.
@@ -132,14 +145,16 @@ impl ClusterState {
             .into_keys()
             .chain([addons::OBJECTS, addons::APPLIED].map(str::to_owned));
         let pods = masters.list(nodes::PODS, &kube::pods());
+        let volumes = masters.list(nodes::CLAIMS, &nodes::volumes());
         Self {
             nodes: masters.list(nodes::NODES, &kube::nodes()).map(nodes::nodes),
             requests: pods.as_deref().map(Requests::sum),
             pods,
             blocking_budgets: masters.list(nodes::BUDGETS, &kube::blocking_budgets()),
-            volumes: masters
-                .list(nodes::CLAIMS, &nodes::volumes())
-                .map(|it| it.iter().filter_map(Volume::parse).collect()),
+            provided: volumes
+                .as_ref()
+                .map(|it| it.iter().filter_map(volume::Volume::parse).collect()),
+            volumes: volumes.map(|it| it.iter().filter_map(Volume::parse).collect()),
             applied: masters
                 .list(addons::APPLIED, &addons::note())
                 .map(|mut it| it.pop().unwrap_or_default().data),

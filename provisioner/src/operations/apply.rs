@@ -16,8 +16,8 @@ use crate::host::site::{KeyStore, Site};
 use crate::model::error::Error;
 use crate::model::pki::rotation::{self, Step};
 use crate::model::plan::{Plan, View, isolation};
-use crate::phases::etcd;
 use crate::phases::etcd::defragment::Defragmentation;
+use crate::phases::{etcd, volumes};
 use crate::planning::planner;
 use crate::planning::survey::{Assessment, Wanted};
 
@@ -227,6 +227,9 @@ impl<'a> Reconciler<'a> {
             }
             if assessment.is_blocked() {
                 environment.notice(&match journal {
+                    None if only_lacks_room(&view, &assessment) => {
+                        "Nothing was changed.".to_owned()
+                    }
                     None => update_peer_lists(site, &view, options),
                     Some(_) => "The remaining steps were not run.".to_owned(),
                 });
@@ -300,6 +303,17 @@ impl<'a> Reconciler<'a> {
                 .to_owned(),
         ))
     }
+}
+
+/// Whether a plan is blocked only by volumes that do not fit, and takes nobody's access away.
+fn only_lacks_room(view: &View<'_>, assessment: &Assessment) -> bool {
+    let of_volumes = volumes::problems(view);
+    view.abandoned.is_empty()
+        && isolation::removed_routers(view).is_empty()
+        && assessment
+            .blockers()
+            .iter()
+            .all(|it| of_volumes.contains(it))
 }
 
 /// Runs [`planner::peer_lists`] in place of a plan that is blocked. Returns what to tell the user.

@@ -12,13 +12,16 @@ use config::cluster::ClusterSpec;
 use zeroize::Zeroizing;
 
 pub use crate::backup::archive::Manifest;
+use crate::backup::restic::Restic;
 pub use crate::backup::secrets::Tally;
-use crate::backup::{destination, kept, take, trial};
+pub use crate::backup::volumes::{Retention, VolumeOptions};
+use crate::backup::{archive, destination, kept, take, trial, volumes};
 use crate::host::environment::{CancelToken, Environment};
 use crate::host::site::Site;
 use crate::model::bundle::Bundle;
+pub use crate::model::catalog::VolumeBackup;
 use crate::model::error::Error;
-use crate::model::render::backup::STAMP;
+use crate::model::render::backup::{FOLDER, STAMP};
 
 /// Options of [`create`].
 pub struct BackupOptions<'a> {
@@ -30,6 +33,17 @@ pub struct BackupOptions<'a> {
     pub destination: Destination<'a>,
     /// Use the snapshot that `apply` saved before the last upgrade or etcd membership change, not the current state.
     pub pre_change: bool,
+    /// Where the data of volumes goes. A pre-change backup has none.
+    pub volumes: VolumeOptions,
+}
+
+/// A backup that was written.
+#[derive(Clone, Debug)]
+pub struct Created {
+    /// What it says of itself.
+    pub manifest: Manifest,
+    /// A message for each volume that could not be read. The backup has that volume's previous data, if there is any.
+    pub failed_volumes: Vec<String>,
 }
 
 /// Where a backup goes.
@@ -55,7 +69,7 @@ pub struct KeyPair {
     pub recipient: String,
 }
 
-/// Backs up etcd, the masters' CAs and keys, and `cluster.yaml`.
+/// Backs up etcd, the volumes, the masters' CAs and keys, and `cluster.yaml`.
 ///
 /// # Errors
 /// If no master is reachable or can take a snapshot, or the destination cannot be written.
@@ -63,8 +77,8 @@ pub fn create(
     spec: &ClusterSpec,
     options: BackupOptions<'_>,
     environment: &Environment<'_>,
-) -> Result<Manifest, Error> {
-    write(&Site::reach_masters(spec, environment)?, options)
+) -> Result<Created, Error> {
+    write(Site::reach_masters(spec, environment)?, options, false)
 }
 
 /// The scheduled backup, which every master runs locally. Returns `None` unless `host` is the etcd leader.
@@ -73,28 +87,57 @@ pub(crate) fn create_on_leader(
     host: &str,
     options: BackupOptions<'_>,
     environment: &Environment<'_>,
-) -> Result<Option<Manifest>> {
+) -> Result<Option<Created>> {
     spec.masters.retain(|it| it.name == host);
     let site = Site::connect_masters(&spec, None, environment)?;
     if !site.etcd(host).status()?.leads() {
         return Ok(None);
     }
-    let manifest = write(&site, options)?;
-    std::fs::write(STAMP, format!("{}\n", manifest.taken)).context(STAMP)?;
-    Ok(Some(manifest))
+    let created = write(site, options, true)?;
+    std::fs::write(STAMP, format!("{}\n", created.manifest.taken)).context(STAMP)?;
+    Ok(Some(created))
 }
 
-fn write(site: &Site<'_>, options: BackupOptions<'_>) -> Result<Manifest, Error> {
+fn write(
+    mut site: Site<'_>,
+    mut options: BackupOptions<'_>,
+    is_scheduled: bool,
+) -> Result<Created, Error> {
+    let sources = if options.pre_change {
+        Some(Vec::new())
+    } else {
+        volumes::sources(&site)
+    };
+    if !is_scheduled && sources.as_ref().is_none_or(|it| !it.is_empty()) {
+        site.add_workers()?;
+    }
+    let (site, cluster, now) = (&site, &site.spec.name, SystemTime::now());
+    options.volumes.directory = options.volumes.directory.or(match options.destination {
+        Destination::File(file) => Some((
+            VolumeBackup::directory_beside(file, cluster),
+            Retention::Manual,
+        )),
+        Destination::Directory(path) => Some((
+            VolumeBackup::directory_in(path, cluster),
+            Retention::WithFile(destination::file_name(cluster, now).into()),
+        )),
+        Destination::Command => Some((
+            VolumeBackup::directory_in(Path::new(FOLDER), cluster),
+            Retention::Newest,
+        )),
+        Destination::Stream(_) => None,
+    });
+    let mut volumes = volumes::Run::new(site, sources, options.volumes, is_scheduled);
     let (text, recipients) = (options.spec_text.to_owned(), &options.recipients.0);
     let take = |output: &mut dyn Write| match options.pre_change {
         true => kept::take(site, text, recipients, output),
-        false => take::take(site, text, recipients, output),
+        false => take::take(site, text, recipients, output, |master| {
+            volumes.take(master)
+        }),
     };
     let written = match options.destination {
         Destination::File(file) => destination::file(file, take),
-        Destination::Directory(directory) => {
-            destination::folder(directory, &site.spec.name, SystemTime::now(), take)
-        }
+        Destination::Directory(directory) => destination::folder(directory, cluster, now, take),
         Destination::Command => {
             let command = site.spec.backup.as_ref().map_or(&[][..], |it| &it.command);
             destination::program(command, Path::new(layout::STATE), take)
@@ -102,13 +145,73 @@ fn write(site: &Site<'_>, options: BackupOptions<'_>) -> Result<Manifest, Error>
         Destination::Stream(output) => take(output),
     };
     // The archive's writer turns a cancellation into an I/O error.
-    written.map_err(|error| {
+    let manifest = written.map_err(|error| {
         site.environment
             .cancel
             .check()
             .err()
             .unwrap_or_else(|| error.into())
+    })?;
+    Ok(Created {
+        manifest,
+        failed_volumes: volumes.finish(),
     })
+}
+
+/// The volumes of a cluster's backup, if it has any. Their data is in `directory`, by default beside the file.
+///
+/// # Errors
+/// If the backup cannot be decrypted.
+pub fn volumes_of(
+    file: &Path,
+    identity: &Path,
+    directory: Option<&Path>,
+) -> Result<Option<VolumeBackup>, Error> {
+    let backup =
+        archive::read(file, identity, |backup, _| Ok(backup.clone())).map_err(Error::invalid)?;
+    let directory = directory.map_or_else(
+        || VolumeBackup::directory_beside(file, &backup.manifest.cluster),
+        Path::to_owned,
+    );
+    Ok(backup.volumes.map(|it| VolumeBackup { directory, ..it }))
+}
+
+/// Reads all data of a backup's volumes, and compares it with its checksums. Returns a line about each.
+///
+/// # Errors
+/// If any is missing or damaged.
+pub fn verify_volumes(
+    backup: &VolumeBackup,
+    spec: &ClusterSpec,
+    bundle: &Bundle,
+    cancel: &CancelToken,
+) -> Result<Vec<String>, Error> {
+    let mut lines = Vec::new();
+    if backup.catalog.volumes.is_empty() {
+        return Ok(lines);
+    }
+    let restic = Restic::new(backup, spec, Some(bundle), cancel)?;
+    restic.require(&backup.catalog.volumes)?;
+    for entry in &backup.catalog.volumes {
+        let what = format!("the volume of {} as of {}", entry.source.claim, entry.taken);
+        restic
+            .verify(entry)
+            .with_context(|| format!("cannot read {what}"))?;
+        lines.push(format!("{what}: {}", indicatif::HumanBytes(entry.bytes)));
+    }
+    Ok(lines)
+}
+
+/// Deletes the data of all backups that share this one's repository.
+///
+/// # Errors
+/// If the repository cannot be changed.
+pub fn purge_volumes(
+    backup: &VolumeBackup,
+    spec: &ClusterSpec,
+    bundle: &Bundle,
+) -> Result<(), Error> {
+    Ok(Restic::new(backup, spec, Some(bundle), &CancelToken::default())?.clear()?)
 }
 
 /// Restores a backup to a temporary etcd on this machine, and decrypts its secrets. `identity` is a file with a private key.

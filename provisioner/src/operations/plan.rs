@@ -1,9 +1,11 @@
 //! What `apply` would do.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use crate::host::environment::Environment;
 use crate::host::site::Site;
+use crate::model::catalog::VolumeBackup;
 use crate::model::error::Error;
 use crate::model::plan::{Plan, View};
 use crate::model::problem::Problem;
@@ -35,6 +37,10 @@ pub struct Departures {
     /// All of them are, and so are the nodes and route registry tokens of hosts that no master lists, as after a restore to new
     /// hosts.
     pub abandon_all: bool,
+    /// The volumes of these hosts and of these claims (`NAMESPACE/NAME`) are deleted, not moved.
+    pub accept_data_loss: BTreeSet<String>,
+    /// The backup from which abandoned workers' volumes are restored.
+    pub backup: Option<Arc<VolumeBackup>>,
 }
 
 /// Inspects the hosts and plans. Changes nothing and takes no lock.
@@ -99,6 +105,8 @@ impl Departures {
     pub(super) fn view<'a>(&self, wanted: &'a Wanted, found: &'a Found) -> View<'a> {
         let mut view = wanted.view(found);
         view.abandoned.clone_from(&self.abandon);
+        view.accepted_losses.clone_from(&self.accept_data_loss);
+        view.backup.clone_from(&self.backup);
         if self.abandon_all {
             view.abandoned
                 .extend(view.leaving.iter().map(|it| it.name.clone()));

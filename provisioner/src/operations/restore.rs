@@ -1,10 +1,14 @@
 //! Restores a cluster from a backup, to the same hosts or to new ones.
 
+mod volumes;
+
 use std::path::Path;
+use std::sync::Arc;
 
 use agent::facts::{Facts, Query};
 use anyhow::{Context as _, Result};
 
+pub use self::volumes::{RestoredVolumes, restore_claims};
 use super::Departures;
 use super::apply::{Anew, ApplyOptions, Reconciler, report_unfinished_run};
 use super::credentials::{Revoked, accounts};
@@ -32,9 +36,13 @@ pub struct RestoreOptions<'a> {
     pub skip_verify: bool,
     /// Credentials to delete from the restored data before the API servers start.
     pub revoked: Option<&'a Revoked>,
+    /// Which volumes get the backup's data.
+    pub volumes: RestoredVolumes,
+    /// Where that data is. Default: beside the backup file.
+    pub volume_directory: Option<&'a Path>,
 }
 
-/// Checks everything, puts a backup on all masters, and then applies the file.
+/// Checks everything, puts a backup on all masters, applies the file, and restores volumes.
 ///
 /// # Errors
 /// As [`apply`](fn@super::apply). Nothing is changed before [`Proposal::Restore`] is approved. After a later failure, the
@@ -66,6 +74,18 @@ pub fn restore(
         trial::verify(file, identity, &wanted.bundle)
             .context("the backup failed verification, and nothing was changed")?;
     }
+    let data = super::backup::volumes_of(file, identity, options.volume_directory)?;
+    let data = data
+        .filter(|_| options.volumes != RestoredVolumes::None)
+        .map(Arc::new);
+    let volumes = volumes::Recovery {
+        wanted,
+        backup: data,
+        choice: options.volumes,
+    };
+    volumes
+        .check(&site, options.skip_verify)
+        .context("nothing was changed (`--volumes none` restores the rest)")?;
     let taken = &backup.manifest.taken;
     environment.propose(&Proposal::Restore { taken })?;
     environment.cancel.check().context("nothing was changed")?;
@@ -92,10 +112,14 @@ pub fn restore(
     report_unfinished_run(wanted, environment);
     let joined = site
         .add_workers()
-        .and_then(|()| site.lock_skipping_workers("restore", false));
+        .and_then(|()| site.lock_skipping_workers("restore", false))
+        .and_then(|()| volumes.fill_directories(&site));
     let revoked = options.revoked;
     let options = ApplyOptions {
-        departures: options.departures.clone(),
+        departures: Departures {
+            backup: None,
+            ..options.departures.clone()
+        },
         ..ApplyOptions::default()
     };
     let mut reconciler = Reconciler::new(wanted, options, site);
@@ -119,9 +143,18 @@ pub fn restore(
             environment.notice(&advice);
             return Err(error.clone());
         }
+        if volumes.backup.is_some() && !matches!(error, Error::Incomplete { .. }) {
+            environment.notice("The volumes are not restored yet. Fix the reported problems, then run the restore again.");
+            return Err(error.clone());
+        }
         environment.notice(
             "The backup is restored. Fix the reported problems, then run `provisioner apply`.",
         );
+    }
+    if matches!(end, Ok(_) | Err(Error::Incomplete { .. })) {
+        volumes
+            .run(&reconciler.site)
+            .context("the cluster is restored, but not all its volumes: run the restore again")?;
     }
     end.map(drop)
 }
@@ -134,7 +167,9 @@ fn problems(wanted: &Wanted, found: &Found, view: &View<'_>, backup: &Backup) ->
         .iter()
         .map(|it| checks::foresee(it.facts, manifest));
     let foreseen: Vec<Facts> = foreseen.collect();
-    let after = checks::after(view, &foreseen);
+    let mut after = checks::after(view, &foreseen);
+    // The workers, which could take volumes, are not inspected yet.
+    after.cluster.provided = None;
     let mut problems = checks::mismatches(manifest, &backup.cluster, &wanted.spec);
     problems.extend(checks::blockers(&after, wanted.plan(&after, found).1));
     problems

@@ -53,6 +53,7 @@ pub struct Status {
     pub(crate) etcd: health::etcd::Report,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) backups: Option<health::backups::Report>,
+    pub(crate) volumes: health::volumes::Report,
     pub(crate) hosts: Vec<HostStatus>,
     pub(crate) isolation: health::isolation::Report,
     pub(crate) network: Checked,
@@ -94,6 +95,7 @@ impl Status {
         let subjects = hosts.chain([
             ("etcd", Some(&self.etcd.problems)),
             ("backups", self.backups.as_ref().map(|it| &it.problems)),
+            ("volumes", Some(&self.volumes.problems)),
             ("pod network", Some(&self.network.problems)),
             ("add-ons", Some(&self.addons.problems)),
             ("routes", self.routes.as_ref().map(|it| &it.problems)),
@@ -176,7 +178,8 @@ pub fn status(
     let (site, mut unreachable) = Site::reach(&wanted.spec, Some(&wanted.bundle), environment)?;
     let found = wanted.look(&site)?;
     unreachable.extend(site.skipped());
-    let view = wanted.view(&found);
+    let mut view = wanted.view(&found);
+    view.backup = options.plan.as_ref().and_then(|it| it.backup.clone());
     let mut hosts: Vec<HostStatus> = view.hosts.iter().map(|seen| of_host(&view, seen)).collect();
     for (role, host) in wanted.spec.hosts() {
         if let Some(reason) = unreachable.get(&host.name) {
@@ -247,6 +250,7 @@ pub fn status(
         routers: reach::Report::of(view.spec, options.router_ca.as_deref(), environment),
         etcd,
         backups,
+        volumes: health::volumes::Report::of(&view, &mut of_tenant),
         hosts,
         isolation: health::isolation::Report::of(&view),
         network,
@@ -257,6 +261,11 @@ pub fn status(
     };
     status.notices.extend(health::mutual_tls::notices(&view));
     status.notices.extend(status.isolation.notices(&view));
+    status.notices.extend_from_slice(&status.volumes.notices);
+    status.notices.extend((!view.stack.has_storage()).then(|| {
+        "claims get no volumes on demand, and backups have no volumes: use a bundle with restic"
+            .to_owned()
+    }));
     of_tenant.extend(
         status
             .installed
@@ -358,6 +367,7 @@ mod tests {
                 problems: Vec::new(),
             },
             backups: None,
+            volumes: health::volumes::Report::default(),
             hosts: Vec::new(),
             isolation: health::isolation::Report::default(),
             network: Checked {

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, anyhow};
 use config::cluster::IngressController;
 use serde_json::{Value, json};
 
-use super::{Phase, ingress, rollout};
+use super::{Phase, ingress, rollout, volumes};
 use crate::host::site::Site;
 use crate::model::bundle::Bundle;
 use crate::model::kube::{self, Workload};
@@ -25,6 +25,7 @@ const CLASS: &str = "IngressClass";
 pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     plan_manifests(phase, view, plan, |it| !it.is_ingress());
     plan_removals(phase, view, plan);
+    volumes::plan_repairs(phase, view, plan);
     // A meshed ingress needs the injector, and follows it.
     if !view.stack.linkerd {
         plan_ingress(phase, view, plan);
@@ -197,7 +198,8 @@ pub(crate) fn complete(manifest: &Manifest, bundle: &Bundle) -> Result<Manifest>
 /// # Errors
 /// If the API server refuses it, or its pods do not become ready in time.
 pub(crate) fn run(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
-    let complete = complete(manifest, site.bundle.context("there is no bundle")?)?;
+    let mut complete = complete(manifest, site.bundle.context("there is no bundle")?)?;
+    volumes::prepare(site, &mut complete.objects)?;
     for class in manifest.objects.iter().filter(|it| it["kind"] == CLASS) {
         replace(site, class)?;
     }

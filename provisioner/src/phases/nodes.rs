@@ -7,21 +7,23 @@ mod replacements;
 
 use std::time::Duration;
 
+use agent::storage::volume::STATIC_NODE;
 use anyhow::{Context as _, Result};
 use config::cluster::{ClusterSpec, Ingress};
 use config::roles::Role;
 use serde_json::{Value, json};
 
+pub(super) use self::drain::cordon;
 use self::drain::vacate;
-use super::{Phase, etcd, removal, workers};
+use super::{Phase, etcd, removal, volumes, workers};
 use crate::host::site::Site;
 use crate::host::wait::unless;
 use crate::model::error::Error;
 use crate::model::kube::{self, Node, Pod, Selection};
 pub(crate) use crate::model::plan::action::NodeChange as Change;
-use crate::model::plan::{Action, Plan, Seen, Step, View};
+use crate::model::plan::{Action, Plan, Seen, Step, View, placement};
 use crate::model::render::ingress::{self, WITHOUT_INGRESS};
-use crate::model::render::{MANAGED, VOLUMES_NODE, registrar};
+use crate::model::render::{MANAGED, registrar};
 use crate::model::state::nodes::{LABEL, VACATED};
 
 /// How long kubelet and pods are waited for when kubelet has begun anew.
@@ -40,7 +42,7 @@ const DELETE_TIMEOUT: Duration = Duration::from_secs(180);
 const WAS_CORDONED: &str = "was-cordoned";
 
 /// What goes with a node: its pods, and for good what they keep on its disk.
-fn lost_with(view: &View<'_>, node: &str) -> String {
+fn lost_with(view: &View<'_>, node: &str, moved: &[String]) -> String {
     let pods = losses::of_drain(view.cluster.pods.as_deref(), node);
     let Some(volumes) = view.cluster.volumes_on(node) else {
         return format!(
@@ -48,8 +50,8 @@ fn lost_with(view: &View<'_>, node: &str) -> String {
              server responds)"
         );
     };
-    let claims: Vec<&str> = volumes.map(|it| it.claim.as_str()).collect();
-    match claims.as_slice() {
+    let lost = volumes.filter(|it| !moved.contains(&it.name));
+    match Vec::from_iter(lost.map(|it| it.claim.as_str())).as_slice() {
         [] => pods,
         claims => format!(
             "{pods}. DATA LOSS: the local volumes of {} are deleted",
@@ -131,17 +133,27 @@ pub(super) fn return_step(phase: &Phase, host: &str) -> Step {
 
 pub(crate) fn plan_departures(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let reason = "it is not in the cluster file";
+    let placements = placement::departures(view);
     for record in &view.leaving {
         let name = &record.name;
         let step = |what: &str, action| Step::new(phase.name, name, what, reason, action).alone();
         let abandoned = view.abandoned.contains(name);
         if record.role.is_worker() {
+            let placement = &placements[name];
+            plan.steps
+                .extend(volumes::departure(phase, view, name, placement));
+            let all = placement
+                .groups
+                .iter()
+                .flatten()
+                .chain(&placement.without_room);
+            let moved = Vec::from_iter(all.map(|it| it.volume.name().to_owned()));
             plan.steps.push(if abandoned {
                 step("delete the node", Action::Node(Change::Delete))
                     .interrupting("its pods, if they are still running")
             } else {
                 step("drain and delete the node", Action::Node(Change::Drain))
-                    .interrupting(&lost_with(view, name))
+                    .interrupting(&lost_with(view, name, &moved))
             });
         }
         plan.steps.extend(etcd::departure(phase, view, record));
@@ -331,7 +343,7 @@ fn replicas_return(site: &Site<'_>, host: &str) -> Result<()> {
 }
 
 /// Says whether the node takes pods again: somebody else's cordon stays.
-fn take_back(site: &Site<'_>, host: &str) -> Result<bool> {
+pub(super) fn take_back(site: &Site<'_>, host: &str) -> Result<bool> {
     let opens = node(site, host)?
         .metadata
         .annotations
@@ -364,7 +376,7 @@ fn delete(site: &Site<'_>, host: &str) -> Result<()> {
     site.kube().force_delete(&kube::pods().on_node(host))?;
     // Claims of them stay, and say that they have lost theirs.
     site.kube()
-        .delete(&kube::names("persistentvolumes").label(&format!("{VOLUMES_NODE}={host}")))?;
+        .delete(&kube::names("persistentvolumes").label(&format!("{STATIC_NODE}={host}")))?;
     // Until kube-proxy has heard of it everywhere.
     site.environment.clock.sleep(Duration::from_secs(2));
     Ok(())

@@ -18,6 +18,16 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// # Errors
 /// The host must stay.
 pub(crate) fn confirm(site: &Site<'_>, role: Role, host: &str) -> Result<()> {
+    confirm_except(site, role, host, &[])
+}
+
+/// As [`confirm`], when the volumes of these claims are already restored elsewhere.
+pub(super) fn confirm_except(
+    site: &Site<'_>,
+    role: Role,
+    host: &str,
+    restored: &[String],
+) -> Result<()> {
     let Some(gate) = &site.environment.confirm_removal else {
         return Ok(());
     };
@@ -37,6 +47,9 @@ pub(crate) fn confirm(site: &Site<'_>, role: Role, host: &str) -> Result<()> {
         removal.claims = cluster.bound_claims(role, host);
         Ok(removal.is_up.is_some() && removal.claims.is_some())
     })?;
+    if let Some(claims) = &mut removal.claims {
+        claims.retain(|it| !restored.contains(it));
+    }
     gate(&removal)
 }
 

@@ -2,17 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use agent::storage::jobs::Job;
+
 use super::Phase;
 use super::nodes;
 use crate::model::plan::{Action, Change, Plan, Seen, Step, View, difference};
 use crate::model::render::{images, ingress_certificate};
 use crate::model::stack::Stack;
+use crate::model::state::INVENTORY;
 use crate::model::state::nodes::Node;
 
-/// What a worker is asked: which of the bundle's images its runtime has, and whether the ingress has its certificate.
+/// What a worker is asked: which of the bundle's images its runtime has, its volumes, and whether the ingress has its certificate.
 pub(crate) fn questions(stack: &Stack) -> BTreeMap<String, Vec<String>> {
     [
         ("images".to_owned(), images::list(stack)),
+        (INVENTORY.to_owned(), Job::List.command()),
         (
             ingress_certificate::NAME.to_owned(),
             ingress_certificate::check(),

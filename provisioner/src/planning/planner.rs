@@ -30,7 +30,7 @@ const BEFORE_ADD_ONS: &[Phase] = &[
     Phase { name: "etcd", about: "add and update members, one at a time", parts: &["etcd"], plan: etcd::plan },
     Phase { name: "network", about: "set up the pod network with flannel", parts: &["masters-etcd", "flannel"], plan: network::plan },
     Phase { name: "control plane", about: "API server, controller manager and scheduler, one master at a time", parts: &["kube-apiserver", "admin", "kube-controller-manager", "kube-scheduler", "backup"], plan: control_plane::plan },
-    Phase { name: "workers", about: "container runtime, kubelet and kube-proxy", parts: &["containerd", "docker", "images", "volumes", "masters", "ingress-certificate", "kubelet", "kube-proxy"], plan: workers::plan },
+    Phase { name: "workers", about: "container runtime, kubelet and kube-proxy", parts: &["containerd", "docker", "images", "volumes", "masters", "ingress-certificate", "kubelet", "kube-proxy", "storage"], plan: workers::plan },
     Phase { name: "add-ons", about: "cluster DNS and the ingress controller", parts: &[], plan: addons::plan },
 ];
 

@@ -31,7 +31,7 @@ use crate::model::state;
 use crate::model::state::Record;
 use crate::model::state::mutual_tls::{Decision, Routers};
 use crate::model::state::registry::Held;
-use crate::phases::{addons, guard, ingress};
+use crate::phases::{addons, guard, ingress, volumes};
 use crate::planning::planner;
 use crate::planning::preflight;
 
@@ -301,6 +301,7 @@ impl Wanted {
         let mut problems = preflight::problems(view, found.now_ms());
         problems.extend(preflight::obstacles(view, &plan));
         problems.extend(preflight::members::problems(view));
+        problems.extend(volumes::problems(view));
         let bytes = |item: &str| self.bundle.item(item).map_or(0, |it| it.bytes);
         problems.extend(preflight::host_problems(view, &plan, &bytes));
 

@@ -71,6 +71,9 @@ pub(super) fn of<'a>(
         claims: claims
             .filter(|it| it.as_ref().is_none_or(|it| !it.1.is_empty()))
             .collect(),
+        portable: status.volumes.portable.clone(),
+        without_room: status.volumes.without_room.clone(),
+        volume_notices: status.volumes.notices.clone(),
         is_blocked: !blockers.is_empty(),
         drift: status.pending.as_ref().map_or(Drift::None, drift),
     }

@@ -77,7 +77,9 @@ impl<'a> Session<'a> {
                 Ok(context.approve(match proposal {
                     Proposal::Plan(plan) => plan.is_destructive(),
                     Proposal::Defragment => false,
-                    Proposal::Restore { .. } | Proposal::FinishCaRotation => true,
+                    Proposal::Restore { .. }
+                    | Proposal::RestoreClaim { .. }
+                    | Proposal::FinishCaRotation => true,
                 }))
             }),
             resize: Some(Box::new(|host| Ok(context.resize(&host.name)?))),

@@ -93,7 +93,8 @@ const OWN: [(&str, &str, &str); 6] = [
 ];
 
 /// Licences of what is not under Apache-2.0.
-const LICENCES: [(&str, &str); 5] = [
+const LICENCES: [(&str, &str); 6] = [
+    ("restic", "BSD-2-Clause"),
     ("ingress-nginx", "Apache-2.0 AND BSD-2-Clause"),
     ("nginx-ingress", "Apache-2.0 AND BSD-2-Clause"),
     ("conntrack", "GPL-2.0-or-later"),
@@ -258,6 +259,11 @@ impl Sources {
                 program::binary(item)?,
             );
         }
+        let restic = parts::RESTIC;
+        programs.insert(
+            format!("restic/{restic}/restic"),
+            parts::downloaded(&format!("restic-{restic}/restic"))?,
+        );
         Ok(Self { parts, programs })
     }
 

@@ -181,6 +181,39 @@ impl Image {
         image.program(parts, &program::binary("webhook")?, "/webhook")
     }
 
+    /// Debian's PostgreSQL, with its data in `/data`.
+    ///
+    /// # Errors
+    /// If it has not been downloaded.
+    pub fn postgres(parts: &Parts) -> Result<Self> {
+        const HOME: &str = "/usr/lib/postgresql/15";
+        const START: &str = "[ -d /data/pg ] || { rm -rf /data/new && initdb -kU postgres /data/new && mv /data/new /data/pg && sync /data; }
+            chmod 700 /data/pg; rm -f /data/pg/postmaster.pid; exec postgres -D /data/pg -k /tmp -c jit=off";
+        let root = parts::downloaded("postgres-15")?;
+        let mut image =
+            Self::new("gatehouse.test/postgres:1", &["/bin/sh", "-c", START]).busybox(parts)?;
+        for name in ["postgres", "initdb", "psql", "pgbench", "pg_amcheck"] {
+            let path = format!("{HOME}/bin/{name}");
+            image = image
+                .program(parts, &root.join(&path[1..]), &path)?
+                .link(&format!("/usr/bin/{name}"), &path);
+        }
+        let find = Tool::new("find")
+            .args(["usr/share/postgresql/15", "-type", "f"])
+            .folder(&root);
+        let modules =
+            ["plpgsql", "dict_snowball", "amcheck"].map(|it| format!("{HOME}/lib/{it}.so"));
+        for path in find
+            .succeed()?
+            .lines()
+            .map(|it| format!("/{it}"))
+            .chain(modules)
+        {
+            image = image.add(&path, Content::Copy(root.join(&path[1..])), 0o644);
+        }
+        Ok(image.folder("/usr/share/zoneinfo", 0o755))
+    }
+
     /// Adds busybox under all its names.
     fn busybox(mut self, parts: &Parts) -> Result<Self> {
         let program = parts.file(Release::Stable, "/bin/busybox")?;

@@ -125,6 +125,21 @@ pub fn coredns() -> Result<PathBuf> {
     Ok(file)
 }
 
+/// The version of conda-forge's restic.
+pub const RESTIC: &str = "0.18.1";
+
+/// Something that `./x` downloads into its cache: `seaweedfs-4.18/weed`.
+///
+/// # Errors
+/// If it is missing.
+pub fn downloaded(path: &str) -> Result<PathBuf> {
+    let file = cache()?.join(path);
+    if !file.exists() {
+        bail!("{} is missing: run this through ./x", file.display());
+    }
+    Ok(file)
+}
+
 /// The version of the Kubernetes in a folder: `1.20.2`.
 ///
 /// # Errors

@@ -2,6 +2,8 @@
 //! machine with `cluster.yaml`, SSH keys and the bundle. All of it on one segment, with a stranger.
 
 mod backups;
+mod bucket;
+pub mod database;
 mod isolation;
 mod kills;
 pub mod objects;
@@ -158,6 +160,15 @@ impl Site {
     #[must_use]
     pub fn host(&self, name: &str) -> &RealHost {
         let found = self.hosts.iter().find(|it| it.host().name == name);
+        found.expect("a host of that name was started")
+    }
+
+    /// The same, to switch it off or on.
+    ///
+    /// # Panics
+    /// If there is none.
+    pub fn host_mut(&mut self, name: &str) -> &mut RealHost {
+        let found = self.hosts.iter_mut().find(|it| it.host().name == name);
         found.expect("a host of that name was started")
     }
 
@@ -339,6 +350,8 @@ impl Site {
         command
             .args(arguments)
             .envs(self.environment())
+            // A killed process leaves its temporary files behind.
+            .env("TMPDIR", self.fleet.home())
             .current_dir(&self.home);
         Ok(command)
     }

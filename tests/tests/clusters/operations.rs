@@ -68,6 +68,7 @@ fn a_cluster_gains_a_master_is_restored_and_shrinks() {
                 recipients,
                 destination: Destination::File(&file),
                 pre_change: false,
+                volumes: backup::VolumeOptions::default(),
             };
             backup::create(&wanted.spec, options, &environment)
         })
@@ -79,6 +80,8 @@ fn a_cluster_gains_a_master_is_restored_and_shrinks() {
         departures: Departures::default(),
         skip_verify: true,
         revoked: None,
+        volumes: operations::RestoredVolumes::Missing,
+        volume_directory: None,
     };
     operator
         .run(|| operations::restore(&wanted, &options, &environment))

@@ -110,7 +110,7 @@ spec:
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: late}
-spec: {volumeName: own, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+spec: {storageClassName: '', volumeName: own, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
 ";
     let Shop {
         service,

@@ -210,6 +210,7 @@ fn a_cluster_is_restored_to_a_new_host(operator: &Operator<'_>, acme: &Wanted) {
             recipients: &Recipients::parse(&key.recipient, "the key")?,
             destination: Destination::File(&file),
             pre_change: false,
+            volumes: backup::VolumeOptions::default(),
         };
         backup::create(&acme.spec, options, &environment)?;
         operations::reset(&acme.spec, "m1", &environment)
@@ -219,6 +220,8 @@ fn a_cluster_is_restored_to_a_new_host(operator: &Operator<'_>, acme: &Wanted) {
     let moved = operator.wanted("acme-7", "m2");
     let options = RestoreOptions {
         revoked: None,
+        volumes: operations::RestoredVolumes::Missing,
+        volume_directory: None,
         backup: &file,
         identity: &identity,
         departures: abandon_all(),

@@ -7,9 +7,11 @@ mod boots;
 mod broker;
 mod broker_kills;
 mod broker_master;
+mod broker_volumes;
 mod certificates;
 mod changes;
 mod checkov;
+mod database;
 mod docker;
 mod etcd;
 mod fleet_page;
@@ -40,9 +42,19 @@ mod storm;
 mod takeover;
 mod tutorial;
 mod verify;
+mod volumes;
 mod walkthrough;
 
 /// Runs a script on a host, and returns its output. It must succeed.
 fn shell(site: &harness::cluster::provisioned::Site, host: &str, script: &str) -> String {
     site.host(host).succeed(&["sh", "-ec", script]).unwrap()
+}
+
+/// Runs the provisioner with these words, expects this exit code, and returns all its output.
+#[track_caller]
+fn provision(site: &harness::cluster::provisioned::Site, command: &str, code: i32) -> String {
+    let output = site
+        .provision(&Vec::from_iter(command.split(' ')), code)
+        .unwrap();
+    output.stdout + &output.stderr
 }

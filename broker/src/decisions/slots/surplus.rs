@@ -122,7 +122,7 @@ impl Review<'_> {
     fn least_valuable_first<'c>(&self, mut members: Vec<&'c Slot>) -> Vec<&'c Slot> {
         members.reverse();
         members.sort_by_cached_key(|it| {
-            let claims = self.report.facts(&it.name).claims.map(|it| it.len());
+            let claims = self.report.claims_on(&it.name).map(|it| it.len());
             (
                 it.stage,
                 Reverse(it.request.is_some()),

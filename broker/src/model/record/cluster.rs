@@ -160,6 +160,10 @@ pub struct Health {
     pub tenant_problems: Vec<String>,
     /// Some of each node's bound claims. For reports only: the gate needs fresh facts.
     pub claims: BTreeMap<String, Vec<String>>,
+    /// Those that would be lost with a node, for the nodes where that is not all of them.
+    pub at_risk: BTreeMap<String, Vec<String>>,
+    /// What the tenant must know about its volumes.
+    pub volume_notices: Vec<String>,
     /// Whether a replacement or a rollback can take its next step.
     pub needs_replacement: bool,
 }
@@ -268,6 +272,12 @@ impl Cluster {
     /// Since when checks have found a node down.
     pub(crate) fn down_since(&self, node: &str) -> Option<Millis> {
         self.health.as_ref()?.down.get(node).copied()
+    }
+
+    /// The claims on a node whose volumes, at the last check, could be neither moved nor restored.
+    pub(crate) fn claims_at_risk(&self, node: &str) -> &[String] {
+        let claims = self.health.as_ref().and_then(|it| it.at_risk.get(node));
+        claims.map_or(self.claims_on(node), Vec::as_slice)
     }
 
     /// The claims that the last check found on a node.

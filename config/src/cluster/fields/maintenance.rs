@@ -1,13 +1,15 @@
-//! `eviction`, `backup` and `resize`.
+//! `eviction`, `backup`, `volume_backups` and `resize`.
 
 use std::time::Duration;
 
 use serde_json::json;
 
-use crate::cluster::{Backup, Blocked, Eviction, Resize};
-use crate::net::kinds::duration;
+use crate::cluster::{Backup, Blocked, Eviction, Resize, S3, VolumeBackups};
+use crate::error::InvalidValue;
+use crate::net::kinds::{duration, size};
+use crate::net::url::url;
 use crate::net::{DAY, MINUTE, SECOND, YEAR};
-use crate::reader::kinds::{FilePath, List, Text, choice, integer, list, text};
+use crate::reader::kinds::{FilePath, List, Text, choice, integer, list, mapping, text};
 use crate::reader::{Fields, Mapping};
 
 impl Mapping for Eviction {
@@ -77,6 +79,58 @@ impl Mapping for Backup {
             recipients: recipients?,
             every: every?,
             command: command?,
+        })
+    }
+}
+
+impl Mapping for VolumeBackups {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let quota = f.defaulted(
+            "quota",
+            "The most space that the data of all the cluster's volume backups may take.",
+            size(1 << 20, 1 << 50).usually(1 << 30, 64 << 40),
+            json!("100GiB"),
+        );
+        let s3 = f.optional(
+            "s3",
+            "An S3 bucket for the data. Default: a directory beside the backup files.",
+            mapping::<S3>(),
+        );
+        Some(Self {
+            quota: quota?,
+            s3: s3?,
+        })
+    }
+}
+
+impl Mapping for S3 {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let url = f.required(
+            "url",
+            "The server, the bucket and an optional prefix.",
+            url(),
+        );
+        let credentials = f.required(
+            "credentials",
+            "An AWS credentials file with a `[default]` profile. No host gets it.",
+            FilePath,
+        );
+        let ca = f.optional(
+            "ca",
+            "PEM file of the CAs for the server's certificate. Default: the system's.",
+            FilePath,
+        );
+        let url = url?.trim_end_matches('/').to_owned();
+        if url.matches('/').count() < 3 {
+            f.refuse(
+                "url",
+                InvalidValue::new("the URL names no bucket").help(format!("write `{url}/BUCKET`")),
+            );
+        }
+        Some(Self {
+            url,
+            credentials: credentials?,
+            ca: ca?,
         })
     }
 }

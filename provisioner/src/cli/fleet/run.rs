@@ -21,7 +21,8 @@ use crate::service::advice::COMMANDS;
 use crate::service::{self, Workspace};
 
 /// Options whose values only the broker may choose, by their IDs.
-const RESERVED: [&str; 6] = [
+const RESERVED: [&str; 7] = [
+    "accept_data_loss",
     "file",
     "bundle",
     "ssh_config",

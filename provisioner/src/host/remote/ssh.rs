@@ -43,7 +43,7 @@ pub(super) fn here(script: &str) -> Command {
     piped(command)
 }
 
-fn piped(mut command: Command) -> Command {
+pub(super) fn piped(mut command: Command) -> Command {
     command
         // Ctrl-C is for us. We end it, once what is under way has come to an end.
         .process_group(0)
@@ -288,6 +288,16 @@ fn quoted(word: &str) -> String {
         return word.to_owned();
     }
     format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+/// Runs the agent, which a connection has uploaded, with these arguments.
+pub(super) fn job_script(executable: &Executable, arguments: &[String]) -> String {
+    let arguments = Vec::from_iter(arguments.iter().map(|it| quoted(it)));
+    format!(
+        "umask 022; exec {} {}",
+        layout::item(executable.sha256()),
+        arguments.join(" ")
+    )
 }
 
 /// Starts the agent; before that, takes it in from standard input if it is missing or damaged.

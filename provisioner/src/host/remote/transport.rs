@@ -1,6 +1,7 @@
 //! The boundary between operations and hosts. SSH implements it; tests record, replay and fail calls here.
 
 use std::io::Read;
+use std::process::Command;
 
 use agent::protocol::{Answer, Failure, Request, Told};
 use config::cluster::Host;
@@ -22,6 +23,11 @@ pub trait Transport: Send + Sync {
     /// As [`Transport::connect`].
     fn probe(&self, host: &Host) -> Result<(), Trouble> {
         self.connect(host, &CancelToken::default()).map(drop)
+    }
+
+    /// A command that runs the agent with these arguments on a connected host, for bulk data. `None`: there is no such command.
+    fn agent_command(&self, _host: &Host, _arguments: &[String]) -> Option<Command> {
+        None
     }
 
     /// What an operator types to run a command on a host as root.
@@ -62,6 +68,14 @@ impl Transport for Client {
 
     fn probe(&self, host: &Host) -> Result<(), Trouble> {
         Remote::probe(host, self)
+    }
+
+    fn agent_command(&self, host: &Host, arguments: &[String]) -> Option<Command> {
+        let script = ssh::job_script(&self.executable, arguments);
+        Some(match self.is_here {
+            true => ssh::here(&script),
+            false => ssh::Route::new(host, self.ssh_config.as_deref()).command(&script),
+        })
     }
 
     fn ssh_line(&self, host: &Host, command: &str) -> String {

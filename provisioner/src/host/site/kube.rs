@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use agent::protocol::Request;
+use agent::storage::volume::Volume;
 use anyhow::{Context as _, Result};
 use config::cluster::Version;
 use serde::Deserialize;
@@ -201,6 +202,61 @@ impl<'a> Kube<'a> {
         self.site
             .poll(node, "its pods to leave", timeout)
             .retry_if(|_| was_cut_short.get(), attempt)?
+    }
+
+    /// Starts to delete a pod, if its disruption budget allows it.
+    pub(crate) fn evict(self, pod: &kube::Pod) -> Result<()> {
+        let path = format!(
+            "/api/v1/namespaces/{}/pods/{}/eviction",
+            pod.namespace, pod.name
+        );
+        let version = if self.site.spec.version.minor < 22 {
+            "policy/v1beta1"
+        } else {
+            "policy/v1"
+        };
+        let eviction =
+            json!({"apiVersion": version, "kind": "Eviction", "metadata": {"name": pod.name}});
+        self.run(
+            &["create", "--raw", &path, "-f", "-"],
+            &eviction.to_string(),
+        )
+        .map(drop)
+    }
+
+    /// The volumes that Gatehouse provides.
+    pub(crate) fn volumes(self) -> Result<Vec<Volume>> {
+        Ok(self
+            .list(&kube::objects("persistentvolumes"))?
+            .iter()
+            .filter_map(Volume::parse)
+            .collect())
+    }
+
+    /// Deletes a PersistentVolume despite its finalizers, and creates its successor, if any, which its claim binds to again.
+    ///
+    /// It is one command, which finishes even if the provisioner is killed.
+    pub(crate) fn replace_volume(self, name: &str, successor: Option<&Value>) -> Result<()> {
+        const SCRIPT: &str = r#"new=$(cat)
+"$@" delete persistentvolume "$0" --ignore-not-found --wait=false || exit
+for attempt in $(seq 30); do
+    "$@" patch persistentvolume "$0" --type=merge --patch='{"metadata":{"finalizers":null}}' 2>&1
+    [ -z "$new" ] || printf %s "$new" | "$@" create --validate=false --filename=- && exit
+    sleep 2
+done
+exit 1"#;
+        if let Some(successor) = successor {
+            // Admission comes before the conflict with the old object.
+            let refusals = self.dry_run(std::slice::from_ref(successor))?.join(" ");
+            anyhow::ensure!(
+                refusals.is_empty() || refusals.contains("(AlreadyExists)"),
+                crate::model::untrusted::line(&refusals)
+            );
+        }
+        let shell = ["sh", "-c", SCRIPT, name].map(str::to_owned).to_vec();
+        let input = successor.map(Value::to_string).unwrap_or_default();
+        self.run_line(&[shell, kubectl(&[])].concat(), &input, COMMAND_SECONDS)
+            .map(drop)
     }
 
     /// Starts to replace a workload's pods.

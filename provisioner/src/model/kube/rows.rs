@@ -33,12 +33,14 @@ pub(crate) struct Pod {
     pub is_unschedulable: bool,
     /// Why a container does not start: `ImagePullBackOff`.
     pub waiting_reason: Option<String>,
+    /// The names of its PersistentVolumeClaims.
+    pub claims: Vec<String>,
 }
 
 /// The JSONPath of a column, and where its text goes.
 type Column<T> = (&'static str, fn(&mut T, &str));
 
-/// Free text is last, where a tab or a line break in it cannot shift other columns.
+/// Free text is near the end, where a tab or a line break in it can hide only that pod's claims.
 #[rustfmt::skip]
 const POD: &[Column<Pod>] = &[
     ("{.metadata.namespace}", |pod, it| pod.namespace = it.into()),
@@ -61,12 +63,21 @@ const POD: &[Column<Pod>] = &[
     ("{.metadata.ownerReferences[?(@.controller==true)].kind}", |pod, it| pod.controller_kind = it.into()),
     ("{.metadata.ownerReferences[?(@.controller==true)].uid}", |pod, it| pod.controller_uid = it.into()),
     ("{.status.containerStatuses[*].state.waiting.reason}", |pod, it| pod.waiting_reason = words(it).into_iter().next()),
+    ("{.spec.volumes[*].persistentVolumeClaim.claimName}", |pod, it| pod.claims = words(it)),
+    ("{.spec.volumes[?(@.ephemeral)].name}", |pod, it| pod.claims.extend(words(it).iter().map(|it| format!("{}-{it}", pod.name)))),
 ];
 
 impl Pod {
     /// `shop/web-1`
     pub(crate) fn full_name(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
+    }
+
+    /// Its claims, as `NAMESPACE/NAME`.
+    pub(crate) fn full_claims(&self) -> impl Iterator<Item = String> {
+        self.claims
+            .iter()
+            .map(|it| format!("{}/{it}", self.namespace))
     }
 
     pub(super) fn format() -> (String, Parser<Self>) {

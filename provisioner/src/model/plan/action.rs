@@ -7,6 +7,7 @@ use config::cluster::IngressController;
 use config::roles::Role;
 
 use super::Change;
+use super::placement::Transfer;
 use crate::model::render::Manifest;
 use crate::model::render::wireguard::Keys;
 use crate::model::stack::mutual_tls::{MutualTls, Stage};
@@ -38,6 +39,8 @@ pub(crate) enum Action {
     Addon(&'static str, AddonChange),
     /// Something happens to a node of the cluster.
     Node(NodeChange),
+    /// Something happens to persistent volumes.
+    Volume(VolumeChange),
     /// The host gets the size that the file says.
     Resize,
     /// Names are leased, or a token is made.
@@ -157,6 +160,21 @@ pub(crate) enum NodeChange {
     Delete,
     /// Every node that is not in the cluster file is deleted.
     DeleteUnlisted,
+}
+
+/// What happens to persistent volumes.
+#[derive(Clone, Debug)]
+pub(crate) enum VolumeChange {
+    /// Their pods are evicted, and they are copied from the host to another worker.
+    Move(Vec<Transfer>),
+    /// The host is dead, and they are restored on other workers.
+    Rescue(Vec<Transfer>),
+    /// The host must have no volumes left, except those of these claims.
+    ConfirmEmpty(Vec<String>),
+    /// Pods may use this volume again, after an interrupted transfer.
+    Resume(String),
+    /// This released volume's object is deleted, because its worker is gone.
+    Forget(String),
 }
 
 /// What happens at the registry.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use agent::component::{Component, Content, Shared};
 use agent::facts::{Facts, FileFact};
@@ -13,6 +14,7 @@ use serde_json::Value;
 
 use super::difference::Known;
 use super::{isolation, reserved};
+use crate::model::catalog::VolumeBackup;
 use crate::model::pki;
 use crate::model::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::model::stack::Stack;
@@ -51,6 +53,10 @@ pub(crate) struct View<'a> {
     pub abandoned: BTreeSet<String>,
     /// Whether nodes and route registry tokens of hosts outside the file are deleted, even if no master lists those hosts.
     pub deletes_unlisted: bool,
+    /// The hosts and claims whose volumes may be deleted.
+    pub accepted_losses: BTreeSet<String>,
+    /// The backup from which abandoned workers' volumes are restored.
+    pub backup: Option<Arc<VolumeBackup>>,
     /// Whether an ingress controller may take over that answers otherwise.
     pub accepts_answers: bool,
     /// Whether a command or a callback resizes hosts.
@@ -119,6 +125,8 @@ impl<'a> View<'a> {
             identity: Identity::default(),
             abandoned: BTreeSet::new(),
             deletes_unlisted: false,
+            accepted_losses: BTreeSet::new(),
+            backup: None,
             accepts_answers: false,
             can_resize: !spec.resize.command.is_empty(),
             peers,

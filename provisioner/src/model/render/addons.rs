@@ -8,7 +8,8 @@ mod dns;
 mod example;
 pub mod ingress;
 pub(crate) mod linkerd;
-pub(super) mod volumes;
+mod storage;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +27,7 @@ const ALL: &[Addon] = &[
     ingress::F5,
     ingress::SERVICE_PORTS,
     volumes::ADDON,
+    storage::ADDON,
     linkerd::ADDON,
     #[cfg(test)]
     example::ADDON,

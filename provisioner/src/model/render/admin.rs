@@ -14,7 +14,7 @@ use crate::model::stack::numbers;
 /// The administrator's kubeconfig.
 pub const KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
 
-const STEM: &str = "/etc/kubernetes/pki/admin";
+pub(crate) const STEM: &str = "/etc/kubernetes/pki/admin";
 
 /// What kubectl remembers of the API, rather than in somebody's home.
 pub const CACHE: &str = "/var/cache/gatehouse";

@@ -58,7 +58,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
          [Install]\n\
          WantedBy=timers.target\n"
     );
-    Component {
+    let mut component = Component {
         files: vec![
             item("provisioner"),
             // Its commands may hold what is nobody else's business.
@@ -78,5 +78,9 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         unit: Some(TIMER),
         ready: Some(unit::active(TIMER)),
         ..empty("backup")
-    }
+    };
+    component
+        .files
+        .extend(context.stack.has_storage().then(|| item("restic")));
+    component
 }

@@ -11,7 +11,7 @@ use super::{Context, at, authority, empty, item, live, text, unit, unit_file, ya
 use crate::model::stack::mutual_tls::Stage;
 
 /// The host's token for the registry. Whoever makes it writes it there, with mode 0600.
-pub const TOKEN: &str = "/etc/gatehouse/registrar.token";
+pub const TOKEN: &str = layout::REGISTRAR_TOKEN;
 
 /// The copy that systemd makes when the registrar starts. It never changes while the registrar runs.
 pub const TOKEN_IN_USE: &str = "/run/credentials/gatehouse-registrar.service/token";
@@ -23,7 +23,7 @@ pub const REGISTRY_CA: &str = "/etc/gatehouse/registry-ca.pem";
 /// about 50 s. A healthy worker's checks may all fail for that long, and it must not withdraw its route then.
 const INGRESS_FAILURES: u32 = 14;
 
-const CONFIG: &str = "/etc/gatehouse/registrar.yaml";
+const CONFIG: &str = layout::REGISTRAR_CONFIG;
 /// The unit that announces a host.
 pub const UNIT: &str = "gatehouse-registrar.service";
 

@@ -103,7 +103,7 @@ pub(crate) enum Template {
 }
 
 /// Everything but the add-ons. Kubernetes' own version stands for an empty one.
-const TABLE: [Row; 7] = [
+const TABLE: [Row; 8] = [
     Row {
         component: "kubernetes",
         version: "",
@@ -191,6 +191,14 @@ const TABLE: [Row; 7] = [
         licence: "Apache-2.0",
         items: &["images/pause.tar"],
         place: Template::Image("registry.k8s.io/pause:{version}"),
+    },
+    Row {
+        component: "restic",
+        version: "0.18.1",
+        tested: Some("0.18.1"),
+        licence: "BSD-2-Clause",
+        items: &["restic"],
+        place: Template::ProgramOfImage("ghcr.io/restic/restic:{version}"),
     },
 ];
 

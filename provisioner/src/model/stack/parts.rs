@@ -72,7 +72,7 @@ const fn part(name: &'static str, hosts: Hosts, items: &'static [&'static str]) 
 }
 
 /// Every part other than those of add-ons, in the order in which a host starts them.
-pub const TABLE: [Part; 18] = [
+pub const TABLE: [Part; 19] = [
     part("nodeguard", Hosts::All, &["nodeguard"]),
     Part {
         ports: &[ports::ETCD_CLIENT, ports::ETCD_PEER],
@@ -144,6 +144,7 @@ pub const TABLE: [Part; 18] = [
         ports: &[ports::KUBE_PROXY, ports::INGRESS_HTTP, ports::INGRESS_HTTPS],
         ..part("kube-proxy", Hosts::Workers, &["kube-proxy", "conntrack"])
     },
+    part("storage", Hosts::Workers, &[agent::binary::NAME]),
     part("ingress-certificate", Hosts::Workers, &[]),
     part("registrar", Hosts::All, &["router"]),
 ];

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use agent::storage::volume::quantity;
+
 use crate::model::kube::Pod;
 use crate::model::render::reserved::Resources;
 
@@ -30,26 +32,6 @@ impl Requests {
             memory_mib: (bytes / f64::from(1 << 20)).ceil() as u64,
         })
     }
-}
-
-/// A Kubernetes quantity: `100m`, `70Mi`, `1G`, `1e3`.
-fn quantity(text: &str) -> Option<f64> {
-    let number = text.trim_end_matches(|it: char| it.is_ascii_alphabetic());
-    let power = |prefix: &str| {
-        (1..)
-            .zip(["K", "M", "G", "T", "P", "E"])
-            .find(|it| it.1 == prefix)
-    };
-    let factor = match &text[number.len()..] {
-        "" => 1.0,
-        "m" => 1e-3,
-        "k" => 1e3,
-        suffix => match suffix.strip_suffix('i') {
-            Some(prefix) => 1024_f64.powi(power(prefix)?.0),
-            None => 1000_f64.powi(power(suffix)?.0),
-        },
-    };
-    Some(number.parse::<f64>().ok()? * factor)
 }
 
 #[cfg(test)]

@@ -9,6 +9,8 @@ use super::nodes::Node;
 /// A volume that has, or had, a claim.
 #[derive(Clone, Debug)]
 pub(crate) struct Volume {
+    /// The name of the PersistentVolume.
+    pub name: String,
     /// `namespace/name`
     pub claim: String,
     /// Whether the claim still exists.
@@ -17,6 +19,8 @@ pub(crate) struct Volume {
     is_local: bool,
     /// Its node affinity. One term must match.
     terms: Vec<Value>,
+    /// Its worker, if Gatehouse provides it.
+    node: Option<String>,
 }
 
 impl Volume {
@@ -30,10 +34,15 @@ impl Volume {
                 text("namespace"),
                 text("name")
             )),
+            name: item["metadata"]["name"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
             is_bound: !matches!(
                 item["status"]["phase"].as_str(),
                 Some("Released" | "Failed")
             ),
+            node: agent::storage::volume::Volume::parse(item).map(|it| it.node),
             is_local: spec["local"].is_object() || spec["hostPath"].is_object(),
             terms: list(&spec["nodeAffinity"]["required"]["nodeSelectorTerms"]).to_vec(),
         })
@@ -41,6 +50,9 @@ impl Volume {
 
     /// Whether it may have data on this host, whose Node may be gone. A path that several nodes can serve counts for each.
     pub(crate) fn is_on(&self, host: &str, nodes: &BTreeMap<String, Node>) -> bool {
+        if let Some(node) = &self.node {
+            return node == host;
+        }
         let names_it =
             |it: &Value| it["operator"] == "In" && list(&it["values"]).iter().any(|it| it == host);
         let is_only_one = || {

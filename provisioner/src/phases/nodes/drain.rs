@@ -56,6 +56,16 @@ pub(super) fn vacate(site: &Site<'_>, host: &str) -> Result<bool> {
     )))
 }
 
+/// Keeps new pods away until [`take_back`]. Returns whether the Node exists.
+pub(crate) fn cordon(site: &Site<'_>, host: &str) -> Result<bool> {
+    let exists = find(site, host)?.is_some();
+    if exists {
+        mark(site, host)?;
+        patch(site, host, &json!({"spec": {"unschedulable": true}}))?;
+    }
+    Ok(exists)
+}
+
 /// A mark that an interrupted run has left knows better whose cordon it is.
 fn mark(site: &Site<'_>, host: &str) -> Result<()> {
     let node = node(site, host)?;

@@ -9,6 +9,7 @@ use anyhow::{Result, ensure};
 use config::ports;
 use config::roles::Role;
 use harness::cluster::bundle::Bundle;
+use harness::cluster::provisioned::objects::stateful;
 use harness::cluster::provisioned::on_demand::{OnDemand, Request, Response, Settings, Tenant};
 use harness::cluster::provisioned::{Person, ZONE};
 use harness::tool::Tool;
@@ -122,6 +123,10 @@ impl Demo<'_> {
             "--from-literal=pin=1",
         ];
         self.kubectl(&person, &till)?;
+        self.report
+            .command("kubectl apply -f ledger.json   # a StatefulSet with a claim");
+        person.kubectl_with(&["apply", "-f", "-"], &stateful("ledger", "web", "64Mi"))?;
+        self.in_ledger(&name, &person, "echo 2 teas >/data/sales")?;
         Ok(Bound { name, person })
     }
 
@@ -261,15 +266,37 @@ impl Demo<'_> {
         ensure!(data == "3 MQ==", "the restored objects hold {data:?}");
         self.report
             .holds("the objects are back with their data, on the reimaged hosts");
+        let sales = self.in_ledger(&name, &person, "cat /data/sales")?;
+        ensure!(sales == "2 teas", "the restored file holds {sales:?}");
+        self.report.holds("the file in the volume is back");
+
         self.report
             .line("with the kubeconfig from before the delete:");
         self.is_unauthorized(&shop.person, &["get", "--raw=/api"])?;
         self.report.holds("the old kubeconfig no longer works");
         lab.person.kubectl(&["get", "nodes"])?;
         self.report.holds("globex's cluster still responds");
-        let seen = "objects restored; the old kubeconfig is rejected";
+        let seen = "objects and volume restored; the old kubeconfig is rejected";
         self.report.moment("undelete and bind", began, seen);
         Ok(())
+    }
+
+    fn in_ledger(&self, cluster: &str, person: &Person, script: &str) -> Result<String> {
+        // The demo has no image registry.
+        let (site, workers) = (
+            &self.service.site,
+            person.kubectl(&["get", "nodes", "--output=wide"])?,
+        );
+        for host in self.service.leased(cluster)? {
+            if workers.contains(&format!(" {} ", site.host(&host).host().v4)) {
+                site.load_shop(&[&host])?;
+            }
+        }
+        self.report
+            .command(&format!("kubectl exec ledger-0 -- sh -c '{script}'"));
+        person
+            .in_pod("ledger-0", script)
+            .inspect(|it| self.report.result(it))
     }
 
     /// Shows the request only.

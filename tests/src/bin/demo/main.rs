@@ -14,6 +14,7 @@ mod cluster;
 mod isolation;
 mod report;
 mod stage;
+mod volume_timing;
 mod worker;
 
 use std::num::NonZeroUsize;
@@ -29,12 +30,13 @@ use report::Report;
 use stage::Stage;
 
 const USAGE: &str = "\
-usage: demo [--loopback | cluster | broker | broker-timing [ROUNDS]]
+usage: demo [--loopback | cluster | broker | broker-timing [ROUNDS] | volume-timing]
 
   --loopback     use addresses in 127.0.0.0/8 instead of network namespaces (the default without root)
   cluster        provision and destroy a cluster; needs root
   broker         order, grow, delete and restore clusters through the broker; needs root
-  broker-timing  time an order against `provisioner apply` (default: 5 rounds); needs root";
+  broker-timing  time an order against `provisioner apply` (default: 5 rounds); needs root
+  volume-timing  measure volumes, their moves and their backups; needs root";
 
 /// What is shown.
 #[derive(Clone, Copy, PartialEq)]
@@ -49,6 +51,8 @@ enum Play {
     Broker,
     /// The time of an order, in this many rounds.
     BrokerTiming(NonZeroUsize),
+    /// The cost of volumes.
+    VolumeTiming,
 }
 
 fn main() -> ExitCode {
@@ -63,6 +67,7 @@ fn main() -> ExitCode {
             Ok(rounds) => Play::BrokerTiming(rounds),
             Err(_) => return usage(&report),
         },
+        Some("volume-timing") => Play::VolumeTiming,
         Some(_) => return usage(&report),
     };
     match run(play, &mut report) {
@@ -95,6 +100,7 @@ fn run(play: Play, report: &mut Report) -> Result<()> {
         Play::BrokerTiming(rounds) => {
             broker::timing::measure(rounds.get(), &mut namespaces, report)
         }
+        Play::VolumeTiming => volume_timing::measure(report),
         Play::Edge | Play::Loopback => edge(play == Play::Loopback, &mut namespaces, report),
     };
     // The stage is gone by now, whether the play ended well or not.

@@ -5,7 +5,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::Site;
-use crate::folder;
 
 impl Site {
     /// Makes `backup.key` and `backup.pub` on the operator's machine.
@@ -48,11 +47,13 @@ impl Site {
     pub fn verify_backups_on(&self, master: &str, place: &str) -> Result<usize> {
         let host = self.host(master);
         let found = host.succeed(&["find", place, "-name", "*.backup"])?;
-        let copy = format!("of-{master}.backup");
+        // With the data of their volumes.
+        let copy = self.home.join(format!("of-{master}"));
+        std::fs::create_dir_all(&copy)?;
+        let archive = host.succeed(&["sh", "-c", r#"tar -cC "$0" . | base64 --wrap=0"#, place])?;
+        tar::Archive::new(&STANDARD.decode(archive)?[..]).unpack(&copy)?;
         for path in found.lines() {
-            let text = host.succeed(&["base64", "--wrap=0", path])?;
-            folder::write(&self.home.join(&copy), STANDARD.decode(text)?)?;
-            self.verify_backup(&copy)?;
+            self.verify_backup(&path.replace(place, &copy.to_string_lossy()))?;
         }
         Ok(found.lines().count())
     }

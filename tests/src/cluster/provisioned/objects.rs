@@ -132,3 +132,27 @@ pub fn ingress(host: &str, service: &str) -> String {
     })
     .to_string()
 }
+
+/// A StatefulSet whose one pod, not root, has a claim of this size at `/data`. `image` is `web` or `postgres`.
+#[must_use]
+pub fn stateful(name: &str, image: &str, size: &str) -> String {
+    let command = (image == "web").then_some(["sleep", "86400"]);
+    let container = json!({
+        "name": "main",
+        "image": format!("gatehouse.test/{image}:1"),
+        "imagePullPolicy": "Never",
+        "command": command,
+        "env": [{"name": "PGHOST", "value": "/tmp"}, {"name": "PGUSER", "value": "postgres"}],
+        "volumeMounts": [{"name": "data", "mountPath": "/data"}],
+    });
+    let pod = json!({"terminationGracePeriodSeconds": 1, "securityContext": {"runAsUser": 65534, "fsGroup": 70}, "containers": [container]});
+    let claim =
+        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}});
+    let spec = json!({
+        "serviceName": name,
+        "selector": {"matchLabels": {"app": name}},
+        "template": {"metadata": {"labels": {"app": name}}, "spec": pod},
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
+    });
+    json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": name}, "spec": spec}).to_string()
+}

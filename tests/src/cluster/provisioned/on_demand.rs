@@ -126,9 +126,7 @@ maintenance: {{{maintenance}}}
     /// If it exits.
     pub fn start_broker(&mut self) -> Result<()> {
         let site = &self.site;
-        let mut command = site.command(&["serve", "--config", "broker.yaml"])?;
-        // A killed process leaves its temporary files behind.
-        command.env("TMPDIR", site.fleet.home());
+        let command = site.command(&["serve", "--config", "broker.yaml"])?;
         let namespace = Some(&site.fleet.client.namespace);
         self.broker = Some(Process::start("broker", command, namespace, &site.home)?);
         let tenant = self.tenant(TENANTS[0]);

@@ -158,6 +158,20 @@ impl Person {
         Ok(output.stdout)
     }
 
+    /// Repeats a script in a pod until it succeeds, and returns its trimmed output.
+    ///
+    /// # Errors
+    /// On timeout, with the cluster's recent events.
+    pub fn in_pod(&self, pod: &str, script: &str) -> Result<String> {
+        let output = wait::until_ok(pod, || {
+            self.kubectl(&["exec", pod, "--", "sh", "-ec", script])
+        });
+        Ok(output
+            .with_context(|| self.kubectl(&["get", "events,pods,pv"]).unwrap_or_default())?
+            .trim()
+            .to_owned())
+    }
+
     /// Waits until `kubectl rollout status` with these arguments succeeds.
     ///
     /// # Errors

@@ -28,6 +28,8 @@ const DEVICES: [(&str, u64, u64); 8] = [
     ("tty", 5, 0),
 ];
 
+const LOOP_DEVICES: u64 = 256;
+
 /// Parts of `/proc` through which root changes the machine and not its own host.
 const WHOLE_MACHINE: [&str; 8] = [
     "sys",
@@ -82,6 +84,21 @@ fn make_devices(dev: &Path) -> Result<()> {
             .with_context(|| format!("make {}", path.display()))?;
         // Not by mknod, whose mode is subject to the umask.
         fs::set_permissions(&path, Permissions::from_mode(0o666))?;
+    }
+    // For volumes. All hosts share the machine's loop devices, and each is freed with its last mount.
+    mknod(
+        &dev.join("loop-control"),
+        SFlag::S_IFCHR,
+        Mode::S_IRUSR | Mode::S_IWUSR,
+        makedev(10, 237),
+    )?;
+    for number in 0..LOOP_DEVICES {
+        mknod(
+            &dev.join(format!("loop{number}")),
+            SFlag::S_IFBLK,
+            Mode::S_IRUSR | Mode::S_IWUSR,
+            makedev(7, number),
+        )?;
     }
     for name in ["pts", "shm", "mqueue"] {
         fs::create_dir(dev.join(name))?;

@@ -444,6 +444,7 @@ impl World {
             Action::Stop(unit) => return Err(format!("nobody has switched off {unit}")),
             Action::Restart("kubelet.service") => {}
             Action::Restart(unit) => return Err(format!("{unit} is up to date")),
+            Action::Volume(_) => {}
             Action::Resize => self.resize(host)?,
             Action::Registry(change) => self.change_registry(host, change)?,
             Action::Reset(_) => {

@@ -1,16 +1,13 @@
 //! Persistent volumes on workers' own disks, for the storage class `local`.
 
+use agent::storage::volume::{STATIC_NODE, directory};
 use config::cluster::{ClusterSpec, Volumes};
 use serde_json::json;
 
 use super::{Addon, Enabled};
 use crate::model::render::manifest::{Manifest, object};
-use crate::model::render::volumes::folder;
 
 const CLASS: &str = "local";
-
-/// The label of a volume that names its node.
-pub const NODE: &str = "gatehouse/node";
 
 pub(super) const ADDON: Addon = Addon {
     name: "volumes",
@@ -48,11 +45,11 @@ fn manifest(spec: &ClusterSpec, volumes: Volumes) -> Manifest {
                 // Nobody else is given what a pod has left there.
                 "persistentVolumeReclaimPolicy": "Retain",
                 "storageClassName": CLASS,
-                "local": {"path": folder(number)},
+                "local": {"path": directory(number)},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}},
             }}),
         );
-        volume["metadata"]["labels"][NODE] = host.name.as_str().into();
+        volume["metadata"]["labels"][STATIC_NODE] = host.name.as_str().into();
         volume
     };
     Manifest {

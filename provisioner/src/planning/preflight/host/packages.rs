@@ -14,11 +14,12 @@ pub(super) struct Program {
 
 /// flannel masquerades with iptables whichever mode kube-proxy has.
 #[rustfmt::skip]
-pub(super) const PROGRAMS: [Program; 4] = [
+pub(super) const PROGRAMS: [Program; 5] = [
     Program { name: "ip", package: "iproute2", user: "flannel" },
     Program { name: "iptables", package: "iptables", user: "flannel" },
     Program { name: "nft", package: "nftables", user: "kube-proxy" },
     Program { name: "mount", package: "mount", user: "kubelet" },
+    Program { name: "mkfs.ext4", package: "e2fsprogs", user: "storage" },
 ];
 
 pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {

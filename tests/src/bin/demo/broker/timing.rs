@@ -73,7 +73,7 @@ fn order(service: &mut OnDemand, instance: &str, report: &Report) -> Result<f64>
 }
 
 /// The median, minimum and maximum of at least one value.
-fn spread(mut values: Vec<f64>) -> String {
+pub(crate) fn spread(mut values: Vec<f64>) -> String {
     values.sort_by(f64::total_cmp);
     let last = values.len() - 1;
     let median = f64::midpoint(values[last / 2], values[last.div_ceil(2)]);

@@ -1,0 +1,181 @@
+//! Whether each volume is available and backed up, and would outlive its worker. Pure.
+
+use std::collections::BTreeMap;
+
+use agent::storage::volume::{
+    BACKED_UP, BACKUP_ERROR, HELD, Inventory, RESTORED, RESTORED_FROM, Volume,
+};
+use config::roles::Role;
+use daemon::timestamp::{from_unix_seconds, rfc3339_seconds};
+use indicatif::HumanBytes;
+use serde::Serialize;
+
+use super::backups::span;
+use crate::backup::volumes::OVER_QUOTA;
+use crate::model::pki::DAY;
+use crate::model::plan::View;
+use crate::model::plan::placement::{self, Origin, Placer, Transfer};
+use crate::model::untrusted;
+
+/// A failed backup becomes a problem when the last good one is this old. Until then, the next may succeed.
+const STALE_SECONDS: i64 = 2 * DAY;
+/// How long a restore is shown.
+const RESTORE_SECONDS: i64 = 30 * DAY;
+const CLOCK_SKEW_SECONDS: i64 = 10;
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Report {
+    pub items: Vec<Item>,
+    pub problems: Vec<String>,
+    /// Recent restores and failed backups.
+    #[serde(skip)]
+    pub notices: Vec<String>,
+    /// By worker: the claims that can be moved off it or, if it is down, restored.
+    #[serde(skip)]
+    pub portable: BTreeMap<String, Vec<String>>,
+    /// The workers for whose portable volumes the others have no room.
+    #[serde(skip)]
+    pub without_room: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Item {
+    claim: String,
+    volume: String,
+    node: String,
+    capacity_bytes: u64,
+    used_bytes: Option<u64>,
+    backup_age_seconds: Option<u64>,
+}
+
+impl Report {
+    /// Adds the problems that are the tenant's to `of_tenant`.
+    pub(crate) fn of(view: &View<'_>, of_tenant: &mut Vec<String>) -> Self {
+        let inventories = BTreeMap::from_iter(
+            view.workers()
+                .filter_map(|it| Some((&it.host.name, it.inventory()?))),
+        );
+        let (mut report, mut portable) = (Self::default(), BTreeMap::<_, Vec<_>>::new());
+        for volume in placement::volumes(view) {
+            // Its worker may have reported just before it created the image.
+            let is_new = volume
+                .created()
+                .is_some_and(|it| it + CLOCK_SKEW_SECONDS >= view.known.now);
+            let inventory = inventories
+                .get(&volume.node)
+                .filter(|it| !is_new || it.is_mounted(&volume.location));
+            report.add(view, volume, inventory, of_tenant);
+            let transfer = match view.cluster.is_up(Role::Worker, &volume.node) {
+                Some(true) => {
+                    (!is_missing(volume, inventory)).then(|| Transfer::new(volume, Origin::Worker))
+                }
+                _ => Transfer::from_backup(volume, view.backup.as_ref()),
+            };
+            if view.peers.iter().any(|it| it.name == volume.node) {
+                portable.entry(&volume.node).or_default().extend(transfer);
+            }
+        }
+        for (worker, transfers) in portable {
+            report.portable.insert(
+                worker.clone(),
+                transfers.iter().map(|it| it.volume.claim()).collect(),
+            );
+            let placement = Placer::new(view).without(worker).place(transfers);
+            report
+                .without_room
+                .extend(placement.shortage().map(|_| worker.clone()));
+        }
+        if view.cluster.nodes.is_some() && view.cluster.provided.is_none() {
+            report.problems.push("no API server lists them".to_owned());
+        }
+        report
+    }
+
+    fn add(
+        &mut self,
+        view: &View<'_>,
+        volume: &Volume,
+        inventory: Option<&Inventory>,
+        of_tenant: &mut Vec<String>,
+    ) {
+        let (claim, node) = (volume.claim(), &volume.node);
+        let age = |key| volume.time(key).map(|it| (view.known.now - it).max(0));
+        let mut problem = |is_tenants: bool, text: String| {
+            of_tenant.extend(is_tenants.then(|| text.clone()));
+            self.problems.push(text);
+        };
+        if is_missing(volume, inventory) || view.peers.iter().all(|it| it.name != *node) {
+            problem(
+                true,
+                format!(
+                    "{claim} has lost its data on {node}: restore it from a backup, or delete the claim"
+                ),
+            );
+        } else if volume.annotation(HELD).is_some() {
+            problem(
+                false,
+                format!("{claim} is stopped by an unfinished transfer: run `provisioner apply`"),
+            );
+        } else if volume.copy().is_some()
+            && inventory.is_some_and(|it| !it.is_mounted(&volume.location))
+        {
+            problem(
+                false,
+                format!(
+                    "{claim} is not mounted: see `journalctl --unit gatehouse-storage` on {node}"
+                ),
+            );
+        } else if let Some(error) = volume.annotation(BACKUP_ERROR) {
+            match error.contains(OVER_QUOTA) || age(BACKED_UP).is_none_or(|it| it > STALE_SECONDS) {
+                true => problem(
+                    error.contains(OVER_QUOTA),
+                    format!(
+                        "the last backup of {claim} failed: {}",
+                        untrusted::line(error)
+                    ),
+                ),
+                false => self.notices.push(format!(
+                    "the last backup of {claim} failed, so its newest is older than the cluster's"
+                )),
+            }
+        }
+        if let (Some(..RESTORE_SECONDS), Some(from)) = (age(RESTORED), volume.time(RESTORED_FROM)) {
+            self.notices.push(format!(
+                "the volume of {claim} was restored with its data as of {}",
+                rfc3339_seconds(from_unix_seconds(from.max(0)))
+            ));
+        }
+        self.items.push(Item {
+            claim,
+            volume: volume.name().to_owned(),
+            node: node.clone(),
+            capacity_bytes: volume.capacity,
+            used_bytes: inventory.and_then(|it| it.image(&volume.location)?.used),
+            backup_age_seconds: age(BACKED_UP).map(i64::unsigned_abs),
+        });
+    }
+
+    /// One line for each volume.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        let line = |it: &Item| {
+            let used = it
+                .used_bytes
+                .map(|it| format!("{} of ", HumanBytes(it)))
+                .unwrap_or_default();
+            let backup = it.backup_age_seconds.map_or("no backup".to_owned(), |it| {
+                format!("backed up {} ago", span(it))
+            });
+            format!(
+                "{} on {}: {used}{}, {backup}",
+                it.claim,
+                it.node,
+                HumanBytes(it.capacity_bytes)
+            )
+        };
+        self.items.iter().map(line).collect()
+    }
+}
+
+fn is_missing(volume: &Volume, inventory: Option<&Inventory>) -> bool {
+    volume.copy().is_some() && inventory.is_some_and(|it| !it.has(&volume.location))
+}

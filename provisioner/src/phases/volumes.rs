@@ -1,0 +1,232 @@
+//! Takes volumes off the workers that leave, and repairs their objects.
+
+pub(crate) mod transfer;
+
+use std::collections::BTreeMap;
+
+use agent::storage::jobs::Job;
+use agent::storage::volume::{HELD, PROVISIONER, Store, Volume};
+use anyhow::{Result, ensure};
+use serde_json::Value;
+
+use super::Phase;
+use crate::host::site::Site;
+use crate::model::kube;
+use crate::model::plan::action::VolumeChange;
+use crate::model::plan::placement::{self, Origin, Placement, Transfer};
+use crate::model::plan::{Action, Plan, Step, View};
+use crate::model::problem::Problem;
+
+const IS_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
+
+/// The steps before a worker's Node is deleted.
+pub(super) fn departure(
+    phase: &Phase,
+    view: &View<'_>,
+    host: &str,
+    placement: &Placement,
+) -> Vec<Step> {
+    let step = |what: String, transfers: &[Transfer], change| Step {
+        reasons: transfers.iter().map(Transfer::amount).collect(),
+        ..Step::new(phase.name, host, what, "", Action::Volume(change)).alone()
+    };
+    if view.abandoned.contains(host) {
+        let all = placement.groups.concat();
+        let losses = Vec::from_iter(all.iter().filter_map(|it| match &it.from {
+            Origin::Backup(_, entry) => {
+                Some(format!("{} since {}", it.volume.claim(), entry.taken))
+            }
+            _ => None,
+        }));
+        let rescue = step(
+            "restore its volumes on other workers".to_owned(),
+            &all,
+            VolumeChange::Rescue(all.clone()),
+        );
+        return Vec::from_iter((!all.is_empty()).then(|| {
+            rescue.interrupting(&format!(
+                "their pods. DATA LOSS: the changes to {}",
+                losses.join(", ")
+            ))
+        }));
+    }
+    let mut steps = Vec::from_iter(placement.groups.iter().map(|group| {
+        let claims = Vec::from_iter(group.iter().map(|it| it.volume.claim())).join(", ");
+        step(
+            format!("move {claims} to {}", group[0].to),
+            group,
+            VolumeChange::Move(group.clone()),
+        )
+        .interrupting("the pods that use it, until it is copied")
+    }));
+    if view.stack.has_storage() && !view.accepted_losses.contains(host) {
+        let action = Action::Volume(VolumeChange::ConfirmEmpty(
+            view.accepted_losses.iter().cloned().collect(),
+        ));
+        steps.push(
+            Step::new(
+                phase.name,
+                host,
+                "check that no volume is left",
+                "a claim may be newer than this plan",
+                action,
+            )
+            .alone(),
+        );
+    }
+    steps
+}
+
+/// Volumes that cannot leave their workers.
+pub(crate) fn problems(view: &View<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (host, placement) in placement::departures(view) {
+        let mut report = |fatal, what| {
+            problems.push(Problem {
+                host: host.clone(),
+                what,
+                fatal,
+            })
+        };
+        let saved = placement.claims();
+        let left = placement::volumes(view)
+            .filter(|it| it.node == host && !placement::is_given_up(view, it));
+        let left =
+            Vec::from_iter(left.map(Volume::claim).filter(|it| !saved.contains(it))).join(", ");
+        if let Some(shortage) = placement.shortage() {
+            report(
+                true,
+                format!(
+                    "{shortage}: add a worker, delete the claims, or use --accept-data-loss {host}"
+                ),
+            );
+        } else if !left.is_empty() && !view.deletes_unlisted {
+            report(
+                false,
+                format!(
+                    "the volumes of {left} stay behind: to restore them, use --restore-from with a backup that has them"
+                ),
+            );
+        }
+    }
+    problems
+}
+
+pub(super) fn plan_repairs(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+    let Some(master) = view.masters().next() else {
+        return;
+    };
+    for volume in view.cluster.provided.iter().flatten() {
+        let (name, stays) = (
+            volume.name().to_owned(),
+            view.spec.hosts().any(|it| it.1.name == volume.node),
+        );
+        let (what, reason, change) = if stays && volume.annotation(HELD).is_some() {
+            (
+                format!("resume {}", volume.claim()),
+                "its transfer was interrupted",
+                VolumeChange::Resume(name),
+            )
+        } else if !stays && volume.copy().is_some() && !volume.is_wanted() {
+            (
+                format!("delete the volume {name}"),
+                "its claim and its worker are gone",
+                VolumeChange::Forget(name),
+            )
+        } else {
+            continue;
+        };
+        plan.steps.push(
+            Step::new(
+                phase.name,
+                &master.host.name,
+                what,
+                reason,
+                Action::Volume(change),
+            )
+            .alone(),
+        );
+    }
+}
+
+pub(crate) fn run(site: &Site<'_>, host: &str, change: &VolumeChange) -> Result<()> {
+    match change {
+        VolumeChange::Move(group) => transfer::move_from(site, host, group),
+        VolumeChange::Rescue(transfers) => transfer::rescue(site, host, transfers),
+        VolumeChange::ConfirmEmpty(given_up) => {
+            let left = site
+                .kube()
+                .volumes()?
+                .into_iter()
+                .filter(|it| it.node == host && it.is_wanted());
+            let left = Vec::from_iter(
+                left.map(|it| it.claim())
+                    .filter(|it| !given_up.contains(it)),
+            )
+            .join(", ");
+            ensure!(
+                left.is_empty(),
+                "it now has the volumes of {left}: run `provisioner apply` again"
+            );
+            Ok(())
+        }
+        VolumeChange::Resume(name) => transfer::hold(site, name, false),
+        VolumeChange::Forget(name) => site.kube().replace_volume(name, None),
+    }
+}
+
+/// Adapts a manifest's storage objects to the cluster, just before they are applied.
+pub(super) fn prepare(site: &Site<'_>, objects: &mut Vec<Value>) -> Result<()> {
+    if let Some(class) = objects
+        .iter_mut()
+        .find(|it| it["provisioner"] == PROVISIONER)
+    {
+        // The tenant's own default stays the default.
+        let others = kube::values("storageclasses", &["metadata", "annotations", IS_DEFAULT])
+            .label("app.kubernetes.io/managed-by!=gatehouse");
+        if site
+            .kube()
+            .list(&others)?
+            .iter()
+            .any(|it| it.value == "true")
+        {
+            class["metadata"]["annotations"][IS_DEFAULT] = "false".into();
+        }
+    }
+    let mut new = Vec::from_iter(objects.iter().filter_map(Volume::parse));
+    if new.is_empty() {
+        return Ok(());
+    }
+    let existing: Vec<Value> = site.kube().list(&kube::objects("persistentvolumes"))?;
+    let find = |volume: &Volume| {
+        existing
+            .iter()
+            .find(|it| it["metadata"]["name"] == volume.name())
+    };
+    // A volume that became an image has kept its name, and a skipped worker's directory cannot be emptied.
+    let is_withheld = |volume: &Volume| {
+        find(volume).map_or_else(
+            || site.is_skipped(&volume.node),
+            |it| it["spec"]["local"] != volume.object["spec"]["local"],
+        )
+    };
+    objects.retain(|it| !Volume::parse(it).is_some_and(|it| is_withheld(&it)));
+    new.retain(|it| find(it).is_none() && !is_withheld(it));
+    empty(site, &new)
+}
+
+/// Sets aside the files of static volumes that have no claim.
+pub(crate) fn empty<'a>(
+    site: &Site<'_>,
+    volumes: impl IntoIterator<Item = &'a Volume>,
+) -> Result<()> {
+    let mut numbers = BTreeMap::<&str, Vec<u32>>::new();
+    for volume in volumes {
+        if let Store::Directory(number) = volume.location.store {
+            numbers.entry(&volume.node).or_default().push(number);
+        }
+    }
+    numbers
+        .into_iter()
+        .try_for_each(|(host, numbers)| site.storage(host, &Job::SetAside(numbers)))
+}

@@ -1,0 +1,364 @@
+//! Claims, their backups and their restores, as tenants and operators use them. Needs root.
+
+use std::fs;
+
+use harness::checks::Checks;
+use harness::cluster::bundle::Bundle;
+use harness::cluster::parts::Release;
+use harness::cluster::provisioned::objects::stateful;
+use harness::cluster::provisioned::{ClusterPlan, Person, Site};
+use harness::cluster::wait;
+use harness::tool::Tool;
+
+use crate::{provision, shell};
+
+const IMAGES: &str = "ls /var/lib/gatehouse-storage/images";
+const BACK_UP: &str = "backup create --recipients backup.pub --output";
+
+struct Cluster {
+    site: Site,
+    person: Person,
+}
+
+#[test]
+fn claims_are_provisioned_backed_up_and_restored() {
+    let bundle = Bundle::current().unwrap();
+    let cluster = Cluster::start(
+        &bundle,
+        "backup: {recipients: backup.pub}\nvolume_backups: {quota: 1GiB}\n",
+    );
+    // Its disk is now smaller than the host's reserve.
+    shell(
+        &cluster.site,
+        "w2",
+        "mkdir -p /var/lib/gatehouse-storage; mount -t tmpfs -o size=1g tmpfs /var/lib/gatehouse-storage",
+    );
+    cluster.install("a", "64Mi");
+    assert_eq!(
+        cluster.inside(
+            "a",
+            "ls -A /data; echo one >/data/word; stat -c %g /data/word"
+        ),
+        "70"
+    );
+    assert_eq!(cluster.node_of("a"), "w1");
+
+    let mut checks = Checks::default();
+    checks.run(|| a_size_is_enforced_and_can_grow(&cluster));
+    checks.run(|| the_reclaim_policy_decides_about_the_data(&cluster));
+    checks.run(|| a_claim_without_a_volume_is_told_why(&cluster));
+    checks.run(|| a_controller_reaches_only_its_own_volumes(&cluster));
+    checks.run(|| one_claim_is_restored_and_damage_is_found(&cluster));
+    checks.run(|| the_masters_back_up_volumes(&cluster));
+    checks.run(|| a_bucket_holds_backups_up_to_the_quota(&cluster));
+    checks.run(|| a_move_needs_room_and_a_restore_keeps_newer_data(&cluster));
+}
+
+#[test]
+fn static_volumes_start_empty_and_are_backed_up_and_moved() {
+    let bundle = Bundle::current().unwrap();
+    let cluster = Cluster::start(&bundle, "volumes: {count: 1, size: 64MiB}\n");
+    let site = &cluster.site;
+    cluster.kubectl("cordon w2");
+    cluster.install("old", "1Mi");
+    cluster.inside("old", "echo secret >/data/customers");
+    cluster.kubectl("delete statefulset/old pvc/data-old-0 pv/w1-1");
+    site.edit_cluster("64MiB", "65MiB").unwrap();
+    site.apply().unwrap();
+    cluster.install("a", "1Mi");
+    assert_eq!(
+        cluster.inside(
+            "a",
+            "ls -A /data; echo one >/data/word; ln /data/word /data/link"
+        ),
+        ""
+    );
+    shell(
+        site,
+        "w1",
+        "grep secret /var/lib/gatehouse-volumes/1.released-*/customers",
+    );
+    cluster.kubectl("uncordon w2");
+
+    provision(site, &format!("{BACK_UP} static.backup"), 0);
+    cluster.is_restored_from("static.backup");
+
+    provision(site, "destroy --yes", 0);
+    provision(site, "restore static.backup --identity backup.key --yes", 0);
+    site.load_shop(&["w1", "w2"]).unwrap();
+    assert_eq!(
+        cluster.inside("a", "cat /data/word; echo two >/data/word"),
+        "one"
+    );
+
+    site.remove_hosts(&["w1"]).unwrap();
+    site.apply().unwrap();
+    assert_eq!(
+        (cluster.inside("a", "cat /data/link"), cluster.node_of("a")),
+        ("two".into(), "w2".into())
+    );
+    cluster.is_restored_from("static.backup");
+    site.settled().unwrap();
+}
+
+fn a_size_is_enforced_and_can_grow(cluster: &Cluster) {
+    const FILL: &str = "dd if=/dev/zero of=/data/fill bs=1M count=80 conv=fsync 2>&1";
+    assert!(
+        cluster
+            .inside("a", &format!("{FILL} || rm /data/fill"))
+            .contains("No space left")
+    );
+    cluster.kubectl(
+        r#"patch pvc data-a-0 -p {"spec":{"resources":{"requests":{"storage":"128Mi"}}}}"#,
+    );
+    let has_grown = || cluster.kubectl("get pvc data-a-0").contains("128Mi");
+    wait::until_true("the resize", || {
+        has_grown() || cluster.kubectl("get events").contains("restart the pod")
+    })
+    .unwrap();
+    if !has_grown() {
+        cluster.kubectl("delete pod a-0");
+    }
+    assert!(
+        cluster
+            .inside("a", &format!("{FILL}; rm /data/fill; cat /data/word"))
+            .ends_with("one")
+    );
+    assert!(has_grown());
+}
+
+fn the_reclaim_policy_decides_about_the_data(cluster: &Cluster) {
+    let volume = |policy: &str| {
+        cluster.install("b", "1Mi");
+        assert_eq!(cluster.inside("b", "ls -A /data; touch /data/old"), "");
+        let name = cluster.kubectl("get pvc data-b-0 -o=jsonpath={.spec.volumeName}");
+        cluster.set_policy(&name, policy);
+        cluster.kubectl("delete statefulset/b pvc/data-b-0");
+        name
+    };
+    let is_deleted = |name: &str| {
+        wait::until_true("the deletion", || !cluster.kubectl("get pv").contains(name)).unwrap();
+        assert!(!shell(&cluster.site, "w1", IMAGES).contains(name));
+    };
+    let retained = volume("Retain");
+    is_deleted(&volume("Delete"));
+    assert!(shell(&cluster.site, "w1", IMAGES).contains(&retained));
+    cluster.set_policy(&retained, "Delete");
+    is_deleted(&retained);
+}
+
+fn a_claim_without_a_volume_is_told_why(cluster: &Cluster) {
+    cluster.install("huge", "100Ti");
+    cluster
+        .person
+        .kubectl_with(
+            &["apply", "-f", "-"],
+            &stateful("shared", "web", "1Mi").replace("WriteOnce", "WriteMany"),
+        )
+        .unwrap();
+    for text in [
+        "did not have enough free storage",
+        "use the access mode ReadWriteOnce",
+    ] {
+        wait::until_true(text, || cluster.kubectl("get events").contains(text)).unwrap();
+    }
+    cluster.kubectl("delete statefulset huge shared");
+}
+
+fn a_controller_reaches_only_its_own_volumes(cluster: &Cluster) {
+    let volume = cluster.kubectl("get pvc data-a-0 -o=jsonpath={.spec.volumeName}");
+    let refusal = |worker: &str, command: &str, input: &str| {
+        let line =
+            format!("--as=gatehouse:storage:{worker} --as-group=gatehouse:storage {command}");
+        cluster
+            .person
+            .try_kubectl(&Vec::from_iter(line.split(' ')), input)
+            .unwrap()
+            .stderr
+    };
+    let delete = format!("delete pv {volume} --dry-run=server");
+    assert_eq!(refusal("w1", &delete, ""), "");
+    assert!(refusal("w2", &delete, "").contains("only its own worker's"));
+    let other_path = cluster
+        .kubectl(&format!("get pv {volume} -o=json"))
+        .replace("/var/lib/gatehouse-storage", "/srv");
+    assert!(refusal("w1", "create -f -", &other_path).contains("only its images"));
+    assert!(refusal("w1", "get secrets", "").contains("Forbidden"));
+}
+
+fn one_claim_is_restored_and_damage_is_found(cluster: &Cluster) {
+    let site = &cluster.site;
+    assert!(provision(site, "status", 0).contains("no backup"));
+    provision(site, &format!("{BACK_UP} first.backup"), 0);
+    assert!(provision(site, "status", 0).contains("backed up 0 min ago"));
+    cluster.is_restored_from("first.backup");
+
+    let damage = "cp -r acme-7.volumes damaged; dd if=/dev/zero of=$(ls -S damaged/*/data/*/* | head -1) bs=64 count=1 conv=notrunc";
+    Tool::new("sh")
+        .args(["-ec", damage])
+        .folder(&site.home)
+        .succeed()
+        .unwrap();
+    for command in ["backup verify", "restore --yes --claim default/data-a-0"] {
+        let error = provision(
+            site,
+            &format!("{command} first.backup --identity backup.key --volume-directory damaged"),
+            1,
+        );
+        assert!(
+            error.contains("default/data-a-0") && error.contains("restic"),
+            "{error}"
+        );
+    }
+    assert_eq!(shell(site, "w1", IMAGES).lines().count(), 1);
+    assert_eq!(cluster.inside("a", "cat /data/word"), "one");
+}
+
+fn the_masters_back_up_volumes(cluster: &Cluster) {
+    cluster.site.start_backup("m1").unwrap();
+    shell(
+        &cluster.site,
+        "m1",
+        "grep default/data-a-0 /var/backups/gatehouse/acme-7.volumes/backups/*.json",
+    );
+    assert!(
+        cluster
+            .site
+            .verify_backups_on("m1", "/var/backups/gatehouse")
+            .unwrap()
+            > 0
+    );
+}
+
+fn a_bucket_holds_backups_up_to_the_quota(cluster: &Cluster) {
+    let site = &cluster.site;
+    let (_server, s3) = site.start_bucket().unwrap();
+    site.edit_cluster("quota: 1GiB", &format!("quota: 50MiB, s3: {s3}"))
+        .unwrap();
+    let change = || {
+        cluster.inside(
+            "a",
+            "dd if=/dev/urandom of=/data/random bs=1M count=30 conv=notrunc",
+        )
+    };
+    change();
+    provision(
+        site,
+        "backup create --recipients backup.pub --directory rotated",
+        0,
+    );
+    let packs = site.packs_in_bucket().unwrap();
+    assert!(packs > 0);
+
+    change();
+    assert!(
+        provision(
+            site,
+            "backup create --recipients backup.pub --directory rotated",
+            1
+        )
+        .contains("volume_backups.quota")
+    );
+    assert!(provision(site, "status", 1).contains("the last backup of default/data-a-0 failed"));
+    assert_eq!(site.packs_in_bucket().unwrap(), packs);
+    let files = fs::read_dir(site.home.join("rotated"))
+        .unwrap()
+        .map(|it| it.unwrap().path());
+    let files = Vec::from_iter(files.filter(|it| it.is_file()));
+    // It has the volume's previous data.
+    cluster.is_restored_from(files.iter().max().unwrap().to_str().unwrap());
+
+    change();
+    files.iter().try_for_each(fs::remove_file).unwrap();
+    provision(
+        site,
+        "backup create --recipients backup.pub --directory rotated",
+        0,
+    );
+}
+
+fn a_move_needs_room_and_a_restore_keeps_newer_data(cluster: &Cluster) {
+    const RESTORE: &str = "restore first.backup --identity backup.key --yes";
+    let site = &cluster.site;
+    cluster.inside("a", "echo newer >/data/word");
+    site.remove_hosts(&["w1"]).unwrap();
+    let refusal = provision(site, "apply --yes", 1);
+    assert!(
+        refusal.contains("room for the volumes of default/data-a-0")
+            && refusal.contains("Nothing was changed"),
+        "{refusal}"
+    );
+    shell(site, "w2", "umount /var/lib/gatehouse-storage");
+    site.apply().unwrap();
+
+    provision(site, RESTORE, 0);
+    assert_eq!(
+        (cluster.inside("a", "cat /data/word"), cluster.node_of("a")),
+        ("newer".into(), "w2".into())
+    );
+    provision(site, &format!("{RESTORE} --volumes all"), 0);
+    assert_eq!(cluster.inside("a", "cat /data/word"), "one");
+}
+
+impl Cluster {
+    fn start(bundle: &Bundle, settings: &str) -> Self {
+        let site = Site::start("volumes", &["m1", "w1", "w2"], bundle.folder()).unwrap();
+        site.make_backup_key().unwrap();
+        site.write_cluster(&ClusterPlan {
+            more: settings.to_owned(),
+            ..ClusterPlan::new(1, 2)
+        })
+        .unwrap();
+        site.apply().unwrap();
+        site.load_shop(&["w1", "w2"]).unwrap();
+        Self {
+            person: site.person("acme-7", Release::Newer).unwrap(),
+            site,
+        }
+    }
+
+    fn kubectl(&self, line: &str) -> String {
+        self.person
+            .kubectl(&Vec::from_iter(line.split(' ')))
+            .unwrap()
+    }
+
+    fn install(&self, name: &str, size: &str) {
+        self.person
+            .kubectl_with(&["apply", "-f", "-"], &stateful(name, "web", size))
+            .unwrap();
+    }
+
+    fn inside(&self, name: &str, script: &str) -> String {
+        self.person.in_pod(&format!("{name}-0"), script).unwrap()
+    }
+
+    fn node_of(&self, name: &str) -> String {
+        self.kubectl(&format!("get pod {name}-0 -o=jsonpath={{.spec.nodeName}}"))
+    }
+
+    fn set_policy(&self, volume: &str, policy: &str) {
+        self.kubectl(&format!(
+            r#"patch pv {volume} -p {{"spec":{{"persistentVolumeReclaimPolicy":"{policy}"}}}}"#
+        ));
+    }
+
+    fn is_restored_from(&self, backup: &str) {
+        let verified = provision(
+            &self.site,
+            &format!("backup verify {backup} --identity backup.key"),
+            0,
+        );
+        assert!(
+            verified.contains("verified: the volume of default/data-a-0"),
+            "{verified}"
+        );
+        self.inside("a", "echo mistake >/data/word");
+        provision(
+            &self.site,
+            &format!("restore {backup} --identity backup.key --yes --claim default/data-a-0"),
+            0,
+        );
+        assert_eq!(self.inside("a", "cat /data/word"), "one");
+    }
+}
