@@ -33,10 +33,10 @@ fn assert_rejected<T: std::fmt::Debug>(
 #[rustfmt::skip]
 fn a_mistake_in_the_plans_is_reported_at_its_line() {
     assert_rejected(PlansFile::parse, PLANS, &[
-        ("count: 4", "count: 400", "volumes", "400"),
+        ("quota: 200GiB", "quota: 200GB2", "volume_backups", "200GB2"),
         ("zone: k8s.example.org", "zone: k8s..org", "dns", "k8s..org"),
         ("  dns:", "  name: mine\n  dns:", "mine", "the broker sets `name`"),
-        ("      volumes", "      runtime: docker\n      volumes", "runtime", "the same in all plans"),
+        ("      volume_backups", "      runtime: docker\n      volume_backups", "runtime", "the same in all plans"),
         ("topology: single", "topology: single\n    workers: 1", "workers", "does not apply"),
         ("workers: 2", "workers: 2\n    max_workers: 1", "workers: 2", "more than `max_workers`"),
         ("masters: 3", "masters: 2", "masters", "2"),

@@ -22,7 +22,8 @@ snapshot() {
         if [ -e "$name" ] || [ -L "$name" ]; then echo "entry $name"; fi
     done
     sed 's/^/mount /' /proc/self/mounts
-    stat -c 'device %n %A %u:%g' /dev/*
+    # The kernel adds loop devices on demand, and keeps the unused ones.
+    stat -c 'device %n %A %u:%g' /dev/* | grep -v '^device /dev/loop[0-9]'
     if command -v nft >/dev/null; then nft --stateless list ruleset | sed 's/^/nft /'; fi
     # Only here, where every process but the two that look is one of theirs.
     read -r looker rest </proc/self/stat

@@ -20,7 +20,7 @@ use super::{disk, server};
 
 /// The time between rounds while no object changes.
 const IDLE: Duration = Duration::from_secs(15);
-/// The same after a failure, or while a volume waits to grow.
+/// The same after a new failure, or while a volume waits to grow.
 const RETRY: Duration = Duration::from_secs(2);
 /// mke2fs's default for a disk.
 const BYTES_PER_INODE: u32 = 16_384;
@@ -77,7 +77,7 @@ async fn control(node: &str) -> Result<()> {
             tracing::warn!(error, "will retry");
         }
         match objects {
-            Ok(objects) if round.errors.is_empty() && round.growing.is_empty() => {
+            Ok(objects) if round.errors.is_subset(&logged) && round.growing.is_empty() => {
                 api.wait_for_change(&objects, IDLE).await
             }
             _ => tokio::time::sleep(RETRY).await,
@@ -207,7 +207,7 @@ impl Round<'_> {
     async fn grow(&mut self, volume: &Volume, image: &Image, bytes: u64) -> Result<()> {
         if !disk::grow(image, bytes)? {
             self.growing.push(volume.name().to_owned());
-            let message = "this worker cannot grow a mounted file system: restart the pod to finish the resize";
+            let message = "this worker cannot grow a mounted file system: delete the pod to finish the resize";
             return self
                 .api
                 .warn(claim(volume), "FileSystemResizeRequired", message)

@@ -14,9 +14,11 @@ use nix::sys::statvfs::statvfs;
 use super::mounts::Mounts;
 use super::volume::{self, Image, Inventory, MAX_PER_WORKER, ROOT, mount_point};
 use crate::host::run;
+use crate::protocol::Command;
 
 /// How long an image is kept that no PersistentVolume names, as after a restore of an older etcd.
 const KEEP_UNUSED: Duration = Duration::from_secs(7 * 86_400);
+const COMMAND_SECONDS: u64 = 3600;
 pub(super) const BLOCK_BYTES: u64 = 4096;
 
 pub(super) fn inventory() -> Result<Inventory> {
@@ -108,7 +110,7 @@ pub(super) fn allocate(image: &Image) -> Result<File> {
     let needed = image.bytes.saturating_sub(before);
     ensure!(
         needed <= found.room,
-        "there is no room for {} more MiB: free some space, or add a worker",
+        "there is no room for {} more MiB: free some space on this worker, or use another",
         needed >> 20
     );
     ensure!(
@@ -318,11 +320,25 @@ fn device(file: &str) -> Result<Option<String>> {
 
 /// Status 1 of e2fsck means that it has repaired everything.
 fn check(file: &str, flags: &str) -> Result<()> {
-    system(&["sh", "-c", r#"e2fsck "$0" "$1" || [ $? = 1 ]"#, flags, file]).map(drop)
+    let line = ["e2fsck", flags, file].map(str::to_owned).into();
+    let end = run::run(
+        &Command {
+            line,
+            seconds: COMMAND_SECONDS,
+            ..Command::default()
+        },
+        || false,
+    );
+    ensure!(
+        matches!(end.status, Some(0 | 1)),
+        "the file system is damaged: restore the claim, or stop gatehouse-storage and run e2fsck on the image: {}",
+        run::complaint(&end)
+    );
+    Ok(())
 }
 
 pub(super) fn system(line: &[&str]) -> Result<String> {
-    run::system(line, 3600).map_err(anyhow::Error::msg)
+    run::system(line, COMMAND_SECONDS).map_err(anyhow::Error::msg)
 }
 
 pub(super) fn unless_missing(result: std::io::Result<()>) -> Result<()> {

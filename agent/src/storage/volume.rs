@@ -262,6 +262,16 @@ impl Inventory {
         }
     }
 
+    /// The images that pods use although they have no PersistentVolume. They are neither moved nor backed up.
+    pub fn unregistered<'a>(&'a self, volumes: &'a [Volume]) -> impl Iterator<Item = &'a str> {
+        let names = self.images.iter().map(|it| it.volume.as_str());
+        names.filter(|name| {
+            is_name(name)
+                && self.in_use.contains(*name)
+                && volumes.iter().all(|it| it.name() != *name)
+        })
+    }
+
     /// Whether the image at a location is mounted.
     #[must_use]
     pub fn is_mounted(&self, at: &Location) -> bool {

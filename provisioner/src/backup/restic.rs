@@ -124,6 +124,12 @@ impl Restic {
         Ok(())
     }
 
+    /// Checks that no file is missing. New snapshots would refer to its data too.
+    pub(super) fn check(&self) -> Result<()> {
+        let checked = self.run(&["check", "--no-lock"]).map(drop);
+        checked.context("the repository is damaged: repair it with restic, or move its directory away to start a new one")
+    }
+
     pub(super) fn init(&self) -> Result<()> {
         self.run(&["init"]).map(drop)
     }

@@ -24,6 +24,7 @@ use crate::host::remote::Pipe;
 use crate::host::site::Site;
 use crate::model::bundle::Bundle;
 use crate::model::catalog::{Catalog, Entry, Source, VolumeBackup};
+use crate::model::kube;
 use crate::model::render::admin;
 use crate::model::render::etcd::etcdctl;
 use crate::model::untrusted;
@@ -101,7 +102,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Takes the snapshots. Only a final backup fails for a volume, and only if that volume's worker has it.
+    /// Takes the snapshots. Only a final backup fails for a volume, and only if it could be saved.
     pub(crate) fn take(&mut self, master: &str) -> Result<Option<VolumeBackup>> {
         let site = self.site;
         let mut sources = self
@@ -112,27 +113,31 @@ impl<'a> Run<'a> {
         if sources.is_empty() && directory.as_ref().is_none_or(|it| !it.0.exists()) {
             return Ok(None);
         }
-        let path = self.options.bundle.as_ref().or(site.spec.bundle.as_ref());
-        let bundle = path
-            .filter(|_| !self.is_scheduled)
-            .and_then(|it| Bundle::open(it).ok());
-        let has_restic = self.is_scheduled
-            || bundle
-                .as_ref()
-                .is_some_and(|it| it.item("restic").is_some());
-        let Some((directory, retention)) = directory.filter(|_| has_restic) else {
-            let advice = if has_restic {
-                "use --volume-directory"
-            } else {
-                "that needs a bundle with restic"
-            };
+        let bundle = (!self.is_scheduled).then(|| self.bundle()).transpose();
+        // Clusters with only static volumes may have an older bundle.
+        let is_supported = bundle.is_ok() || !sources.iter().all(Source::is_static);
+        let Some((directory, retention)) = directory.filter(|_| is_supported) else {
+            let cause = bundle.map_or_else(
+                |it| format!("{it:#}"),
+                |_| "use --volume-directory".to_owned(),
+            );
             site.environment.notice(&format!(
-                "warning: the backup does not include the data of volumes: {advice}"
+                "warning: the backup does not include the data of volumes: {cause}"
             ));
             return Ok(None);
         };
-
-        let index = Index::open(&directory).with_context(|| directory.display().to_string())?;
+        let index = Index::open(&directory).with_context(|| directory.display().to_string());
+        let (bundle, mut index) = match bundle.and_then(|it| Ok((it, index?))) {
+            Err(error) if !self.options.is_final => {
+                self.results.extend(
+                    sources
+                        .into_iter()
+                        .map(|it| (it.location.volume, Err(format!("{error:#}")))),
+                );
+                return Ok(self.options.previous.clone());
+            }
+            opened => opened?,
+        };
         let password = self.password(master)?;
         // Masters never get the bucket's credentials.
         let s3 = site
@@ -143,7 +148,7 @@ impl<'a> Run<'a> {
             .filter(|_| !self.is_scheduled)
             .map(|it| it.url.clone());
         let catalog = Catalog {
-            repository: index.repository(&password)?,
+            repository: index.repository(&password, s3.is_some())?,
             s3,
             volumes: Vec::new(),
         };
@@ -200,9 +205,7 @@ impl<'a> Run<'a> {
             };
             site.environment.cancel.check()?;
             if let (true, Err(error)) = (self.options.is_final, &entry)
-                && site
-                    .inventory(&source.node)
-                    .is_ok_and(|it| it.has(&source.location))
+                && self.could_be_saved(source)
             {
                 bail!("cannot back up the volume of {}: {error}", source.claim);
             }
@@ -230,6 +233,9 @@ impl<'a> Run<'a> {
 
     /// Records the results in the PersistentVolumes, once the backup is written. Returns the failures.
     pub(crate) fn finish(self) -> Vec<String> {
+        if let Some(index) = self.index {
+            index.commit();
+        }
         let (mut failures, mut is_accepted) = (Vec::new(), self.sources.is_some());
         for (name, result) in &self.results {
             let source = self
@@ -263,6 +269,34 @@ impl<'a> Run<'a> {
         failures
     }
 
+    fn bundle(&self) -> Result<Bundle> {
+        let path = self
+            .options
+            .bundle
+            .as_ref()
+            .or(self.site.spec.bundle.as_ref());
+        let bundle = Bundle::open(path.context("restic comes from a bundle: use --bundle")?)?;
+        ensure!(
+            bundle.item("restic").is_some(),
+            "the bundle lacks restic: create one with this version"
+        );
+        Ok(bundle)
+    }
+
+    /// Whether its worker has the data, or is Ready and only out of SSH's reach.
+    fn could_be_saved(&self, source: &Source) -> bool {
+        let is_ready = || {
+            self.site
+                .kube()
+                .get(&kube::nodes().name(&source.node))
+                .map_or(true, |it| it.is_some_and(|it| it.is_ready()))
+        };
+        self.site.inventory(&source.node).map_or_else(
+            |_| self.sources.is_some() && is_ready(),
+            |it| it.has(&source.location),
+        )
+    }
+
     /// Creates the repository or deletes what has expired in it. Afterwards `needed` has only snapshots that exist.
     fn prepare(
         &self,
@@ -271,7 +305,7 @@ impl<'a> Run<'a> {
         was_interrupted: bool,
     ) -> Result<Budget> {
         let found = match restic.snapshots()? {
-            Some(found) => found,
+            Some(found) => restic.check().map(|()| found)?,
             None => restic.init().map(|()| BTreeSet::new())?,
         };
         needed.retain(|it| found.contains(it));

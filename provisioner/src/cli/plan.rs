@@ -37,8 +37,8 @@ pub(super) struct DepartureArgs {
     /// An earlier cluster.yaml that has the hosts to remove. Needed if it was never applied from this machine
     #[arg(long, value_name = "FILE")]
     previous: Option<PathBuf>,
-    /// Delete this removed worker's volumes instead of moving them. May be repeated
-    #[arg(long, value_name = "HOST")]
+    /// Do not move this removed worker's volumes, or this claim's (NAMESPACE/NAME). May be repeated
+    #[arg(long, value_name = "HOST_OR_CLAIM")]
     accept_data_loss: Vec<String>,
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use agent::storage::jobs::Job;
 use agent::storage::volume::{HELD, PROVISIONER, Store, Volume};
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
 use super::Phase;
@@ -104,9 +104,24 @@ pub(crate) fn problems(view: &View<'_>) -> Vec<Problem> {
             report(
                 false,
                 format!(
-                    "the volumes of {left} stay behind: to restore them, use --restore-from with a backup that has them"
+                    "the volumes of {left} stay behind: to restore them, use --restore-from with a backup that has them, or later `restore --claim`"
                 ),
             );
+        }
+    }
+    for volume in placement::volumes(view)
+        .filter(|it| view.backup.is_some() && view.abandoned.contains(&it.node))
+    {
+        if view.peers.iter().all(|it| it.name != volume.node) {
+            let what = format!(
+                "it has left already: use `provisioner restore --claim {}`",
+                volume.claim()
+            );
+            problems.push(Problem {
+                host: volume.node.clone(),
+                what,
+                fatal: false,
+            });
         }
     }
     problems
@@ -153,26 +168,46 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &VolumeChange) -> Result<
     match change {
         VolumeChange::Move(group) => transfer::move_from(site, host, group),
         VolumeChange::Rescue(transfers) => transfer::rescue(site, host, transfers),
-        VolumeChange::ConfirmEmpty(given_up) => {
-            let left = site
-                .kube()
-                .volumes()?
-                .into_iter()
-                .filter(|it| it.node == host && it.is_wanted());
-            let left = Vec::from_iter(
-                left.map(|it| it.claim())
-                    .filter(|it| !given_up.contains(it)),
-            )
-            .join(", ");
-            ensure!(
-                left.is_empty(),
-                "it now has the volumes of {left}: run `provisioner apply` again"
-            );
-            Ok(())
-        }
+        VolumeChange::ConfirmEmpty(given_up) => confirm_empty(site, host, given_up),
         VolumeChange::Resume(name) => transfer::hold(site, name, false),
         VolumeChange::Forget(name) => site.kube().replace_volume(name, None),
     }
+}
+
+fn confirm_empty(site: &Site<'_>, host: &str, given_up: &[String]) -> Result<()> {
+    let own = site.inventory(host)?;
+    let all = site.kube().volumes()?;
+    if let Some(name) = own
+        .unregistered(&all)
+        .find(|name| given_up.iter().all(|it| it != name))
+    {
+        bail!(
+            "a pod uses the volume {name}, whose PersistentVolume was deleted: copy its files and delete the pod, or use --accept-data-loss {host}"
+        );
+    }
+    for volume in all
+        .iter()
+        .filter(|it| it.is_wanted() && !given_up.contains(&it.claim()))
+    {
+        let (claim, node) = (volume.claim(), &volume.node);
+        ensure!(
+            node != host,
+            "it now has the volume of {claim}: run `provisioner apply` again"
+        );
+        // An interrupted move has left its old copy here.
+        if own
+            .images
+            .iter()
+            .any(|it| it.volume == volume.name() && !it.is_staged)
+        {
+            ensure!(
+                site.inventory(node)
+                    .is_ok_and(|it| it.is_mounted(&volume.location)),
+                "it may have the only copy of {claim}, which {node} has not mounted: repair {node}, or use --accept-data-loss {claim}"
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Adapts a manifest's storage objects to the cluster, just before they are applied.

@@ -152,6 +152,8 @@ fn devices() -> BTreeSet<String> {
     };
     entries
         .flatten()
+        // The kernel adds loop devices on demand, and keeps the unused ones.
+        .filter(|entry| !entry.file_name().to_string_lossy().starts_with("loop"))
         .filter_map(|entry| {
             let of = entry.path().symlink_metadata().ok()?;
             let name = entry.file_name().to_string_lossy().into_owned();

@@ -1,14 +1,12 @@
 //! PostgreSQL keeps every committed row while its workers fail, change and leave. Needs root.
 
-use std::time::Duration;
-
 use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::{Kubernetes, Release};
 use harness::cluster::provisioned::database::Database;
 use harness::cluster::provisioned::{ClusterPlan, Site};
 use harness::cluster::wait;
 
-use crate::{provision, shell};
+use crate::{kill_at, provision, shell};
 
 #[test]
 fn a_database_outlives_a_reboot_a_power_cut_an_upgrade_and_two_workers() {
@@ -138,17 +136,4 @@ fn workers(site: &Site, count: usize) {
 
 fn runs_postgres(site: &Site, host: &str) -> bool {
     shell(site, host, "cat /proc/*/comm 2>/dev/null || :").contains("postgres")
-}
-
-/// Kills the provisioner as soon as it prints `text`.
-fn kill_at(site: &Site, command: &str, text: &str) {
-    let mut run = site
-        .start_provisioner(&text[..7], &Vec::from_iter(command.split(' ')))
-        .unwrap();
-    harness::wait::until(text, Duration::from_secs(600), || {
-        assert!(run.ended().is_none(), "{}", run.log());
-        run.log().contains(text).then_some(())
-    })
-    .unwrap();
-    run.crash();
 }

@@ -45,16 +45,33 @@ mod verify;
 mod volumes;
 mod walkthrough;
 
+use std::time::Duration;
+
+use harness::cluster::provisioned::Site;
+
 /// Runs a script on a host, and returns its output. It must succeed.
-fn shell(site: &harness::cluster::provisioned::Site, host: &str, script: &str) -> String {
+fn shell(site: &Site, host: &str, script: &str) -> String {
     site.host(host).succeed(&["sh", "-ec", script]).unwrap()
 }
 
 /// Runs the provisioner with these words, expects this exit code, and returns all its output.
 #[track_caller]
-fn provision(site: &harness::cluster::provisioned::Site, command: &str, code: i32) -> String {
+fn provision(site: &Site, command: &str, code: i32) -> String {
     let output = site
         .provision(&Vec::from_iter(command.split(' ')), code)
         .unwrap();
     output.stdout + &output.stderr
+}
+
+/// Kills the provisioner as soon as it prints `text`.
+fn kill_at(site: &Site, command: &str, text: &str) {
+    let mut run = site
+        .start_provisioner(&text[..7], &Vec::from_iter(command.split(' ')))
+        .unwrap();
+    harness::wait::until(text, Duration::from_secs(600), || {
+        assert!(run.ended().is_none(), "{}", run.log());
+        run.log().contains(text).then_some(())
+    })
+    .unwrap();
+    run.crash();
 }

@@ -10,7 +10,7 @@ use harness::cluster::provisioned::{ClusterPlan, Person, Site};
 use harness::cluster::wait;
 use harness::tool::Tool;
 
-use crate::{provision, shell};
+use crate::{kill_at, provision, shell};
 
 const IMAGES: &str = "ls /var/lib/gatehouse-storage/images";
 const BACK_UP: &str = "backup create --recipients backup.pub --output";
@@ -99,6 +99,10 @@ fn static_volumes_start_empty_and_are_backed_up_and_moved() {
     );
     cluster.is_restored_from("static.backup");
     site.settled().unwrap();
+
+    cluster.kubectl("delete pv w1-1 --wait=false");
+    cluster.kubectl(r#"patch pv w1-1 -p {"metadata":{"finalizers":null}}"#);
+    assert!(provision(site, "status", 1).contains("whose PersistentVolume was deleted"));
 }
 
 fn a_size_is_enforced_and_can_grow(cluster: &Cluster) {
@@ -113,7 +117,7 @@ fn a_size_is_enforced_and_can_grow(cluster: &Cluster) {
     );
     let has_grown = || cluster.kubectl("get pvc data-a-0").contains("128Mi");
     wait::until_true("the resize", || {
-        has_grown() || cluster.kubectl("get events").contains("restart the pod")
+        has_grown() || cluster.kubectl("get events").contains("delete the pod")
     })
     .unwrap();
     if !has_grown() {
@@ -210,6 +214,25 @@ fn one_claim_is_restored_and_damage_is_found(cluster: &Cluster) {
             "{error}"
         );
     }
+    for (damage, cause) in [
+        ("rm $(ls -S damaged/*/data/*/* | head -1)", "is damaged"),
+        (": >damaged/backups/notes.json", "notes.json"),
+    ] {
+        Tool::new("sh")
+            .args(["-ec", damage])
+            .folder(&site.home)
+            .succeed()
+            .unwrap();
+        let output = provision(
+            site,
+            &format!("{BACK_UP} partial.backup --volume-directory damaged"),
+            1,
+        );
+        assert!(
+            output.contains(cause) && output.contains("keys at revision"),
+            "{output}"
+        );
+    }
     assert_eq!(shell(site, "w1", IMAGES).lines().count(), 1);
     assert_eq!(cluster.inside("a", "cat /data/word"), "one");
 }
@@ -288,7 +311,15 @@ fn a_move_needs_room_and_a_restore_keeps_newer_data(cluster: &Cluster) {
             && refusal.contains("Nothing was changed"),
         "{refusal}"
     );
-    shell(site, "w2", "umount /var/lib/gatehouse-storage");
+    shell(
+        site,
+        "w2",
+        "umount /var/lib/gatehouse-storage; systemctl kill --signal=STOP gatehouse-storage",
+    );
+    kill_at(site, "apply --yes", "gatehouse-storage.service to mount");
+    assert!(provision(site, "apply --yes", 1).contains("it may have the only copy"));
+    shell(site, "w2", "systemctl kill --signal=CONT gatehouse-storage");
+    cluster.inside("a", ":");
     site.apply().unwrap();
 
     provision(site, RESTORE, 0);

@@ -165,8 +165,13 @@ fn a_cancellation_kills_a_confined_process_that_hangs() {
     };
     thread::scope(|scope| {
         let verifying = scope.spawn(|| verify(directory, &cancel));
-        wait::until_true("the restore to start", || child().is_some()).unwrap();
-        let status = child().unwrap();
+        wait::until_true("the restore to start", || {
+            child().is_some() || verifying.is_finished()
+        })
+        .unwrap();
+        let Some(status) = child() else {
+            panic!("{:?}", verifying.join())
+        };
         cancel.cancel();
         assert!(status.contains("Seccomp:\t2") && status.contains("CapPrm:\t0000000000000000"));
         assert!(matches!(

@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -41,6 +41,8 @@ pub(super) struct Index {
     /// Of the backups that are retained, newest first.
     pub catalogs: Vec<Catalog>,
     pub was_interrupted: bool,
+    /// The record of a backup that is not written yet. It is deleted on drop, so that it makes no delivered backup expire.
+    pending: Option<PathBuf>,
     _lock: File,
 }
 
@@ -81,14 +83,15 @@ impl Index {
             path,
             catalogs,
             was_interrupted,
+            pending: None,
             _lock: lock,
         })
     }
 
     /// The name of the repository with this password. It is unique to these records, which decide what is deleted from it.
-    pub(super) fn repository(&self, password: &str) -> Result<String> {
+    pub(super) fn repository(&self, password: &str, is_remote: bool) -> Result<String> {
         let file = self.path.join("id");
-        let id = match fs::read_to_string(&file) {
+        let mut id = match fs::read_to_string(&file) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let id = super::random()?;
                 destination::file(&file, |it| Ok(it.write_all(id.as_bytes())?))?;
@@ -96,11 +99,20 @@ impl Index {
             }
             id => id?,
         };
+        // A copy of the directory must not prune the original's bucket.
+        if is_remote {
+            id += &fs::metadata(&file)?.ino().to_string();
+        }
         Ok(format!("restic-{}", &sha256::of(id + password)[..12]))
     }
 
     /// `is_clean`: the repository has nothing left over.
-    pub(super) fn add(&self, catalog: Catalog, retention: Retention, is_clean: bool) -> Result<()> {
+    pub(super) fn add(
+        &mut self,
+        catalog: Catalog,
+        retention: Retention,
+        is_clean: bool,
+    ) -> Result<()> {
         let file = self.path.join(format!(
             "{}.json",
             daemon::timestamp::rfc3339(SystemTime::now())
@@ -108,10 +120,22 @@ impl Index {
         destination::file(&file, |it| {
             Ok(it.write_all(&serde_json::to_vec_pretty(&Record { retention, catalog })?)?)
         })?;
+        self.pending = Some(file);
         if is_clean {
             fs::remove_file(self.path.join(UNFINISHED))?;
         }
         Ok(())
+    }
+
+    /// Keeps the added record.
+    pub(super) fn commit(mut self) {
+        self.pending = None;
+    }
+}
+
+impl Drop for Index {
+    fn drop(&mut self) {
+        let _ = self.pending.take().map(fs::remove_file);
     }
 }
 
@@ -128,12 +152,18 @@ mod tests {
         );
         let open = || Index::open(&directory).unwrap();
         fs::write(&file, "").unwrap();
-        open()
+        let mut index = open();
+        index
             .add(
                 Catalog::default(),
                 Retention::WithFile("a.backup".into()),
                 true,
             )
+            .unwrap();
+        index.commit();
+        // This one's backup was never delivered.
+        open()
+            .add(Catalog::default(), Retention::Newest, true)
             .unwrap();
         let index = open();
         assert_eq!((index.catalogs.len(), index.was_interrupted), (1, false));
@@ -145,17 +175,22 @@ mod tests {
     }
 
     #[test]
-    fn a_repository_whose_records_are_lost_is_never_used_again() {
-        let directory = tempfile::tempdir().unwrap();
-        let name = || {
-            Index::open(directory.path())
+    fn only_the_original_records_use_a_bucket_repository() {
+        let [original, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let name = |directory: &Path, is_remote| {
+            Index::open(directory)
                 .unwrap()
-                .repository("secret")
+                .repository("secret", is_remote)
                 .unwrap()
         };
-        let first = name();
-        assert_eq!(name(), first);
-        fs::remove_dir_all(directory.path().join("backups")).unwrap();
-        assert_ne!(name(), first);
+        let names = |is_remote| [original.path(), copy.path()].map(|it| name(it, is_remote));
+        assert_ne!(names(false)[0], names(false)[1]);
+        fs::copy(
+            original.path().join("backups/id"),
+            copy.path().join("backups/id"),
+        )
+        .unwrap();
+        assert_eq!(names(false)[0], names(false)[1]);
+        assert_ne!(names(true)[0], names(true)[1]);
     }
 }

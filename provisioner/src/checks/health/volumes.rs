@@ -66,9 +66,8 @@ impl Report {
                 .filter(|it| !is_new || it.is_mounted(&volume.location));
             report.add(view, volume, inventory, of_tenant);
             let transfer = match view.cluster.is_up(Role::Worker, &volume.node) {
-                Some(true) => {
-                    (!is_missing(volume, inventory)).then(|| Transfer::new(volume, Origin::Worker))
-                }
+                Some(true) => (!is_unmounted(volume, inventory))
+                    .then(|| Transfer::new(volume, Origin::Worker)),
                 _ => Transfer::from_backup(volume, view.backup.as_ref()),
             };
             if view.peers.iter().any(|it| it.name == volume.node) {
@@ -84,6 +83,20 @@ impl Report {
             report
                 .without_room
                 .extend(placement.shortage().map(|_| worker.clone()));
+        }
+        for (node, inventory) in &inventories {
+            for name in view
+                .cluster
+                .provided
+                .iter()
+                .flat_map(|it| inventory.unregistered(it))
+            {
+                let text = format!(
+                    "a pod on {node} uses {name}, whose PersistentVolume was deleted: copy its files to a new claim"
+                );
+                of_tenant.push(text.clone());
+                report.problems.push(text);
+            }
         }
         if view.cluster.nodes.is_some() && view.cluster.provided.is_none() {
             report.problems.push("no API server lists them".to_owned());
@@ -108,7 +121,7 @@ impl Report {
             problem(
                 true,
                 format!(
-                    "{claim} has lost its data on {node}: restore it from a backup, or delete the claim"
+                    "{claim} has lost its data on {node}: use `provisioner restore --claim`, or delete the claim"
                 ),
             );
         } else if volume.annotation(HELD).is_some() {
@@ -116,9 +129,7 @@ impl Report {
                 false,
                 format!("{claim} is stopped by an unfinished transfer: run `provisioner apply`"),
             );
-        } else if volume.copy().is_some()
-            && inventory.is_some_and(|it| !it.is_mounted(&volume.location))
-        {
+        } else if is_unmounted(volume, inventory) {
             problem(
                 false,
                 format!(
@@ -178,4 +189,8 @@ impl Report {
 
 fn is_missing(volume: &Volume, inventory: Option<&Inventory>) -> bool {
     volume.copy().is_some() && inventory.is_some_and(|it| !it.has(&volume.location))
+}
+
+fn is_unmounted(volume: &Volume, inventory: Option<&Inventory>) -> bool {
+    volume.copy().is_some() && inventory.is_some_and(|it| !it.is_mounted(&volume.location))
 }

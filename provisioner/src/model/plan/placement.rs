@@ -138,6 +138,7 @@ pub(crate) fn departures(view: &View<'_>) -> BTreeMap<String, Placement> {
         let transfers = volumes(view)
             .filter(|it| it.node == *host)
             .filter_map(|it| match view.abandoned.contains(host) {
+                true if view.accepted_losses.contains(&it.claim()) => None,
                 true => Transfer::from_backup(it, view.backup.as_ref()),
                 false => (!is_given_up(view, it)).then(|| Transfer::new(it, Origin::Worker)),
             });

@@ -95,6 +95,16 @@ impl Recovery<'_> {
     /// Gives each volume of the restored cluster its data.
     pub(super) fn run(&self, site: &Site<'_>) -> Result<()> {
         let all = site.kube().volumes()?;
+        for (_, host) in site.spec.hosts().filter(|it| it.0.is_worker()) {
+            let images = site.inventory(&host.name).unwrap_or_default().images;
+            let count = images
+                .iter()
+                .filter(|image| all.iter().all(|it| it.name() != image.volume))
+                .count();
+            if count > 0 {
+                site.environment.notice(&format!("warning: the backup does not know {count} of the volumes on {}, so they are deleted in seven days", host.name));
+            }
+        }
         if all.is_empty() {
             return Ok(());
         }
