@@ -44,7 +44,7 @@ fn a_cluster_gains_a_master_is_restored_and_shrinks() {
         wanted
     };
     apply(1, 2);
-    site.open_shop("acme-7", &["w1", "w2"]).unwrap();
+    let person = site.open_shop("acme-7", &["w1", "w2"]).unwrap();
 
     // As an interrupted upgrade leaves a worker.
     kubectl(&site, "annotate node w2 gatehouse/vacated=yes");
@@ -107,6 +107,7 @@ fn a_cluster_gains_a_master_is_restored_and_shrinks() {
         recorder.finish(&HOSTS.map(|it| site.host(it).host().v4)),
         RECORDED.len() + 1
     );
+    site.restore_a_claim(&person).unwrap();
 }
 
 fn environment<'a>(site: &'a Site, recorder: &'a Recorder) -> Environment<'a> {

@@ -182,7 +182,8 @@ impl Shop {
     fn order(bundle: &Bundle) -> Self {
         let began = Instant::now();
         let settings = Settings {
-            backups: "",
+            // With a backup of its volume, a dead worker would be replaced.
+            backups: "every: 0",
             maintenance: "check_every: 20s, replace_after: 20s",
         };
         let hosts = ["m1", "m2", "m3", "w1", "w2", "w3"];

@@ -149,12 +149,12 @@ fn versions_sizes_and_addresses_change_while_people_use_it() {
         .unwrap();
     site.settled().unwrap();
     is_kept(&person);
-    // Without its host it would be lost, which is said before.
+    // Without its host it would move.
     let file = site.home.join("cluster.yaml");
     let before = fs::read(&file).unwrap();
     site.remove_hosts(&["w2"]).unwrap();
     let planned = site.provision(&["plan"], 2).unwrap().stdout;
-    assert!(planned.contains("default/data-ledger-0"), "{planned}");
+    assert!(planned.contains("move default/data-ledger-0"), "{planned}");
     fs::write(&file, before).unwrap();
 
     // Other addresses for a master and a worker.

@@ -266,6 +266,7 @@ pub(crate) fn run(bundle: &Bundle, runtime: &'static str, silence: Duration) {
     follow.stop();
 
     checks.run(|| the_runtime_gets_new_settings(&site, runtime));
+    checks.run(|| site.restore_a_claim(&old).unwrap());
     site.provision(&["destroy", "--yes"], 0).unwrap();
     site.is_as_before("m1", &before).unwrap();
 }

@@ -4,7 +4,8 @@ use anyhow::{Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::Site;
+use super::objects::stateful;
+use super::{Person, Site};
 
 impl Site {
     /// Makes `backup.key` and `backup.pub` on the operator's machine.
@@ -25,6 +26,22 @@ impl Site {
         let host = self.host(master);
         let started = host.run(&["systemctl", "start", UNIT])?;
         ensure!(started.status.success(), "{}", host.journal(UNIT)?);
+        Ok(())
+    }
+
+    /// Checks that a claim gets a volume, and that a backup undoes a change to it. The workers need the shop's image.
+    ///
+    /// # Errors
+    /// The step that fails.
+    pub fn restore_a_claim(&self, person: &Person) -> Result<()> {
+        let run = |line: &str| self.provision(&Vec::from_iter(line.split(' ')), 0);
+        person.kubectl_with(&["apply", "-f", "-"], &stateful("notes", "web", "16Mi"))?;
+        person.in_pod("notes-0", "echo right >/data/note")?;
+        self.write("notes.pub", &run("backup key --output notes.key")?.stdout)?;
+        run("backup create --recipients notes.pub --output notes.backup")?;
+        person.in_pod("notes-0", "echo wrong >/data/note")?;
+        run("restore notes.backup --identity notes.key --yes --claim default/data-notes-0")?;
+        ensure!(person.in_pod("notes-0", "cat /data/note")? == "right");
         Ok(())
     }
 
