@@ -1,6 +1,7 @@
 //! Backs up the data of volumes. A volume that cannot be read keeps its previous snapshot, and never holds up the rest.
 
 mod index;
+pub(crate) mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use agent::storage::jobs::Job;
 use agent::storage::stream;
-use agent::storage::volume::{self, BACKED_UP, BACKUP_ERROR, Location, MAX_PER_WORKER, Store};
+use agent::storage::volume::{self, BACKED_UP, BACKUP_ERROR};
 use anyhow::{Context as _, Result, bail, ensure};
 use config::ports::VOLUME_EXPORT;
 use daemon::timestamp::rfc3339_seconds;
@@ -71,20 +72,6 @@ struct Budget {
     deadline: Instant,
 }
 
-/// The volumes to back up, if the API responds. A tenant can create any number of objects, so no worker gets more than it can have.
-pub(crate) fn sources(site: &Site<'_>) -> Option<Vec<Source>> {
-    let volumes = site
-        .masters()
-        .find_map(|it| site.kube().on(it).volumes().ok())?;
-    let wanted = volumes.iter().filter(|it| it.is_wanted());
-    Some(
-        wanted
-            .take(2 * MAX_PER_WORKER * site.spec.hosts().count())
-            .map(Source::of)
-            .collect(),
-    )
-}
-
 impl<'a> Run<'a> {
     pub(crate) fn new(
         site: &'a Site<'a>,
@@ -108,7 +95,7 @@ impl<'a> Run<'a> {
         let mut sources = self
             .sources
             .clone()
-            .unwrap_or_else(|| self.images_on_workers());
+            .unwrap_or_else(|| sources::on_workers(site));
         let directory = self.options.directory.clone();
         if sources.is_empty() && directory.as_ref().is_none_or(|it| !it.0.exists()) {
             return Ok(None);
@@ -159,7 +146,7 @@ impl<'a> Run<'a> {
                 .filter(|it| (&it.repository, &it.s3) == (&catalog.repository, &catalog.s3)),
         );
         if let (None, Some(newest)) = (&self.sources, earlier.first()) {
-            complete(&mut sources, newest);
+            sources::complete(&mut sources, newest);
         }
         let mut backup = VolumeBackup {
             catalog,
@@ -432,51 +419,6 @@ impl<'a> Run<'a> {
         self.site
             .try_run(master, etcdctl(&["put", PASSWORD]), &new, 30)?;
         Ok(new)
-    }
-
-    /// Stands in for the API's list: the newest copy of each volume.
-    fn images_on_workers(&self) -> Vec<Source> {
-        let mut images = Vec::new();
-        for (_, host) in self.site.spec.hosts().filter(|it| it.0.is_worker()) {
-            let found = self
-                .site
-                .inventory(&host.name)
-                .unwrap_or_default()
-                .images
-                .into_iter();
-            images.extend(
-                found
-                    .filter(|it| !it.is_staged && volume::is_name(&it.volume))
-                    .take(2 * MAX_PER_WORKER)
-                    .map(|it| (it, &host.name)),
-            );
-        }
-        images.sort_by_key(|(it, _)| (it.volume.clone(), std::cmp::Reverse(it.copy)));
-        images.dedup_by(|a, b| a.0.volume == b.0.volume);
-        let source = |(it, node): (volume::Image, &String)| Source {
-            claim: it.volume.clone(),
-            claim_uid: String::new(),
-            location: Location {
-                volume: it.volume,
-                store: Store::Image(it.copy),
-            },
-            node: node.clone(),
-            capacity: it.bytes,
-        };
-        images.into_iter().map(source).collect()
-    }
-}
-
-/// Adds what only the API knows from the previous backup: claims, static volumes, and the volumes of unreachable workers.
-fn complete(sources: &mut Vec<Source>, previous: &Catalog) {
-    for known in previous.volumes.iter().map(|it| it.source.clone()) {
-        match sources
-            .iter_mut()
-            .find(|it| it.location.volume == known.location.volume)
-        {
-            Some(found) => (found.claim, found.claim_uid) = (known.claim, known.claim_uid),
-            None => sources.push(known),
-        }
     }
 }
 

@@ -106,7 +106,7 @@ fn write(
     let sources = if options.pre_change {
         Some(Vec::new())
     } else {
-        volumes::sources(&site)
+        volumes::sources::list(&site)
     };
     if !is_scheduled && sources.as_ref().is_none_or(|it| !it.is_empty()) {
         site.add_workers()?;
