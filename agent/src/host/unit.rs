@@ -76,7 +76,8 @@ pub(crate) fn act(
     let mut receipt = Receipt::read(tree)?;
     stale.refresh(&receipt)?;
     if action == UnitAction::Stop {
-        return stop_for_good(name);
+        stop_for_good(name)?;
+        return Ok(reload_if_shown_as(name, "enabled")?);
     }
     let before = receipt.clone();
     receipt.note(Made::Unit(name.to_owned()));
@@ -85,6 +86,7 @@ pub(crate) fn act(
     }
     // Without another reload of everything.
     systemctl(&["--quiet", "--no-reload", "enable", name])?;
+    reload_if_shown_as(name, "disabled")?;
     // One that failed too often is not started again before this. It fails for those that are not loaded.
     let _ = systemctl(&["reset-failed", name]);
     let verb = match action {
@@ -99,6 +101,14 @@ pub(crate) fn act(
         error: format!("{name} failed to {verb}: {}", run::complaint(&fact)),
         log: last_lines(name),
     })
+}
+
+/// systemd caches whether a unit is enabled for as long as another unit refers to it.
+fn reload_if_shown_as(name: &str, outdated: &str) -> Result<()> {
+    if systemctl(&["show", "--property=UnitFileState", "--value", name])?.trim() == outdated {
+        systemctl(&["daemon-reload"])?;
+    }
+    Ok(())
 }
 
 /// Disables and stops a unit; one that is not there is no failure.
