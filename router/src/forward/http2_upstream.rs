@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use config::router::Timeouts;
 use h2::{Reason, RecvStream, SendStream};
-use http::header::{CONTENT_LENGTH, EXPECT};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT};
 use http::request::Parts;
 use http::{Method, Request, StatusCode, Uri, Version as HttpVersion, response};
 
@@ -59,6 +59,18 @@ pub(crate) fn head<'a>(
         );
     }
     Ok(request.into_parts().0)
+}
+
+/// Whether this is a gRPC call. gRPC-Web is not, and works over HTTP/1.1.
+pub(crate) fn is_grpc(parts: &Parts) -> bool {
+    let suffix = || {
+        parts
+            .headers
+            .get(CONTENT_TYPE)?
+            .as_bytes()
+            .strip_prefix(b"application/grpc")
+    };
+    parts.method == Method::POST && matches!(suffix(), Some([] | [b'+' | b';', ..]))
 }
 
 /// Whether the client waits for `100 Continue` before it sends its body.

@@ -140,7 +140,11 @@ async fn forward(
     let upstream = admitted.upstream();
     drop(snapshot);
     let forwarding = client.forwarding(address, authority.text);
-    if upstream.protocol == UpstreamProtocol::Http2 {
+    if upstream.protocol == UpstreamProtocol::Http2
+        || upstream.is_tls()
+            && http2_upstream::is_grpc(parts)
+            && Box::pin(worker.pools.offers_http2(&gate, settings)).await
+    {
         let mut parts = http2_upstream::head(
             parts.method.clone(),
             path,

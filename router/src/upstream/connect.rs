@@ -36,6 +36,14 @@ pub(crate) enum ConnectError {
     Limited(Limit),
 }
 
+impl ConnectError {
+    pub(super) fn no_http2() -> Self {
+        Self::Tls(io::Error::other(
+            "the endpoint does not support HTTP/2 (no ALPN h2)",
+        ))
+    }
+}
+
 impl From<Limit> for ConnectError {
     fn from(limit: Limit) -> Self {
         Self::Limited(limit)
@@ -100,8 +108,7 @@ pub(crate) async fn connect(
             .await
             .map_err(ConnectError::Tls)?;
         if wanted == Wanted::Http2 && stream.get_ref().1.alpn_protocol() != Some(b"h2") {
-            let message = "the endpoint does not support HTTP/2 (no ALPN h2)";
-            return Err(ConnectError::Tls(io::Error::other(message)));
+            return Err(ConnectError::no_http2());
         }
         Ok(Stream::Tls(Box::new(stream)))
     };

@@ -33,6 +33,8 @@ const USUAL_STREAMS: usize = 100;
 
 /// The connections of one worker to one endpoint.
 pub(crate) struct Http2Pool {
+    /// Until then, an HTTP/1.1 endpoint is not asked for HTTP/2 again.
+    pub(super) refused_until: Cell<u64>,
     /// Oldest first. Requests take the first with a free stream, so that the others fall idle.
     connections: RefCell<Vec<Rc<Connection>>>,
     /// Connections that are being made.
@@ -70,6 +72,7 @@ impl Http2Pool {
     fn bounded(most: usize) -> Self {
         Self {
             connections: RefCell::default(),
+            refused_until: Cell::new(0),
             connecting: Cell::new(0),
             allowed: Cell::new(USUAL_STREAMS),
             made: Cell::new(0),

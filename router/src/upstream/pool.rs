@@ -202,6 +202,11 @@ impl Pools {
             let Some(endpoint) = self.choose(upstream, settings, tried) else {
                 return Err(NoEndpoint { last });
             };
+            if self.timers.now() < endpoint.http2.refused_until.get() {
+                tried.add(&endpoint);
+                last = Some(ConnectError::no_http2());
+                continue;
+            }
             let active = endpoint.active();
             let place = endpoint
                 .http2
@@ -220,15 +225,28 @@ impl Pools {
                 }
                 Err(ConnectError::Limited(limit)) => return Err(limit.into()),
                 Err(error) => {
-                    // One that is busy works.
-                    if !matches!(error, ConnectError::Busy) {
-                        self.failed(&endpoint, &error, settings.timeouts.endpoint_rest);
+                    let rest = settings.timeouts.endpoint_rest;
+                    match (&error, endpoint.endpoint.protocol) {
+                        // One that is busy works.
+                        (ConnectError::Busy, _) => {}
+                        // Any client can send gRPC, which must not eject an endpoint that has only HTTP/1.1.
+                        (ConnectError::Tls(_), config::route::UpstreamProtocol::Http1) => {
+                            endpoint.http2.refused_until.set(self.timers.later(rest))
+                        }
+                        _ => self.failed(&endpoint, &error, rest),
                     }
                     tried.add(&endpoint);
                     last = Some(error);
                 }
             }
         }
+    }
+
+    /// Whether an endpoint of an HTTP/1.1 upstream also accepts HTTP/2 by ALPN. The connection stays in the pool.
+    pub(crate) async fn offers_http2(&self, gate: &Rc<Gate>, settings: &Settings) -> bool {
+        self.http2(gate, settings, &mut Tried::default())
+            .await
+            .is_ok()
     }
 
     /// Keeps a connection whose last exchange ended cleanly.

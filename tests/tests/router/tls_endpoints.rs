@@ -121,3 +121,50 @@ fn without_close_notify_the_framing_decides_whether_a_response_is_complete() {
         assert!(!response.is_ok_and(|it| it.status == 200), "{cut:?}");
     }
 }
+
+#[test]
+fn grpc_uses_http2_where_an_endpoint_offers_it_and_ejects_no_other() {
+    for (listen, expected) in [("http2", "HTTP/2.0"), ("", "HTTP/1.1")] {
+        let edge = Edge::with_backend("grpc", 9001).unwrap();
+        let (home, address) = (edge.folder(), edge.port(9001));
+        version_1(home, "back");
+        let upstream = Upstream {
+            tls: Some(format!("{{server_name: back.test, {UNVERIFIED}}}")),
+            ..Upstream::plain("web", &[address])
+        };
+        edge.routes("acme", &route_file("acme", &[upstream], &[(HOST, "web")]))
+            .unwrap();
+        let config = format!(
+            "daemon off; master_process off; pid pid; events {{}} http {{ access_log off; server {{ listen {address} ssl {listen}; \
+             ssl_certificate back.crt; ssl_certificate_key back.key; return 200 $server_protocol; }} }}"
+        );
+        std::fs::write(home.join("nginx.conf"), config).unwrap();
+        let mut nginx = std::process::Command::new("nginx");
+        nginx
+            .args(["-e", "stderr", "-c", "nginx.conf", "-p"])
+            .arg(home);
+        let _nginx = harness::process::Process::start("nginx", nginx, None, home).unwrap();
+        harness::wait::until_true("NGINX", || std::net::TcpStream::connect(address).is_ok())
+            .unwrap();
+        let router = edge.start().unwrap();
+        for (kind, expected) in [
+            ("grpc", expected),
+            ("grpc+proto", expected),
+            ("grpc-web", "HTTP/1.1"),
+        ] {
+            let curl = Tool::new("curl").args(edge.curl(HOST).unwrap()).args([
+                "-XPOST",
+                "-H",
+                &format!("content-type: application/{kind}"),
+                &format!("https://{HOST}/"),
+            ]);
+            assert_eq!(curl.succeed().unwrap(), expected, "{kind}");
+        }
+        assert_eq!(
+            router
+                .metric("router_upstream_endpoint_ejections_total")
+                .unwrap(),
+            0
+        );
+    }
+}
