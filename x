@@ -139,6 +139,8 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
                   Time an order, up to the first kubectl, against `provisioner apply` of the same cluster. Needs root;
                   about a minute for each round (default: 5). Prints the figures of docs/results/broker.md.
 
+  bench policies  Measure what a packet and a change cost with 10, 1,000 and 10,000 NetworkPolicies. Needs root. Prints the
+                  figures of docs/results/network-policies.md.
   bench volumes   Compare pgbench on a volume with a plain directory, and a move with rsync; measure the size of a second
                   backup, and memory. Needs root and 20 GB in TMPDIR; about 10 minutes. Prints the figures of
                   docs/results/volumes.md.
@@ -479,10 +481,18 @@ bench() {
         encryption) shift; bench_in_namespaces encryption "$NEEDS_EDGE $NEEDS_ENCRYPTION" "$@" ;;
         registry) shift; bench_beside registry release "$NEEDS_ETCD" "$@" ;;
         broker) shift; demo_cluster broker-timing "$@" ;;
+        policies) bench_policies ;;
         volumes) bench_volumes ;;
         fleet) bench_fleet ;;
-        *) wrong "bench: choose router, nodeguard, encryption, registry, volumes, broker or fleet" ;;
+        *) wrong "bench: choose router, nodeguard, encryption, policies, registry, volumes, broker or fleet" ;;
     esac
+}
+
+bench_policies() {
+    prepare_cluster kubernetes
+    build_shipped
+    export GATEHOUSE_NODEGUARD="$target/release/nodeguard"
+    exec_as_root "$target/debug/demo" policy-timing
 }
 
 bench_volumes() {

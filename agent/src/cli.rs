@@ -10,6 +10,7 @@ use daemon::logging::{self, LogFormat};
 use crate::balance::{self, BalanceArgs};
 use crate::binary;
 use crate::host;
+use crate::oidc;
 use crate::storage::controller::{self, ControllerArgs};
 use crate::storage::jobs;
 use crate::wireguard;
@@ -40,6 +41,13 @@ pub enum Command {
     /// Maintain the WireGuard tunnels between this host and the other nodes
     #[command(hide = true)]
     Wireguard,
+    /// Fetch the OIDC provider's keys for this master's API server
+    #[command(hide = true)]
+    OidcRelay {
+        /// Fetch them once, and print the error if that fails
+        #[arg(long)]
+        check: bool,
+    },
     /// Provide this worker's persistent volumes
     #[command(hide = true)]
     StorageController(ControllerArgs),
@@ -62,6 +70,8 @@ impl Command {
             Self::StorageController(args) => {
                 ("storage-controller", with_logging(|| controller::run(args)))
             }
+            Self::OidcRelay { check: true } => ("oidc-relay", oidc::check()),
+            Self::OidcRelay { check: false } => ("oidc-relay", with_logging(oidc::run)),
             Self::Storage { job } => ("storage", jobs::run(job)),
         };
         match result {

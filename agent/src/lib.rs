@@ -23,6 +23,7 @@ pub mod protocol;
 pub mod host;
 
 mod balance;
+pub mod oidc;
 pub mod storage;
 mod wireguard;
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use plans::{PlansFile, Release, Service, ServicePlan};
-pub use template::Template;
+pub use template::{Template, parse_settings};
 pub use window::Window;
 
 use crate::error::ConfigErrors;

@@ -5,6 +5,8 @@ mod fields;
 mod firewall;
 mod image_pulls;
 mod ingress_config;
+mod oidc;
+pub mod pod_security;
 mod ssh;
 mod version;
 
@@ -17,6 +19,7 @@ pub use edge::{Edge, EdgeRoute};
 pub use firewall::{Firewall, Monitoring, PodEgress};
 pub use image_pulls::ImagePulls;
 pub use ingress_config::IngressConfig;
+pub use oidc::Oidc;
 pub use ssh::Ssh;
 pub(crate) use ssh::SshDefaults;
 pub use version::Version;
@@ -28,6 +31,9 @@ use crate::plans::{Plan, Size};
 use crate::reader;
 use crate::registrar::Credentials;
 use crate::roles::Role;
+
+/// The most entries in `domains`: a tenant's weekly ACME budget by default.
+pub const MAX_DOMAINS: usize = 20;
 
 /// Everything in `cluster.yaml`. Relative paths are resolved against the file's folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +52,12 @@ pub struct ClusterSpec {
     pub networks: Networks,
     /// Names inside and outside.
     pub dns: Dns,
+    /// The tenant's own host names for applications.
+    pub domains: Vec<HostName>,
+    /// Login through the tenant's identity provider.
+    pub oidc: Option<Oidc>,
+    /// The Pod Security level of namespaces without their own. `None` is `privileged`.
+    pub pod_security: Option<&'static str>,
     /// Edge routers, which are let in beside the cluster's nodes.
     pub routers: Vec<Router>,
     /// `listeners` of the routers that have it, by name.
@@ -203,6 +215,8 @@ pub struct Networks {
     pub vxlan_port: u16,
     /// Whether WireGuard encrypts the traffic between nodes. The cluster keeps its setting when absent.
     pub wireguard: Option<bool>,
+    /// Whether NetworkPolicies are enforced. The cluster keeps its setting when absent.
+    pub policies: Option<bool>,
     /// What kube-proxy makes Services and NodePorts of. iptables.
     pub proxy: ProxyMode,
 }
@@ -234,6 +248,8 @@ pub struct Dns {
     pub cluster_domain: HostName,
     /// Where cluster DNS forwards other names to. Empty: the workers' own name servers.
     pub name_servers: Vec<SocketAddr>,
+    /// Where the provisioner looks up the records of `domains`. Empty: the system's name servers.
+    pub public_resolvers: Vec<SocketAddr>,
 }
 
 /// What is installed besides Kubernetes itself.

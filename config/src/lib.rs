@@ -19,6 +19,7 @@ pub mod guard;
 pub mod limits;
 pub mod net;
 pub mod plans;
+pub mod pod_network;
 pub mod pool;
 pub mod ports;
 pub mod reader;

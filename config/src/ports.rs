@@ -38,6 +38,8 @@ pub const FLANNEL_VXLAN: u16 = 8472;
 pub const WIREGUARD: u16 = 51820;
 /// Where masters read a worker's volumes for scheduled backups, by mutual TLS.
 pub const VOLUME_EXPORT: u16 = 10270;
+/// On a master's loopback: the relay from which its API server gets the OIDC provider's keys.
+pub const OIDC_RELAY: u16 = 10271;
 
 /// The isolated ports that routers connect to.
 pub const ROUTED: [u16; 3] = [API_SERVER, INGRESS_HTTP, INGRESS_HTTPS];

@@ -3,6 +3,7 @@
 mod boot;
 mod check;
 mod explain;
+mod network_policy;
 mod reload;
 mod render;
 mod run;
@@ -113,6 +114,7 @@ enum Command {
     /// Show whether this node would pass or drop a packet, and why
     ///
     /// Uses the reference implementation that the nftables and BPF planes are tested against.
+    /// On a worker, it also names the NetworkPolicy that decides a connection from or to a pod.
     Explain(explain::ExplainArgs),
     /// Probe the isolated ports from this machine and compare the result with the policy
     ///
@@ -133,6 +135,9 @@ enum Command {
     /// This is the only way to reopen the isolated ports. Stop the daemon first. The saved policy is
     /// kept, so the boot unit enforces it again at the next boot.
     Teardown(teardown::TeardownArgs),
+    /// Enforce Kubernetes NetworkPolicies for the pods of this node
+    #[command(subcommand)]
+    NetworkPolicy(network_policy::Command),
     #[command(flatten)]
     Documents(Documents),
 }
@@ -163,6 +168,7 @@ pub fn main(version: &'static str) -> ExitCode {
         Command::Reload(args) => reload::reload(&args),
         Command::Confirm(args) => reload::confirm(&args),
         Command::Teardown(args) => teardown::teardown(&args),
+        Command::NetworkPolicy(command) => network_policy::run(&command),
         Command::Documents(args) => args.write::<Cli>().map(|()| OK).map_err(Into::into),
     };
     match result {

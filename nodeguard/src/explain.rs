@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde::Serialize;
 
+use crate::network_policy::Ruling;
 use crate::policy::Policy;
 use crate::policy::inbound::Link;
 use crate::protocol::IpProtocol;
@@ -65,6 +66,9 @@ pub struct Explanation {
     pub steps: Vec<Step>,
     /// What would become of it if a Service on this node had turned it towards this destination.
     pub by_service: Step,
+    /// What NetworkPolicies say, for each end that is a pod.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub network_policy: Vec<Ruling>,
 }
 
 /// Explains. `own` are this node's addresses.
@@ -115,6 +119,7 @@ pub fn explain(policy: &Policy, own: &BTreeSet<IpAddr>, question: Question) -> E
         steps.push(step(next));
     }
     Explanation {
+        network_policy: Vec::new(),
         question,
         passes: steps
             .iter()
@@ -170,6 +175,9 @@ impl Explanation {
                 step.stage,
                 because(&step.verdict)
             );
+        }
+        for it in &self.network_policy {
+            let _ = writeln!(out, "  {:<10} {}: {}", it.direction, it.pod, it.reason);
         }
         if self.passes {
             let step = &self.by_service;

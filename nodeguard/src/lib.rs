@@ -8,6 +8,7 @@
 pub mod protocol;
 
 pub mod deadline;
+pub mod decision;
 pub mod devices;
 pub mod lock;
 pub mod policy;
@@ -21,6 +22,8 @@ pub mod safeguard;
 pub mod state;
 pub mod status;
 pub mod verdict;
+
+pub mod network_policy;
 
 pub mod audit;
 pub mod bpf;

@@ -19,6 +19,7 @@ mod message;
 mod monitor;
 mod netlink;
 mod picture;
+pub mod pod_table;
 mod reply;
 pub mod sample;
 mod seen;

@@ -4,6 +4,7 @@
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
 pub(crate) mod cancel;
+pub(crate) mod dns;
 
 pub(crate) mod edge;
 pub(crate) mod inventory;

@@ -10,6 +10,7 @@ pub(crate) mod guard;
 pub(crate) mod ingress;
 pub(crate) mod mutual_tls;
 pub(crate) mod network;
+pub(crate) mod network_policy;
 pub(crate) mod nodes;
 pub(crate) mod peer_lists;
 pub(crate) mod record;

@@ -242,9 +242,13 @@ impl Client {
 
     /// Whether a certificate of the registry's router covers a host rule; `None` if it does not say.
     pub async fn has_certificate(&self, host: &str) -> Option<bool> {
+        Some(self.coverage(host).await.ok()?.has_certificate)
+    }
+
+    /// The state of a host's certificate on this router.
+    pub async fn coverage(&self, host: &str) -> Result<HostCoverage, ClientError> {
         let question = plain(Method::GET, format!("/v1/hosts/{}", encoded(host)));
-        let coverage: Result<HostCoverage, _> = self.json(question, MAX_ANSWER, DEADLINE).await;
-        coverage.ok().map(|coverage| coverage.has_certificate)
+        self.json(question, MAX_ANSWER, DEADLINE).await
     }
 
     /// The CA of the routers' client certificates for a tenant. A registry without mutual TLS responds with 404.

@@ -403,6 +403,9 @@ pub struct HostCoverage {
     pub host: String,
     /// Whether a certificate covers it.
     pub has_certificate: bool,
+    /// For operators: why ACME has not issued or renewed the certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// Whether the registry accepts changes.

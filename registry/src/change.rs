@@ -55,6 +55,11 @@ pub trait FileNames: Send + Sync {
 
     /// Whether visitors of a name, or of some that a star may stand for, can be served at all.
     fn has_certificate(&self, host: &HostMatch) -> bool;
+
+    /// Why the last attempt to obtain a certificate for a name failed, or what delays the next.
+    fn certificate_error(&self, _host: &str) -> Option<String> {
+        None
+    }
 }
 
 /// What a decision comes to.

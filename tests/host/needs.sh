@@ -38,6 +38,8 @@ packages_for() {
     for need; do
         case $need in
             nextest | seaweedfs | kubernetes*) echo "$NEEDS_CONDA" ;;
+            glewlwyd) echo 'sqlite3:sqlite3 libcbor0.8:/usr/lib/*/libcbor.so.0.8 libconfig9:/usr/lib/*/libconfig.so.9' \
+                'libhoel1.4:/usr/lib/*/libhoel.so.1.4 libiddawc1.1:/usr/lib/*/libiddawc.so.1.1 liboath0:/usr/lib/*/liboath.so.0' ;;
             postgres) echo 'libpq5:/usr/lib/*/libpq.so.5 libxml2:/usr/lib/*/libxml2.so.2 libreadline8:/usr/lib/*/libreadline.so.8' ;;
             edge) echo "$NEEDS_EDGE faketime:faketime" ;;
             etcd) echo "$NEEDS_ETCD" ;;
@@ -63,7 +65,8 @@ download() {
             qemu) qemu_root ;;
             parts) build_parts ;;
             promtool) fetch_promtool ;;
-            postgres) fetch_postgres ;;
+            postgres) fetch_packages postgres-15 postgresql-15 postgresql-client-15 ;;
+            glewlwyd) fetch_packages glewlwyd glewlwyd glewlwyd-common ;;
             seaweedfs)
                 conda_forge "$cache/seaweedfs-4.18" 1 bin \
                     linux-64/seaweedfs-4.18-hfc2019e_0.conda:9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288 ;;
@@ -139,14 +142,15 @@ fetch_promtool() (
     dpkg-deb --fsys-tarfile prometheus_*.deb | tar --extract ./usr/bin/promtool && mv usr/bin/promtool "$target"
 )
 
-# Likewise.
-fetch_postgres() (
-    postgres=$cache/postgres-15
-    mkdir -p "$cache" && exec 5>"$postgres.lock" && flock 5 || return
-    [ ! -d "$postgres" ] || return 0
-    cd "$scratch" && apt-get -q download postgresql-15 postgresql-client-15 || return
-    for package in postgresql-*.deb; do dpkg-deb -x "$package" "$postgres.partial" || return; done
-    mv "$postgres.partial" "$postgres"
+# fetch_packages DIRECTORY PACKAGE...: likewise.
+fetch_packages() (
+    unpacked=$cache/$1
+    shift
+    mkdir -p "$cache" && exec 5>"$unpacked.lock" && flock 5 || return
+    [ ! -d "$unpacked" ] || return 0
+    cd "$scratch" && apt-get -q download "$@" || return
+    for package; do dpkg-deb -x "$package"_*.deb "$unpacked.partial" || return; done
+    mv "$unpacked.partial" "$unpacked"
 )
 
 # python_tool NAME: with every version and hash pinned. A copy of the list marks it as finished. Some leave files in TMPDIR.

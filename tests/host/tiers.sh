@@ -116,6 +116,7 @@ long_tier() {
             changes) all="$all $CLUSTER kubernetes-previous" ;;
             volumes) all="$all $CLUSTER seaweedfs" ;;
             database) all="$all $CLUSTER kubernetes-previous postgres" ;;
+            self_service) all="$all $CLUSTER pebble:pebble glewlwyd" ;;
             broker_volumes) all="$all $CLUSTER postgres seaweedfs" ;;
             takeover) all="$all $CLUSTER first-release" ;;
             grows | isolation) all="$all $CLUSTER $WIREGUARD" ;;

@@ -4,6 +4,7 @@ pub mod flood;
 pub mod isolation;
 pub mod knock;
 pub mod nftables;
+pub mod pod_network;
 pub mod real_host;
 pub mod worker;
 

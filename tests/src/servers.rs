@@ -2,6 +2,7 @@
 
 pub mod backend;
 pub mod etcd;
+pub mod glewlwyd;
 pub mod http2;
 pub mod keepalived;
 pub mod nginx;

@@ -94,7 +94,7 @@ pub(crate) fn status(url: &str, host: &str, limit: Duration) -> Result<String> {
     })
 }
 
-fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
+pub(crate) fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build()?.block_on(future)
 }

@@ -1,7 +1,9 @@
 //! The response to `GET /v2/catalog`.
 
 use config::broker::{PlansFile, Release, ServicePlan};
+use config::cluster::MAX_DOMAINS;
 use config::plans::Plan;
+use config::route::AddressList;
 use serde_json::{Value, json};
 
 use crate::model::parameters::MAX_CLAIMS;
@@ -31,12 +33,28 @@ pub(crate) fn maintenance_info(release: &Release) -> Value {
 }
 
 fn plan(plan: &ServicePlan, plans: &PlansFile) -> Value {
+    let text = json!({"type": "string"});
+    let list = |description: &str, most: usize| json!({"description": description, "type": "array", "items": text, "maxItems": most});
     let mut update = json!({
         "size": {
             "description": "Size of the hosts that run pods",
             "type": "string",
             "enum": plan.sizes,
             "default": plan.sizes.first(),
+        },
+        "domains": list("Your own host names for applications", MAX_DOMAINS),
+        "api_allow": list("Address ranges that may reach the API", AddressList::MAX_RANGES),
+        "apps_allow": list("Address ranges that may reach applications", AddressList::MAX_RANGES),
+        "pod_security": {
+            "description": "Pod Security level of namespaces that set none",
+            "type": "string",
+            "enum": ["privileged", "baseline", "restricted"],
+        },
+        "oidc": {
+            "description": "Login with OpenID Connect: needs issuer and client_id",
+            "type": "object",
+            "properties": {"issuer": text, "client_id": text, "username_claim": text, "groups_claim": text, "ca": text},
+            "additionalProperties": false,
         },
         "maintenance_window": {
             "description": "When upgrades and disruptive repairs may start, in UTC: Sat,Sun 22:00-04:00",

@@ -138,6 +138,7 @@ pub(super) async fn last_operation(
         description.extend(
             notices::of_data(&cluster, clock::now())
                 .iter()
+                .chain(notices::of_domains(&cluster))
                 .map(|it| format!("; {it}")),
         );
     }

@@ -49,6 +49,8 @@ pub(crate) fn create(
     now: Millis,
 ) -> Result<Cluster, Rejection> {
     let parameters = order.parameters.or(&Parameters::default());
+    let plan = plan(plans, &order.plan_id)?;
+    parameters.settings.check(&plans.cluster, &plan.cluster)?;
     Ok(Cluster {
         name,
         account: order.account.clone(),
@@ -59,7 +61,7 @@ pub(crate) fn create(
         former_instance_id: None,
         restore_from: None,
         phase: Phase::Creating,
-        shape: shape(plan(plans, &order.plan_id)?, parameters)?,
+        shape: shape(plan, parameters)?,
         previous_shape: None,
         initial_settings: plans.cluster.clone(),
         settings: None,
@@ -125,7 +127,12 @@ pub(crate) fn update(
     {
         // This works for a plan that is no longer offered.
         true => cluster.shape.clone(),
-        false => reshape(&cluster.shape, plan(plans, plan_id)?, &change.parameters)?,
+        false => reshape(
+            &cluster.shape,
+            plans,
+            plan(plans, plan_id)?,
+            &change.parameters,
+        )?,
     };
     let (latest, claims) = (plans.latest(), &change.parameters.accept_data_loss);
     let is_behind = cluster.release.version < latest.version
@@ -293,7 +300,12 @@ fn shape(plan: &ServicePlan, parameters: Parameters) -> Result<Shape, Rejection>
     })
 }
 
-fn reshape(old: &Shape, plan: &ServicePlan, parameters: &Parameters) -> Result<Shape, Rejection> {
+fn reshape(
+    old: &Shape,
+    plans: &PlansFile,
+    plan: &ServicePlan,
+    parameters: &Parameters,
+) -> Result<Shape, Rejection> {
     if plan.topology != old.topology {
         return Err(Rejection::Unprocessable(format!(
             "a {} cluster cannot move to the {} plan {}: order a new cluster",
@@ -301,6 +313,13 @@ fn reshape(old: &Shape, plan: &ServicePlan, parameters: &Parameters) -> Result<S
         )));
     }
     let mut new = shape(plan, parameters.or(&old.parameters))?;
+    // An earlier choice that the operator has restricted since does not block an unrelated update.
+    let chosen = if plan.id == old.plan_id {
+        parameters
+    } else {
+        &new.parameters
+    };
+    chosen.settings.check(&plans.cluster, &plan.cluster)?;
     // The plan's defaults may have changed since the order. Only what the tenant asks for changes the hosts.
     if plan.id == old.plan_id {
         new.workers = parameters.workers.unwrap_or(old.workers);

@@ -25,6 +25,7 @@ pub(crate) fn target(
 ) -> Target {
     let file = |masters: &[&Slot], workers: &[&Slot]| {
         let mut file = Value::Object(settings(shared, &cluster.initial_settings, &shape.settings));
+        shape.parameters.settings.apply(&mut file);
         file["name"] = json!(cluster.name);
         file["plan"] = json!(shape.topology);
         file["version"] = json!(release.kubernetes);
@@ -123,13 +124,15 @@ fn settings(shared: &Template, initial: &Template, of_plan: &Template) -> Templa
             _ => keep(&mut settings, field, initial.get(field)),
         };
     }
-    // The one network setting that a running cluster can change.
-    let wireguard = shared.get("networks").and_then(|it| it.get("wireguard"));
-    if wireguard.is_some() && !settings.get("networks").is_some_and(Value::is_object) {
-        settings.insert("networks".to_owned(), json!({}));
-    }
-    if let Some(Value::Object(networks)) = settings.get_mut("networks") {
-        keep(networks, "wireguard", wireguard);
+    // The network settings that a running cluster can change.
+    for name in ["wireguard", "policies"] {
+        let value = shared.get("networks").and_then(|it| it.get(name));
+        if value.is_some() && !settings.get("networks").is_some_and(Value::is_object) {
+            settings.insert("networks".to_owned(), json!({}));
+        }
+        if let Some(Value::Object(networks)) = settings.get_mut("networks") {
+            keep(networks, name, value);
+        }
     }
     // A plan that exposes a port must not lift the shared restrictions.
     if let (Some(Value::Object(shared)), Some(Value::Object(own))) =

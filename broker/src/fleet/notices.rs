@@ -60,6 +60,17 @@ pub(crate) fn of_data(cluster: &Cluster, now: Millis) -> Vec<String> {
     lost.chain(held).chain(restored).collect()
 }
 
+/// The domains that are not ready.
+pub(crate) fn of_domains(cluster: &Cluster) -> impl Iterator<Item = &String> {
+    let health = cluster
+        .health
+        .iter()
+        .filter(|_| cluster.phase == Phase::Running);
+    health
+        .flat_map(|it| &it.tenant_problems)
+        .filter(|it| it.starts_with("domains: "))
+}
+
 /// The hosts that are down and stay for their volumes.
 pub(crate) fn held(cluster: &Cluster) -> impl Iterator<Item = &Slot> {
     let down = cluster

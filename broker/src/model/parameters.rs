@@ -1,6 +1,7 @@
 //! The `parameters` of orders and bindings.
 
 pub(crate) mod access;
+mod settings;
 
 use config::broker::Window;
 use config::error::quoted;
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 pub use self::access::Access;
+pub use self::settings::TenantSettings;
 use crate::model::rejection::Rejection;
 
 pub(crate) const MAX_CLAIMS: usize = 100;
@@ -38,20 +40,24 @@ pub struct Parameters {
     /// The claims whose volumes this one update may delete.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accept_data_loss: Vec<String>,
+    /// Domains, login and allow lists.
+    #[serde(flatten)]
+    pub settings: TenantSettings,
 }
 
 impl Parameters {
     pub(crate) fn parse(given: &Map<String, Value>) -> Result<Self, Rejection> {
+        let known = [
+            "workers",
+            "size",
+            "maintenance_window",
+            "restore",
+            "backup",
+            "accept_data_loss",
+        ];
         only(
             given,
-            &[
-                "workers",
-                "size",
-                "maintenance_window",
-                "restore",
-                "backup",
-                "accept_data_loss",
-            ],
+            &[&known[..], &settings::FIELDS.map(|it| it.0)].concat(),
         )?;
         let claims: Vec<String> = field(given, "accept_data_loss")
             .map_err(|_| invalid("accept_data_loss", CLAIMS))?
@@ -73,6 +79,7 @@ impl Parameters {
             restore: field(given, "restore")?,
             backup: field(given, "backup")?,
             accept_data_loss: claims,
+            settings: TenantSettings::of(given),
         })
     }
 
@@ -82,6 +89,7 @@ impl Parameters {
             workers: self.workers.or(earlier.workers),
             size: self.size.or(earlier.size),
             maintenance_window: self.maintenance_window.or(earlier.maintenance_window),
+            settings: self.settings.or(&earlier.settings),
             ..Self::default()
         }
     }

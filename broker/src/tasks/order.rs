@@ -58,6 +58,7 @@ fn create(session: &Session<'_>) -> Result<(), Failure> {
         false => "Restoring the cluster",
     };
     converge::reconcile(session, title)?;
+    check_domains(session)?;
     let at = session.at();
     let check_at = schedule::first_check(at.config, at.now);
     let recorded = session.update(|it| {
@@ -69,6 +70,21 @@ fn create(session: &Session<'_>) -> Result<(), Failure> {
     recorded.map(drop)
 }
 
+/// A platform keeps only an operation's last message, so that one must name the DNS records to create.
+fn check_domains(session: &Session<'_>) -> Result<(), Failure> {
+    if session
+        .cluster()
+        .shape
+        .parameters
+        .settings
+        .0
+        .contains_key("domains")
+    {
+        session.check()?;
+    }
+    Ok(())
+}
+
 fn update(session: &Session<'_>) -> Result<(), Failure> {
     let cluster = session.cluster();
     if cluster
@@ -77,6 +93,7 @@ fn update(session: &Session<'_>) -> Result<(), Failure> {
         .any(|it| !it.has_same_hosts(&cluster.shape))
     {
         converge::reconcile(session, "Updating the cluster")?;
+        check_domains(session)?;
     }
     if let Some(release) = &cluster.target_release {
         converge::upgrade(session, release)?;

@@ -12,11 +12,23 @@ use crate::reader::{Kind, Reader};
 pub type Template = Map<String, Json>;
 
 /// The fields that the broker writes.
-const GENERATED: [&str; 7] = [
-    "name", "plan", "version", "masters", "workers", "bundle", "resize",
+const GENERATED: [&str; 8] = [
+    "name", "plan", "version", "masters", "workers", "bundle", "resize", "domains",
 ];
 /// The fields that a change of plan must not change.
 const SHARED_ONLY: [&str; 5] = ["dns", "routers", "registry", "networks", "runtime"];
+
+/// Parses the settings of one ordered cluster, with placeholders for its name, version and hosts.
+///
+/// # Errors
+/// The first invalid field.
+pub fn parse_settings(settings: &Template) -> Result<ClusterSpec, InvalidValue> {
+    let mut file = TemplateKind::Shared.rest();
+    for (name, value) in settings {
+        file[name] = value.clone();
+    }
+    crate::reader::read_json(&file)
+}
 
 /// Where a template stands.
 #[derive(Clone, Copy, PartialEq, Eq)]

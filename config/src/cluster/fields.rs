@@ -11,19 +11,20 @@ use std::net::IpAddr;
 
 use serde_json::json;
 
-use self::dns::refuse_long_names;
+use self::dns::{refuse_foreign_domains, refuse_long_names};
 use self::hosts::{ReadHost, refuse_counts};
 use self::networks::{ReadNetworks, refuse_addresses_inside};
 use super::edge::RouterEntry;
 use super::ssh::SshDefaults;
 use super::{
-    Backup, ClusterSpec, Components, Dns, Edge, Eviction, Firewall, ImagePulls, IngressConfig,
-    Monitoring, Registry, Resize, Runtime, Version, VolumeBackups, Volumes,
+    Backup, ClusterSpec, Components, Dns, Edge, Eviction, Firewall, ImagePulls, Ingress,
+    IngressConfig, MAX_DOMAINS, Monitoring, Oidc, Registry, Resize, Runtime, Version,
+    VolumeBackups, Volumes,
 };
 use crate::error::InvalidValue;
 use crate::guard::{Protocol, Router};
 use crate::net::IpRange;
-use crate::net::kinds::{LABEL_PATTERN, check_label, label};
+use crate::net::kinds::{LABEL_PATTERN, check_label, host_name, label};
 use crate::net::url::https_url;
 use crate::plans::Plan;
 use crate::ports;
@@ -72,6 +73,9 @@ impl Mapping for ClusterSpec {
             json!({}),
         );
         let dns = f.required("dns", "Public DNS zone and cluster DNS.", mapping::<Dns>());
+        let domains = f.defaulted("domains", "The tenant's own host names for applications. Each is served once a TXT record proves its ownership.", list(placed(host_name())).of_length(0..=MAX_DOMAINS), json!([]));
+        let oidc = f.optional("oidc", "Login to the API with OpenID Connect. Requires Kubernetes 1.30 or newer. Default: none.", mapping::<Oidc>());
+        let pod_security = f.defaulted("pod_security", "The Pod Security level of namespaces that set none. Requires Kubernetes 1.25 or newer.", choice(&[("privileged", None), ("baseline", Some("baseline")), ("restricted", Some("restricted"))]), json!("privileged"));
         let routers = f.required(
             "routers",
             "The edge routers, at least one. They may reach the API servers and the ingress.",
@@ -264,6 +268,39 @@ impl Mapping for ClusterSpec {
                 f.refuse("firewall", reason.help("leave that port out"));
             }
         }
+        if let (Some(domains), Some(dns)) = (&domains, &dns) {
+            refuse_twice(f, domains, "this name", Clone::clone);
+            refuse_foreign_domains(f, domains, dns);
+        }
+        if let Some(components) = components {
+            let has_routes = components.registrar
+                && components.ingress != Ingress::Off
+                && registry != Some(None);
+            for (field, conflicts, reason) in [
+                (
+                    "domains",
+                    !has_routes && domains.as_ref().is_some_and(|it| !it.is_empty()),
+                    "requires `registry`, `components.registrar` and `components.ingress`",
+                ),
+                (
+                    "networks",
+                    !components.nodeguard
+                        && networks
+                            .as_ref()
+                            .is_some_and(|it| it.policies == Some(true)),
+                    "`policies` requires `components.nodeguard`",
+                ),
+                (
+                    "pod_security",
+                    components.linkerd && pod_security.flatten().is_some(),
+                    "must be `privileged` with Linkerd, whose pods need NET_ADMIN; label single namespaces instead",
+                ),
+            ] {
+                if conflicts {
+                    f.refuse(field, InvalidValue::new(reason));
+                }
+            }
+        }
         let ssh = ssh?;
         let host = |read: ReadHost| read.with(&ssh);
         Some(Self {
@@ -274,6 +311,9 @@ impl Mapping for ClusterSpec {
             workers: workers?.into_iter().map(host).collect(),
             networks: networks?.into(),
             dns: dns?,
+            domains: values(domains?),
+            oidc: oidc?,
+            pod_security: pod_security?,
             router_listeners: routers
                 .iter()
                 .flatten()

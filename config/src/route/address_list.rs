@@ -58,7 +58,8 @@ impl AddressList {
     }
 
     /// The addresses that are in all of `lists`; perhaps none.
-    pub(super) fn intersection(lists: &[&Self]) -> Self {
+    #[must_use]
+    pub fn intersection(lists: &[&Self]) -> Self {
         let mut ranges = all_ranges(lists);
         ranges.sort();
         // The ranges that contain the current one, itself included: at most one from each list.

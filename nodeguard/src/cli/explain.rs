@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use anyhow::Context as _;
 use clap::Args;
 use config::error::InvalidValue;
 use config::net::parse_ip_address;
@@ -12,6 +13,8 @@ use super::{ConfigArgs, DROPPED, FAILED, OK};
 use crate::devices::Devices;
 use crate::explain::{Context, Question, explain as answer};
 use crate::load::load;
+use crate::network_policy::controller::Directory;
+use crate::network_policy::{Connection, Snapshot, judge};
 use crate::policy::Policy;
 use crate::policy::inbound::{Link, within};
 use crate::protocol::IpProtocol;
@@ -19,12 +22,12 @@ use crate::routes::Routes;
 
 #[derive(Debug, Args)]
 pub(super) struct ExplainArgs {
-    /// Source IP address
-    #[arg(value_parser = address)]
-    source: IpAddr,
-    /// Destination IP address
-    #[arg(value_parser = address)]
-    destination: IpAddr,
+    /// Source IP address, or a pod as NAMESPACE/NAME
+    #[arg(value_parser = end)]
+    source: End,
+    /// Destination IP address, or a pod as NAMESPACE/NAME
+    #[arg(value_parser = end)]
+    destination: End,
     /// Destination port, or ICMP type; 0 for other protocols
     port: u16,
     /// Protocol: tcp, udp, sctp, icmp, icmpv6, or any IP protocol number
@@ -50,9 +53,38 @@ pub(super) struct ExplainArgs {
     exit_code: bool,
 }
 
+#[derive(Clone, Debug)]
+enum End {
+    Address(IpAddr),
+    Pod(String),
+}
+
 /// Keeps a mapped IPv4 address as it is, because a packet can have one.
-fn address(text: &str) -> Result<IpAddr, InvalidValue> {
-    text.parse().or_else(|_| parse_ip_address(text))
+fn end(text: &str) -> Result<End, InvalidValue> {
+    match text.split_once('/') {
+        Some((namespace, _)) if !namespace.contains(['.', ':']) => Ok(End::Pod(text.to_owned())),
+        _ => text
+            .parse()
+            .or_else(|_| parse_ip_address(text))
+            .map(End::Address),
+    }
+}
+
+impl End {
+    fn address(&self, snapshot: Option<&Snapshot>) -> anyhow::Result<IpAddr> {
+        match self {
+            Self::Address(address) => Ok(address.to_canonical()),
+            Self::Pod(name) => {
+                let snapshot = snapshot.context("this node enforces no NetworkPolicies, so it knows no pods: use IP addresses, or run this on a worker")?;
+                Ok(snapshot
+                    .address_of(name)
+                    .with_context(|| {
+                        format!("the pod {name} does not exist, or has no address of its own")
+                    })?
+                    .into())
+            }
+        }
+    }
 }
 
 pub(super) fn explain(args: &ExplainArgs) -> anyhow::Result<u8> {
@@ -64,7 +96,16 @@ pub(super) fn explain(args: &ExplainArgs) -> anyhow::Result<u8> {
         }
     };
     let policy = loaded.policy();
-    let (source, destination) = (args.source.to_canonical(), args.destination.to_canonical());
+    let is_pod =
+        |end: &End| !matches!(end, End::Address(it) if !within(&policy.pods, it.to_canonical()));
+    let snapshot = match is_pod(&args.source) || is_pod(&args.destination) {
+        true => Directory::beside(&loaded.config.runtime).snapshot()?,
+        false => None,
+    };
+    let (source, destination) = (
+        args.source.address(snapshot.as_ref())?,
+        args.destination.address(snapshot.as_ref())?,
+    );
     let mut context = Context {
         link: link(&policy, args.device.as_deref(), source),
         reply: args.reply,
@@ -87,7 +128,40 @@ pub(super) fn explain(args: &ExplainArgs) -> anyhow::Result<u8> {
         by_another_device: args.by_another_device,
         context,
     };
-    let explanation = answer(&policy, &own, question);
+    let mut explanation = answer(&policy, &own, question);
+    let involves_node = own.contains(&source) || own.contains(&destination);
+    if let (Some(snapshot), IpAddr::V4(source), IpAddr::V4(destination), false) =
+        (&snapshot, source, destination, args.reply)
+    {
+        let is_service = policy
+            .inbound
+            .as_ref()
+            .is_some_and(|it| within(&it.services, destination.into()));
+        anyhow::ensure!(
+            !is_service,
+            "{destination} is a Service, and NetworkPolicies apply to the address behind it: name one of its pods and the target port"
+        );
+        let mut rulings = judge(
+            snapshot,
+            Connection {
+                source,
+                destination,
+                protocol: args.protocol.0,
+                port: args.port,
+            },
+        );
+        for ruling in rulings
+            .iter_mut()
+            .filter(|it| involves_node && it.node == policy.node)
+        {
+            (ruling.allowed, ruling.reason) = (
+                true,
+                "a pod and its node always reach each other".to_owned(),
+            );
+        }
+        explanation.passes &= rulings.iter().all(|it| it.allowed);
+        explanation.network_policy = rulings;
+    }
     if args.json {
         let json = serde_json::to_string_pretty(&explanation)?;
         output::print(&format!("{json}\n"))?;

@@ -12,14 +12,11 @@ use crate::protocol::IpProtocol;
 use crate::ruleset::{Family, Field, Match, Rule, Verdict};
 
 /// The first register, of 16 bytes (`NFT_REG_1`). Register 0 holds the verdict.
-const FIRST: u32 = 1;
+pub(super) const FIRST: u32 = 1;
 
 /// Writes the expressions of a rule as items of a list.
 pub(super) fn write(writer: &mut Writer, rule: &Rule) {
-    let mut program = Program {
-        writer,
-        family: None,
-    };
+    let mut program = Program::new(writer);
     for condition in &rule.matches {
         program.condition(condition);
     }
@@ -47,14 +44,21 @@ pub(super) fn write(writer: &mut Writer, rule: &Rule) {
     }
 }
 
-struct Program<'a> {
+pub(super) struct Program<'a> {
     writer: &'a mut Writer,
     /// The family that the packet is known to have from here on.
     family: Option<u8>,
 }
 
-impl Program<'_> {
-    fn push(&mut self, name: &str, fill: impl FnOnce(&mut Writer)) {
+impl<'a> Program<'a> {
+    pub(super) fn new(writer: &'a mut Writer) -> Self {
+        Self {
+            writer,
+            family: None,
+        }
+    }
+
+    pub(super) fn push(&mut self, name: &str, fill: impl FnOnce(&mut Writer)) {
         self.writer.nest(element::ITEM, |item| {
             item.text(nft::NAME, name);
             item.nest(nft::DATA, fill);
@@ -139,7 +143,7 @@ impl Program<'_> {
         self.equals(value);
     }
 
-    fn ct_bit(&mut self, key: u32, bit: u32) {
+    pub(super) fn ct_bit(&mut self, key: u32, bit: u32) {
         self.ct(key);
         self.mask(&bit.to_ne_bytes());
         self.differs(&0_u32.to_ne_bytes());
@@ -203,7 +207,7 @@ impl Program<'_> {
     }
 
     /// Fields side by side in the registers, as a set's key has them.
-    fn load_all(&mut self, fields: &[Field]) {
+    pub(super) fn load_all(&mut self, fields: &[Field]) {
         let places: Vec<Place> = fields.iter().map(|field| place(*field)).collect();
         for family in places.iter().filter_map(|place| place.family) {
             self.require(family);
@@ -236,7 +240,7 @@ impl Program<'_> {
         }
     }
 
-    fn meta(&mut self, key: u32, register: u32) {
+    pub(super) fn meta(&mut self, key: u32, register: u32) {
         self.push("meta", |data| {
             data.number(nft::META_DREG, register);
             data.number(nft::META_KEY, key);
@@ -257,7 +261,7 @@ impl Program<'_> {
         });
     }
 
-    fn equals(&mut self, value: &[u8]) {
+    pub(super) fn equals(&mut self, value: &[u8]) {
         self.compare(nft::CMP_EQ, value);
     }
 
@@ -265,7 +269,7 @@ impl Program<'_> {
         self.compare(nft::CMP_NEQ, value);
     }
 
-    fn compare(&mut self, operator: u32, value: &[u8]) {
+    pub(super) fn compare(&mut self, operator: u32, value: &[u8]) {
         self.push("cmp", |data| {
             data.number(nft::CMP_SREG, FIRST);
             data.number(nft::CMP_OP, operator);

@@ -309,7 +309,7 @@ impl Nft {
 }
 
 /// Whether the kernel takes both flags. Kernels refuse flags that they do not know.
-fn knows_persist(channel: &mut Channel) -> Result<bool, NftError> {
+pub(super) fn knows_persist(channel: &mut Channel) -> Result<bool, NftError> {
     match channel.transact(&netlink::probe(), Mode::Rehearse) {
         Ok(()) => Ok(true),
         Err(NftError::Refused { error, .. })

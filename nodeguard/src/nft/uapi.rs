@@ -57,6 +57,7 @@ pub(super) mod message {
     pub(crate) const DELRULE: u8 = 8;
     pub(crate) const NEWSET: u8 = 9;
     pub(crate) const GETSET: u8 = 10;
+    pub(crate) const DELSET: u8 = 11;
     pub(crate) const NEWSETELEM: u8 = 12;
     pub(crate) const GETSETELEM: u8 = 13;
     pub(crate) const DELSETELEM: u8 = 14;
@@ -119,6 +120,7 @@ pub(super) mod set {
     pub(crate) const FLAGS: u16 = 3;
     pub(crate) const KEY_TYPE: u16 = 4;
     pub(crate) const KEY_LEN: u16 = 5;
+    pub(crate) const DATA_TYPE: u16 = 6;
     pub(crate) const DESCRIPTION: u16 = 9;
     pub(crate) const ID: u16 = 10;
     pub(crate) const TIMEOUT: u16 = 11;
@@ -126,6 +128,10 @@ pub(super) mod set {
     pub(crate) const EXPR: u16 = 17;
     pub(crate) const EXPRESSIONS: u16 = 18;
     pub(crate) const F_INTERVAL: u32 = 0x4;
+    pub(crate) const F_CONSTANT: u32 = 0x2;
+    pub(crate) const F_MAP: u32 = 0x8;
+    /// `NFT_DATA_VERDICT`.
+    pub(crate) const VERDICTS: u32 = 0xffff_ff00;
     pub(crate) const F_TIMEOUT: u32 = 0x10;
     /// `NFT_SET_EVAL`: rules add to it.
     pub(crate) const F_DYNAMIC: u32 = 0x20;
@@ -148,6 +154,7 @@ pub(super) mod element {
     /// `NFTA_LIST_ELEM`.
     pub(crate) const ITEM: u16 = 1;
     pub(crate) const KEY: u16 = 1;
+    pub(crate) const DATA: u16 = 2;
     pub(crate) const FLAGS: u16 = 3;
     pub(crate) const EXPR: u16 = 7;
     pub(crate) const KEY_END: u16 = 10;
@@ -184,6 +191,8 @@ pub(super) mod expression {
     pub(crate) const DROP: u32 = 0;
     pub(crate) const ACCEPT: u32 = 1;
     pub(crate) const GOTO: u32 = 4_u32.wrapping_neg();
+    pub(crate) const JUMP: u32 = 3_u32.wrapping_neg();
+    pub(crate) const RETURN: u32 = 5_u32.wrapping_neg();
 
     pub(crate) const IMMEDIATE_DREG: u16 = 1;
     pub(crate) const IMMEDIATE_DATA: u16 = 2;
@@ -192,6 +201,7 @@ pub(super) mod expression {
     pub(crate) const META_IIF: u32 = 4;
     pub(crate) const META_OIF: u32 = 5;
     pub(crate) const META_IIFNAME: u32 = 6;
+    pub(crate) const META_OIFNAME: u32 = 7;
     pub(crate) const META_IIFTYPE: u32 = 8;
     /// `ARPHRD_ETHER` of `if_arp.h`.
     pub(crate) const ETHERNET: u16 = 1;
@@ -209,6 +219,8 @@ pub(super) mod expression {
     pub(crate) const CMP_DATA: u16 = 3;
     pub(crate) const CMP_EQ: u32 = 0;
     pub(crate) const CMP_NEQ: u32 = 1;
+    pub(crate) const CMP_LTE: u32 = 3;
+    pub(crate) const CMP_GTE: u32 = 5;
     pub(crate) const BITWISE_SREG: u16 = 1;
     pub(crate) const BITWISE_DREG: u16 = 2;
     pub(crate) const BITWISE_LEN: u16 = 3;
@@ -242,6 +254,7 @@ pub(super) mod expression {
     pub(crate) const NAT_MAP_IPS: u32 = 1;
     pub(crate) const LOOKUP_SET: u16 = 1;
     pub(crate) const LOOKUP_SREG: u16 = 2;
+    pub(crate) const LOOKUP_DREG: u16 = 3;
     pub(crate) const DYNSET_SET: u16 = 1;
     pub(crate) const DYNSET_OPERATION: u16 = 3;
     pub(crate) const DYNSET_SREG_KEY: u16 = 4;

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod clients;
+mod grpc;
 mod server;
 
 use std::io::{self, Write as _};

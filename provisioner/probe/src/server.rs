@@ -1,4 +1,4 @@
-//! Echoes UDP datagrams, HTTP request heads, and everything after an upgrade.
+//! Echoes UDP datagrams, HTTP request heads, gRPC streams, and everything after an upgrade.
 
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -37,6 +37,9 @@ fn respond(input: impl Read, mut output: impl Write) -> io::Result<()> {
         if bounded.read_line(&mut head)? == 0 {
             return Ok(());
         }
+    }
+    if head.starts_with("PRI * HTTP/2.0") {
+        return crate::grpc::echo(input, output);
     }
     let head = head.to_ascii_lowercase();
     let header = |name: &str| {

@@ -2,11 +2,14 @@
 
 pub(crate) mod addons;
 pub(crate) mod backups;
+pub(crate) mod domains;
 pub(crate) mod etcd;
 pub(crate) mod ingresses;
 pub(crate) mod isolation;
 pub(crate) mod mutual_tls;
 pub(crate) mod network;
+pub(crate) mod network_policy;
+pub(crate) mod oidc;
 pub(crate) mod routes;
 pub(crate) mod volumes;
 pub(crate) mod webhooks;

@@ -20,6 +20,8 @@ use serde::Serialize;
 use self::fixture::Fixture;
 pub(crate) use self::router::Router;
 use crate::host::site::{self, Site};
+use crate::model::render::addons::metrics_server;
+use crate::model::render::ingress::serves_grpc;
 use crate::model::render::registrar::api_name;
 use crate::model::stack::Stack;
 use crate::model::untrusted;
@@ -109,7 +111,12 @@ fn of_application(fixture: &Fixture<'_>, router: &Router) -> Vec<Check> {
         .stack
         .has_old_binaries
         .then_some("the bundle's node guard is too old for default deny"));
-    let entries: [Entry<'_>; 13] = [
+    let no_policy = (!fixture.stack.network_policy).then_some("`networks.policies` is off");
+    let no_metrics = (!metrics_server::ADDON.is_enabled(spec, fixture.stack))
+        .then_some("`addons.metrics-server` is off, or the bundle lacks it");
+    let no_grpc = no_ingress.or((!serves_grpc(spec, fixture.stack))
+        .then_some("it needs `edge.mutual_tls` and a current ingress controller"));
+    let entries: [Entry<'_>; 16] = [
         ("pod-network", None, &inside::pod_network),
         ("api-to-pod", None, &inside::api_to_pod),
         ("dns", None, &inside::dns),
@@ -123,6 +130,9 @@ fn of_application(fixture: &Fixture<'_>, router: &Router) -> Vec<Check> {
             outside::upload(it, router)
         }),
         ("ingress-tls", no_ingress, &|it| outside::tls(it, router)),
+        ("ingress-grpc", no_grpc, &|it| outside::grpc(it, router)),
+        ("network-policy", no_policy, &inside::network_policy),
+        ("metrics", no_metrics, &inside::metrics),
         ("volume", None, &inside::volume),
         ("mesh", no_mesh, &|it| outside::mesh(it, router)),
         ("guard", no_guard, &guard::closed_ports),

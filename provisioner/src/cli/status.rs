@@ -134,6 +134,19 @@ fn for_people(status: &Status) -> String {
         let summary = format!("{}  certificates {days} days", addon.version);
         section(&mut text, name, &summary, &own(name, &addon.problems));
     }
+    if !status.domains.is_empty() {
+        let ready = status
+            .domains
+            .iter()
+            .filter(|it| it.problem.is_none())
+            .count();
+        section(
+            &mut text,
+            "domains",
+            &format!("{ready} of {} ready", status.domains.len()),
+            &[],
+        );
+    }
     if !status.tenant_problems.is_empty() {
         section(
             &mut text,

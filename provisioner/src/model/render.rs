@@ -19,7 +19,10 @@ mod kubelet;
 mod manifest;
 mod masters;
 pub(crate) mod name_servers;
+pub(crate) mod network_policy;
 pub mod nodeguard;
+mod oidc;
+mod pod_security;
 pub mod registrar;
 pub mod reserved;
 mod scheduler;
@@ -159,6 +162,8 @@ fn component(part: &Part, context: &Context<'_>) -> Component {
     match part.name {
         "nodeguard" => nodeguard::component(context),
         "etcd" => etcd::component(context),
+        "network-policy" => network_policy::component(context),
+        "oidc-relay" => oidc::relay(context),
         "kube-apiserver" => api_server::component(context),
         "admin" => admin::component(),
         "kube-controller-manager" => controller_manager::component(context),

@@ -39,6 +39,12 @@ pub struct Stack {
     pub versions: BTreeMap<String, String>,
     /// Whether the bundle's Gatehouse binaries predate default deny, mutual TLS and WireGuard, and would reject their fields.
     pub has_old_binaries: bool,
+    /// Whether the bundle's node guard can enforce NetworkPolicies.
+    pub supports_network_policy: bool,
+    /// Whether it does.
+    pub network_policy: bool,
+    /// The entries of `domains` whose ownership is proven.
+    pub domains: Vec<String>,
 }
 
 impl Stack {
@@ -64,6 +70,9 @@ impl Stack {
             linkerd: spec.components.linkerd,
             versions: versions.clone(),
             has_old_binaries: false,
+            supports_network_policy: true,
+            network_policy: spec.networks.policies == Some(true),
+            domains: Vec::new(),
         };
         let wrong = pairs::wrong(spec, &stack);
         if wrong.is_empty() {
@@ -83,6 +92,7 @@ impl Stack {
             .iter()
             .filter(move |part| part.belongs(spec, self.runtime, role))
             .filter(|part| part.name != "storage" || self.has_storage())
+            .filter(|part| part.name != "network-policy" || self.network_policy)
     }
 
     /// The item that runs the load balancers and the WireGuard daemon: the agent, or `provisioner` in a bundle without one.

@@ -3,6 +3,7 @@
 //! `None` always means unknown: no master responded, or its output cannot be parsed. It must never be treated as empty.
 
 pub(crate) mod addons;
+pub(crate) mod domains;
 pub(crate) mod etcd;
 pub(crate) mod isolation;
 pub(crate) mod mutual_tls;

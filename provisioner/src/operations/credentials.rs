@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::Result;
 use clap::ValueEnum;
 use config::cluster::ClusterSpec;
+use config::cluster::pod_security;
 use config::net;
 use daemon::timestamp::rfc3339_seconds;
 
@@ -99,6 +100,12 @@ pub fn create(
         .as_deref()
         .map_or(Ok(()), check_label)
         .map_err(invalid("namespace"))?;
+    if let Some(reason) = spec.pod_security.and(pod_security::bypass(
+        access.role.name(),
+        access.namespace.as_deref(),
+    )) {
+        return Err(Error::Invalid(reason));
+    }
     let router_ca =
         router_ca.map(|it| kubeconfig::router_ca(it.as_bytes(), "the router's CA bundle"));
     let router_ca = router_ca.transpose().map_err(Error::invalid)?;

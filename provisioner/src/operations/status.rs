@@ -14,6 +14,7 @@ use crate::model::error::Error;
 use crate::model::plan::{Seen, View, names};
 use crate::model::render;
 use crate::model::state::ClusterState;
+use crate::model::state::domains::Domain;
 use crate::model::untrusted;
 use crate::planning::survey::Wanted;
 
@@ -55,6 +56,8 @@ pub struct Status {
     pub(crate) backups: Option<health::backups::Report>,
     pub(crate) volumes: health::volumes::Report,
     pub(crate) hosts: Vec<HostStatus>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) domains: Vec<Domain>,
     pub(crate) isolation: health::isolation::Report,
     pub(crate) network: Checked,
     pub(crate) addons: Checked,
@@ -252,6 +255,7 @@ pub fn status(
         backups,
         volumes: health::volumes::Report::of(&view, &mut of_tenant),
         hosts,
+        domains: health::domains::checked(&site, &view, &found.domains),
         isolation: health::isolation::Report::of(&view),
         network,
         addons,
@@ -260,6 +264,8 @@ pub fn status(
         installed,
     };
     status.notices.extend(health::mutual_tls::notices(&view));
+    status.notices.extend(health::network_policy::notice(&view));
+    of_tenant.extend(health::network_policy::of_tenant(&view));
     status.notices.extend(status.isolation.notices(&view));
     status.notices.extend_from_slice(&status.volumes.notices);
     status.notices.extend((!view.stack.has_storage()).then(|| {
@@ -275,11 +281,22 @@ pub fn status(
     let apps = render::registrar::apps_pattern(view.spec);
     status.tenant_problems =
         status.lines(|it| of_tenant.contains(it) || has_broken_ingress && it.contains(&apps));
+    status.tenant_problems.extend(
+        status
+            .domains
+            .iter()
+            .filter_map(Domain::message)
+            .map(|it| line("domains", &it)),
+    );
     if let Some(master) = &view.cluster.api_master {
         let webhooks = health::or_unchecked(health::webhooks::problems(&site, master));
         status
             .tenant_problems
             .extend(webhooks.iter().map(|it| line("webhooks", it)));
+        let oidc = health::or_unchecked(health::oidc::problems(&site, master, view.stack));
+        status
+            .tenant_problems
+            .extend(oidc.iter().map(|it| line("oidc", it)));
     }
     status.platform_healthy = status.platform_problems().is_empty();
     status.healthy = status.problems().is_empty();
@@ -299,6 +316,7 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>) -> HostStatus {
         components.insert(component.name, state.to_owned());
     }
     problems.extend(health::isolation::problems(view, seen));
+    problems.extend(health::network_policy::problem(view, seen));
     if seen.role.is_worker() {
         match view.cluster.node(&seen.host.name) {
             Some(node) if node.vacated => {
@@ -349,6 +367,7 @@ mod tests {
     #[test]
     fn json_has_the_standard_and_the_old_keys() {
         let status = Status {
+            domains: Vec::new(),
             healthy: true,
             nodes: BTreeMap::new(),
             pending: None,

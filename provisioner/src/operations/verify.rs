@@ -7,6 +7,9 @@ use crate::checks::verify::{self, Check, Router};
 use crate::host::environment::Environment;
 use crate::host::site::Site;
 use crate::model::error::Error;
+use crate::model::stack::Stack;
+use crate::model::state::mutual_tls;
+use crate::phases::{network_policy, record};
 use crate::planning::survey::Wanted;
 
 /// Options of [`verify`](fn@verify).
@@ -31,5 +34,23 @@ pub fn verify(
     let (mut site, unreachable) = Site::reach(&wanted.spec, None, environment)?;
     site.lock("verify", false)?;
     environment.notice("Deploying a test application; this takes about a minute.");
-    Ok(verify::run(&site, &wanted.stack, &router, &unreachable))
+    Ok(verify::run(
+        &site,
+        &recorded_stack(wanted, &site),
+        &router,
+        &unreachable,
+    ))
+}
+
+/// The stack with the settings that the masters record. It needs neither the route registry nor a worker.
+fn recorded_stack(wanted: &Wanted, site: &Site<'_>) -> Stack {
+    let records = site.masters().find_map(|it| record::read(site, it)?.ok());
+    let mutual_tls = site.masters().find_map(|it| {
+        serde_json::from_str(&site.run(it, &["cat", mutual_tls::RECORD], "").ok()?).ok()
+    });
+    Stack {
+        network_policy: network_policy::is_enabled(&wanted.spec, &wanted.stack, records.as_ref()),
+        mutual_tls: mutual_tls.unwrap_or_default(),
+        ..wanted.stack.clone()
+    }
 }

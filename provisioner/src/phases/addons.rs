@@ -1,6 +1,7 @@
 //! Applies, repairs and removes the manifests of the [add-ons](crate::model::render::addons).
 
 pub(crate) mod drift;
+mod metrics_certificate;
 
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use crate::model::kube::{self, Workload};
 use crate::model::plan::{Action, Plan, Step, View, names};
 use crate::model::render;
 pub(crate) use crate::model::render::Manifest;
+use crate::model::render::addons::{admission, metrics_server, network_policies};
 use crate::model::render::ingress::template;
 use crate::model::stack;
 use crate::model::state::addons::NOTE;
@@ -23,7 +25,9 @@ use crate::model::state::addons::NOTE;
 const CLASS: &str = "IngressClass";
 
 pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
-    plan_manifests(phase, view, plan, |it| !it.is_ingress());
+    plan_manifests(phase, view, plan, |it| {
+        !it.is_ingress() && ![network_policies::MANIFEST, admission::MANIFEST].contains(&it.name)
+    });
     plan_removals(phase, view, plan);
     volumes::plan_repairs(phase, view, plan);
     // A meshed ingress needs the injector, and follows it.
@@ -34,6 +38,8 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 
 pub(crate) fn plan_ingress(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     plan_manifests(phase, view, plan, Manifest::is_ingress);
+    // They admit what the new controller enforces.
+    plan_manifests(phase, view, plan, |it| it.name == admission::MANIFEST);
     if let Some(first) = view.masters().next() {
         plan.steps
             .extend(ingress::removals(phase, view, &first.host.name));
@@ -56,7 +62,12 @@ fn plan_removals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     }
 }
 
-fn plan_manifests(phase: &Phase, view: &View<'_>, plan: &mut Plan, is_due: fn(&Manifest) -> bool) {
+pub(super) fn plan_manifests(
+    phase: &Phase,
+    view: &View<'_>,
+    plan: &mut Plan,
+    is_due: fn(&Manifest) -> bool,
+) {
     let Some(first) = view.masters().next() else {
         return;
     };
@@ -131,10 +142,25 @@ fn text(manifest: &Manifest) -> String {
 /// If the API server refuses it.
 pub(crate) fn remove(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
     let is_shared = |it: &&Value| it["kind"] == "Namespace" || it["kind"] == CLASS;
-    let own = manifest.objects.iter().filter(|it| !is_shared(it));
-    site.kube()
-        .delete_listed(&kube::list_text(&Vec::from_iter(own.cloned())))?;
+    let mut own = Vec::new();
+    for object in manifest.objects.iter().filter(|it| !is_shared(it)) {
+        if !is_taken_over(site, object)? {
+            own.push(object.clone());
+        }
+    }
+    site.kube().delete_listed(&kube::list_text(&own))?;
     note(site, &key(manifest), &Value::Null)
+}
+
+/// Whether it is an APIService that the tenant has pointed at a server of its own.
+fn is_taken_over(site: &Site<'_>, object: &Value) -> Result<bool> {
+    let live = kube::values("apiservices", &["spec", "service", "name"])
+        .name(object["metadata"]["name"].as_str().unwrap_or_default());
+    Ok(object["kind"] == "APIService"
+        && site
+            .kube()
+            .get(&live)?
+            .is_some_and(|it| object["spec"]["service"]["name"] != it.value))
 }
 
 /// What is noted of a manifest once it was applied.
@@ -200,6 +226,9 @@ pub(crate) fn complete(manifest: &Manifest, bundle: &Bundle) -> Result<Manifest>
 pub(crate) fn run(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
     let mut complete = complete(manifest, site.bundle.context("there is no bundle")?)?;
     volumes::prepare(site, &mut complete.objects)?;
+    if manifest.name == metrics_server::ADDON.name {
+        metrics_certificate::fill(site, &mut complete.objects)?;
+    }
     for class in manifest.objects.iter().filter(|it| it["kind"] == CLASS) {
         replace(site, class)?;
     }

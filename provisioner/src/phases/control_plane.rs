@@ -8,6 +8,15 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let first = plan.steps.len();
     for seen in view.masters() {
         plan.components(phase, view, seen);
+        if view.spec.oidc.is_none() && seen.facts.runs_own(agent::oidc::UNIT) {
+            plan.steps.push(Step::new(
+                phase.name,
+                &seen.host.name,
+                "stop the OIDC relay",
+                "the cluster file has no `oidc` section",
+                Action::Stop(agent::oidc::UNIT),
+            ));
+        }
         if view.spec.backup.is_none() && seen.facts.runs_own(TIMER) {
             let (host, what) = (&seen.host.name, "disable scheduled backups");
             let reason = "the cluster file has no `backup` section; existing backups are kept";

@@ -178,6 +178,14 @@ pub(crate) fn list(view: &View<'_>, besides: &[Record]) -> String {
         hosts,
         kept,
         isolation: view.isolation,
+        network_policy: view.stack.network_policy,
+        domains: view
+            .stack
+            .domains
+            .iter()
+            .chain(view.former_domains())
+            .cloned()
+            .collect(),
     };
     serde_json::to_string_pretty(&records).expect("records are plain values")
 }

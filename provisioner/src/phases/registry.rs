@@ -102,6 +102,18 @@ pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             ));
         }
     }
+    for name in view.former_domains() {
+        let reason = "it is not in `domains`, or its TXT record names another cluster";
+        plan.steps.extend(view.masters().next().map(|it| {
+            step(
+                phase,
+                &it.host.name,
+                &format!("release {name}"),
+                reason,
+                Change::Release(name.clone()),
+            )
+        }));
+    }
     mutual_tls::plan_probe(phase, view, plan);
     mutual_tls::plan_advance(phase, view, plan);
 }
@@ -137,7 +149,10 @@ fn lease(phase: &Phase, view: &View<'_>, held: &Held, plan: &mut Plan) {
     for (pattern, masters) in [
         (registrar::api_name(view.spec), true),
         (registrar::apps_pattern(view.spec), false),
-    ] {
+    ]
+    .into_iter()
+    .chain(view.stack.domains.iter().map(|it| (it.clone(), false)))
+    {
         let belongs = hosts.iter().filter(|(role, _)| match masters {
             true => role.is_master(),
             false => role.is_worker(),
@@ -200,6 +215,13 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             })
             .map(drop)
         }
+        Change::Release(name) => edge
+            .ask(async |client| {
+                client
+                    .delete_zone(tenant, name, &Precondition::None, true)
+                    .await
+            })
+            .map(drop),
         Change::Token => tokens::issue(site, edge, host),
         Change::SwitchToken => tokens::switch(site, edge, host),
         Change::Authorities => {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use agent::storage::jobs::Job;
 
 use super::Phase;
-use super::nodes;
+use super::{network_policy, nodes};
 use crate::model::plan::{Action, Change, Plan, Seen, Step, View, difference};
 use crate::model::render::{images, ingress_certificate};
 use crate::model::stack::Stack;
@@ -26,6 +26,10 @@ pub(crate) fn questions(stack: &Stack) -> BTreeMap<String, Vec<String>> {
 }
 
 pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
+    network_policy::plan(phase, view, plan, plan_hosts);
+}
+
+fn plan_hosts(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     nodes::plan_unlisted(phase, view, plan);
     let node = |seen: &&Seen<'_>| {
         let node = view.cluster.node(&seen.host.name);

@@ -11,8 +11,8 @@ use crate::model::plan::{Phase, Plan, View, isolation};
 use crate::model::render::{self, Context, backup, nodeguard, registrar};
 use crate::model::state;
 use crate::phases::{
-    CLOSING, addons, authorities, bundle, control_plane, etcd, guard, network, nodes, record,
-    registry, sizes, wireguard, workers,
+    CLOSING, addons, authorities, bundle, control_plane, etcd, guard, network, network_policy,
+    nodes, record, registry, sizes, wireguard, workers,
 };
 use crate::planning::preflight;
 
@@ -29,8 +29,8 @@ const BEFORE_ADD_ONS: &[Phase] = &[
     Phase { name: "authorities", about: "distribute the CAs and keys to the masters", parts: &[], plan: authorities::plan },
     Phase { name: "etcd", about: "add and update members, one at a time", parts: &["etcd"], plan: etcd::plan },
     Phase { name: "network", about: "set up the pod network with flannel", parts: &["masters-etcd", "flannel"], plan: network::plan },
-    Phase { name: "control plane", about: "API server, controller manager and scheduler, one master at a time", parts: &["kube-apiserver", "admin", "kube-controller-manager", "kube-scheduler", "backup"], plan: control_plane::plan },
-    Phase { name: "workers", about: "container runtime, kubelet and kube-proxy", parts: &["containerd", "docker", "images", "volumes", "masters", "ingress-certificate", "kubelet", "kube-proxy", "storage"], plan: workers::plan },
+    Phase { name: "control plane", about: "API server, controller manager and scheduler, one master at a time", parts: &["oidc-relay", "kube-apiserver", "admin", "kube-controller-manager", "kube-scheduler", "backup"], plan: control_plane::plan },
+    Phase { name: "workers", about: "container runtime, kubelet and kube-proxy", parts: &["containerd", "docker", "images", "volumes", "masters", "ingress-certificate", "network-policy", "kubelet", "kube-proxy", "storage"], plan: workers::plan },
     Phase { name: "add-ons", about: "cluster DNS and the ingress controller", parts: &[], plan: addons::plan },
 ];
 
@@ -129,7 +129,15 @@ pub(crate) fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> 
             .extend(sysctls.map(|&(name, _)| name.to_owned()));
     }
     // They may be there from when the file asked for them.
-    for unit in [backup::TIMER, nodeguard::UNIT, registrar::UNIT].map(str::to_owned) {
+    for unit in [
+        backup::TIMER,
+        nodeguard::UNIT,
+        registrar::UNIT,
+        render::network_policy::UNIT,
+        agent::oidc::UNIT,
+    ]
+    .map(str::to_owned)
+    {
         if !query.units.contains(&unit) {
             query.units.push(unit);
         }
@@ -143,6 +151,7 @@ pub(crate) fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> 
     files.insert(sizes::path());
     query.commands.extend(state::isolation::queries());
     query.commands.extend(network::questions());
+    query.commands.extend(network_policy::queries(context));
     if context.role.is_worker() {
         query.commands.extend(workers::questions(context.stack));
     }

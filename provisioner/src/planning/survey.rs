@@ -1,5 +1,6 @@
 //! Looks at everything that a plan is made from: the files here, the hosts, the registry.
 
+mod domains;
 mod retry;
 pub(crate) mod sick_workers;
 
@@ -29,9 +30,10 @@ use crate::model::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::model::stack::{self, Stack};
 use crate::model::state;
 use crate::model::state::Record;
+use crate::model::state::domains::Domain;
 use crate::model::state::mutual_tls::{Decision, Routers};
 use crate::model::state::registry::Held;
-use crate::phases::{addons, guard, ingress, volumes};
+use crate::phases::{addons, guard, ingress, network_policy, volumes};
 use crate::planning::planner;
 use crate::planning::preflight;
 
@@ -57,6 +59,7 @@ pub struct Wanted {
 
 /// What is.
 pub(crate) struct Found {
+    pub domains: Vec<Domain>,
     stack: Stack,
     facts: BTreeMap<String, Facts>,
     registry: Option<Held>,
@@ -136,6 +139,13 @@ impl Wanted {
             )
         })?;
         stack.has_old_binaries = bundle.has_old_binaries();
+        stack.supports_network_policy = !bundle.binary_lacks("nodeguard", "NetworkPolicies");
+        if spec.oidc.is_some() && bundle.binary_lacks(stack.agent(), "openid-configuration") {
+            bail!(
+                "the Gatehouse binaries in {} are too old for `oidc`: create a new bundle",
+                place.display()
+            );
+        }
         let items = bundle
             .items()
             .iter()
@@ -238,6 +248,7 @@ impl Wanted {
         // Which of them the cluster has is asked at the same time.
         let any = Stack {
             ingress: stack::ingress::ALL.to_vec(),
+            network_policy: self.spec.components.nodeguard,
             ..self.stack.clone()
         };
         let libraries = preflight::binaries::query(&self.linkage);
@@ -267,12 +278,24 @@ impl Wanted {
             Routers::ask(site),
         );
         stack.mutual_tls.clone_from(&mutual_tls.now);
+        let records = facts
+            .values()
+            .find_map(|it| serde_json::from_str(it.answer(state::records::QUERY)?).ok());
+        stack.network_policy = network_policy::is_enabled(&self.spec, &stack, records.as_ref());
+        let domains = domains::check(site, registry.as_ref(), &facts)?;
+        stack.domains.extend(
+            domains
+                .iter()
+                .filter(|it| it.problem.is_none())
+                .map(|it| it.name.clone()),
+        );
         let missing = self.missing_items(&stack);
         if !missing.is_empty() {
             let missing = missing.join(", ");
             bail!("the bundle lacks {missing}, the cluster's current ingress controller");
         }
         let mut found = Found {
+            domains,
             stack,
             facts,
             registry,
@@ -302,6 +325,18 @@ impl Wanted {
         problems.extend(preflight::obstacles(view, &plan));
         problems.extend(preflight::members::problems(view));
         problems.extend(volumes::problems(view));
+        problems.extend(network_policy::problem(view));
+        problems.extend(
+            found
+                .domains
+                .iter()
+                .filter_map(Domain::message)
+                .map(|what| Problem {
+                    host: "domains".to_owned(),
+                    what,
+                    fatal: false,
+                }),
+        );
         let bytes = |item: &str| self.bundle.item(item).map_or(0, |it| it.bytes);
         problems.extend(preflight::host_problems(view, &plan, &bytes));
 

@@ -34,6 +34,12 @@ pub(super) async fn coverage(
     }
     Ok(Json(HostCoverage {
         has_certificate: api.files.has_certificate(&host),
+        // It may quote the DNS hook.
+        error: caller
+            .tenant()
+            .is_none()
+            .then(|| api.files.certificate_error(&host.to_string()))
+            .flatten(),
         host: host.to_string(),
     }))
 }

@@ -593,4 +593,15 @@ impl FileNames for Control {
     fn has_certificate(&self, host: &HostMatch) -> bool {
         self.published().load().covers_some(host)
     }
+
+    fn certificate_error(&self, host: &str) -> Option<String> {
+        self.metrics
+            .acme
+            .status()
+            .names
+            .iter()
+            .find(|it| it.name == host)?
+            .error
+            .clone()
+    }
 }

@@ -138,7 +138,38 @@ impl Image {
         image.entry.push(CONTROLLER.to_owned());
         let template = include_str!("../bin/ingress/nginx.ingress.tmpl");
         let image = image.file("/nginx.ingress.tmpl", template, 0o644);
-        image.controller(parts, CONTROLLER)?.busybox(parts)
+        image
+            .controller(parts, CONTROLLER)?
+            .with_newer_nginx(parts)
+            .busybox(parts)
+    }
+
+    fn with_newer_nginx(mut self, parts: &Parts) -> Self {
+        let usr = parts.root(Release::Stable).with_file_name("nginx/usr");
+        let libraries = [
+            "c.so.6",
+            "m.so.6",
+            "ssl.so.3",
+            "crypto.so.3",
+            "crypt.so.1",
+            "pcre2-8.so.0",
+            "z.so.1",
+            "zstd.so.1",
+        ]
+        .map(|it| format!("/lib/x86_64-linux-gnu/lib{it}"));
+        let others = [
+            "/usr/sbin/nginx",
+            "/usr/lib/nginx/modules/ngx_stream_module.so",
+            "/lib64/ld-linux-x86-64.so.2",
+        ];
+        for path in libraries.iter().map(String::as_str).chain(others) {
+            self = self.add(
+                path,
+                Content::Copy(usr.join(&path.trim_start_matches("/usr")[1..])),
+                0o755,
+            );
+        }
+        self
     }
 
     fn controller(self, parts: &Parts, path: &str) -> Result<Self> {

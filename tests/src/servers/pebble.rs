@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::address::Claim;
 use crate::ca::{Ca, KeyKind};
 use crate::folder::{self, Folder};
+use crate::hosts::namespace::{Host, Namespace};
 use crate::process::Process;
 use crate::tool::Tool;
 use crate::wait;
@@ -35,6 +36,20 @@ impl Pebble {
     /// # Errors
     /// If it does not come up.
     pub fn start(target: IpAddr, settings: &Value) -> Result<Self> {
+        Self::launch(None, target, settings)
+    }
+
+    /// As [`Pebble::start`], on a host, whose name server other hosts reach at port 8053. It cannot be restarted.
+    ///
+    /// # Errors
+    /// If it does not start.
+    pub fn start_on(host: &Host, settings: &Value) -> Result<Self> {
+        host.namespace
+            .run(|| Self::launch(Some(host), host.v4, settings))
+    }
+
+    fn launch(host: Option<&Host>, target: IpAddr, settings: &Value) -> Result<Self> {
+        let namespace = host.map(|it| &it.namespace);
         let (claim, folder) = (Claim::new()?, Folder::new("pebble")?);
         let (home, at) = (folder.path(), |port| claim.port(port).to_string());
         let ca = Ca::new("CA of Pebble's own certificate")?;
@@ -58,15 +73,21 @@ impl Pebble {
             json!({"pebble": config}).to_string(),
         )?;
 
+        let name_server = host.map_or(claim.port(DNS_PORT), |it| SocketAddr::new(it.v4, DNS_PORT));
         let mut dns = Command::new("pebble-challtestsrv");
         dns.args(["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="])
-            .args(["-defaultIPv4", &target.to_string(), "-dns01", &at(DNS_PORT)])
+            .args([
+                "-defaultIPv4",
+                &target.to_string(),
+                "-dns01",
+                &name_server.to_string(),
+            ])
             .args(["-management", &at(DNS_MANAGEMENT_PORT)]);
-        let dns = Process::start("dns", dns, None, home)?;
-        listens(claim.port(DNS_PORT))?;
+        let dns = Process::start("dns", dns, namespace, home)?;
+        listens(name_server)?;
         listens(claim.port(DNS_MANAGEMENT_PORT))?;
         Ok(Self {
-            server: serve(&claim, home)?,
+            server: serve(&claim, name_server, namespace, home)?,
             _dns: dns,
             claim,
             folder,
@@ -79,7 +100,7 @@ impl Pebble {
     /// If it does not come up.
     pub fn restart(&mut self) -> Result<()> {
         self.stop();
-        self.server = serve(&self.claim, self.folder.path())?;
+        self.server = serve(&self.claim, self.port(DNS_PORT), None, self.folder.path())?;
         Ok(())
     }
 
@@ -167,16 +188,22 @@ impl Pebble {
     }
 }
 
-fn serve(claim: &Claim, home: &Path) -> Result<Process> {
+fn serve(
+    claim: &Claim,
+    name_server: SocketAddr,
+    namespace: Option<&Namespace>,
+    home: &Path,
+) -> Result<Process> {
     let mut command = Command::new("pebble");
     command
         .args([Path::new("-config"), &home.join("pebble.json")])
-        .args(["-strict", "-dnsserver", &claim.port(DNS_PORT).to_string()])
+        .args(["-strict", "-dnsserver", &name_server.to_string()])
         .envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0")]);
-    let server = Process::start("pebble", command, None, home)?;
+    let server = Process::start("pebble", command, namespace, home)?;
     listens(claim.port(ACME_PORT))?;
     listens(claim.port(MANAGEMENT_PORT))?;
     let root = Tool::new("curl")
+        .namespace(namespace)
         .args(["--silent", "--show-error", "--fail", "--cacert"])
         .args([home.join("ca.pem")])
         .args([format!("https://{}/roots/0", claim.port(MANAGEMENT_PORT))])

@@ -183,7 +183,7 @@ fn a_frame_cut_off_anywhere_is_judged_as_on_the_host() {
 }
 
 /// xorshift64: the same frames in every run.
-struct Random(u64);
+pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
     fn next(&mut self) -> u64 {
@@ -193,7 +193,7 @@ impl Random {
         self.0
     }
 
-    fn below(&mut self, limit: usize) -> usize {
+    pub(crate) fn below(&mut self, limit: usize) -> usize {
         (self.next() % limit as u64) as usize
     }
 }

@@ -17,6 +17,7 @@ mod generated;
 mod inbound;
 mod isolation;
 mod mends;
+mod network_policy;
 mod nft;
 mod rollback;
 mod site;

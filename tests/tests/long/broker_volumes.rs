@@ -118,7 +118,7 @@ fn a_database_survives_a_replacement_a_dead_worker_and_undelete() {
     assert_eq!(service.site.packs_in_bucket().unwrap(), 0);
 }
 
-fn edit(service: &mut OnDemand, file: &str, old: &str, new: &str) {
+pub(crate) fn edit(service: &mut OnDemand, file: &str, old: &str, new: &str) {
     service.kill_broker();
     let text = fs::read_to_string(service.site.home.join(file)).unwrap();
     service.site.write(file, &text.replace(old, new)).unwrap();

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may be blunt")]
 
 mod addons;
+mod admission;
 mod boots;
 mod broker;
 mod broker_kills;
@@ -24,6 +25,7 @@ mod migrations;
 mod monitoring;
 mod mutants;
 mod mutual_tls;
+mod network_policy;
 mod nft_floods;
 mod official;
 mod packages;
@@ -35,6 +37,7 @@ mod registry_drills;
 mod repairs;
 mod restored;
 mod schemathesis;
+mod self_service;
 mod simulation;
 mod single;
 mod status_page;

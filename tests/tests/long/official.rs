@@ -225,6 +225,8 @@ fn official_releases_become_a_current_cluster() {
                 "images/ingress.tar" => Image::ingress(&parts)?,
                 "images/linkerd-controller.tar" => Image::linkerd_controller(&parts)?,
                 "images/linkerd-proxy.tar" => Image::linkerd_proxy(&parts)?,
+                // It is downloaded, and never run.
+                "images/metrics-server.tar" => Image::new("gatehouse.test/empty:1", &[]),
                 _ => Image::ingress_f5(&parts)?,
             };
             image.save(file)
@@ -239,7 +241,7 @@ fn official_releases_become_a_current_cluster() {
 
     let site = Site::start("official", &["m1"], &at("bundle")).unwrap();
     let plan = ClusterPlan {
-        more: "networks: {proxy: nftables}\ncomponents: {linkerd: true, ingress: true}\n"
+        more: "networks: {proxy: nftables}\ncomponents: {linkerd: true, ingress: true}\naddons: {metrics-server: false}\n"
             .to_owned(),
         ..ClusterPlan::new(1, 0)
     };

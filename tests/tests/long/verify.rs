@@ -85,6 +85,11 @@ fn faults_of_hosts_are_named(site: &Site) {
         "w1",
         "mount -t tmpfs -o size=4k tmpfs /var/lib/gatehouse-volumes; head -c 4k /dev/zero >/var/lib/gatehouse-volumes/full",
     );
+    shell(
+        site,
+        "w1",
+        "systemctl stop nodeguard-pods; /opt/gatehouse/bin/nodeguard network-policy teardown",
+    );
     for host in ["m1", "w1"] {
         shell(
             site,
@@ -105,6 +110,7 @@ fn faults_of_hosts_are_named(site: &Site) {
                 "full-size packets are lost between w1 and w2",
             ),
             ("volume", "not full"),
+            ("network-policy", "a denied connection succeeds on w1"),
             ("guard", "this machine reaches m1:2379"),
             ("neighbour", "port 2379"),
             ("neighbour", "port 9,"),

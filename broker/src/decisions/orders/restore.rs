@@ -28,6 +28,7 @@ pub(crate) fn restore(
     undelete(&mut cluster, order.parameters.backup.as_deref(), at)?;
     cluster.shape = reshape(
         &cluster.shape,
+        plans,
         plan(plans, &order.plan_id)?,
         &order.parameters,
     )?;

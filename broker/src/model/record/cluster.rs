@@ -254,6 +254,22 @@ impl Chore {
 }
 
 impl Cluster {
+    /// Whether the tenant, the plan or the shared settings restrict its pods.
+    pub(crate) fn has_pod_security(&self) -> bool {
+        let shared = self
+            .settings
+            .as_ref()
+            .map_or(&self.initial_settings, |it| &it.shared);
+        let level = [
+            &self.shape.parameters.settings.0,
+            &self.shape.settings,
+            shared,
+        ]
+        .into_iter()
+        .find_map(|it| it.get("pod_security")?.as_str());
+        level.is_some_and(|it| it != "privileged")
+    }
+
     /// The hosts of a role that stay, oldest first. Those beyond the shape's count are extras.
     pub(crate) fn members(&self, role: Role) -> impl Iterator<Item = &Slot> {
         self.slots
@@ -411,6 +427,8 @@ impl Shape {
     #[must_use]
     pub fn has_same_hosts(&self, other: &Self) -> bool {
         let hosts = |it: &Self| Role::ALL.map(|role| (it.count(role), it.size_of(role)));
-        hosts(self) == hosts(other) && self.settings == other.settings
+        hosts(self) == hosts(other)
+            && self.settings == other.settings
+            && self.parameters.settings == other.parameters.settings
     }
 }

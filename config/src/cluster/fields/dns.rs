@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::cluster::Dns;
 use crate::error::{InvalidValue, quoted};
 use crate::net::HostName;
-use crate::net::kinds::host_name;
+use crate::net::kinds::{host_name, socket_address};
 use crate::reader::kinds::{Placed, list, text};
 use crate::reader::{Fields, Mapping};
 
@@ -33,10 +33,12 @@ impl Mapping for Dns {
             list(text("a name server", Some("^[0-9.:]+$"), name_server)).of_length(0..=15),
             json!([]),
         );
+        let public_resolvers = f.defaulted("public_resolvers", "The name servers, with ports, at which the provisioner checks `domains`. Set them if its own do not see the public DNS.", list(socket_address()).of_length(0..=4), json!([]));
         Some(Self {
             zone: zone?,
             cluster_domain: cluster_domain?,
             name_servers: name_servers?,
+            public_resolvers: public_resolvers?,
         })
     }
 }
@@ -67,5 +69,23 @@ pub(super) fn refuse_long_names(f: &mut Fields<'_>, name: &Placed<String>, dns: 
             quoted(&shortest)
         );
         f.refuse_item(name, InvalidValue::new(message));
+    }
+}
+
+pub(super) fn refuse_foreign_domains(f: &mut Fields<'_>, domains: &[Placed<HostName>], dns: &Dns) {
+    for domain in domains {
+        let name = &domain.value;
+        let reason = if format!(".{name}").ends_with(&format!(".{}", dns.zone)) {
+            "is in the platform's zone"
+        } else if !name.as_str().contains('.') {
+            "is not a fully qualified name"
+        } else {
+            continue;
+        };
+        f.refuse_item(
+            domain,
+            InvalidValue::new(format!("{name} {reason}"))
+                .help("use a name in a domain that you own"),
+        );
     }
 }

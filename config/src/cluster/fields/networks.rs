@@ -26,6 +26,7 @@ pub(super) struct ReadNetworks {
     backend: NetworkBackend,
     pub(super) vxlan_port: u16,
     wireguard: Option<bool>,
+    pub(super) policies: Option<bool>,
     proxy: ProxyMode,
 }
 
@@ -73,6 +74,7 @@ impl Mapping for ReadNetworks {
              on for a new cluster whose hosts support it.",
             Boolean,
         );
+        let policies = f.optional("policies", "Enforce NetworkPolicies. Default: the cluster's current setting. It is on for a new cluster with a node guard.", Boolean);
         let proxy = f.defaulted(
             "proxy",
             "The kube-proxy mode for Services and NodePorts. `nftables` requires Kubernetes 1.31 \
@@ -112,6 +114,7 @@ impl Mapping for ReadNetworks {
             backend: backend?,
             vxlan_port: u16::try_from(vxlan_port?.value).ok()?,
             wireguard: wireguard?,
+            policies: policies?,
             proxy: proxy?,
         })
     }
@@ -125,6 +128,7 @@ impl From<ReadNetworks> for Networks {
             backend: read.backend,
             vxlan_port: read.vxlan_port,
             wireguard: read.wireguard,
+            policies: read.policies,
             proxy: read.proxy,
         }
     }

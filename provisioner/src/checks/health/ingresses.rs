@@ -1,14 +1,16 @@
-//! Ingress objects that the controller does not serve.
+//! Ingress objects that the controller does not serve, or serves without their protection.
 
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use config::cluster::IngressController;
 use daemon::timestamp::{from_unix_seconds, rfc3339};
 
 use crate::host::site::Site;
 use crate::model::kube::{self, Event, Ingress};
 use crate::model::plan::View;
-use crate::model::render::ingress::CLASS;
+use crate::model::render::ingress::annotations::{self, COMMUNITY, Protection, SOURCE_RANGES};
+use crate::model::render::ingress::{CLASS, template};
 use crate::model::untrusted;
 use crate::phases::addons;
 
@@ -25,11 +27,80 @@ pub(crate) fn problems(site: &Site<'_>, master: &str, view: &View<'_>) -> Result
     let old = from_unix_seconds(view.known.now - GRACE_SECONDS);
     // A controller that an earlier release configured writes no addresses.
     let old = addons::is_ingress_current(view).then(|| rfc3339(old));
-    Ok(rejected(
-        &api.list(&kube::ingresses())?,
-        &events,
-        old.as_deref(),
-    ))
+    let ingresses = api.list(&kube::ingresses())?;
+    let mut protections = Vec::new();
+    if let Some(&controller) = view.stack.ingress.first() {
+        protections = annotations::protections(view.spec, controller);
+        if controller == IngressController::F5 && !enforces_allow_lists(view) {
+            let prefixes = SOURCE_RANGES.map(|it| format!("{COMMUNITY}{it}")).into();
+            protections.push(Protection {
+                prefixes,
+                equivalent: None,
+                advice: "run `provisioner apply` to update the controller",
+            });
+        }
+    }
+    Ok([
+        exposed(&ingresses, &protections),
+        if view.stack.ingress.first() == Some(&IngressController::F5) {
+            colliding(&ingresses)
+        } else {
+            Vec::new()
+        },
+        rejected(&ingresses, &events, old.as_deref()),
+    ]
+    .concat())
+}
+
+fn enforces_allow_lists(view: &View<'_>) -> bool {
+    view.cluster.objects.iter().flatten().any(|it| {
+        it["data"][template::FILE]
+            .as_str()
+            .is_some_and(|it| it.contains(SOURCE_RANGES[0]))
+    })
+}
+
+fn class(ingress: &Ingress) -> Option<&String> {
+    ingress
+        .metadata
+        .annotations
+        .get("kubernetes.io/ingress.class")
+        .or(ingress.spec.ingress_class_name.as_ref())
+}
+
+/// F5's controller writes each Ingress to NAMESPACE-NAME.conf, and reports no collision.
+fn colliding(ingresses: &[Ingress]) -> Vec<String> {
+    let mut files = BTreeMap::new();
+    let names = ingresses
+        .iter()
+        .filter(|it| class(it).is_some_and(|it| it == CLASS))
+        .map(|it| it.metadata.full_name());
+    names
+        .filter_map(|name| {
+            let other = files.insert(name.replace('/', "-"), name.clone())?;
+            Some(format!(
+                "only one of the Ingresses {other} and {name} is served: rename one"
+            ))
+        })
+        .collect()
+}
+
+/// Admission refuses these, but they may predate it.
+fn exposed(ingresses: &[Ingress], protections: &[Protection]) -> Vec<String> {
+    let ours = ingresses
+        .iter()
+        .filter(|it| class(it).is_none_or(|it| it == CLASS));
+    ours.filter_map(|Ingress { metadata, .. }| {
+        protections.iter().find_map(|it| {
+            let name = it.ignored(&metadata.annotations)?;
+            Some(format!(
+                "Ingress {} is exposed, because {name} is not enforced: {}",
+                metadata.full_name(),
+                it.advice
+            ))
+        })
+    })
+    .collect()
 }
 
 /// A controller reports a rejection in an event, which expires after an hour; the missing address remains. `old` is the time
@@ -44,8 +115,7 @@ fn rejected(ingresses: &[Ingress], events: &[Event], old: Option<&str>) -> Vec<S
         .collect();
     let problem = |ingress: &Ingress| {
         let metadata = &ingress.metadata;
-        let annotation = metadata.annotations.get("kubernetes.io/ingress.class");
-        let class = annotation.or(ingress.spec.ingress_class_name.as_ref());
+        let class = class(ingress);
         if class.is_some_and(|it| it != CLASS) {
             return None;
         }
@@ -53,7 +123,11 @@ fn rejected(ingresses: &[Ingress], events: &[Event], old: Option<&str>) -> Vec<S
         let event = latest.get(&metadata.uid);
         let refusal = event.filter(|it| {
             // A warning about, say, a missing TLS secret leaves the Ingress in service.
-            it.severity == "Warning" && it.reason != "AddedOrUpdatedWithWarning"
+            let is_partly_served = ["is taken by", "Basic auth"]
+                .iter()
+                .any(|text| it.message.contains(text));
+            it.severity == "Warning"
+                && (it.reason != "AddedOrUpdatedWithWarning" || is_partly_served)
         });
         let reason = match refusal {
             Some(event) => untrusted::line(&event.message),

@@ -111,10 +111,10 @@ impl<'a> Fixture<'a> {
         none(self.failures.get(name).cloned())
     }
 
-    /// The host names of the Ingress without `tls:`, and of the one with it.
-    pub(super) fn hosts(&self) -> [String; 2] {
+    /// The host names of the Ingress without `tls:`, of the one with it, and of the one for gRPC.
+    pub(super) fn hosts(&self) -> [String; 3] {
         let pattern = registrar::apps_pattern(self.site.spec);
-        ["v", "t"].map(|it| pattern.replace('*', &format!("{it}{}", self.id)))
+        ["v", "t", "g"].map(|it| pattern.replace('*', &format!("{it}{}", self.id)))
     }
 
     /// What a client must trust where the cluster terminates TLS itself, as PEM.
@@ -205,6 +205,12 @@ impl<'a> Fixture<'a> {
         let volume = self.site.run(first, &["mkdir", "-p", &directory], "");
         let volume = volume.and_then(|_| self.kube().create(&objects.volume(first, &directory)));
         let mut results = vec![(objects::WRITER, volume)];
+        if self.stack.network_policy {
+            results.push((
+                objects::ISOLATED,
+                self.kube().create(&objects.isolated(workers)),
+            ));
+        }
         if self.stack.linkerd {
             results.push((
                 objects::MESH_SERVER,
@@ -212,13 +218,17 @@ impl<'a> Fixture<'a> {
             ));
         }
         if !self.stack.ingress.is_empty() {
-            let [plain, secure] = self.hosts();
+            let [plain, secure, grpc] = self.hosts();
             let pair = rcgen::generate_simple_self_signed(self.hosts())?;
             self.certificate = pair.cert.pem();
             let pem = [&*self.certificate, &pair.signing_key.serialize_pem()];
             let passthrough = self.site.spec.edge.apps.passthrough;
-            let ingresses =
-                objects.ingresses([&plain, &secure], pem, self.stack.linkerd, passthrough);
+            let ingresses = objects.ingresses(
+                [&plain, &secure, &grpc],
+                pem,
+                self.stack.linkerd,
+                passthrough,
+            );
             results.push((INGRESSES, self.kube().create(&ingresses)));
         }
         for (name, result) in results {

@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result, bail};
 
 use super::fixture::{Fixture, Pod};
 use super::none;
-use super::objects::{MOUNT, PORT, PROBE, WRITER};
+use super::objects::{ISOLATED, MOUNT, PORT, PROBE, ROLE, WRITER};
 use crate::checks::health::network::{Broken, explain};
 use crate::host::site;
 use crate::model::kube;
@@ -87,6 +87,69 @@ pub(super) fn dns(fixture: &Fixture<'_>) -> Result<String> {
     let errors = fixture.pods.iter().filter_map(|it| check(it).err());
     none(errors.map(|it| format!("{it:#}")))?;
     Ok("each worker resolves and reaches a Service".to_owned())
+}
+
+/// On each worker, a NetworkPolicy admits the pods that it names and the API server, and no other pod.
+pub(super) fn network_policy(fixture: &Fixture<'_>) -> Result<String> {
+    fixture.require(ISOLATED)?;
+    let namespace = &fixture.namespace;
+    let pods = fixture.kube().list(
+        &kube::pods()
+            .namespace(namespace)
+            .label(&format!("{ROLE}={ISOLATED}")),
+    )?;
+    let advice = "see `nodeguard network-policy status` there";
+    let results = site::all(
+        &pods,
+        |kube::Pod {
+             name,
+             node,
+             address,
+             ..
+         }| {
+            fixture.require(name)?;
+            let target = format!("{}:{PORT}", address.context("a test pod has no address")?);
+            let peer = pods
+                .iter()
+                .find(|it| it.name != *name)
+                .context("a test pod was deleted")?;
+            let other = fixture
+                .pods
+                .iter()
+                .find(|it| it.worker == node)
+                .unwrap_or(&fixture.pods[0]);
+            for (client, expected, fault) in [
+                (&peer.name, "open", "an allowed connection fails"),
+                (&other.name, "closed", "a denied connection succeeds"),
+            ] {
+                if fixture.exec(client, &["open", &target])?.trim() != expected {
+                    bail!("{fault} on {node}: {advice}");
+                }
+            }
+            let path = format!("/api/v1/namespaces/{namespace}/pods/{name}:{PORT}/proxy/");
+            fixture.kube().probe(&path).with_context(|| {
+                format!("the API server does not reach an isolated pod on {node}: {advice}")
+            })
+        },
+    );
+    none(
+        results
+            .into_iter()
+            .filter_map(Result::err)
+            .map(|it| it.to_string()),
+    )?;
+    Ok("each worker allows and denies by a policy".to_owned())
+}
+
+/// The metrics API has the usage of each worker.
+pub(super) fn metrics(fixture: &Fixture<'_>) -> Result<String> {
+    for worker in &fixture.workers {
+        let path = format!("/apis/metrics.k8s.io/v1beta1/nodes/{worker}");
+        fixture.kube().probe(&path).with_context(|| {
+            format!("no metrics for {worker}: check the metrics-server pods in kube-system")
+        })?;
+    }
+    Ok("CPU and memory of each worker".to_owned())
 }
 
 /// What a pod writes to a claimed volume is on the worker's disk.

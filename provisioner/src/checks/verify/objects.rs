@@ -14,10 +14,12 @@ pub(super) const MOUNT: &str = "/data";
 /// The meshed pods. The server has a Service, and an Ingress path, of the same name.
 pub(super) const MESH_CLIENT: &str = "mesh-client";
 pub(super) const MESH_SERVER: &str = "mesh-server";
+/// The pods that a NetworkPolicy selects.
+pub(super) const ISOLATED: &str = "isolated";
 pub(super) const PORT: u16 = 8080;
 
 /// The label that a pod's Service selects.
-const ROLE: &str = "role";
+pub(super) const ROLE: &str = "role";
 /// The pods stop by themselves if the provisioner is killed.
 const LIFETIME_SECONDS: u32 = 600;
 
@@ -86,6 +88,24 @@ impl Objects<'_> {
         ]
     }
 
+    /// One pod on each worker, and a NetworkPolicy that opens them only to each other.
+    pub(super) fn isolated(&self, workers: &[&str]) -> Vec<Value> {
+        let selector = json!({"matchLabels": {ROLE: ISOLATED}});
+        let spec = json!({"spec": {"podSelector": selector, "ingress": [{"from": [{"podSelector": selector}]}]}});
+        // A single worker gets two.
+        let workers = workers
+            .iter()
+            .cycle()
+            .take(workers.len().max(2))
+            .enumerate();
+        let pods = workers
+            .map(|(index, worker)| self.pod(&format!("{ISOLATED}-{index}"), ISOLATED, worker));
+        [self.object("networking.k8s.io/v1", "NetworkPolicy", ISOLATED, spec)]
+            .into_iter()
+            .chain(pods)
+            .collect()
+    }
+
     /// Two pods that ask for Linkerd's proxy.
     pub(super) fn mesh(&self, client: &str, server: &str) -> Vec<Value> {
         let pods = [(MESH_CLIENT, client), (MESH_SERVER, server)].map(|(name, worker)| {
@@ -99,10 +119,10 @@ impl Objects<'_> {
     }
 
     /// Two Ingresses without class or annotations, as a tenant writes them; the second has `tls:`, and with TLS passthrough both
-    /// do. `pem` is the certificate and key.
+    /// do. A third is for gRPC. `pem` is the certificate and key.
     pub(super) fn ingresses(
         &self,
-        [plain, secure]: [&str; 2],
+        [plain, secure, grpc]: [&str; 3],
         pem: [&str; 2],
         is_meshed: bool,
         passthrough: bool,
@@ -120,11 +140,14 @@ impl Objects<'_> {
             }
             self.object("networking.k8s.io/v1", "Ingress", name, spec)
         };
+        let mut grpc = ingress("grpc", grpc, true);
+        grpc["metadata"]["annotations"] = json!({"nginx.org/grpc-services": PROBE, "nginx.ingress.kubernetes.io/backend-protocol": "GRPC"});
         let secret = json!({"type": "kubernetes.io/tls", "stringData": {"tls.crt": pem[0], "tls.key": pem[1]}});
         vec![
             self.object("v1", "Secret", "tls", secret),
             ingress("plain", plain, passthrough),
             ingress("tls", secure, true),
+            grpc,
         ]
     }
 
@@ -172,7 +195,7 @@ impl Objects<'_> {
 
     fn cluster_scoped(&self, kind: &str, rest: Value) -> Value {
         let mut object = self.object("v1", kind, self.namespace, rest);
-        object["metadata"] = json!({"name": self.namespace, "labels": {LABEL: "true"}});
+        object["metadata"] = json!({"name": self.namespace, "labels": {LABEL: "true", "pod-security.kubernetes.io/enforce": "privileged"}});
         object
     }
 }

@@ -80,7 +80,7 @@ fn api_cause(api: &str, worker: &str, response: &Response) -> String {
 
 /// A plain Ingress passes large headers both ways, and tells the application how the client came.
 pub(super) fn ingress(fixture: &Fixture<'_>, router: &Router) -> Result<String> {
-    let [host, _] = fixture.hosts();
+    let [host, ..] = fixture.hosts();
     let received = get(fixture, router, &host, "/")?;
     let port = router.port().to_string();
     let mut fields = vec![("x-forwarded-proto", "https")];
@@ -118,7 +118,7 @@ pub(super) fn ingress(fixture: &Fixture<'_>, router: &Router) -> Result<String> 
 
 /// A WebSocket carries a frame both ways.
 pub(super) fn websocket(fixture: &Fixture<'_>, router: &Router) -> Result<String> {
-    let [host, _] = fixture.hosts();
+    let [host, ..] = fixture.hosts();
     get(fixture, router, &host, "/")?;
     // A text frame with a mask of zeros (RFC 6455, section 5.2).
     let response = router.websocket(&host, "/", &[], b"\x81\x84\0\0\0\0ping", "ping")?;
@@ -136,7 +136,7 @@ pub(super) fn websocket(fixture: &Fixture<'_>, router: &Router) -> Result<String
 
 /// A large request body arrives whole.
 pub(super) fn upload(fixture: &Fixture<'_>, router: &Router) -> Result<String> {
-    let [host, _] = fixture.hosts();
+    let [host, ..] = fixture.hosts();
     get(fixture, router, &host, "/")?;
     let size = UPLOAD_MIB << 20;
     let limit = "check the body size limit in `ingress_config`";
@@ -152,9 +152,23 @@ pub(super) fn upload(fixture: &Fixture<'_>, router: &Router) -> Result<String> {
 
 /// An Ingress with `tls:` serves, and does not redirect to itself.
 pub(super) fn tls(fixture: &Fixture<'_>, router: &Router) -> Result<String> {
-    let [_, host] = fixture.hosts();
+    let [_, host, _] = fixture.hosts();
     get(fixture, router, &host, "/")?;
     Ok("served without a redirect".to_owned())
+}
+
+/// A gRPC call streams in both directions at once, and ends with its trailers.
+pub(super) fn grpc(fixture: &Fixture<'_>, router: &Router) -> Result<String> {
+    fixture.require(INGRESSES)?;
+    let [.., host] = fixture.hosts();
+    let advice =
+        "gRPC needs HTTP/2 to the ingress: upgrade the routers, and run `provisioner apply`";
+    let Response { status, body } = router.grpc(&host).context(advice)?;
+    ensure!(
+        body == "0",
+        "{status} from {host}, without grpc-status 0; {advice}"
+    );
+    Ok("a bidirectional stream with trailers".to_owned())
 }
 
 /// A meshed pod sees the identity of another meshed pod, and that of the ingress controller.
@@ -174,7 +188,7 @@ pub(super) fn mesh(fixture: &Fixture<'_>, router: &Router) -> Result<String> {
     if fixture.stack.ingress.is_empty() {
         return Ok("mutual TLS between pods".to_owned());
     }
-    let [host, _] = fixture.hosts();
+    let [host, ..] = fixture.hosts();
     let received = get(fixture, router, &host, &format!("/{MESH_SERVER}/"))?;
     ensure!(
         received.contains(CLIENT_ID),

@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use config::cluster::ClusterSpec;
 use config::net::IpRange;
+use http_body_util::BodyExt as _;
 use reqwest::header::{CONNECTION, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE};
-use reqwest::{Certificate, Client, RequestBuilder, StatusCode, redirect};
+use reqwest::{Body, Certificate, Client, RequestBuilder, StatusCode, redirect};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::runtime::Runtime;
 
@@ -20,6 +21,7 @@ pub(super) const HTTPS: u16 = 443;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How much of a response is read.
 const LONGEST_BODY: usize = 256 << 10;
+const GRPC: (&str, &str) = ("content-type", "application/grpc");
 
 /// Where the routers are, and which CAs their certificates come from.
 #[derive(Clone)]
@@ -158,6 +160,47 @@ impl Router {
         })
     }
 
+    /// Makes a gRPC call that sends each message after the echo of the previous one. The body of the result is the `grpc-status` trailer.
+    pub(super) fn grpc(&self, host: &str) -> Result<Response> {
+        const MESSAGE: &[u8] = b"\0\0\0\0\x02\x08\x01";
+        self.exchange(host, async {
+            let (sender, mut receiver) = tokio::sync::mpsc::channel::<std::io::Result<&[u8]>>(2);
+            sender.send(Ok(MESSAGE)).await?;
+            let messages = Body::wrap_stream(futures_util::stream::poll_fn(move |it| {
+                receiver.poll_recv(it)
+            }));
+            let response = self
+                .begin(host, "/probe.Probe/Echo", &[GRPC, ("te", "trailers")], true)?
+                .body(messages)
+                .send()
+                .await?;
+            let status = response.status();
+            let (mut body, mut sender, mut echoed) =
+                (Body::from(response), Some(sender), Vec::<u8>::new());
+            while status == StatusCode::OK
+                && echoed.len() < LONGEST_BODY
+                && let Some(frame) = body.frame().await.transpose()?
+            {
+                echoed.extend(frame.data_ref().into_iter().flatten());
+                if let Some(sender) = sender.take_if(|_| echoed == MESSAGE) {
+                    sender.send(Ok(MESSAGE)).await?;
+                }
+                if let Some(code) = frame.trailers_ref().and_then(|it| it.get("grpc-status"))
+                    && echoed == MESSAGE.repeat(2)
+                {
+                    return Ok(Response {
+                        status,
+                        body: code.to_str()?.to_owned(),
+                    });
+                }
+            }
+            Ok(Response {
+                status,
+                body: String::new(),
+            })
+        })
+    }
+
     fn begin(
         &self,
         host: &str,
@@ -165,8 +208,12 @@ impl Router {
         headers: &[(&str, &str)],
         has_body: bool,
     ) -> Result<RequestBuilder> {
-        let mut client = Client::builder()
-            .http1_only()
+        let client = if headers.contains(&GRPC) {
+            Client::builder().http2_prior_knowledge()
+        } else {
+            Client::builder().http1_only()
+        };
+        let mut client = client
             .redirect(redirect::Policy::none())
             .resolve_to_addrs(host, &self.addresses);
         client = match &self.cas {

@@ -20,10 +20,15 @@ static FOUND: Mutex<BTreeSet<(&str, String)>> = Mutex::new(BTreeSet::new());
 impl Bundle {
     /// See [`Stack::has_old_binaries`](crate::model::stack::Stack::has_old_binaries). An unreadable item is damaged, not old.
     pub(crate) fn has_old_binaries(&self) -> bool {
-        FIELDS.iter().any(|(name, field)| {
-            self.item(name)
-                .is_some_and(|it| lacks(field, &it.sha256, || self.reader(it)))
-        })
+        FIELDS
+            .iter()
+            .any(|(name, field)| self.binary_lacks(name, field))
+    }
+
+    /// Whether a binary of the bundle predates the feature that this text belongs to.
+    pub(crate) fn binary_lacks(&self, name: &str, text: &'static str) -> bool {
+        self.item(name)
+            .is_some_and(|it| lacks(text, &it.sha256, || self.reader(it)))
     }
 }
 

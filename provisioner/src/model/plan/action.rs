@@ -187,6 +187,8 @@ pub(crate) enum RegistryChange {
         /// The hosts behind it.
         addresses: Vec<String>,
     },
+    /// The lease of this name is deleted.
+    Release(String),
     /// The host gets a token.
     Token,
     /// The host's registrar changes to its new token, and the old one is revoked.

@@ -185,6 +185,23 @@ impl<'a> View<'a> {
         listed.filter_map(|it| self.confirmed(it))
     }
 
+    /// The names that were leased for `domains`, and have to be released.
+    pub(crate) fn former_domains(&self) -> impl Iterator<Item = &String> {
+        let leased = self
+            .registry
+            .iter()
+            .flat_map(|it| &it.zones)
+            .map(|it| &it.pattern);
+        leased.filter(|name| {
+            !self.stack.domains.contains(name)
+                && self
+                    .cluster
+                    .records
+                    .iter()
+                    .any(|it| it.domains.contains(*name))
+        })
+    }
+
     /// The leaving hosts to connect to, as the operator's side knows them.
     #[must_use]
     pub(crate) fn hosts_to_reset(&self) -> Vec<Host> {

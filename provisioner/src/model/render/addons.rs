@@ -3,11 +3,15 @@
 //! Its switch, downloads, images, installation, repair, health check and removal all follow from that.
 
 mod access;
+pub(crate) mod admission;
+mod control_plane;
 mod dns;
 #[cfg(test)]
 mod example;
 pub mod ingress;
 pub(crate) mod linkerd;
+pub(crate) mod metrics_server;
+pub(crate) mod network_policies;
 mod storage;
 mod volumes;
 
@@ -22,12 +26,16 @@ use crate::model::stack::official::{self, Kubernetes, Release, Row};
 /// In the order in which they are applied.
 const ALL: &[Addon] = &[
     access::ADDON,
+    network_policies::ADDON,
+    admission::ADDON,
+    control_plane::ADDON,
     dns::ADDON,
     ingress::INGRESS_NGINX,
     ingress::F5,
     ingress::SERVICE_PORTS,
     volumes::ADDON,
     storage::ADDON,
+    metrics_server::ADDON,
     linkerd::ADDON,
     #[cfg(test)]
     example::ADDON,
@@ -100,7 +108,8 @@ impl Manifest {
     #[must_use]
     pub fn is_ingress(&self) -> bool {
         let mut objects = self.objects.iter();
-        objects.any(|it| it["metadata"]["namespace"] == ingress::NAME)
+        objects
+            .any(|it| it["metadata"]["namespace"] == ingress::NAME && it["kind"] != "NetworkPolicy")
     }
 }
 

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::unit::{self, CommandLine};
 use super::{
-    Context, api_answers, authority, client, empty, etcd_endpoint, item, nth, server, shared, text,
-    unit_file, yaml,
+    Context, api_answers, authority, client, empty, etcd_endpoint, item, network_policy, nth, oidc,
+    pod_security, server, shared, text, unit_file, yaml,
 };
 
 /// As whom API servers call kubelets. `manifests` gives this user its rights there.
@@ -39,7 +39,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
     } else {
         "::"
     };
-    let command = CommandLine::new(context.stack, "kube-apiserver")
+    let mut command = CommandLine::new(context.stack, "kube-apiserver")
         .flag("advertise-address", host.address)
         .flag("bind-address", any)
         .flag("secure-port", API_SERVER)
@@ -105,6 +105,34 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         .flag("audit-log-maxage", 30)
         .flag("audit-log-maxbackup", 10)
         .flag("audit-log-maxsize", 100);
+    let optional = [
+        (
+            "authentication-config",
+            "/etc/kubernetes/authentication.json",
+            spec.oidc
+                .as_ref()
+                .map(|it| oidc::authentication(it, spec.version.minor)),
+        ),
+        (
+            "admission-control-config-file",
+            "/etc/kubernetes/admission.json",
+            spec.pod_security.map(pod_security::admission),
+        ),
+    ];
+    let mut settings = Vec::new();
+    for (flag, path, content) in optional {
+        if let Some(content) = content {
+            command = command.flag(flag, path);
+            settings.push(text(path, format!("{content:#}\n")));
+        }
+    }
+    // For the OIDC relay's certificate. Go still reads the system's CAs from /etc/ssl/certs.
+    let trust = spec.oidc.as_ref().map(|_| {
+        format!(
+            "Environment=SSL_CERT_FILE={}",
+            authority(Authority::Cluster)
+        )
+    });
     let own = [
         "LogsDirectory=kubernetes",
         "LogsDirectoryMode=0700",
@@ -122,7 +150,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         nth(&spec.networks.services, 1).to_string(),
         format!("api-{}.{}", spec.name, spec.dns.zone),
     ]);
-    Component {
+    let mut component = Component {
         files: vec![
             item("kube-apiserver"),
             shared(Shared::AuthorityCertificate(Authority::Cluster)),
@@ -132,7 +160,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             shared(Shared::ServiceAccountKey),
             shared(Shared::ServiceAccountPublic),
             shared(Shared::Encryption),
-            text(READINESS_POLICY, readiness_policy()),
+            text(READINESS_POLICY, abac_policy(context)),
             text(AUDIT_POLICY, yaml::document(&audit_policy())),
             unit_file(
                 "kube-apiserver.service",
@@ -140,7 +168,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                     "Kubernetes API server",
                     "etcd.service",
                     &command,
-                    &[&own, unit::CONFINED],
+                    &[&own, trust.as_deref().as_slice(), unit::CONFINED],
                 ),
             ),
         ],
@@ -155,18 +183,22 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         interrupts: Some("requests to this API server"),
         leaves: vec![Trace::Folder("/var/log/kubernetes".to_owned())],
         ..empty("kube-apiserver")
-    }
+    };
+    component.files.extend(settings);
+    component
 }
 
-/// Registrars and the workers' balancers request `/readyz` without a certificate. A tenant can remove any RBAC binding that
-/// allows this, but cannot edit a file on a master.
-fn readiness_policy() -> String {
-    let rule = json!({
-        "apiVersion": "abac.authorization.kubernetes.io/v1beta1",
-        "kind": "Policy",
-        "spec": {"group": "system:unauthenticated", "readonly": true, "nonResourcePath": "/readyz"},
-    });
-    format!("{rule}\n")
+/// Rights that the platform depends on: a tenant can remove any RBAC binding, but cannot edit a file on a master. Registrars and
+/// the workers' balancers request `/readyz` without a certificate.
+fn abac_policy(context: &Context<'_>) -> String {
+    let readiness =
+        json!({"group": "system:unauthenticated", "readonly": true, "nonResourcePath": "/readyz"});
+    let rules = [readiness].into_iter().chain(
+        network_policy::rights()
+            .into_iter()
+            .filter(|_| context.stack.network_policy),
+    );
+    rules.map(|it| json!({"apiVersion": "abac.authorization.kubernetes.io/v1beta1", "kind": "Policy", "spec": it}).to_string() + "\n").collect()
 }
 
 /// Who changed what, without what stands in secrets; who read secrets; and who entered a pod or used a proxy. Not what the

@@ -1,11 +1,11 @@
 //! flannel, by which pods of all hosts reach each other, and API servers reach pods.
 
-use std::net::IpAddr;
-
 use agent::component::{Authority, Component, File, Probe, Shared, Trace};
 use agent::isolation::Stage;
 use agent::layout;
 use config::cluster::{ClusterSpec, NetworkBackend};
+use config::pod_network::BRIDGE;
+pub use config::pod_network::mac_address;
 use serde_json::json;
 
 use super::unit::{self, CommandLine};
@@ -53,20 +53,6 @@ pub fn network(spec: &ClusterSpec) -> String {
     };
     let network = spec.networks.pods.to_string();
     json!({"Network": network, "SubnetLen": 24, "Backend": backend}).to_string()
-}
-
-/// The MAC address of a host's VXLAN device.
-///
-/// flannel would pick a random one at each boot. Its peers miss such a change if etcd was compacted while they were
-/// disconnected, because they then compare leases by subnet only. Leases belong to addresses, so this follows the address.
-#[must_use]
-pub fn mac_address(address: IpAddr) -> String {
-    let [a, b, c, d] = match address {
-        IpAddr::V4(address) => address.octets(),
-        IpAddr::V6(address) => std::array::from_fn(|index| address.octets()[12 + index]),
-    };
-    // Unicast, locally administered.
-    format!("02:67:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
 }
 
 pub(super) fn component(context: &Context<'_>) -> Component {
@@ -145,7 +131,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         interrupts: Some("traffic of its pods to other hosts, briefly, if its device changes"),
         leaves: vec![
             Trace::Device(DEVICE.to_owned()),
-            Trace::Device("cni0".to_owned()),
+            Trace::Device(BRIDGE.to_owned()),
             Trace::Folder("/run/flannel".to_owned()),
             Trace::Folder(CNI.to_owned()),
             Trace::Folder("/var/lib/cni".to_owned()),
@@ -218,7 +204,7 @@ fn template() -> String {
         "plugins": [
             {
                 "type": "bridge",
-                "bridge": "cni0",
+                "bridge": BRIDGE,
                 "isDefaultGateway": true,
                 "hairpinMode": true,
                 "mtu": "@MTU@",

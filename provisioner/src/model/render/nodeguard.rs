@@ -8,7 +8,7 @@ use agent::isolation::Stage;
 use agent::layout;
 use config::cluster::Monitoring;
 use config::guard::InboundMode;
-use config::ports::{API_SERVER, FLANNEL_VXLAN, KUBELET};
+use config::ports::{API_SERVER, CONTROLLERS, FLANNEL_VXLAN, KUBELET, SCHEDULER};
 use serde_json::{Value, json};
 
 use super::{Context, at, empty, item, live, registrar, unit, unit_file, wireguard, yaml};
@@ -19,8 +19,8 @@ pub(crate) const CONFIG: &str = "/etc/nodeguard/nodeguard.yaml";
 pub(crate) const PEERS: &str = "/etc/nodeguard/peers.d/cluster.yaml";
 /// How long a guard waits for a new SSH connection before it rolls a change back.
 pub(crate) const CONFIRM_SECONDS: u64 = 60;
-/// The isolated ports that pods may reach. Both servers authenticate their clients.
-pub(crate) const POD_PORTS: [u16; 2] = [API_SERVER, KUBELET];
+/// The isolated ports that pods may reach. These servers authenticate their clients.
+pub(crate) const POD_PORTS: [u16; 4] = [API_SERVER, KUBELET, CONTROLLERS, SCHEDULER];
 
 /// The guard's program, with this host's configuration.
 #[must_use]

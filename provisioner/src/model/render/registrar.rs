@@ -107,7 +107,11 @@ fn config(context: &Context<'_>) -> String {
             passthrough: stage.is_passthrough(spec),
             ..spec.edge.apps.clone()
         };
-        routes.push(with_options(route, &options));
+        routes.push(with_options(route.clone(), &options));
+        for domain in &context.stack.domains {
+            route["host"] = json!(domain);
+            routes.push(with_options(route.clone(), &options));
+        }
     }
     if context.role.is_master() {
         let route = json!({

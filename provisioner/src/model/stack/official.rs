@@ -240,6 +240,8 @@ pub(crate) fn releases(
         Some(chosen) => chosen.clone(),
         None if row.version.is_empty() => own.clone(),
         None if row.component == "etcd" && minor < WITH_ETCD_3_6 => ETCD_3_5.to_owned(),
+        // The compatibility matrix in its README.
+        None if row.component == "metrics-server" && minor < 34 => "0.8.1".to_owned(),
         None => row.version.to_owned(),
     };
     Ok(rows.iter().map(|row| row.release(version(row))).collect())

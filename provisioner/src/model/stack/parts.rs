@@ -41,6 +41,7 @@ impl Part {
         let wanted = match self.name {
             "nodeguard" => spec.components.nodeguard,
             "backup" => spec.backup.is_some(),
+            "oidc-relay" => spec.oidc.is_some(),
             "volumes" => spec.volumes.is_some(),
             "ingress-certificate" => mutual_tls::announces_ingress(spec),
             // On a worker it has nothing to announce but the ingress.
@@ -72,12 +73,13 @@ const fn part(name: &'static str, hosts: Hosts, items: &'static [&'static str]) 
 }
 
 /// Every part other than those of add-ons, in the order in which a host starts them.
-pub const TABLE: [Part; 19] = [
+pub const TABLE: [Part; 21] = [
     part("nodeguard", Hosts::All, &["nodeguard"]),
     Part {
         ports: &[ports::ETCD_CLIENT, ports::ETCD_PEER],
         ..part("etcd", Hosts::Masters, &["etcd", "etcdctl", "etcdutl"])
     },
+    part("oidc-relay", Hosts::Masters, &[agent::binary::NAME]),
     Part {
         ports: &[ports::API_SERVER],
         ..part("kube-apiserver", Hosts::Masters, &["kube-apiserver"])
@@ -125,6 +127,7 @@ pub const TABLE: [Part; 19] = [
     },
     part("images", Hosts::Workers, &["images/pause.tar"]),
     part("volumes", Hosts::Workers, &[]),
+    part("network-policy", Hosts::Workers, &["nodeguard"]),
     Part {
         ports: &[ports::KUBELET],
         ..part(

@@ -192,7 +192,9 @@ impl Routers {
             host,
             endpoint,
             client_certificate,
-        } = self.broken_by(stage).find(|it| it.host != own)?;
+        } = self.broken_by(stage).find(|it| {
+            it.host != own && !spec.domains.iter().any(|name| name.as_str() == it.host)
+        })?;
         let with = if *client_certificate {
             "with"
         } else {

@@ -1,6 +1,6 @@
 //! The masters' list of the cluster's hosts, and how it differs from `cluster.yaml`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -48,6 +48,12 @@ pub(crate) struct Records {
     /// What the hosts have, or are getting. Older lists lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub isolation: Option<Isolation>,
+    /// Whether NetworkPolicies are enforced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub network_policy: bool,
+    /// The zones that were leased for `domains`. Others are the operator's, and are never released.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub domains: BTreeSet<String>,
 }
 
 impl Record {

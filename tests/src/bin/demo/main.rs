@@ -12,6 +12,7 @@ mod announcements;
 mod broker;
 mod cluster;
 mod isolation;
+mod policy_timing;
 mod report;
 mod stage;
 mod volume_timing;
@@ -30,12 +31,13 @@ use report::Report;
 use stage::Stage;
 
 const USAGE: &str = "\
-usage: demo [--loopback | cluster | broker | broker-timing [ROUNDS] | volume-timing]
+usage: demo [--loopback | cluster | broker | broker-timing [ROUNDS] | policy-timing | volume-timing]
 
   --loopback     use addresses in 127.0.0.0/8 instead of network namespaces (the default without root)
   cluster        provision and destroy a cluster; needs root
   broker         order, grow, delete and restore clusters through the broker; needs root
   broker-timing  time an order against `provisioner apply` (default: 5 rounds); needs root
+  policy-timing  measure the cost of NetworkPolicies; needs root
   volume-timing  measure volumes, their moves and their backups; needs root";
 
 /// What is shown.
@@ -52,6 +54,7 @@ enum Play {
     /// The time of an order, in this many rounds.
     BrokerTiming(NonZeroUsize),
     /// The cost of volumes.
+    PolicyTiming,
     VolumeTiming,
 }
 
@@ -67,6 +70,7 @@ fn main() -> ExitCode {
             Ok(rounds) => Play::BrokerTiming(rounds),
             Err(_) => return usage(&report),
         },
+        Some("policy-timing") => Play::PolicyTiming,
         Some("volume-timing") => Play::VolumeTiming,
         Some(_) => return usage(&report),
     };
@@ -100,6 +104,7 @@ fn run(play: Play, report: &mut Report) -> Result<()> {
         Play::BrokerTiming(rounds) => {
             broker::timing::measure(rounds.get(), &mut namespaces, report)
         }
+        Play::PolicyTiming => policy_timing::measure(report),
         Play::VolumeTiming => volume_timing::measure(report),
         Play::Edge | Play::Loopback => edge(play == Play::Loopback, &mut namespaces, report),
     };

@@ -11,13 +11,14 @@ use serde_json::Value;
 
 use crate::flags::Flags;
 use crate::settings::Settings;
-use crate::verdicts;
+use crate::{annotations, verdicts};
 
 pub(crate) const PID: &str = "/tmp/nginx.pid";
 pub(crate) const CERTIFICATE: &str = "/tmp/default.crt";
 pub(crate) const KEY: &str = "/tmp/default.key";
 
 /// What is known of the cluster.
+#[derive(Clone)]
 pub(crate) struct Cluster {
     pub(crate) ingresses: Arc<Objects>,
     pub(crate) services: Arc<Objects>,
@@ -67,7 +68,13 @@ impl Cluster {
 }
 
 /// A path of a host: as NGINX writes it, and where it leads.
-type Locations = BTreeMap<String, String>;
+type Locations = BTreeMap<String, Location>;
+
+struct Location {
+    upstream: String,
+    directives: String,
+    is_grpc: bool,
+}
 
 /// The whole file. Only F5's controller has a `template`.
 pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) -> String {
@@ -109,9 +116,13 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
                 let locations = hosts.entry(host.to_owned()).or_default();
                 for location in locations_of(path, flags.is_f5) {
                     // The oldest Ingress has it.
-                    locations
-                        .entry(location)
-                        .or_insert_with(|| upstream.clone());
+                    locations.entry(location).or_insert_with(|| Location {
+                        upstream: upstream.clone(),
+                        directives: template
+                            .map(|it| annotations::directives(ingress, it, cluster))
+                            .unwrap_or_default(),
+                        is_grpc: annotations::is_grpc(ingress, service, cluster.config(flags)),
+                    });
                 }
             }
         }
@@ -133,9 +144,14 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
         let default = if host == "_" { " default_server" } else { "" };
         let _ = writeln!(
             text,
-            "server {{ server_name {host}; listen {}{default}; listen {}{default} ssl;",
-            flags.http_port, flags.https_port
+            "server {{ server_name {host}; listen {}{default} ssl;",
+            flags.https_port
         );
+        let is_grpc_only =
+            with_tls.contains(host.as_str()) && locations.values().all(|it| it.is_grpc);
+        if !(is_grpc_only && template.is_some_and(|it| it.contains("GRPCOnly"))) {
+            let _ = writeln!(text, "  listen {}{default};", flags.http_port);
+        }
         if let Some((file, _)) = certificates.get(host.as_str()) {
             let _ = writeln!(
                 text,
@@ -144,19 +160,33 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
         }
         if with_tls.contains(host.as_str()) {
             text.push_str(settings.tls);
+            text.extend((cluster.config(flags)["http2"] == "true").then_some("http2 on;"));
         }
         let _ = writeln!(text, "{}", settings.host);
         if host == "_" {
             text.push_str("  location = /healthz { access_log off; return 200; }\n");
         }
-        for (location, upstream) in locations {
+        for (
+            location,
+            Location {
+                upstream,
+                directives,
+                is_grpc,
+            },
+        ) in locations
+        {
             let reachable = upstreams.get(upstream).is_some_and(|it| !it.is_empty());
-            let action = if reachable {
+            let action = if reachable && *is_grpc {
+                format!(
+                    "{}grpc_pass grpc://{upstream};",
+                    annotations::grpc_directives(template.unwrap_or_default())
+                )
+            } else if reachable {
                 format!("proxy_pass http://{upstream};")
             } else {
                 "return 503;".to_owned()
             };
-            let _ = writeln!(text, "  location {location} {{ {action} }}");
+            let _ = writeln!(text, "  location {location} {{ {directives}{action} }}");
         }
         if !locations.contains_key("/") {
             text.push_str("  location / { return 404; }\n");

@@ -27,6 +27,8 @@ pub(crate) struct Flags {
     pub(crate) reports_status: bool,
     /// F5's: whether a rule may lack a host.
     pub(crate) allows_empty_host: bool,
+    /// F5's: whether it leaves out an Ingress that NGINX rejects.
+    pub(crate) has_config_safety: bool,
     /// F5's: the path of its template.
     pub(crate) template: String,
 }
@@ -56,6 +58,7 @@ impl Flags {
             status_address: None,
             reports_status: false,
             allows_empty_host: false,
+            has_config_safety: false,
             template: "/nginx.ingress.tmpl".into(),
             ingress_class: "nginx".into(),
             without_class: false,
@@ -88,6 +91,9 @@ impl Flags {
                 }
                 "allow-empty-ingress-host" => {
                     flags.allows_empty_host = value.parse().with_context(wrong)?
+                }
+                "enable-config-safety" => {
+                    flags.has_config_safety = value.parse().with_context(wrong)?
                 }
                 "ingress-template-path" => value.clone_into(&mut flags.template),
                 "nginx-configmaps" | "configmap" => {

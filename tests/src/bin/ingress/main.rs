@@ -3,8 +3,9 @@
 //!
 //! Of the real ones it has the flags that are named in [`Flags`], hosts and paths, `/healthz`, the ConfigMap keys in `settings`
 //! with their defaults, addresses in Ingress objects, and F5's template and rejections. It has one certificate, its own, and
-//! knows no annotations.
+//! knows only the annotations in `annotations`.
 
+mod annotations;
 mod configuration;
 mod flags;
 mod settings;
@@ -77,7 +78,11 @@ async fn run(dash: &str, arguments: impl Iterator<Item = String>) -> Result<()> 
     let template = is_f5.then(|| std::fs::read_to_string(&flags.template));
     let template = template.transpose().context("read the template")?;
     let write = |cluster: &Cluster| {
-        for (file, pem) in cluster.certificates().into_values() {
+        let passwords = cluster
+            .ingresses
+            .values()
+            .filter_map(|it| annotations::passwords(it, cluster));
+        for (file, pem) in cluster.certificates().into_values().chain(passwords) {
             if !std::fs::exists(&file)? {
                 std::fs::write(file, pem)?;
             }
@@ -115,8 +120,9 @@ async fn run(dash: &str, arguments: impl Iterator<Item = String>) -> Result<()> 
             secrets: secrets.borrow_and_update().clone()?,
         })
     };
-    let mut text = write(&cluster().context("lists that are there")?)?;
-    std::fs::write(CONFIGURATION, &text)?;
+    let first = cluster().context("lists that are there")?;
+    let mut text = write(&first)?;
+    install(&flags, &first, write)?;
     let mut nginx = Command::new("/usr/sbin/nginx")
         .args(["-e", "stderr", "-c", CONFIGURATION])
         .spawn()
@@ -140,7 +146,7 @@ async fn run(dash: &str, arguments: impl Iterator<Item = String>) -> Result<()> 
         let Some(cluster) = cluster() else { continue };
         let next = write(&cluster)?;
         if next != text {
-            std::fs::write(CONFIGURATION, &next)?;
+            install(&flags, &cluster, write)?;
             kill(pid(&nginx)?, Signal::SIGHUP)?;
             text = next;
         }
@@ -153,6 +159,35 @@ async fn run(dash: &str, arguments: impl Iterator<Item = String>) -> Result<()> 
             }
         }
     }
+}
+
+/// Writes the configuration. Without config safety, one Ingress that NGINX rejects makes every reload fail.
+fn install(
+    flags: &Flags,
+    cluster: &Cluster,
+    write: impl Fn(&Cluster) -> std::io::Result<String>,
+) -> Result<()> {
+    const TRIAL: &str = "/tmp/trial.conf";
+    let is_valid = |cluster: &Cluster| {
+        std::fs::write(TRIAL, write(cluster)?)?;
+        anyhow::Ok(
+            Command::new("/usr/sbin/nginx")
+                .args(["-tq", "-e", "stderr", "-c", TRIAL])
+                .status()?
+                .success(),
+        )
+    };
+    let mut kept = cluster.clone();
+    if flags.has_config_safety && !is_valid(cluster)? {
+        kept.ingresses = Arc::default();
+        for (key, ingress) in cluster.ingresses.iter() {
+            Arc::make_mut(&mut kept.ingresses).insert(key.clone(), ingress.clone());
+            if !is_valid(&kept)? {
+                Arc::make_mut(&mut kept.ingresses).remove(key);
+            }
+        }
+    }
+    Ok(std::fs::write(CONFIGURATION, write(&kept)?)?)
 }
 
 /// F5's controller does not start where its class is another one's.

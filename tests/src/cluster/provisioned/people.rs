@@ -212,7 +212,11 @@ impl Person {
         self.curl(&["--data", "order=1", url])
     }
 
-    fn curl(&self, request: &[&str]) -> Result<String> {
+    /// As [`Person::get`], with any arguments of curl.
+    ///
+    /// # Errors
+    /// If curl cannot run.
+    pub fn curl(&self, request: &[&str]) -> Result<String> {
         let ca = self.ca.to_string_lossy();
         let arguments = [
             "--silent",

@@ -58,7 +58,9 @@ impl Door {
         Ok(door)
     }
 
-    fn configuration(&self) -> PathBuf {
+    /// Its `router.yaml`.
+    #[must_use]
+    pub fn configuration(&self) -> PathBuf {
         self.folder.join("router.yaml")
     }
 

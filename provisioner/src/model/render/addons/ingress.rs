@@ -1,6 +1,7 @@
 //! Ingress controllers on each worker, behind the NodePorts that routers send to. All of them live in one namespace, so that the
 //! Service with these ports can change from one to the other.
 
+pub(crate) mod annotations;
 mod f5;
 mod forwarded;
 mod ingress_nginx;
@@ -17,9 +18,9 @@ use crate::model::render::manifest::{
     CLUSTER_ROLE, CLUSTER_ROLE_BINDING, CONFIG_MAP, Manifest, ROLE, ROLE_BINDING, SERVICE,
     SERVICE_ACCOUNT, binding, object,
 };
-use crate::model::stack::Stack;
 use crate::model::stack::ingress::image;
 use crate::model::stack::official::{Row, Template};
+use crate::model::stack::{Stack, at};
 
 /// The namespace of all ingress controllers, and the Service before them.
 pub const NAME: &str = "ingress-nginx";
@@ -42,7 +43,7 @@ pub const CLASS: &str = "nginx";
 const NAMESPACE: Option<&str> = Some(NAME);
 
 /// The router's default `limits.head_bytes`, in NGINX's notation.
-const HEAD_SIZE: &str = "32k";
+pub(super) const HEAD_SIZE: &str = "32k";
 /// The router's default `timeouts.response_idle` and `timeouts.upgraded_idle`.
 const IDLE_SECONDS: u32 = 3600;
 /// How long a dead pod delays a request. It outlasts one lost SYN, which is sent again after 1 s.
@@ -98,6 +99,28 @@ pub const fn name(controller: IngressController) -> &'static str {
         IngressController::F5 => f5::NAME,
         IngressController::IngressNginx => ingress_nginx::NAME,
     }
+}
+
+/// Whether gRPC reaches the pods. The router negotiates HTTP/2 by ALPN, so it needs TLS to the ingress.
+#[must_use]
+pub fn serves_grpc(spec: &ClusterSpec, stack: &Stack) -> bool {
+    let stage = stack.mutual_tls.stage;
+    stack
+        .ingress
+        .first()
+        .is_some_and(|it| has_http2(*it, stack))
+        && (stage.is_announced() || stage.is_passthrough(spec))
+}
+
+/// Whether a controller has NGINX 1.25.1, which serves both HTTP versions on one plain port.
+fn has_http2(controller: IngressController, stack: &Stack) -> bool {
+    let since = match controller {
+        IngressController::F5 => at(3, 2, 0),
+        IngressController::IngressNginx => at(1, 10, 1),
+    };
+    stack
+        .version(image(controller))
+        .is_none_or(|it| it >= since)
 }
 
 /// A controller with everything but the way to it.

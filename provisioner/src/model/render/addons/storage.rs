@@ -3,13 +3,13 @@
 use agent::storage::volume::{NODE, PROVISIONER, data_path};
 use serde_json::{Value, json};
 
+use super::admission::WITH_POLICIES;
 use super::{Addon, Enabled, Input};
 use crate::model::render::manifest::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, Manifest, object, rule};
 use crate::model::render::storage::GROUP;
 
-/// The first minor releases with a stable CSIStorageCapacity and ValidatingAdmissionPolicy.
+/// The first minor release with a stable CSIStorageCapacity.
 const WITH_CAPACITY: u16 = 24;
-const WITH_POLICIES: u16 = 30;
 
 pub(super) const ADDON: Addon = Addon {
     name: "storage",

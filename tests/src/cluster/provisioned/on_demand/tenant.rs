@@ -164,7 +164,9 @@ impl Request {
         })
     }
 
-    fn change(method: &'static str, object: &str, mut body: Value) -> Self {
+    /// Any request with a body.
+    #[must_use]
+    pub fn change(method: &'static str, object: &str, mut body: Value) -> Self {
         body["service_id"] = json!(SERVICE);
         Self {
             method,

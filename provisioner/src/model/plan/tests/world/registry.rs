@@ -68,6 +68,7 @@ impl World {
             RegistryChange::Authorities => {
                 drop(self.files(host).insert(REGISTRY_CA.to_owned(), file(CA)))
             }
+            RegistryChange::Release(name) => self.registry.zones.retain(|it| it.pattern != *name),
             RegistryChange::Forget => {
                 ensure(!self.file.contains(host), "it still belongs to the cluster")?;
                 self.registry.tokens.retain(|it| it.note != note);

@@ -43,7 +43,12 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
     pod["spec"]["volumes"] = json!([{"name": "template", "configMap": {"name": TEMPLATE}}]);
     // It reads the template only at startup.
     pod["metadata"]["annotations"]["gatehouse/template"] = template::revision().into();
-    objects.extend(mutual_tls::with_listener(set, NAME, stack, HTTP));
+    objects.extend(mutual_tls::with_listener(
+        set,
+        IngressController::F5,
+        stack,
+        HTTP,
+    ));
     Manifest {
         name: "F5 ingress controller",
         objects,
@@ -68,6 +73,8 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         "proxy-read-timeout": format!("{IDLE_SECONDS}s"),
         "proxy-send-timeout": format!("{IDLE_SECONDS}s"),
         "keepalive": "64",
+        // Without it, `nginx.org/grpc-services` is ignored.
+        "http2": "true",
         "worker-connections": "16384",
         // The name that resolves to the routers in every cluster.
         "external-status-address": api_name(spec),
@@ -89,6 +96,10 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         defaults[TRUSTED] = forwarded::sources(spec).join(",").into();
         defaults["server-snippets"] = forwarded::SERVER_SNIPPET.into();
         snippets += &forwarded::http_snippet(spec);
+    }
+    if !stack.has_old_binaries && super::has_http2(IngressController::F5, stack) {
+        // The key `http2` covers only servers with `tls:`.
+        snippets += "http2 on;\n";
     }
     if stack.linkerd {
         // Linkerd's proxy accepts every connection and reports a dead pod by status. An application may send the same
@@ -164,10 +175,16 @@ fn container(stack: &Stack, image: &str) -> Value {
         },
     });
     let version = stack.version(stack::ingress::image(IngressController::F5));
-    if let Some(arguments) = container["args"].as_array_mut()
-        && version.is_none_or(|it| it >= stack::at(5, 5, 0))
-    {
-        arguments.push("-allow-empty-ingress-host=true".into());
+    for (minor, flag) in [
+        // Without it, one Ingress that NGINX rejects makes every reload fail.
+        (4, "-enable-config-safety=true"),
+        (5, "-allow-empty-ingress-host=true"),
+    ] {
+        if let Some(arguments) = container["args"].as_array_mut()
+            && version.is_none_or(|it| it >= stack::at(5, minor, 0))
+        {
+            arguments.push(flag.into());
+        }
     }
     container
 }

@@ -28,7 +28,12 @@ pub(super) fn manifest(spec: &ClusterSpec, stack: &Stack, image: &str) -> Manife
     let mut objects = objects(NAME, [everywhere(), at_home()], config(spec, stack), class);
     let overrides = &spec.ingress_config.ingress_nginx;
     let set = daemon_set(NAME, stack, overrides, &container(spec, stack, image));
-    objects.extend(mutual_tls::with_listener(set, NAME, stack, HTTP));
+    objects.extend(mutual_tls::with_listener(
+        set,
+        IngressController::IngressNginx,
+        stack,
+        HTTP,
+    ));
     Manifest {
         name: "ingress controller",
         objects,

@@ -3,6 +3,7 @@
 //! what it carries, so it also suits HTTP/2.
 
 use agent::sha256;
+use config::cluster::IngressController;
 use serde_json::{Value, json};
 
 use super::{IDLE_SECONDS, NAMESPACE};
@@ -31,13 +32,18 @@ pub(super) fn ports(stack: &Stack, http: u16, https: u16) -> Value {
 }
 
 /// A controller's DaemonSet, with the listener and its ConfigMap if the cluster has one.
-pub(super) fn with_listener(mut set: Value, name: &str, stack: &Stack, http: u16) -> Vec<Value> {
+pub(super) fn with_listener(
+    mut set: Value,
+    controller: IngressController,
+    stack: &Stack,
+    http: u16,
+) -> Vec<Value> {
     if stack.mutual_tls.stage == Stage::Off {
         return vec![set];
     }
-    let name = format!("{name}-routers");
-    let data =
-        json!({"data": {"ca.crt": stack.mutual_tls.router_ca, "listener.conf": listener(http)}});
+    let name = format!("{}-routers", super::name(controller));
+    let listener = listener(http, super::has_http2(controller, stack));
+    let data = json!({"data": {"ca.crt": stack.mutual_tls.router_ca, "listener.conf": listener}});
     let pod = &mut set["spec"]["template"];
     // The controller does not reload NGINX when a mounted file changes.
     pod["metadata"]["annotations"]["gatehouse/routers"] = sha256::of(data.to_string()).into();
@@ -67,14 +73,19 @@ fn push(list: &mut Value, item: Value) {
 
 /// With a variable for its path, NGINX reads the certificate at each handshake, so a renewal needs no reload.
 /// It cannot be a `map`: F5's template sets `map_hash_max_size` after the snippets, which NGINX then rejects.
-fn listener(http: u16) -> String {
+fn listener(http: u16, has_http2: bool) -> String {
+    let alpn = if has_http2 {
+        " ssl_alpn h2 http/1.1;"
+    } else {
+        ""
+    };
     // The timeouts of the router and of the HTTP server come first, even if the operator raises them.
     let timeout = 24 * IDLE_SECONDS;
     format!(
         "geo $gatehouse_certificate {{ default {CERTIFICATE_MOUNT}/{FILE}; }}
 server {{
     listen {PORT} ssl;
-    ssl_protocols TLSv1.3;
+    ssl_protocols TLSv1.3;{alpn}
     ssl_certificate $gatehouse_certificate;
     ssl_certificate_key $gatehouse_certificate;
     ssl_client_certificate {CONFIG_MOUNT}/ca.crt;

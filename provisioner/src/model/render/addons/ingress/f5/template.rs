@@ -1,5 +1,5 @@
 //! Changes to the template from which F5's controller generates NGINX's configuration. No ConfigMap key enables WebSockets for
-//! all Ingresses or passes the router's forwarded headers on, so the image's own template is patched.
+//! all Ingresses, passes the router's forwarded headers on or restricts an Ingress by address, so the image's own template is patched.
 
 /// The template's name, in the root directory of the image and in the ConfigMap that holds the patched copy.
 pub const FILE: &str = "nginx.ingress.tmpl";
@@ -11,7 +11,7 @@ struct Patch {
     new: &'static str,
 }
 
-const PATCHES: [Patch; 5] = [
+const PATCHES: [Patch; 6] = [
     Patch {
         purpose: "enable WebSockets",
         old: "if $location.Websocket",
@@ -37,6 +37,20 @@ const PATCHES: [Patch; 5] = [
         old: "Host $host;",
         new: "Host $gatehouse_host;",
     },
+    Patch {
+        purpose: "enforce allow lists and stream gRPC",
+        // Each location has this exactly once.
+        old: "X-Real-IP $remote_addr;",
+        new: concat!("X-Real-IP $remote_addr;\n", include_str!("location.tmpl")),
+    },
+];
+
+/// Replacements that only gRPC depends on, so a template without these texts is still usable.
+const GRPC_PATCHES: [[&str; 2]; 2] = [
+    // A host with only gRPC backends would not listen on the HTTP port, which the routers' listener relays to.
+    ["if not $server.GRPCOnly", "if true"],
+    // Error pages have no grpc-status. With another type, clients derive it from the HTTP status.
+    ["default_type application/grpc;", "default_type text/plain;"],
 ];
 
 /// Defines the variables that the patches use. `$gatehouse_untrusted` is 0 for requests from routers.
@@ -65,7 +79,9 @@ pub(super) fn variables(passthrough: bool) -> &'static str {
 
 /// Changes whenever the patches do.
 pub(super) fn revision() -> String {
-    agent::sha256::of(PATCHES.map(|it| [it.old, it.new].concat()).concat())
+    agent::sha256::of(
+        PATCHES.map(|it| [it.old, it.new].concat()).concat() + &GRPC_PATCHES.concat().concat(),
+    )
 }
 
 /// Patches the image's template.
@@ -82,7 +98,9 @@ pub fn patch(template: &str) -> Result<String, String> {
         }
         text = text.replace(old, new);
     }
-    Ok(text)
+    Ok(GRPC_PATCHES
+        .iter()
+        .fold(text, |text, [old, new]| text.replace(old, new)))
 }
 
 #[cfg(test)]
@@ -98,7 +116,9 @@ mod tests {
             let error = patch(&template.replace(old, "")).unwrap_err();
             assert!(error.contains(purpose), "{error}");
         }
-        let used = patched.split([' ', ';']).filter(|it| it.starts_with('$'));
+        let used = patched
+            .split([' ', ';'])
+            .filter(|it| it.starts_with("$gatehouse"));
         for variable in used {
             assert!(VARIABLES.contains(&format!("{variable} {{")), "{variable}");
         }

@@ -1,0 +1,125 @@
+//! The relay from which an API server gets the signing keys of a tenant's OIDC provider.
+//!
+//! The tenant controls the issuer's URL, DNS and responses. The API server would follow them anywhere, so it contacts only this relay.
+
+mod provider;
+
+use std::convert::Infallible;
+use std::fs;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use certificates::pem;
+use config::ports::OIDC_RELAY;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use rustls::ServerConfig;
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+pub use self::provider::Provider;
+use crate::host::get::block_on;
+
+/// The relay's unit. Its credentials are `tls.crt` and `tls.key`.
+pub const UNIT: &str = "gatehouse-oidc.service";
+/// The [`Provider`], as JSON.
+pub const CONFIG: &str = "/etc/gatehouse/oidc.json";
+/// Anybody can make the API server ask for keys, with a token that it cannot verify.
+const CACHE_TIME: Duration = Duration::from_secs(5);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The last fetch.
+type Cache = Mutex<Option<(Instant, Result<String, String>)>>;
+
+/// The relay's discovery document.
+#[must_use]
+pub fn url() -> String {
+    format!("https://127.0.0.1:{OIDC_RELAY}/")
+}
+
+pub(crate) fn check() -> Result<()> {
+    if let Err(error) = block_on(provider()?.keys()) {
+        daemon::output::print(&format!("{error:#}\n"))?;
+    }
+    Ok(())
+}
+
+pub(crate) fn run() -> Result<()> {
+    let read = |name| fs::read(format!("/run/credentials/{UNIT}/{name}"));
+    let tls = ServerConfig::builder()
+        .with_no_client_auth()
+        .with_single_cert(
+            pem::parse_chain(&read("tls.crt")?)?,
+            pem::parse_key(&read("tls.key")?)?,
+        )?;
+    let shared = Arc::new((
+        TlsAcceptor::from(Arc::new(tls)),
+        provider()?,
+        Cache::default(),
+    ));
+    block_on(async {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, OIDC_RELAY)).await?;
+        daemon::notify::notify(daemon::notify::READY);
+        loop {
+            let ((stream, _), shared) = (listener.accept().await?, Arc::clone(&shared));
+            tokio::spawn(timeout(CONNECTION_TIMEOUT, async move {
+                let (tls, provider, cache) = &*shared;
+                let service =
+                    service_fn(|request| respond(request.uri().path() == "/keys", provider, cache));
+                let stream = TokioIo::new(tls.accept(stream).await.ok()?);
+                http1::Builder::new()
+                    .keep_alive(false)
+                    .serve_connection(stream, service)
+                    .await
+                    .ok()
+            }));
+        }
+    })
+}
+
+fn provider() -> Result<Provider> {
+    Ok(serde_json::from_slice(&fs::read(CONFIG)?)?)
+}
+
+/// Discovery always succeeds, so the API server's start does not depend on the provider.
+async fn respond(
+    wants_keys: bool,
+    provider: &Provider,
+    cache: &Cache,
+) -> Result<Response<String>, Infallible> {
+    let body = match wants_keys {
+        true => keys(provider, cache).await,
+        false => Ok(json!({"issuer": provider.issuer, "jwks_uri": url() + "keys"}).to_string()),
+    };
+    let status = if body.is_ok() {
+        StatusCode::OK
+    } else {
+        StatusCode::BAD_GATEWAY
+    };
+    let mut response = Response::new(body.unwrap_or_else(|it| json!({"error": it}).to_string()));
+    *response.status_mut() = status;
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    Ok(response)
+}
+
+async fn keys(provider: &Provider, cache: &Cache) -> Result<String, String> {
+    let mut cache = cache.lock().await;
+    if let Some((_, keys)) = cache.as_ref().filter(|it| it.0.elapsed() < CACHE_TIME) {
+        return keys.clone();
+    }
+    let keys = provider.keys().await.map_err(|it| format!("{it:#}"));
+    if let Err(error) = &keys {
+        tracing::warn!(error, "cannot fetch the provider's keys");
+    }
+    cache.insert((Instant::now(), keys)).1.clone()
+}

@@ -1,0 +1,207 @@
+//! The daemon that keeps the kernel's rules in line with the API.
+
+use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use daemon::control::{self, Listener};
+use daemon::notify;
+use tokio::io::AsyncWriteExt as _;
+use tokio::time::{sleep, timeout};
+
+use super::watch::Cache;
+use super::{Snapshot, compile, node};
+use crate::decision::Trees;
+use crate::lock::Lock;
+use crate::nft::Ownership;
+use crate::nft::pod_table::PodTable;
+
+/// The status of a healthy daemon.
+pub(crate) const HEALTHY: &str = "NetworkPolicies are enforced";
+/// What the active rules were compiled from, for `explain` and for a restart without the API.
+const SNAPSHOT: &str = "snapshot.json";
+const SOCKET: &str = "control.sock";
+/// Changes within this time share a transaction. It is shorter than the start of a container.
+const TICK: Duration = Duration::from_millis(50);
+/// How often the masters are read, unused chains are deleted and a failed update is retried.
+const UPKEEP: Duration = Duration::from_secs(1);
+/// How long a start waits for the API. Without it and without a snapshot, all pods are cut off.
+const FIRST_LIST: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The daemon's runtime directory.
+pub(crate) struct Directory(PathBuf);
+
+impl Directory {
+    /// It is next to the guard's.
+    pub(crate) fn beside(guard: &Path) -> Self {
+        Self(guard.with_file_name("nodeguard-pods"))
+    }
+
+    /// `None` if NetworkPolicies are not enforced on this node.
+    pub(crate) fn snapshot(&self) -> Result<Option<Snapshot>> {
+        let path = self.0.join(SNAPSHOT);
+        match fs::read(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            read => {
+                Ok(serde_json::from_slice(&read.with_context(|| {
+                    format!("cannot read {}", path.display())
+                })?)?)
+            }
+        }
+    }
+
+    /// [`HEALTHY`], or the problem.
+    pub(crate) fn status(&self) -> Result<String> {
+        Ok(match control::connect(&self.0.join(SOCKET))? {
+            Some(stream) => String::from_utf8(control::exchange(
+                stream,
+                b"status\n",
+                STATUS_TIMEOUT,
+                1 << 16,
+            )?)?,
+            None => "the NetworkPolicy daemon is not running".to_owned(),
+        })
+    }
+
+    pub(crate) fn teardown(&self) -> Result<()> {
+        let _lock = Lock::take(&self.0)?;
+        PodTable::open(Ownership::Never)?.remove()?;
+        Ok(fs::remove_dir_all(&self.0)?)
+    }
+
+    fn save(&self, snapshot: &Snapshot) -> Result<()> {
+        let new = self.0.join("snapshot.new");
+        fs::write(&new, serde_json::to_vec(snapshot)?)?;
+        Ok(fs::rename(new, self.0.join(SNAPSHOT))?)
+    }
+}
+
+/// Runs until the process is killed, which leaves the rules in place.
+pub(crate) async fn run(
+    directory: Directory,
+    node: &str,
+    config: &Path,
+    kubeconfig: &Path,
+) -> Result<Infallible> {
+    let _lock = Lock::take(&directory.0)?;
+    let listener = Listener::bind(&directory.0.join(SOCKET))?;
+    let saved = directory.snapshot().ok().flatten().unwrap_or_default();
+    let trees = compile(&saved).unwrap_or_default();
+    let starting = || RefCell::new(Some("the NetworkPolicy daemon is starting".to_owned()));
+    let cache = Cache {
+        snapshot: RefCell::new(Snapshot {
+            node: node.to_owned(),
+            ..saved
+        }),
+        is_dirty: Cell::new(true),
+        problem: starting(),
+    };
+    let controller = Controller {
+        directory,
+        cache,
+        problem: starting(),
+    };
+    tokio::select! {
+        never = controller.cache.follow(kubeconfig) => Ok(never),
+        never = controller.report(&listener) => Ok(never),
+        error = controller.enforce(config, trees) => error,
+    }
+}
+
+struct Controller {
+    directory: Directory,
+    cache: Cache,
+    /// Why the last update failed.
+    problem: RefCell<Option<String>>,
+}
+
+impl Controller {
+    async fn enforce(&self, config: &Path, mut trees: Trees) -> Result<Infallible> {
+        let (mut table, started) = (PodTable::open(Ownership::IfPersistent)?, Instant::now());
+        while self.cache.problem.borrow().is_some() && started.elapsed() < FIRST_LIST {
+            sleep(TICK).await;
+        }
+        self.refresh(|it| &mut it.masters, node::masters(config));
+        self.refresh(|it| &mut it.sandboxes, Some(node::sandboxes()));
+        self.update(&mut table, &mut trees);
+        notify::notify(notify::READY);
+        let (mut last_upkeep, mut has_garbage, mut modified) =
+            (started, true, ([None; 2], started));
+        loop {
+            sleep(TICK).await;
+            let stamp = node::sandboxes_modified();
+            if stamp != modified.0 {
+                modified = (stamp, Instant::now());
+            }
+            // A file may still be empty when its directory changes.
+            if modified.1.elapsed() < UPKEEP {
+                self.refresh(|it| &mut it.sandboxes, Some(node::sandboxes()));
+            }
+            let is_upkeep = last_upkeep.elapsed() >= UPKEEP;
+            if is_upkeep {
+                self.refresh(|it| &mut it.masters, node::masters(config));
+                has_garbage = has_garbage && table.collect_garbage().is_err();
+                last_upkeep = Instant::now();
+            }
+            let may_repair = is_upkeep || self.problem.borrow().is_none();
+            if self.cache.is_dirty.get() || may_repair && !table.is_intact()? {
+                self.update(&mut table, &mut trees);
+                has_garbage = true;
+            }
+        }
+    }
+
+    fn refresh<T: PartialEq>(&self, field: fn(&mut Snapshot) -> &mut T, value: Option<T>) {
+        let snapshot = &mut self.cache.snapshot.borrow_mut();
+        if let Some(value) = value.filter(|it| it != field(snapshot)) {
+            *field(snapshot) = value;
+            self.cache.is_dirty.set(true);
+        }
+    }
+
+    /// `trees` are the last rules that compiled.
+    fn update(&self, table: &mut PodTable, trees: &mut Trees) {
+        self.cache.is_dirty.set(false);
+        let snapshot = self.cache.snapshot.borrow();
+        let compiled = compile(&snapshot).map(|it| *trees = it);
+        let applied = table
+            .apply(trees)
+            .context("nftables")
+            .and_then(|()| Ok(compiled?));
+        let problem = applied
+            .and_then(|()| {
+                self.directory
+                    .save(&snapshot)
+                    .context("cannot save the snapshot")
+            })
+            .err()
+            .map(|it| format!("{it:#}"));
+        if self.problem.replace(problem.clone()) != problem && problem.is_some() {
+            tracing::error!(problem, "cannot update the NetworkPolicy rules");
+        }
+    }
+
+    async fn report(&self, listener: &Listener) -> Infallible {
+        loop {
+            let mut stream = listener.accept().await;
+            let problem = self
+                .cache
+                .problem
+                .borrow()
+                .clone()
+                .or(self.problem.borrow().clone());
+            let respond = async {
+                control::read_request(&mut stream, 64).await?;
+                stream
+                    .write_all(problem.as_deref().unwrap_or(HEALTHY).as_bytes())
+                    .await
+            };
+            // The client reports a failed exchange.
+            let _ = timeout(STATUS_TIMEOUT, respond).await;
+        }
+    }
+}

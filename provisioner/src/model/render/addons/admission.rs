@@ -1,0 +1,166 @@
+//! Admission policies that refuse an object, or warn, if it would not have its effect. They run inside the API server.
+
+mod ingresses;
+
+use config::cluster::IngressController;
+use serde_json::{Value, json};
+
+use super::{Addon, Enabled, Input, ingress, metrics_server};
+use crate::model::render::manifest::{Manifest, object};
+
+pub(crate) const MANIFEST: &str = "admission policies";
+/// The first minor release with a stable ValidatingAdmissionPolicy.
+pub(super) const WITH_POLICIES: u16 = 30;
+/// The first in which its expressions can parse addresses.
+const WITH_CIDR: u16 = 31;
+const NETWORKING: &str = "networking.k8s.io";
+
+pub(super) const ADDON: Addon = Addon {
+    name: "admission",
+    enabled: Enabled::When(|_, stack| stack.kubernetes.minor >= WITH_POLICIES),
+    releases: &[],
+    manifest: |it| Some(manifest(it)),
+};
+
+/// It always has the same objects, so that no outdated one stays behind.
+fn manifest(input: &Input<'_>) -> Manifest {
+    let Input { spec, stack, .. } = input;
+    let controller = stack.ingress.first().copied();
+    let of_ingresses = |name: &str, action, checks: Option<Vec<Value>>| {
+        let mut objects = policy(
+            name,
+            action,
+            [NETWORKING, "ingresses"],
+            checks.unwrap_or_default(),
+        );
+        objects[0]["spec"]["variables"] = ingresses::variables();
+        objects
+    };
+    let mut refusals = of_ingresses(
+        "ingress",
+        "Deny",
+        controller.map(|it| ingresses::refusals(spec, it)),
+    );
+    refusals[0]["spec"]["matchConditions"] =
+        json!([{"name": "changed", "expression": ingresses::IS_CHANGED}]);
+    let comparisons = ingresses::comparisons().map(|([version, kind], check)| {
+        let mut objects = of_ingresses(
+            &format!("ingress-and-{}", kind.to_lowercase()),
+            "Warn",
+            (controller == Some(IngressController::F5)).then(|| vec![check]),
+        );
+        objects[0]["spec"]["paramKind"] = json!({"apiVersion": version, "kind": kind});
+        objects[1]["spec"]["paramRef"] =
+            json!({"selector": {}, "parameterNotFoundAction": "Allow"});
+        objects
+    });
+    let services = vec![
+        check(
+            "object.spec.type != 'LoadBalancer'",
+            "this cluster has no load balancers, so the Service gets no address: use an Ingress for HTTP and gRPC, or kubectl port-forward",
+        ),
+        check(
+            &format!(
+                "object.spec.type != 'NodePort' && !has(object.spec.externalIPs) || request.namespace == '{}' || {}",
+                ingress::NAME,
+                !spec.components.nodeguard
+            ),
+            "the firewall closes node ports and external IPs to other hosts: use an Ingress, or ask the operator to list the port in firewall.expose",
+        ),
+    ];
+    let has_metrics = metrics_server::ADDON.is_enabled(spec, stack);
+    let metrics_api = check(
+        &format!(
+            "!{has_metrics} || object.metadata.name != 'v1beta1.metrics.k8s.io' || object.spec.service.name == '{}'",
+            metrics_server::NAME
+        ),
+        "the cluster already has metrics-server, and will restore this object: use that one, or ask the operator to switch it off",
+    );
+    let autoscalers = check(
+        &has_metrics.to_string(),
+        "scaling by CPU or memory needs metrics-server: ask the operator for that add-on, unless you run your own",
+    );
+    let objects = [
+        refusals,
+        policy(
+            "metrics-api",
+            "Warn",
+            ["apiregistration.k8s.io", "apiservices"],
+            vec![metrics_api],
+        ),
+        of_ingresses(
+            "ingress-advice",
+            "Warn",
+            controller.map(|it| ingresses::warnings(spec, stack, it)),
+        ),
+        policy("service", "Warn", ["", "services"], services),
+        policy(
+            "network-policy",
+            "Warn",
+            [NETWORKING, "networkpolicies"],
+            network_policy_warnings(input),
+        ),
+        policy(
+            "autoscaler",
+            "Warn",
+            ["autoscaling", "horizontalpodautoscalers"],
+            vec![autoscalers],
+        ),
+    ];
+    Manifest {
+        name: MANIFEST,
+        objects: [objects.concat(), comparisons.concat()].concat(),
+    }
+}
+
+fn network_policy_warnings(Input { spec, stack, .. }: &Input<'_>) -> Vec<Value> {
+    let mut checks = vec![
+        check(
+            &stack.network_policy.to_string(),
+            "NetworkPolicies are not enforced in this cluster: ask the operator to set networks.policies",
+        ),
+        check(
+            "(!has(object.spec.ingress) || 'Ingress' in object.spec.policyTypes) && (!has(object.spec.egress) || 'Egress' in object.spec.policyTypes)",
+            "rules for a direction that is not in policyTypes have no effect: add it",
+        ),
+    ];
+    if stack.kubernetes.minor >= WITH_CIDR {
+        checks.push(check(
+            &format!("!object.spec.?egress.orValue([]).exists(r, r.?to.orValue([]).exists(p, has(p.ipBlock) && cidr('{}').containsCIDR(p.ipBlock.cidr)))", spec.networks.services),
+            "an ipBlock never matches a Service's address: select its pods, or allow TCP 8443 for the Kubernetes API",
+        ));
+    }
+    checks
+}
+
+/// A policy and its binding.
+fn policy(
+    name: &str,
+    action: &str,
+    [group, resource]: [&str; 2],
+    mut checks: Vec<Value>,
+) -> [Value; 2] {
+    const API: &str = "admissionregistration.k8s.io/v1";
+    let name = format!("gatehouse-{name}");
+    checks.extend(checks.is_empty().then(|| json!({"expression": "true"})));
+    let rule = json!({"apiGroups": [group], "apiVersions": ["*"], "operations": ["CREATE", "UPDATE"], "resources": [resource]});
+    let policy = json!({"spec": {
+        "failurePolicy": if action == "Deny" { "Fail" } else { "Ignore" },
+        "matchConstraints": {"resourceRules": [rule]},
+        "validations": checks,
+    }});
+    let binding = json!({"spec": {"policyName": name, "validationActions": [action]}});
+    [
+        object([API, "ValidatingAdmissionPolicy"], None, &name, policy),
+        object(
+            [API, "ValidatingAdmissionPolicyBinding"],
+            None,
+            &name,
+            binding,
+        ),
+    ]
+}
+
+fn check(condition: &str, message: &str) -> Value {
+    json!({"expression": condition, "message": message})
+}

@@ -1,0 +1,107 @@
+//! Switches the enforcement of NetworkPolicies on and off.
+
+use config::cluster::ClusterSpec;
+
+use super::{Phase, addons};
+use crate::model::kube::{self, Selection, Summary};
+use crate::model::plan::{Action, Change, Plan, Step, View};
+use crate::model::problem::Problem;
+use crate::model::render::addons::network_policies::MANIFEST;
+use crate::model::render::network_policy::{NAME, UNIT, removal};
+use crate::model::render::{Context, MANAGED, nodeguard};
+use crate::model::stack::Stack;
+use crate::model::state::records::Records;
+use crate::model::state::{Masters, QUERY_SECONDS};
+
+const POLICIES: &str = "network-policies";
+const MAX_NAMED: usize = 100;
+
+/// The file's setting, or else the cluster's. A new cluster has it on.
+pub(crate) fn is_enabled(spec: &ClusterSpec, stack: &Stack, recorded: Option<&Records>) -> bool {
+    spec.components.nodeguard
+        && spec
+            .networks
+            .policies
+            .or(recorded.map(|it| it.network_policy))
+            .unwrap_or(stack.supports_network_policy)
+}
+
+pub(crate) fn queries(context: &Context<'_>) -> impl Iterator<Item = (String, Vec<String>)> {
+    let status = context
+        .role
+        .is_worker()
+        .then(|| (NAME.to_owned(), nodeguard::command(&[NAME, "status"])));
+    let may_switch_on = context.role.is_master() && context.spec.networks.policies == Some(true);
+    status.into_iter().chain(may_switch_on.then(|| {
+        (
+            POLICIES.to_owned(),
+            tenants_policies().command(QUERY_SECONDS),
+        )
+    }))
+}
+
+fn tenants_policies() -> Selection<Summary> {
+    kube::names("networkpolicies.networking.k8s.io").label(&MANAGED.replace('=', "!="))
+}
+
+/// An older binary could neither update nor remove the rules, which would leave new pods without a network.
+pub(crate) fn problem(view: &View<'_>) -> Option<Problem> {
+    let is_needed = view.stack.network_policy || view.workers().any(|it| it.facts.runs_own(UNIT));
+    (is_needed && !view.stack.supports_network_policy).then(|| Problem {
+        host: "the bundle".to_owned(),
+        what: "its node guard cannot enforce NetworkPolicies: create a new bundle, or first apply `networks.policies: false` with the installed one".to_owned(),
+        fatal: true,
+    })
+}
+
+/// Wraps the steps of `plan_workers`, which install the daemon.
+pub(super) fn plan(
+    phase: &Phase,
+    view: &View<'_>,
+    plan: &mut Plan,
+    plan_workers: fn(&Phase, &View<'_>, &mut Plan),
+) {
+    addons::plan_manifests(phase, view, plan, |it| it.name == MANIFEST);
+    for seen in view
+        .workers()
+        .filter(|it| !view.stack.network_policy && it.facts.runs_own(UNIT))
+    {
+        let action = Action::Component(Box::new(removal()), Change::default());
+        plan.steps.push(Step::new(
+            phase.name,
+            &seen.host.name,
+            "stop enforcing NetworkPolicies",
+            "the cluster file switches them off",
+            action,
+        ));
+    }
+    plan_workers(phase, view, plan);
+    let is_switching_on =
+        view.cluster.nodes.is_some() && !view.workers().any(|it| it.facts.runs_own(UNIT));
+    let first = plan
+        .steps
+        .iter_mut()
+        .find(|it| matches!(&it.action, Action::Component(component, _) if component.name == NAME));
+    if let Some(step) =
+        first.filter(|_| is_switching_on && view.spec.networks.policies == Some(true))
+    {
+        step.interrupts = taking_effect(view)
+            .map(|it| format!("connections that these NetworkPolicies do not allow: {it}"));
+    }
+}
+
+fn taking_effect(view: &View<'_>) -> Option<String> {
+    let Some(policies) = Masters(&view.hosts).list(POLICIES, &tenants_policies()) else {
+        return Some("unknown, because they cannot be listed".to_owned());
+    };
+    let mut names = Vec::from_iter(
+        policies
+            .iter()
+            .take(MAX_NAMED)
+            .map(|it| format!("{}/{}", it.namespace, it.name)),
+    );
+    names.extend(
+        (policies.len() > MAX_NAMED).then(|| format!("and {} more", policies.len() - MAX_NAMED)),
+    );
+    (!names.is_empty()).then(|| names.join(", "))
+}

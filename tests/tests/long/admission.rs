@@ -1,0 +1,263 @@
+//! Objects as public charts write them: each has its effect, or kubectl says what to do. Needs root.
+
+use harness::checks::Checks;
+use harness::cluster::bundle::Bundle;
+use harness::cluster::provisioned::{ClusterPlan, Person, Site};
+use harness::cluster::wait;
+
+use crate::provision;
+
+const SHOP: &str = "shop-apps-acme-7.k8s.example.org";
+const BLOG: &str = "blog-apps-acme-7.k8s.example.org";
+const N: &str = "nginx.ingress.kubernetes.io";
+
+#[test]
+fn an_object_works_or_is_refused_or_gets_a_warning() {
+    let bundle = Bundle::current().unwrap();
+    let site = Site::start("admission", &["m1", "w1"], bundle.folder()).unwrap();
+    site.write_cluster(&ClusterPlan::new(1, 1)).unwrap();
+    site.apply().unwrap();
+    let person = site.open_shop("acme-7", &["w1"]).unwrap();
+    kubectl(&person, "create namespace default-dev").unwrap();
+    kubectl(
+        &person,
+        "create service externalname external --external-name=example.org",
+    )
+    .unwrap();
+    let mut checks = Checks::default();
+    let annotated =
+        |annotation: &str| format!("ingress a --rule={BLOG}/*=shop:80 --annotation={annotation}");
+    for (object, is_accepted, message) in [
+        (
+            annotated("nginx.org/grpc-services=true"),
+            false,
+            "Services of this Ingress",
+        ),
+        (annotated("nginx.org/hsts=true"), true, "hsts-behind-proxy"),
+        (
+            annotated(&format!("{N}/allowlist-source-range=255.255.255.255")),
+            false,
+            "unicast",
+        ),
+        (annotated("nginx.org/proxy-buffer-size=48k"), true, ""),
+        (
+            annotated("nginx.org/proxy-buffer-size=49k"),
+            false,
+            "do not fit together",
+        ),
+        (annotated("nginx.org/limit-req-rate=1"), false, "10r/s"),
+        (
+            annotated("nginx.org/mergeable-ingress-type=master"),
+            false,
+            "cannot have paths",
+        ),
+        (
+            annotated("traefik.ingress.kubernetes.io/router.middlewares=a"),
+            true,
+            "has no effect",
+        ),
+        (
+            format!("ingress a --rule={BLOG}/a/{{id}}=a:80"),
+            false,
+            "/a/{id} cannot be a path",
+        ),
+        (
+            format!("ingress a --rule={BLOG}/a(.+)=a:80"),
+            true,
+            "matched literally",
+        ),
+        (
+            format!("ingress a --rule={BLOG}/=external:80"),
+            true,
+            "ExternalName",
+        ),
+        (
+            format!("ingress dev-a --rule={BLOG}/=a:80"),
+            true,
+            "default-dev is a namespace",
+        ),
+        (annotated(&format!("{N}/ssl-redirect=true")), true, ""),
+        (
+            annotated(&format!("{N}/whitelist-source-range=0.0.0.0/0,::/0")),
+            true,
+            "",
+        ),
+        (annotated("nginx.org/grpc-services=shop"), true, ""),
+        (
+            annotated(&format!("{N}/auth-type=basic")),
+            false,
+            "nginx.org/basic-auth-secret",
+        ),
+        (
+            annotated(&format!(
+                "{N}/auth-type=basic --annotation=nginx.org/basic-auth-secret=a"
+            )),
+            true,
+            "has no effect",
+        ),
+        (
+            annotated(&format!("{N}/auth-url=http://login")),
+            false,
+            "auth-url would not be enforced",
+        ),
+        (
+            annotated(&format!("{N}/auth-url=http://login --class=traefik")),
+            true,
+            "only to the class nginx",
+        ),
+        (
+            annotated(&format!("{N}/server-snippet=deny")),
+            false,
+            "snippets are disabled",
+        ),
+        (
+            annotated(&format!("{N}/allowlist-source-range=10.0.0.0/33")),
+            false,
+            "CIDR",
+        ),
+        (
+            annotated(&format!("{N}/rewrite-target=/")),
+            true,
+            "use nginx.org/rewrite-target",
+        ),
+        (
+            annotated("nginx.org/basic-auth=users"),
+            true,
+            "nginx.org/basic-auth is not supported",
+        ),
+        (
+            format!("ingress a --rule={BLOG}/*=a:80 --rule={BLOG}/*=b:80"),
+            false,
+            "listed twice",
+        ),
+        (
+            format!("ingress a --rule={BLOG}/.well-known/acme-challenge/x=a:80"),
+            false,
+            "`domains`",
+        ),
+        (
+            format!("ingress a --rule={BLOG}/*=a:80,tls=own"),
+            true,
+            "their own certificate",
+        ),
+        (
+            format!("ingress a --rule={SHOP}/admin=a:80"),
+            true,
+            "is also in another Ingress",
+        ),
+        (
+            "ingress a --rule=www.shop.example/*=a:80".to_owned(),
+            true,
+            "www.shop.example is not routed",
+        ),
+        (
+            "ingress a --default-backend=a:80".to_owned(),
+            false,
+            "add a rule",
+        ),
+        (
+            "service loadbalancer a --tcp=80".to_owned(),
+            true,
+            "no load balancers",
+        ),
+        ("service clusterip a --tcp=80".to_owned(), true, ""),
+    ] {
+        checks.run(|| {
+            let output = person
+                .try_kubectl(
+                    &Vec::from_iter(format!("create {object} --dry-run=server").split(' ')),
+                    "",
+                )
+                .unwrap();
+            let has_message =
+                output.stderr.contains(message) && output.stderr.is_empty() == message.is_empty();
+            assert!(
+                output.status.success() == is_accepted && has_message,
+                "{object}: {}",
+                output.stderr
+            );
+        });
+    }
+    checks.run(|| {
+    let policy = "---\n{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: a}, \
+                  spec: {podSelector: {}, policyTypes: [Ingress], egress: [{to: [{ipBlock: {cidr: 10.96.0.1/32}}]}]}}";
+    let warnings = person.try_kubectl(&["create", "--dry-run=server", "-f", "-"], policy).unwrap().stderr;
+    assert!(warnings.contains("not in policyTypes") && warnings.contains("never matches"), "{warnings}");
+});
+    checks.run(|| assert_eq!(site.failed_checks().unwrap(), [].into()));
+    checks.run(|| protections_apply_beside_a_bad_ingress(&site, &person));
+    checks.run(|| status_names_an_older_ingress(&site, &person));
+}
+
+pub(crate) fn kubectl(person: &Person, line: &str) -> anyhow::Result<String> {
+    person.kubectl(&Vec::from_iter(line.split(' ')))
+}
+
+fn protections_apply_beside_a_bad_ingress(site: &Site, person: &Person) {
+    kubectl(
+        person,
+        "delete validatingadmissionpolicybinding gatehouse-ingress",
+    )
+    .unwrap();
+    let bad = format!(
+        "create ingress bad --rule={BLOG}/*=shop:80 --annotation=nginx.org/proxy-buffer-size=128k"
+    );
+    wait::until_ok("an Ingress that NGINX rejects", || kubectl(person, &bad)).unwrap();
+    kubectl(person, "create secret generic users --type=nginx.org/htpasswd --from-literal=htpasswd=user:{PLAIN}word").unwrap();
+    let (url, own) = (format!("https://{SHOP}/"), site.fleet.client.v4);
+    for (annotations, expected) in [
+        (format!("{N}/whitelist-source-range=203.0.113.7/32"), " 403"),
+        (
+            format!("{N}/whitelist-source-range=203.0.113.7/32,{own}"),
+            " 200",
+        ),
+        (format!("{N}/denylist-source-range={own}"), " 403"),
+        (
+            format!("{N}/denylist-source-range- nginx.org/basic-auth-secret=users"),
+            " 401",
+        ),
+    ] {
+        kubectl(
+            person,
+            &format!("annotate ingress --all --overwrite {annotations}"),
+        )
+        .unwrap();
+        wait::until_true(&annotations, || {
+            person
+                .curl(&["-H", "X-Forwarded-For: 203.0.113.7", &url])
+                .unwrap()
+                .ends_with(expected)
+        })
+        .unwrap();
+    }
+    assert!(
+        person
+            .curl(&["--user", "user:word", &url])
+            .unwrap()
+            .ends_with(" 200")
+    );
+    kubectl(person, "delete ingress bad").unwrap();
+}
+
+fn status_names_an_older_ingress(site: &Site, person: &Person) {
+    let create = |name| {
+        kubectl(
+            person,
+            &format!(
+                "create ingress {name} --rule={BLOG}/*=shop:80 --annotation={N}/auth-type=basic"
+            ),
+        )
+    };
+    create("old").unwrap();
+    site.apply().unwrap();
+    wait::until_true("the repaired policy", || {
+        create("new --dry-run=server").is_err()
+    })
+    .unwrap();
+    kubectl(person, "label ingress old still=editable").unwrap();
+    let status = provision(site, "status", 1);
+    assert!(
+        status.contains("Ingress default/old is exposed"),
+        "{status}"
+    );
+}
