@@ -142,16 +142,13 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
     let certificates = cluster.certificates();
     for (host, locations) in &hosts {
         let default = if host == "_" { " default_server" } else { "" };
-        let _ = writeln!(
-            text,
-            "server {{ server_name {host}; listen {}{default} ssl;",
-            flags.https_port
-        );
+        let _ = write!(text, "server {{ server_name {host};");
         let is_grpc_only =
             with_tls.contains(host.as_str()) && locations.values().all(|it| it.is_grpc);
         if !(is_grpc_only && template.is_some_and(|it| it.contains("GRPCOnly"))) {
-            let _ = writeln!(text, "  listen {}{default};", flags.http_port);
+            let _ = write!(text, " listen {}{default};", flags.http_port);
         }
+        let _ = writeln!(text, " listen {}{default} ssl;", flags.https_port);
         if let Some((file, _)) = certificates.get(host.as_str()) {
             let _ = writeln!(
                 text,
