@@ -5,9 +5,12 @@ use std::io::{self, BufRead as _, BufReader, Read, Seek as _, SeekFrom, Write};
 use std::ops::Range;
 
 use anyhow::{Context as _, Result, ensure};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 const BLOCK: u64 = 512;
 const BUFFER_BYTES: u64 = 256 << 10;
+/// How much is copied before the kernel is asked to write it back and to drop it from the page cache.
+const CACHED_BYTES: u64 = 16 << 20;
 /// Bounds the memory for a map from another host to 128 MiB.
 const MAX_RANGES: u64 = 8 << 20;
 
@@ -25,7 +28,7 @@ impl Map {
     }
 
     /// The same map and data always give the same bytes.
-    pub(super) fn archive(&self, mut file: &File, output: impl Write) -> Result<()> {
+    pub(super) fn archive(&self, file: &File, output: impl Write) -> Result<()> {
         let mut text = format!("{}\n", self.ranges.len() + 1).into_bytes();
         for range in &self.ranges {
             writeln!(text, "{}\n{}", range.start, range.end - range.start)?;
@@ -47,10 +50,7 @@ impl Map {
         header.set_mode(0o600);
         header.set_size(text.len() as u64 + self.bytes());
         tar.append_data(&mut header, "volume.img", &text[..])?;
-        for range in &self.ranges {
-            file.seek(SeekFrom::Start(range.start))?;
-            copy_exactly(file, tar.get_mut(), range.end - range.start)?;
-        }
+        self.copy(file, |bytes| copy_exactly(file, tar.get_mut(), bytes))?;
         Ok(tar.finish()?)
     }
 
@@ -93,12 +93,33 @@ impl Map {
             io::sink(),
             length.next_multiple_of(BLOCK) - length,
         )?;
-        let mut file = create(map.size)?;
-        for range in &map.ranges {
-            file.seek(SeekFrom::Start(range.start))?;
-            copy_exactly(&mut entry, &file, range.end - range.start)?;
-        }
+        let file = create(map.size)?;
+        map.copy(&file, |bytes| copy_exactly(&mut entry, &file, bytes))?;
         Ok((map, file))
+    }
+
+    /// Seeks to each part of the ranges, and passes its length to `transfer`. The disk writes while later parts arrive, and the
+    /// pods' files stay cached.
+    fn copy(&self, mut file: &File, mut transfer: impl FnMut(u64) -> io::Result<()>) -> Result<()> {
+        let mut cached = 0;
+        for range in &self.ranges {
+            file.seek(SeekFrom::Start(range.start))?;
+            for start in range.clone().step_by(CACHED_BYTES as usize) {
+                let bytes = CACHED_BYTES.min(range.end - start);
+                transfer(bytes)?;
+                cached += bytes;
+                if cached >= CACHED_BYTES {
+                    posix_fadvise(
+                        file,
+                        0,
+                        (start + bytes).cast_signed(),
+                        PosixFadviseAdvice::POSIX_FADV_DONTNEED,
+                    )?;
+                    cached = 0;
+                }
+            }
+        }
+        Ok(())
     }
 }
 
