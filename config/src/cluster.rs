@@ -306,6 +306,22 @@ impl ClusterSpec {
         reader::read(text, file)
     }
 
+    /// The fields that need a newer Kubernetes, each with a message.
+    pub fn too_new_for(&self, version: Version) -> impl Iterator<Item = (&'static str, String)> {
+        [
+            ("oidc", self.oidc.is_some(), 30),
+            ("pod_security", self.pod_security.is_some(), 25),
+        ]
+        .into_iter()
+        .filter(move |(_, is_set, since)| *is_set && version.minor < *since)
+        .map(|(field, _, since)| {
+            (
+                field,
+                format!("requires Kubernetes 1.{since} or newer: upgrade first"),
+            )
+        })
+    }
+
     /// Every host with its role, masters first.
     pub fn hosts(&self) -> impl Iterator<Item = (Role, &Host)> {
         let master = match self.plan {

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 pub use address_list::AddressList;
 pub use endpoint::{Endpoint, EndpointAddress};
 pub use header_rules::HeaderRules;
+pub use host_match::zone_covers;
 pub use owners::{Claim, Conflict, conflicts, owners};
 pub use policy::{RouteOptions, RoutePolicy};
 pub use protocol::UpstreamProtocol;

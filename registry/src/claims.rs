@@ -19,6 +19,7 @@ use std::sync::LazyLock;
 
 use config::net::IpRange;
 use config::route::HostMatch;
+pub use config::route::zone_covers;
 
 use super::keys::{self, Key};
 use super::record::{RouteSource, Zone};
@@ -252,21 +253,6 @@ pub(super) fn outside<'a>(
         let mut ranges = zones.iter().flat_map(|zone| &zone.borrow().addresses);
         !ranges.any(|range| leases(range, endpoint.ip()))
     })
-}
-
-/// Whether a zone leases a name, or every name of a suffix rule. Other than a rule's star, a zone's
-/// stands for any number of labels: `*.example.org` is everything beneath `example.org`.
-#[must_use]
-pub fn zone_covers(pattern: &HostMatch, host: &HostMatch) -> bool {
-    match (pattern, host) {
-        (HostMatch::Exact(leased), HostMatch::Exact(name)) => leased == name,
-        (HostMatch::Exact(_), HostMatch::Suffix(_)) => false,
-        (HostMatch::Suffix(leased), HostMatch::Exact(name)) => name
-            .as_str()
-            .strip_suffix(leased.as_str())
-            .is_some_and(|rest| !rest.is_empty()),
-        (HostMatch::Suffix(leased), HostMatch::Suffix(suffix)) => suffix.ends_with(leased.as_str()),
-    }
 }
 
 /// Whether some name may be in both zones.

@@ -7,6 +7,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use config::broker::{PlansFile, Quota, ServicePlan};
+use config::cluster::Version;
 use config::error::quoted;
 use config::plans::Plan;
 
@@ -50,7 +51,9 @@ pub(crate) fn create(
 ) -> Result<Cluster, Rejection> {
     let parameters = order.parameters.or(&Parameters::default());
     let plan = plan(plans, &order.plan_id)?;
-    parameters.settings.check(&plans.cluster, &plan.cluster)?;
+    parameters
+        .settings
+        .check(&plans.cluster, &plan.cluster, plans.latest().kubernetes)?;
     Ok(Cluster {
         name,
         account: order.account.clone(),
@@ -132,6 +135,12 @@ pub(crate) fn update(
             plans,
             plan(plans, plan_id)?,
             &change.parameters,
+            if change.upgrades {
+                plans.latest()
+            } else {
+                &cluster.release
+            }
+            .kubernetes,
         )?,
     };
     let (latest, claims) = (plans.latest(), &change.parameters.accept_data_loss);
@@ -305,6 +314,7 @@ fn reshape(
     plans: &PlansFile,
     plan: &ServicePlan,
     parameters: &Parameters,
+    kubernetes: Version,
 ) -> Result<Shape, Rejection> {
     if plan.topology != old.topology {
         return Err(Rejection::Unprocessable(format!(
@@ -319,7 +329,9 @@ fn reshape(
     } else {
         &new.parameters
     };
-    chosen.settings.check(&plans.cluster, &plan.cluster)?;
+    chosen
+        .settings
+        .check(&plans.cluster, &plan.cluster, kubernetes)?;
     // The plan's defaults may have changed since the order. Only what the tenant asks for changes the hosts.
     if plan.id == old.plan_id {
         new.workers = parameters.workers.unwrap_or(old.workers);

@@ -19,6 +19,20 @@ pub(crate) fn all(cluster: &Cluster, now: Millis) -> Vec<String> {
             .iter()
             .flat_map(|it| it.tenant_problems.clone()),
     );
+    let (shape, shared) = (
+        &cluster.shape,
+        cluster
+            .settings
+            .as_ref()
+            .map_or(&cluster.initial_settings, |it| &it.shared),
+    );
+    notices.extend(
+        shape
+            .parameters
+            .settings
+            .excess(shared, &shape.settings)
+            .map(|it| it.to_string()),
+    );
     let attempts = [Chore::Replace, Chore::Repair].map(|it| cluster.attempts.get(&it));
     let mut failures = attempts.into_iter().filter_map(|it| it?.failure.as_ref());
     let blocked = failures.find(|it| it.is_tenants() && !cluster.is_settled);

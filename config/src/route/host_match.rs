@@ -91,6 +91,21 @@ impl HostMatch {
     }
 }
 
+/// Whether a zone leases a name, or every name of a suffix rule. Other than a rule's star, a zone's
+/// stands for any number of labels: `*.example.org` is everything beneath `example.org`.
+#[must_use]
+pub fn zone_covers(pattern: &HostMatch, host: &HostMatch) -> bool {
+    match (pattern, host) {
+        (HostMatch::Exact(leased), HostMatch::Exact(name)) => leased == name,
+        (HostMatch::Exact(_), HostMatch::Suffix(_)) => false,
+        (HostMatch::Suffix(leased), HostMatch::Exact(name)) => name
+            .as_str()
+            .strip_suffix(leased.as_str())
+            .is_some_and(|rest| !rest.is_empty()),
+        (HostMatch::Suffix(leased), HostMatch::Suffix(suffix)) => suffix.ends_with(leased.as_str()),
+    }
+}
+
 impl FromStr for HostMatch {
     type Err = InvalidValue;
 

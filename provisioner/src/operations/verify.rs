@@ -9,7 +9,7 @@ use crate::host::site::Site;
 use crate::model::error::Error;
 use crate::model::stack::Stack;
 use crate::model::state::mutual_tls;
-use crate::phases::{network_policy, record};
+use crate::phases::{ingress, network_policy, record};
 use crate::planning::survey::Wanted;
 
 /// Options of [`verify`](fn@verify).
@@ -51,6 +51,6 @@ fn recorded_stack(wanted: &Wanted, site: &Site<'_>) -> Stack {
     Stack {
         network_policy: network_policy::is_enabled(&wanted.spec, &wanted.stack, records.as_ref()),
         mutual_tls: mutual_tls.unwrap_or_default(),
-        ..wanted.stack.clone()
+        ..wanted.stack_of(ingress::ask_current(site).ok().flatten())
     }
 }

@@ -38,7 +38,7 @@ pub(crate) fn installed(facts: &BTreeMap<String, Facts>) -> Option<IngressContro
 }
 
 /// Who gets the requests, asked now.
-fn ask_current(site: &Site<'_>) -> Result<Option<IngressController>> {
+pub(crate) fn ask_current(site: &Site<'_>) -> Result<Option<IngressController>> {
     Ok(current(&site.kube().list(&ingress_service())?))
 }
 

@@ -54,13 +54,8 @@ pub(crate) fn problem(view: &View<'_>) -> Option<Problem> {
     })
 }
 
-/// Wraps the steps of `plan_workers`, which install the daemon.
-pub(super) fn plan(
-    phase: &Phase,
-    view: &View<'_>,
-    plan: &mut Plan,
-    plan_workers: fn(&Phase, &View<'_>, &mut Plan),
-) {
+/// The steps before those of the workers, which install the daemon.
+pub(super) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     addons::plan_manifests(phase, view, plan, |it| it.name == MANIFEST);
     for seen in view
         .workers()
@@ -75,7 +70,10 @@ pub(super) fn plan(
             action,
         ));
     }
-    plan_workers(phase, view, plan);
+}
+
+/// Names the policies that take effect in the step that first installs the daemon.
+pub(super) fn announce(view: &View<'_>, plan: &mut Plan) {
     let is_switching_on =
         view.cluster.nodes.is_some() && !view.workers().any(|it| it.facts.runs_own(UNIT));
     let first = plan

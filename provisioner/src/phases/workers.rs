@@ -26,7 +26,9 @@ pub(crate) fn questions(stack: &Stack) -> BTreeMap<String, Vec<String>> {
 }
 
 pub(crate) fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
-    network_policy::plan(phase, view, plan, plan_hosts);
+    network_policy::plan(phase, view, plan);
+    plan_hosts(phase, view, plan);
+    network_policy::announce(view, plan);
 }
 
 fn plan_hosts(phase: &Phase, view: &View<'_>, plan: &mut Plan) {

@@ -1,6 +1,7 @@
 //! Looks at everything that a plan is made from: the files here, the hosts, the registry.
 
 mod domains;
+mod facts;
 mod retry;
 pub(crate) mod sick_workers;
 
@@ -9,7 +10,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::SystemTime;
 
-use agent::facts::{Facts, Query};
+use agent::facts::Facts;
 use agent::identity::Identity;
 use agent::isolation::Isolation;
 use anyhow::{Context as _, Result, bail};
@@ -36,9 +37,6 @@ use crate::model::state::registry::Held;
 use crate::phases::{addons, guard, ingress, network_policy, volumes};
 use crate::planning::planner;
 use crate::planning::preflight;
-
-/// How long a question may take that is asked by itself.
-const RETRY_SECONDS: u64 = 15;
 
 /// What should be, and what it is made of.
 pub struct Wanted {
@@ -232,7 +230,7 @@ impl Wanted {
     }
 
     /// The stack of a cluster in which this ingress controller gets the requests.
-    fn stack_of(&self, current: Option<IngressController>) -> Stack {
+    pub(crate) fn stack_of(&self, current: Option<IngressController>) -> Stack {
         let controllers = stack::ingress::choose(&self.spec, &self.stack.versions, current);
         Stack {
             ingress: controllers,
@@ -268,7 +266,7 @@ impl Wanted {
             _ => None,
         };
         let now_ms = daemon::timestamp::unix_millis(SystemTime::now());
-        let facts = ask(site, &queries)?;
+        let facts = facts::ask(site, &queries)?;
         let current = facts.values().find_map(state::addons::current_of);
         let mut stack = self.stack_of(current.or_else(|| ingress::installed(&facts)));
         let mutual_tls = Decision::new(
@@ -433,41 +431,6 @@ impl Found {
     }
 }
 
-/// What hosts say, also those that are busy.
-fn ask(site: &Site<'_>, queries: &BTreeMap<String, Query>) -> Result<BTreeMap<String, Facts>> {
-    let hosts: Vec<String> = queries.keys().cloned().collect();
-    let answers = site.on_all(&hosts, |host| {
-        let query = &queries[host];
-        let mut facts = requested(site.facts(host, query.clone())?, query);
-        let ask = |line: &[String]| site.try_run(host, line.to_vec(), "", RETRY_SECONDS);
-        let again = retry::failed(query, &facts, ask)?;
-        facts.commands.extend(again);
-        anyhow::Ok(facts)
-    });
-    let mut all = BTreeMap::new();
-    for (host, answer) in hosts.into_iter().zip(answers) {
-        match answer {
-            Ok(facts) => drop(all.insert(host, facts)),
-            Err(error) if site.is_worker(&host) => site.give_up(&host, &format!("{error:#}")),
-            Err(error) => return Err(error.context(host)),
-        }
-    }
-    Ok(all)
-}
-
-/// Drops what a host was not asked for: a worker could otherwise answer the questions that are put to masters.
-fn requested(mut facts: Facts, query: &Query) -> Facts {
-    facts
-        .commands
-        .retain(|name, _| query.commands.contains_key(name));
-    facts
-        .certificates
-        .retain(|stem, _| query.certificates.contains(stem));
-    facts.units.retain(|name, _| query.units.contains(name));
-    facts.ports.retain(|port, _| query.ports.contains(port));
-    facts
-}
-
 /// Reads `cluster.yaml`.
 ///
 /// # Errors
@@ -481,26 +444,6 @@ mod tests {
     use std::fs;
 
     use super::*;
-
-    #[test]
-    fn answers_to_questions_that_were_not_asked_are_dropped() {
-        let answer = agent::facts::CommandFact {
-            status: Some(0),
-            stdout: String::new(),
-            stderr: String::new(),
-        };
-        let facts = Facts {
-            commands: ["hosts", "images", "ingress"]
-                .map(|it| (it.to_owned(), answer.clone()))
-                .into(),
-            ..Facts::default()
-        };
-        let query = Query {
-            commands: [("images".to_owned(), Vec::new())].into(),
-            ..Query::default()
-        };
-        assert!(requested(facts, &query).commands.keys().eq(["images"]));
-    }
 
     #[test]
     fn a_bundle_of_another_version_is_refused_whatever_its_components_are_called() {

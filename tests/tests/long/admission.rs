@@ -184,6 +184,7 @@ fn an_object_works_or_is_refused_or_gets_a_warning() {
     let warnings = person.try_kubectl(&["create", "--dry-run=server", "-f", "-"], policy).unwrap().stderr;
     assert!(warnings.contains("not in policyTypes") && warnings.contains("never matches"), "{warnings}");
 });
+    checks.run(|| warnings_depend_on_other_objects(&person));
     checks.run(|| assert_eq!(site.failed_checks().unwrap(), [].into()));
     checks.run(|| protections_apply_beside_a_bad_ingress(&site, &person));
     checks.run(|| status_names_an_older_ingress(&site, &person));
@@ -191,6 +192,37 @@ fn an_object_works_or_is_refused_or_gets_a_warning() {
 
 pub(crate) fn kubectl(person: &Person, line: &str) -> anyhow::Result<String> {
     person.kubectl(&Vec::from_iter(line.split(' ')))
+}
+
+fn warnings_depend_on_other_objects(person: &Person) {
+    let warns = |line: &str, text: &str| {
+        person
+            .try_kubectl(
+                &Vec::from_iter(format!("{line} --dry-run=server").split(' ')),
+                "",
+            )
+            .unwrap()
+            .stderr
+            .contains(text)
+    };
+    kubectl(person, "create deployment idle --image=none --replicas=0").unwrap();
+    let lacks_request = || warns("autoscale deployment idle --max=2", "needs a request");
+    wait::until_true("a warning about requests", lacks_request).unwrap();
+    kubectl(person, "set resources deployment idle --requests=cpu=1m").unwrap();
+    wait::until_true("no such warning", || !lacks_request()).unwrap();
+
+    let minion = |name, path| {
+        format!(
+            "create ingress {name} --rule={BLOG}/{path}=shop:80 --annotation=nginx.org/mergeable-ingress-type=minion"
+        )
+    };
+    kubectl(person, &minion("first", "a")).unwrap();
+    wait::until_true("a warning about the path", || {
+        warns(&minion("second", "a"), "another Ingress")
+    })
+    .unwrap();
+    assert!(!warns(&minion("second", "b"), "another Ingress"));
+    kubectl(person, "delete ingress first").unwrap();
 }
 
 fn protections_apply_beside_a_bad_ingress(site: &Site, person: &Person) {

@@ -31,6 +31,7 @@ pub(crate) fn restore(
         plans,
         plan(plans, &order.plan_id)?,
         &order.parameters,
+        cluster.release.kubernetes,
     )?;
     let former = std::mem::replace(&mut cluster.instance_id, order.instance_id.clone());
     cluster.former_instance_id.get_or_insert(former);

@@ -1,6 +1,7 @@
 //! The parameters that become fields of the cluster file, whose own parser checks them.
 
 use config::broker::{Template, parse_settings};
+use config::cluster::Version;
 use config::net::IpRange;
 use config::route::AddressList;
 use serde::{Deserialize, Serialize};
@@ -57,28 +58,42 @@ impl TenantSettings {
         }
     }
 
-    pub(crate) fn check(&self, shared: &Template, of_plan: &Template) -> Result<(), Rejection> {
+    pub(crate) fn check(
+        &self,
+        shared: &Template,
+        of_plan: &Template,
+        kubernetes: Version,
+    ) -> Result<(), Rejection> {
         for (name, path, value) in self.entries() {
-            let mut file =
-                Value::Object(shared.clone().into_iter().chain(of_plan.clone()).collect());
-            let operators = std::mem::replace(field(&mut file, path), value.clone());
-            if let Some(Err(error)) = file.as_object().map(parse_settings) {
-                let reason = error.to_string();
-                return Err(reason.strip_prefix(path).map_or_else(
-                    || invalid(name, &reason),
-                    |it| Rejection::Invalid(format!("parameters.{name}{it}")),
-                ));
-            }
-            if common_ranges(&operators, value)
-                .is_some_and(|it| Some(it) != common_ranges(value, value))
-            {
-                return Err(invalid(
-                    name,
-                    format!("must be within the operator's allow list, {operators}"),
-                ));
+            let mut file = merged(shared, of_plan);
+            *field(&mut file, path) = value.clone();
+            let spec =
+                parse_settings(file.as_object().expect("it was made as one")).map_err(|error| {
+                    let reason = error.to_string();
+                    reason.strip_prefix(path).map_or_else(
+                        || invalid(name, &reason),
+                        |it| Rejection::Invalid(format!("parameters.{name}{it}")),
+                    )
+                })?;
+            if let Some((_, reason)) = spec.too_new_for(kubernetes).find(|it| it.0 == path) {
+                return Err(invalid(name, reason));
             }
         }
-        Ok(())
+        self.excess(shared, of_plan).map_or(Ok(()), Err)
+    }
+
+    /// The first allow list with addresses that the operator's does not admit.
+    pub(crate) fn excess(&self, shared: &Template, of_plan: &Template) -> Option<Rejection> {
+        self.entries().find_map(|(name, path, value)| {
+            let own = common_ranges(value, value)?;
+            let operators = field(&mut merged(shared, of_plan), path).take();
+            (common_ranges(&operators, value)? != own).then(|| {
+                invalid(
+                    name,
+                    format!("must be within the operator's allow list, {operators}"),
+                )
+            })
+        })
     }
 
     fn entries(&self) -> impl Iterator<Item = (&str, &str, &Value)> {
@@ -87,6 +102,10 @@ impl TenantSettings {
             .filter_map(|(name, path)| Some((name, path, self.0.get(name)?)));
         given.filter(|it| ![json!([]), json!({})].contains(it.2))
     }
+}
+
+fn merged(shared: &Template, of_plan: &Template) -> Value {
+    Value::Object(shared.clone().into_iter().chain(of_plan.clone()).collect())
 }
 
 fn field<'a>(file: &'a mut Value, path: &str) -> &'a mut Value {
@@ -126,7 +145,11 @@ mod tests {
     #[test]
     fn an_error_names_the_parameter() {
         let check = |given: &Value| {
-            settings(given).check(operators().as_object().unwrap(), &Template::new())
+            settings(given).check(
+                operators().as_object().unwrap(),
+                &Template::new(),
+                Version::parse("1.29.0").unwrap(),
+            )
         };
         check(&json!({"domains": ["shop.example"], "oidc": {}, "api_allow": ["10.1.0.0/16"]}))
             .unwrap();
@@ -146,6 +169,10 @@ mod tests {
             (
                 json!({"oidc": {"issuer": "https://a.example", "client_id": "a", "ca": "/etc/ca.pem"}}),
                 "parameters.oidc.ca: ",
+            ),
+            (
+                json!({"oidc": {"issuer": "https://a.example", "client_id": "a"}}),
+                "parameters.oidc: requires Kubernetes 1.30",
             ),
             (
                 json!({"pod_security": "strict"}),

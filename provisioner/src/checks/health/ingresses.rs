@@ -148,6 +148,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn ingresses_that_share_a_file_name_collide() {
+        let items = [("a", "b-c"), ("a", "b"), ("a-b", "c")].map(|(namespace, name)| json!({"metadata": {"namespace": namespace, "name": name}, "spec": {"ingressClassName": CLASS}}));
+        let ingresses = kube::ingresses()
+            .parse(&json!({"items": items}).to_string())
+            .unwrap();
+        assert_eq!(
+            colliding(&ingresses),
+            ["only one of the Ingresses a/b-c and a-b/c is served: rename one"]
+        );
+    }
+
+    #[test]
     fn an_ingress_is_rejected_by_its_latest_event_or_by_a_missing_address() {
         let ingress = |name: &str, class: Option<&str>, created: &str, has_address: bool| {
             let addresses = Vec::from_iter(has_address.then(|| json!({"hostname": "a"})));

@@ -35,16 +35,10 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
         wrong
             .push("`networks.pods` and `networks.services` must be IPv4: pods have no IPv6".into());
     }
-    for (field, is_set, since) in [
-        ("oidc", spec.oidc.is_some(), 30),
-        ("pod_security", spec.pod_security.is_some(), 25),
-    ] {
-        if is_set && kubernetes.minor < since {
-            wrong.push(format!(
-                "`{field}` requires Kubernetes 1.{since} or newer: upgrade first"
-            ));
-        }
-    }
+    wrong.extend(
+        spec.too_new_for(kubernetes)
+            .map(|(field, reason)| format!("`{field}` {reason}")),
+    );
     if spec.networks.proxy == ProxyMode::Nftables && kubernetes.minor < WITH_NFTABLES {
         wrong.push(format!(
             "kube-proxy {kubernetes} has no nftables mode: use `proxy: iptables`, or Kubernetes \

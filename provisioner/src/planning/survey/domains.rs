@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use agent::facts::Facts;
 use anyhow::Result;
+use config::route::{HostMatch, zone_covers};
 use hickory_resolver::proto::rr::RecordType;
 
 use crate::host::dns;
@@ -55,12 +56,9 @@ pub(super) fn check(
     if !new.is_empty() {
         let zones = edge.ask(async |client| client.zones(None).await)?;
         for (domain, records, _) in new {
-            let covers = |pattern: &str| {
-                pattern == domain.name
-                    || pattern
-                        .strip_prefix('*')
-                        .is_some_and(|it| domain.name.ends_with(it))
-            };
+            let name = HostMatch::parse(&domain.name)?;
+            let covers =
+                |pattern: &str| HostMatch::parse(pattern).is_ok_and(|it| zone_covers(&it, &name));
             if zones
                 .iter()
                 .any(|it| it.tenant != spec.name && covers(&it.pattern))

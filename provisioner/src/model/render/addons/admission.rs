@@ -14,6 +14,7 @@ pub(super) const WITH_POLICIES: u16 = 30;
 /// The first in which its expressions can parse addresses.
 const WITH_CIDR: u16 = 31;
 const NETWORKING: &str = "networking.k8s.io";
+const AUTOSCALERS: [&str; 2] = ["autoscaling", "horizontalpodautoscalers"];
 
 pub(super) const ADDON: Addon = Addon {
     name: "admission",
@@ -44,15 +45,12 @@ fn manifest(input: &Input<'_>) -> Manifest {
     refusals[0]["spec"]["matchConditions"] =
         json!([{"name": "changed", "expression": ingresses::IS_CHANGED}]);
     let comparisons = ingresses::comparisons().map(|([version, kind], check)| {
-        let mut objects = of_ingresses(
+        let objects = of_ingresses(
             &format!("ingress-and-{}", kind.to_lowercase()),
             "Warn",
             (controller == Some(IngressController::F5)).then(|| vec![check]),
         );
-        objects[0]["spec"]["paramKind"] = json!({"apiVersion": version, "kind": kind});
-        objects[1]["spec"]["paramRef"] =
-            json!({"selector": {}, "parameterNotFoundAction": "Allow"});
-        objects
+        compared_with([version, kind], objects)
     });
     let services = vec![
         check(
@@ -80,6 +78,13 @@ fn manifest(input: &Input<'_>) -> Manifest {
         &has_metrics.to_string(),
         "scaling by CPU or memory needs metrics-server: ask the operator for that add-on, unless you run your own",
     );
+    let targets = ["Deployment", "StatefulSet"].map(|kind| {
+        let name = format!("autoscaler-and-{}", kind.to_lowercase());
+        compared_with(
+            ["apps/v1", kind],
+            policy(&name, "Warn", AUTOSCALERS, vec![has_requests(kind)]),
+        )
+    });
     let objects = [
         refusals,
         policy(
@@ -100,16 +105,11 @@ fn manifest(input: &Input<'_>) -> Manifest {
             [NETWORKING, "networkpolicies"],
             network_policy_warnings(input),
         ),
-        policy(
-            "autoscaler",
-            "Warn",
-            ["autoscaling", "horizontalpodautoscalers"],
-            vec![autoscalers],
-        ),
+        policy("autoscaler", "Warn", AUTOSCALERS, vec![autoscalers]),
     ];
     Manifest {
         name: MANIFEST,
-        objects: [objects.concat(), comparisons.concat()].concat(),
+        objects: [objects.concat(), comparisons.concat(), targets.concat()].concat(),
     }
 }
 
@@ -131,6 +131,26 @@ fn network_policy_warnings(Input { spec, stack, .. }: &Input<'_>) -> Vec<Value> 
         ));
     }
     checks
+}
+
+/// Utilization is a share of the request. Version 1 of the API has no `metrics`, and scales by CPU.
+fn has_requests(kind: &str) -> Value {
+    let resources = "(has(object.spec.metrics) ? object.spec.metrics.filter(m, m.?resource.?target.?type.orValue('') == 'Utilization').map(m, m.resource.name) : ['cpu'])";
+    let pod = "params.spec.template.spec";
+    check(
+        &format!(
+            "object.spec.scaleTargetRef.kind != '{kind}' || object.spec.scaleTargetRef.name != params.metadata.name || has({pod}.resources) || \
+             {resources}.all(r, {pod}.containers.all(c, r in c.?resources.?requests.orValue({{}}) || r in c.?resources.?limits.orValue({{}})))"
+        ),
+        "scaling by utilization needs a request for that resource in each container: use kubectl set resources, unless a LimitRange sets one",
+    )
+}
+
+/// Runs a policy once for each object of a kind in the namespace, as `params`.
+fn compared_with([version, kind]: [&str; 2], [mut policy, mut binding]: [Value; 2]) -> [Value; 2] {
+    policy["spec"]["paramKind"] = json!({"apiVersion": version, "kind": kind});
+    binding["spec"]["paramRef"] = json!({"selector": {}, "parameterNotFoundAction": "Allow"});
+    [policy, binding]
 }
 
 /// A policy and its binding.
