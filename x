@@ -58,7 +58,7 @@ Demos and playground (these clean up on exit, also after Ctrl-C):
                   Boot bare hosts (default: 1 master, 2 workers) and a router with a route registry, write
                   cluster.yaml, and open a shell with provisioner and kubectl. Exit the shell to remove everything.
                   SPARE names extra hosts, such as w3. BUNDLE replaces the test bundle, whose add-ons are test
-                  doubles. --tutorial configures nothing, for docs/tutorial.md. Needs root.
+                  doubles. --tutorial configures nothing, for docs/getting-started/tutorial.md. Needs root.
 
 Tests and checks:
 

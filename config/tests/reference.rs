@@ -1,4 +1,4 @@
-//! `docs/configuration.md` lists every field of every file, as the parser's declarations have it.
+//! `docs/reference/configuration.md` lists every field of every file, as the parser's declarations have it.
 #![allow(clippy::unwrap_used)]
 
 use std::fmt::Write as _;
@@ -97,7 +97,7 @@ fn list(schema: &Value, above: &str, page: &mut String) {
 
 #[test]
 fn the_manual_lists_every_field() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/configuration.md");
     let page = reference();
     if std::env::var_os("UPDATE_SCHEMAS").is_some_and(|value| value == "1") {
         fs::write(&file, &page).unwrap();

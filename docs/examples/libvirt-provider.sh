@@ -1,5 +1,5 @@
 #!/bin/sh
-# A host provider for libvirt: one virtual machine per key. docs/host-providers.md says what has been tested.
+# A host provider for libvirt: one virtual machine per key. docs/operator/broker/host-providers.md says what has been tested.
 # Run it as root on the hypervisor. It needs virsh, qemu-img, xorriso, jq, flock, ssh and ssh-keygen.
 set -eu
 umask 077

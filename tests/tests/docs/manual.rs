@@ -148,7 +148,7 @@ fn every_command_is_known() {
 
 #[test]
 fn every_security_guarantee_names_a_test_that_exists() {
-    let page = read("docs/security.md");
+    let page = read("docs/reference/security.md");
     let claims = Vec::from_iter(page.split("\n\n").filter(|it| it.contains("cannot")));
     assert!(
         claims.len() == 1 && claims[0].starts_with("| party | cannot | test |"),

@@ -33,7 +33,7 @@ const PARAPHRASES: [(&str, &str); 20] = [
     ("strangers", "untrusted sources"),
 ];
 
-/// `docs/commands.md` is among the pages, so this covers every `--help`.
+/// `docs/reference/commands.md` is among the pages, so this covers every `--help`.
 #[test]
 fn no_page_paraphrases_a_standard_term() {
     let mut found = Vec::new();
@@ -100,7 +100,7 @@ fn every_quoted_message_is_in_the_source() {
     let crates = "agent broker certificates config daemon listener nodeguard provisioner registry registry-client router sandbox store";
     let directories = crates.split(' ').map(|it| root().join(it).join("src"));
     let source: String = directories.map(|it| source_below(&it)).collect();
-    let page = read("docs/troubleshooting.md");
+    let page = read("docs/operator/troubleshooting.md");
     let tables = page.split("\n\n");
     let tables = tables.filter(|it| it.starts_with("| message |") || it.starts_with("| reason |"));
     let cells = tables.flat_map(|it| it.lines().filter_map(|row| row.split('|').nth(1)));

@@ -13,7 +13,7 @@ use provisioner::model::stack::Stack;
 use serde_json::{Value, json};
 
 const CLUSTER: &str = include_str!("../../../config/examples/cluster.yaml");
-const MANUAL: &str = include_str!("../../../docs/security.md");
+const MANUAL: &str = include_str!("../../../docs/reference/security.md");
 
 /// Checks of flags; the others are about pods.
 const CHECKS: std::ops::RangeInclusive<u16> = 68..=151;

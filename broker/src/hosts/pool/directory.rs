@@ -113,7 +113,7 @@ impl<'a> Directory<'a> {
     }
 }
 
-const RECOVERY: &str = "see \"Lost state\" in docs/host-providers.md";
+const RECOVERY: &str = "see \"Lost state\" in docs/operator/broker/host-providers.md";
 
 fn decode(bytes: &[u8]) -> Result<Leases, String> {
     #[derive(Deserialize)]

@@ -200,7 +200,7 @@ fn print_welcome(site: &Site, router: Option<IpAddr>) {
     match router {
         Some(router) => print_first_commands(router),
         None => println!(
-            "\nThis shell is the operator's machine. Its network reaches these hosts and nothing else. Continue with docs/tutorial.md.\n"
+            "\nThis shell is the operator's machine. Its network reaches these hosts and nothing else. Continue with docs/getting-started/tutorial.md.\n"
         ),
     }
     println!(

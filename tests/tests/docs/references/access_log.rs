@@ -1,4 +1,4 @@
-//! `docs/access-log.md`, from the event that the router emits and the reasons that its parsers give.
+//! `docs/reference/access-log.md`, from the event that the router emits and the reasons that its parsers give.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +51,7 @@ fn every_field_and_parser_reason_is_listed() {
          | Body | 400 or 413 in a request, 502 in a response | {body} |\n\
          | Response head | 502 | {response} |\n"
     );
-    super::assert_page_ends_with("docs/access-log.md", &page);
+    super::assert_page_ends_with("docs/reference/access-log.md", &page);
 }
 
 fn reasons(module: &str) -> String {

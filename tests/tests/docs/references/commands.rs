@@ -1,4 +1,4 @@
-//! `docs/commands.md`, from each command's `--help`.
+//! `docs/reference/commands.md`, from each command's `--help`.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use harness::tool::Tool;
 fn every_command_is_listed() {
     let page = ["provisioner", "router", "nodeguard"]
         .map(|name| sections(&program::binary(name).unwrap(), &[name], &[]));
-    super::assert_page_ends_with("docs/commands.md", &page.concat());
+    super::assert_page_ends_with("docs/reference/commands.md", &page.concat());
 }
 
 /// The section of a command and those of its subcommands. Options that a parent command lists are left out.

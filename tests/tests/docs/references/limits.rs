@@ -1,4 +1,4 @@
-//! `docs/limits.md`, from the constants that `limits.txt` names and the ranges in the JSON Schemas.
+//! `docs/reference/limits.md`, from the constants that `limits.txt` names and the ranges in the JSON Schemas.
 
 use serde_json::Value;
 
@@ -35,7 +35,7 @@ fn every_limit_has_the_value_that_the_code_enforces() {
             page += &format!("| {file} | `{field}` | {range} |\n");
         }
     }
-    super::assert_page_ends_with("docs/limits.md", &page);
+    super::assert_page_ends_with("docs/reference/limits.md", &page);
 }
 
 /// The value of a constant or a field's default, or both ends of a range. Durations are in seconds.

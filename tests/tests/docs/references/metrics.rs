@@ -1,4 +1,4 @@
-//! `docs/metrics.md`, from the `# HELP` and `# TYPE` lines that the programs write.
+//! `docs/reference/metrics.md`, from the `# HELP` and `# TYPE` lines that the programs write.
 
 use std::collections::BTreeMap;
 use std::time::{Instant, SystemTime};
@@ -19,7 +19,7 @@ fn every_metric_is_listed() {
         table("Provisioner", &provisioner()),
         table("Broker", &broker()),
     ];
-    super::assert_page_ends_with("docs/metrics.md", &page.concat());
+    super::assert_page_ends_with("docs/reference/metrics.md", &page.concat());
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn alerts_and_the_dashboard_name_only_metrics_that_exist() {
         broker(),
     ]
     .concat();
-    let renamed = read("docs/renamed.md");
+    let renamed = read("docs/reference/renamed.md");
     for file in [
         "docs/monitoring/alerts.yaml",
         "docs/monitoring/dashboard.json",
@@ -61,9 +61,9 @@ fn alerts_and_the_dashboard_name_only_metrics_that_exist() {
     }
 }
 
-/// Old names have a table of their own, in `docs/renamed.md`.
+/// Old names have a table of their own, in `docs/reference/renamed.md`.
 fn table(title: &str, exposition: &str) -> String {
-    let renamed = read("docs/renamed.md");
+    let renamed = read("docs/reference/renamed.md");
     let lines = |prefix| {
         let lines = exposition.lines();
         lines.filter_map(move |it| it.strip_prefix(prefix)?.split_once(' '))
