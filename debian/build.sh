@@ -12,6 +12,10 @@ mkdir -p "$source/bin" "$source/man" "$source/completions" "$source/units"
 cp -r "$root/debian" "$source/debian"
 cp -r "$root/config/examples" "$source/examples"
 cp -r "$root/docs/monitoring" "$source/examples"
+# The manual keeps the repository's layout, so that its relative links and the paths in messages resolve.
+mkdir -p "$source/manual/config"
+cp -r "$root/docs" "$root/README.md" "$root/ARCHITECTURE.md" "$root/CONTRIBUTING.md" "$root/SECURITY.md" "$source/manual"
+cp -r "$root/config/examples" "$root/config/schemas" "$source/manual/config"
 
 for program in router nodeguard provisioner; do
     cp "$programs/$program" "$source/bin"

@@ -12,7 +12,7 @@ const INTRODUCTION: &str = "\
 
 This reference lists every field of every configuration file. It is generated from the parsers. In a field's path, `[]` means each item of a list
 and `NAME` a key that you choose. Relative paths are resolved against the directory of the file that contains them; `~` is the home directory.
-Commented examples are in [config/examples](../config/examples), and JSON Schemas for editors in [config/schemas](../config/schemas).
+Commented examples are in [config/examples](../../config/examples), and JSON Schemas for editors in [config/schemas](../../config/schemas).
 
 A file is one YAML document of at most 1 MiB and 64 nesting levels, without tags or duplicate keys. Anchors, aliases and merge keys may copy at most
 1 MiB.

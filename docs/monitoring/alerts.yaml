@@ -1,4 +1,4 @@
-# Prometheus alert rules for Gatehouse. See ../monitoring.md.
+# Prometheus alert rules for Gatehouse. See docs/operator/monitoring.md.
 groups:
   - name: gatehouse-router
     rules:

@@ -128,7 +128,7 @@ rotation by deleting the etcd key that would otherwise expire.
 TEXT
         section 'Router failover' edge-clients-move <<'TEXT'
 GETs only. With a virtual IP, a client has one address and retries until it gets a response.
-[High availability](../high-availability.md) compares the options.
+[High availability](../operator/router/high-availability.md) compares the options.
 TEXT
     } >docs/results/registry-drills.md
 }

@@ -18,13 +18,26 @@ pub(crate) fn read(path: &str) -> String {
 
 /// Every page with its text.
 pub(crate) fn pages() -> Vec<(PathBuf, String)> {
-    let folders = ["", "docs", "docs/design", "docs/results"].map(|it| root().join(it));
-    let files = folders.iter().flat_map(|it| fs::read_dir(it).unwrap());
-    let pages = files.map(|it| it.unwrap().path());
-    pages
+    let mut files = entries(&root());
+    files.extend(files_below(root().join("docs")));
+    files
+        .into_iter()
         .filter(|it| it.extension().is_some_and(|it| it == "md"))
         .map(|it| (it.clone(), fs::read_to_string(it).unwrap()))
         .collect()
+}
+
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).unwrap();
+    entries.map(|it| it.unwrap().path()).collect()
+}
+
+fn files_below(path: PathBuf) -> Vec<PathBuf> {
+    if path.is_dir() {
+        entries(&path).into_iter().flat_map(files_below).collect()
+    } else {
+        vec![path]
+    }
 }
 
 /// What a heading is reached by, as GitHub and GitLab have it.

@@ -57,17 +57,15 @@ fn no_page_paraphrases_a_standard_term() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
-/// A reader who searches the README for a topic finds its page.
+/// A reader who searches the index for a topic finds its page.
 #[test]
-fn the_readme_links_to_every_page() {
-    let (readme, docs) = (read("README.md"), root().join("docs"));
-    let pages = pages()
-        .into_iter()
-        .map(|it| it.0)
-        .filter(|it| it.parent() == Some(&docs));
-    let links = pages.map(|it| format!("](docs/{}", it.file_name().unwrap().display()));
-    let missing = Vec::from_iter(links.filter(|it| !readme.contains(it)));
-    assert!(missing.is_empty(), "README.md lacks {missing:?}");
+fn the_index_links_to_every_page() {
+    let (index, docs, pages) = (read("docs/README.md"), root().join("docs"), pages());
+    let paths = pages.iter().filter_map(|it| it.0.strip_prefix(&docs).ok());
+    let mut links = Vec::from_iter(paths.map(|it| format!("]({})", it.display())));
+    assert!(links.len() > 40, "{links:?}");
+    links.retain(|it| it != "](README.md)" && !index.contains(it.as_str()));
+    assert!(links.is_empty(), "docs/README.md lacks {links:?}");
 }
 
 /// Running text quotes incomplete commands, so only the names of subcommands and flags are checked.

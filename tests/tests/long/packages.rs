@@ -33,6 +33,20 @@ fn install(host: &RealHost, program: &str, which: &str) {
         .unwrap();
 }
 
+/// Checks the index, a page that an error message names, and linked files that are large enough for debhelper to compress.
+fn assert_manual_is_installed(host: &RealHost, program: &str) {
+    for file in [
+        "docs/README.md",
+        "docs/operator/broker/host-providers.md",
+        "docs/openapi.json",
+        "config/examples/cluster.yaml",
+        "ARCHITECTURE.md",
+    ] {
+        let path = format!("/usr/share/doc/gatehouse-{program}/{file}");
+        host.succeed(&["ls", &path]).unwrap();
+    }
+}
+
 #[test]
 fn an_installed_router_serves_the_first_page() {
     let root = Root::get().unwrap();
@@ -103,6 +117,7 @@ fn an_installed_router_serves_the_first_page() {
     ));
     install(&edge, "router", "now");
     wait::until_true("the router that was restarted", page).unwrap();
+    assert_manual_is_installed(&edge, "router");
     let documents = [
         "/usr/share/man/man1/router-init.1.gz",
         "/usr/share/bash-completion/completions/router",
@@ -132,6 +147,7 @@ fn the_provisioners_package_has_the_binaries_of_a_bundle_and_no_other_service() 
     let mut host = RealHost::new(&root, network.host("operator").unwrap()).unwrap();
     host.boot().unwrap();
     install(&host, "provisioner", "now");
+    assert_manual_is_installed(&host, "provisioner");
     let files = host.succeed(&["dpkg", "--listfiles", "gatehouse-provisioner"]);
     let files = files.unwrap();
     let units: Vec<&str> = files
@@ -268,6 +284,7 @@ fn an_upgraded_guard_lets_no_stranger_in_and_keeps_no_friend_out() {
     host.succeed(&["systemd-run", "--unit=listener", "sh", "-c", &listener])
         .unwrap();
     install(&host, "nodeguard", "before");
+    assert_manual_is_installed(&host, "nodeguard");
     for (file, text) in [
         ("nodeguard.yaml", node_file(host.host())),
         ("peers.d/cluster.yaml", peer_file(host.host(), &friend)),

@@ -1,4 +1,4 @@
-//! `docs/getting-started/tutorial.md`, followed word for word in the playground.
+//! `docs/getting-started/manual-setup.md`, followed word for word in the playground.
 //!
 //! Each `sh` block is run, and must succeed. A `text` block lists lines that the block before it must print, in any order, since
 //! hosts work in parallel. `...` stands for omitted lines or the rest of a line.
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use harness::tool::Tool;
 
-const PAGE: &str = include_str!("../../../docs/getting-started/tutorial.md");
+const PAGE: &str = include_str!("../../../docs/getting-started/manual-setup.md");
 const MARKER: &str = "=== next block ===\n";
 
 /// Each block of commands, with the output that the page shows for it.

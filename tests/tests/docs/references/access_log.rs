@@ -8,7 +8,7 @@ use crate::manual::read;
 const FIELDS: [(&str, &str); 24] = [
     ("time", "When the request's first byte arrived, in RFC 3339"),
     ("client", "The client's address and port; behind a load balancer, those from the PROXY protocol header; behind a trusted CDN, the address in its header and port 0"),
-    ("protocol", "The client's HTTP version, or `passthrough` for a [relayed connection](passthrough.md)"),
+    ("protocol", "The client's HTTP version, or `passthrough` for a [relayed connection](../operator/router/passthrough.md)"),
     ("tls", "`1.2` or `1.3`. Absent on the plain HTTP listener"),
     ("sni", "Whether the client sent a server name"),
     ("resumed", "Whether the TLS session was resumed"),
@@ -26,8 +26,8 @@ const FIELDS: [(&str, &str); 24] = [
     ("reused", "Whether the connection to the endpoint came from the pool"),
     ("retries", "How often the request was retried. Absent if never"),
     ("user_agent", "`User-Agent`"),
-    ("request_id", "The request's `X-Request-Id`, if [enabled](request-ids.md)"),
-    ("traceparent", "The request's `traceparent`, if [enabled](request-ids.md)"),
+    ("request_id", "The request's `X-Request-Id`, if [enabled](../operator/monitoring.md#request-ids-and-trace-context)"),
+    ("traceparent", "The request's `traceparent`, if [enabled](../operator/monitoring.md#request-ids-and-trace-context)"),
     ("truncated", "`true` if a value was [shortened](limits.md#requests-to-the-router). Absent otherwise"),
     ("target", "Always `access`"),
 ];
