@@ -5,6 +5,8 @@ use agent::facts::{CommandFact, Facts, Query};
 use agent::layout;
 use anyhow::Result;
 
+use crate::model::render::nodeguard;
+
 /// Who asks, and the unit that answers.
 const SERVERS: [(&str, &str); 2] = [
     ("etcdctl", "etcd.service"),
@@ -35,16 +37,15 @@ pub(super) fn failed(
             answers.push((name.clone(), answer));
         }
     }
-    // Local commands time out too. A file that was not read in time is not damaged.
-    for (name, line) in query
-        .commands
-        .iter()
-        .filter(|it| it.1.first().is_some_and(|it| it == "cat"))
-    {
-        if facts
-            .commands
-            .get(name)
-            .is_some_and(|it| it.status.is_none())
+    // Local commands time out too. A file that was not read in time is not damaged, and a slow guard still enforces.
+    let guard = layout::program("nodeguard");
+    for (name, line) in &query.commands {
+        let (Some(program), Some(fact)) = (line.first(), facts.commands.get(name)) else {
+            continue;
+        };
+        let is_silent = fact.status != Some(0) && fact.stdout.is_empty();
+        if program == "cat" && fact.status.is_none()
+            || *program == guard && is_silent && facts.is_active(nodeguard::UNIT)
         {
             answers.push((name.clone(), ask(line)?));
         }
@@ -94,6 +95,24 @@ mod tests {
             Ok(answer.clone())
         });
         (asked.join(" "), answers.unwrap().len())
+    }
+
+    #[test]
+    fn a_running_guard_is_asked_again_only_if_it_was_silent() {
+        let (mut query, mut facts) = (Query::default(), Facts::default());
+        for (name, fact) in [
+            ("degraded", ended(Some(1), "{}")),
+            ("slow", ended(None, "")),
+        ] {
+            query
+                .commands
+                .insert(name.into(), nodeguard::command(&["status"]));
+            facts.commands.insert(name.into(), fact);
+        }
+        let again = |facts: &Facts| failed(&query, facts, |_| Ok(ended(Some(0), "{}"))).unwrap();
+        assert_eq!(again(&facts), []);
+        facts.units.entry(nodeguard::UNIT.into()).or_default().state = "active".into();
+        assert_eq!(again(&facts), [("slow".into(), ended(Some(0), "{}"))]);
     }
 
     #[test]
