@@ -13,6 +13,9 @@ use std::time::{Duration, Instant};
 
 use agent::component::Shared;
 use anyhow::{Context as _, Result, bail, ensure};
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+use nix::sys::statvfs::FsFlags;
+use nix::unistd::{AccessFlags, access};
 use sandbox::{Process, Sandbox};
 use tokio::time::sleep;
 
@@ -55,6 +58,14 @@ pub(crate) fn verify(file: &Path, identity: &Path, bundle: &Bundle) -> Result<(M
     Trial::default().run(file, identity, bundle)
 }
 
+/// Prefers `other` if `usual` is a tmpfs, as Debian 13's `/tmp` is: there the snapshot and its restored copy would take memory.
+fn off_memory<'a>(usual: &'a str, other: &'a str) -> &'a str {
+    let is_tmpfs = statfs(usual).is_ok_and(|it| it.filesystem_type() == TMPFS_MAGIC);
+    let is_usable = statfs(other).is_ok_and(|it| !it.flags().contains(FsFlags::ST_NOEXEC))
+        && access(other, AccessFlags::W_OK).is_ok();
+    if is_tmpfs && is_usable { other } else { usual }
+}
+
 impl Trial {
     /// Restores the backup with the binaries of a bundle, and decrypts its secrets.
     pub(crate) fn run(
@@ -68,7 +79,10 @@ impl Trial {
         let directory = tempfile::Builder::new()
             .prefix("gatehouse-backup-")
             .permissions(Permissions::from_mode(0o700))
-            .tempdir()?;
+            .tempdir_in(match std::env::var_os("TMPDIR") {
+                Some(chosen) => chosen,
+                None => off_memory("/tmp", "/var/tmp").into(),
+            })?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -190,4 +204,16 @@ fn last_line(process: &Process<'_>) -> Result<String> {
     let output = process.output()?;
     let last = output.lines().rev().find(|it| !it.trim().is_empty());
     Ok(untrusted::line(last.unwrap_or("no output")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tmpfs_is_avoided_if_there_is_another_directory() {
+        let disk = env!("OUT_DIR");
+        assert_eq!(off_memory("/dev/shm", disk), disk);
+        assert_eq!(off_memory("/dev/shm", "/nonexistent"), "/dev/shm");
+    }
 }
