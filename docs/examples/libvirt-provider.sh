@@ -1,5 +1,5 @@
 #!/bin/sh
-# A host provider for libvirt: one virtual machine per key. docs/operator/broker/host-providers.md says what has been tested.
+# A host provider for libvirt: one virtual machine per key. docs/operator/broker/host-providers.md explains the setup.
 # Run it as root on the hypervisor. It needs virsh, qemu-img, xorriso, jq, flock, ssh and ssh-keygen.
 set -eu
 umask 077
@@ -7,10 +7,12 @@ umask 077
 : "${LIBVIRT_DEFAULT_URI:=qemu:///system}"
 : "${DIRECTORY:=/var/lib/libvirt/images/gatehouse}"
 # Every disk is an overlay of this image, so never modify it.
-: "${IMAGE:=/var/lib/libvirt/images/debian-12-genericcloud-amd64.qcow2}"
+: "${IMAGE:=/var/lib/libvirt/images/debian-13-genericcloud-amd64.qcow2}"
 : "${DISK_SIZE:=40G}"
-# The broker's private key; the public key is next to it.
-: "${SSH_KEY:=/etc/gatehouse/secrets/ssh-key}"
+# `qemu` emulates the CPU, which is too slow for anything but tests.
+: "${DOMAIN_TYPE:=kvm}"
+# The private key's path on the broker's machine, and its public key on this one.
+: "${SSH_KEY:=/etc/gatehouse/secrets/ssh-key}" "${PUBLIC_KEY:=$SSH_KEY.pub}"
 # A bridge to a /24 that the routers and the broker can reach. PREFIX.FIRST to PREFIX.LAST are for this script alone.
 : "${BRIDGE:=br0}" "${PREFIX:=10.0.7}" "${FIRST:=10}" "${LAST:=250}"
 : "${GATEWAY:=$PREFIX.1}" "${NAME_SERVER:=$GATEWAY}"
@@ -84,12 +86,16 @@ create_files() {
     mkdir -m 711 "$home"
     qemu-img create -q -f qcow2 -F qcow2 -b "$IMAGE" "$home/disk.qcow2" "$DISK_SIZE"
     ssh-keygen -q -t ed25519 -N '' -C '' -f "$home/host-key"
+    # For this script's own logins, so that the broker's private key stays with the broker.
+    ssh-keygen -q -t ed25519 -N '' -C '' -f "$home/login-key"
     echo "$address $(cat "$home/host-key.pub")" >"$home/known_hosts"
     echo "{instance-id: $uuid, local-hostname: $key}" >"$home/meta-data"
     echo '#cloud-config' >"$home/user-data"
-    jq -n --rawfile login "$SSH_KEY.pub" --rawfile private "$home/host-key" --rawfile public "$home/host-key.pub" '{
-        ssh_authorized_keys: [$login | rtrimstr("\n")],
+    jq -n --rawfile broker "$PUBLIC_KEY" --rawfile login "$home/login-key.pub" \
+        --rawfile private "$home/host-key" --rawfile public "$home/host-key.pub" '{
+        ssh_authorized_keys: [$broker, $login | rtrimstr("\n")],
         ssh_keys: {ed25519_private: $private, ed25519_public: $public},
+        manage_etc_hosts: "localhost",
         packages: ["ca-certificates", "iproute2", "iptables", "nftables"]
     }' >>"$home/user-data"
     cat >"$home/network-config" <<END
@@ -109,7 +115,7 @@ END
 # The tenant is root, so clean-traffic keeps it from using another machine's MAC or IP address.
 define() {
     cat >"$home/domain.xml" <<END
-<domain type='kvm'>
+<domain type='$DOMAIN_TYPE'>
   <name>$domain</name>
   <uuid>$uuid</uuid>
   <memory unit='MiB'>$memory_mib</memory>
@@ -128,7 +134,8 @@ define() {
       <source bridge='$BRIDGE'/><mac address='$mac'/><model type='virtio'/>
       <filterref filter='clean-traffic'><parameter name='IP' value='$address'/></filterref>
     </interface>
-    <serial type='pty'/>
+    <serial type='pty'><log file='$home/console.log'/></serial>
+    <rng model='virtio'><backend model='random'>/dev/urandom</backend></rng>
     <video><model type='vga'/></video>
   </devices>
 </domain>
@@ -144,15 +151,15 @@ boot() {
     exec 9>&-
     for _ in $(seq 60); do
         status=0
-        ssh -n -i "$SSH_KEY" -o BatchMode=yes -o ConnectTimeout=5 -o StrictHostKeyChecking=yes \
+        ssh -n -i "$home/login-key" -o BatchMode=yes -o ConnectTimeout=5 -o StrictHostKeyChecking=yes \
             -o UserKnownHostsFile="$home/known_hosts" "debian@$address" sudo cloud-init status --wait >&2 || status=$?
         case $status in
             0 | 2) return 0 ;; # 2: cloud-init finished with warnings
             255) sleep 5 ;;
-            *) fail "cloud-init failed on $domain" ;;
+            *) fail "cloud-init failed on $domain: see $home/console.log" ;;
         esac
     done
-    fail "$domain does not accept SSH connections"
+    fail "$domain does not accept SSH connections: see $home/console.log"
 }
 
 acquire() {

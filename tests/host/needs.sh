@@ -44,7 +44,7 @@ packages_for() {
             edge) echo "$NEEDS_EDGE faketime:faketime" ;;
             etcd) echo "$NEEDS_ETCD" ;;
             guard) echo "$NEEDS_GUARD" ;;
-            hosts) echo "$NEEDS_HOSTS" ;;
+            hosts | libvirt) echo "$NEEDS_HOSTS" ;;
             qemu) echo "$NEEDS_QEMU" ;;
             bpf | second-guard) echo "$NEEDS_BPF" ;;
             benches) echo "$NEEDS_BENCHES" ;;
@@ -63,6 +63,7 @@ download() {
             nextest) tool cargo-nextest "$NEXTEST" ;;
             hosts) as_root_x make-host-root ;;
             qemu) qemu_root ;;
+            libvirt) host_root && libvirt_root ;;
             parts) build_parts ;;
             promtool) fetch_promtool ;;
             postgres) fetch_packages postgres-15 postgresql-15 postgresql-client-15 ;;

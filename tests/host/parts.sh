@@ -9,9 +9,9 @@ set -eu
 # Debian 12: what the hosts run, with the libraries that a minimal root lacks.
 PARTS_STABLE='etcd-server etcd-client containerd runc containernetworking-plugins docker.io kubernetes-client busybox-static
     nginx nginx-common libnginx-mod-stream libssl3 libpcre2-8-0 zlib1g libcrypt1 conntrack libnetfilter-conntrack3 libnfnetlink0 libmnl0'
-# Debian 14 before and after its release, with the versions that the tests passed with. Its Go programs run on Debian 12. The
+# Debian 14 before and after its release, with the versions that the tests passed with. All but runc run on Debian 12. The
 # archive keeps only the latest version of a package, so another one is used too, and named whenever tests run.
-PARTS_NEWER='etcd-server=3.5.30 etcd-client=3.5.30 kubectl=1.36.4 containerd=2.1.9'
+PARTS_NEWER='etcd-server=3.5.30 etcd-client=3.5.30 kubectl=1.36.4 containerd=2.1.9 runc=1.3.6 containernetworking-plugins=1.9.1'
 # Debian 13: an NGINX with HTTP/1.1 and HTTP/2 on one plain port, as in F5's image, and its libraries. They go into `nginx`.
 PARTS_NGINX='nginx libnginx-mod-stream libc6 libssl3t64 libpcre2-8-0 zlib1g libzstd1 libcrypt1'
 # Before 3.5.20 a promoted learner is not stored as a voter; Debian 13 has 3.5.16.

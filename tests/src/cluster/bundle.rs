@@ -140,6 +140,27 @@ impl Bundle {
     pub fn of(kubernetes: Kubernetes, etcd: Release) -> Result<Self> {
         let sources = Sources::find(etcd, &kubernetes.directory()?)?;
         let name = format!("{kubernetes:?}-{etcd:?}").to_lowercase();
+        Self::cached(&name, &sources)
+    }
+
+    /// The current Kubernetes with Debian's latest runc, which needs a newer glibc than Debian 12 has.
+    ///
+    /// # Errors
+    /// As [`Bundle::of`].
+    pub fn for_debian_13() -> Result<Self> {
+        let mut sources = Sources::find(Release::Newer, &Kubernetes::Current.directory()?)?;
+        let version = sources.parts.version(Release::Newer, "runc")?;
+        let file = sources.parts.file(Release::Newer, "/usr/sbin/runc")?;
+        sources
+            .programs
+            .retain(|path, _| !path.starts_with("runc/"));
+        sources
+            .programs
+            .insert(format!("runc/{version}/runc"), file);
+        Self::cached("debian-13", &sources)
+    }
+
+    fn cached(name: &str, sources: &Sources) -> Result<Self> {
         let place = program::build_folder()?.join("bundles").join(name);
         fs::create_dir_all(&place)?;
         // Without this turn, a test that lost the race to pack would wait for the winner's whole test.
@@ -230,7 +251,7 @@ impl Sources {
         let of_today = parts::minor(&own)? >= 26;
         for (component, package, path, item) in DEBIAN {
             let release = match component {
-                "containerd" if of_today => Release::Newer,
+                "containerd" | "cni" if of_today => Release::Newer,
                 _ => Release::Stable,
             };
             let version = parts.version(release, package)?;

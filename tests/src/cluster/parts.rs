@@ -15,7 +15,7 @@ const RECIPE: &str = include_str!("../../host/parts.sh");
 pub enum Release {
     /// Debian 12, as the hosts are.
     Stable,
-    /// A newer one: etcd 3.5.30, containerd 2 and kubectl alone.
+    /// A newer one: etcd 3.5.30, containerd 2, runc, the CNI plugins and kubectl alone.
     Newer,
 }
 

@@ -7,6 +7,7 @@ mod beside_kubeadm;
 mod debian_kernel;
 mod kubeadm;
 mod kubeadm_current;
+mod libvirt;
 mod masters;
 mod mishaps;
 mod upgrade;

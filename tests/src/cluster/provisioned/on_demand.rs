@@ -1,5 +1,6 @@
 //! A site whose clusters are ordered: `provisioner serve` on the operator's machine, with the hosts in `provisioner pool`.
 
+mod libvirt;
 mod pool;
 mod tenant;
 
@@ -31,6 +32,8 @@ const POLL: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub struct OnDemand {
     broker: Option<Process>,
+    /// Of each wait.
+    timeout: Duration,
     /// The hosts, the router and the operator's machine.
     pub site: Site,
     /// Every run of the pool's `reimage` hook so far.
@@ -54,12 +57,13 @@ impl OnDemand {
     pub fn start(label: &str, hosts: &[&str], bundle: &Path, settings: Settings) -> Result<Self> {
         let mut this = Self {
             broker: None,
+            timeout: PATIENCE,
             site: Site::start(label, hosts, bundle)?,
             reimaged: Vec::new(),
         };
         this.write_pool()?;
         this.write_plans()?;
-        this.write_config(settings)?;
+        this.write_config(settings, &json!([this.site.binary()?, "pool"]))?;
         this.start_broker()?;
         Ok(this)
     }
@@ -86,7 +90,7 @@ plans:
         site.write("plans.yaml", &plans)
     }
 
-    fn write_config(&self, settings: Settings) -> Result<()> {
+    fn write_config(&self, settings: Settings, provider: &Value) -> Result<()> {
         let (site, address) = (&self.site, self.site.fleet.client.v4);
         let certificate = site.fleet.ca.issue(&[BROKER], KeyKind::Ecdsa)?;
         certificate.write(&site.home, "broker")?;
@@ -99,7 +103,7 @@ plans:
         }
         // No known_hosts has the hosts' keys: the broker has only those that the pool reports.
         site.write("broker_ssh_config", "IdentitiesOnly yes\n")?;
-        let (accounts, provisioner) = (json!(accounts), json!(site.binary()?));
+        let accounts = json!(accounts);
         let Settings {
             backups,
             maintenance,
@@ -110,7 +114,7 @@ certificate: broker.crt
 key: broker.key
 state: broker
 accounts: {accounts}
-provider: {{command: [{provisioner}, pool]}}
+provider: {{command: {provider}}}
 ssh_config: broker_ssh_config
 router_ca: ../ca.pem
 backups: {{directory: backups, key: backup.key, {backups}}}
@@ -177,7 +181,10 @@ maintenance: {{{maintenance}}}
             if let Some(status) = self.broker.as_mut().and_then(Process::ended) {
                 bail!("the broker has exited ({status}):\n{}", self.log());
             }
-            ensure!(began.elapsed() < PATIENCE, "timed out waiting for {what}");
+            ensure!(
+                began.elapsed() < self.timeout,
+                "timed out waiting for {what}"
+            );
             thread::sleep(POLL);
         }
     }

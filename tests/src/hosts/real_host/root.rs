@@ -47,6 +47,21 @@ impl Root {
         })
     }
 
+    /// The copy with libvirt and a guest image, which `tests/host/libvirt.sh` makes.
+    pub(crate) fn hypervisor(&self) -> Result<Self> {
+        let folder = self.folder.with_file_name("libvirt");
+        if !bears_marker(&folder) {
+            bail!(
+                "{} is missing: run `./x download libvirt`",
+                folder.display()
+            );
+        }
+        Ok(Self {
+            folder,
+            ..self.clone()
+        })
+    }
+
     /// Where it is.
     #[must_use]
     pub fn folder(&self) -> &Path {
