@@ -54,11 +54,12 @@ Demos and playground (these clean up on exit, also after Ctrl-C):
   demo broker     Two tenants order clusters from the broker with curl. One adds a worker, deletes its cluster and
                   restores it on reimaged hosts; the other reaches nothing of it. Needs root.
 
-  playground [--bundle BUNDLE] [--tutorial | MASTERS WORKERS [SPARE...]]
+  playground [--bundle BUNDLE] [--platform [SPARE...] | --tutorial | MASTERS WORKERS [SPARE...]]
                   Boot bare hosts (default: 1 master, 2 workers) and a router with a route registry, write
                   cluster.yaml, and open a shell with provisioner and kubectl. Exit the shell to remove everything.
                   SPARE names extra hosts, such as w3. BUNDLE replaces the test bundle, whose add-ons are test
-                  doubles. --tutorial configures nothing, for docs/getting-started/tutorial.md. Needs root.
+                  doubles. --platform (with an ACME CA) and --tutorial configure nothing, for tutorial.md and
+                  manual-setup.md in docs/getting-started. Needs root.
 
 Tests and checks:
 
@@ -79,7 +80,7 @@ Tests and checks:
 
   test drills [NAME...] [--list]
                   Run every cluster operation on up to six hosts while provisioners, etcd leaders, hosts, links and
-                  disks fail. Uses release builds; one worker boots Debian's kernel in QEMU. A full run takes about
+                  disks fail. Uses release builds; two drills boot Debian's kernels in QEMU. A full run takes about
                   two hours on an idle machine and writes docs/results/provisioner.md. Needs root and x86.
 
   test osb FILE   Check the broker with schemathesis against FILE, the openapi.yaml of the Open Service Broker API 2.17
@@ -363,7 +364,7 @@ playground() {
         *' --bundle'[\ =]*) kubernetes= ;;
         *) kubernetes=kubernetes ;;
     esac
-    prepare_cluster "dnsmasq-base:dnsmasq $kubernetes"
+    prepare_cluster "$PLAYGROUND $kubernetes"
     # Paths in the arguments are the caller's.
     cd "$caller"
     exec_as_root "$target/debug/stage" playground "$@"
@@ -414,7 +415,7 @@ lint() {
     check_format
     stage 'module layering' floors
     stage shellcheck shellcheck --shell=sh --external-sources x .ci/run tests/host/*.sh ebpf/*.sh debian/build.sh debian/*.postinst \
-        docs/examples/*.sh
+        docs/examples/*.sh tests/tests/long/platform/*.sh
     stage tsc tsc --checkJs --project router/src/admin/assets/jsconfig.json
     stage 'tsc of the fleet page' tsc --checkJs --project broker/src/admin/assets/jsconfig.json
     stage actionlint workflows
@@ -567,7 +568,7 @@ main() {
     [ $# = 0 ] || shift
     caller=$PWD
     cd "$root"
-    for part in conda kubernetes parts peers root qemu needs tiers pages leftovers fresh hot_code; do
+    for part in conda kubernetes parts peers root qemu libvirt needs tiers pages leftovers fresh hot_code; do
         # shellcheck disable=SC1090 # each is checked by itself
         . "$root/tests/host/$part.sh"
     done

@@ -68,7 +68,7 @@ pub struct File {
 /// What a file holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// This text. Never a secret: plans compare and show it.
+    /// This text. Plans compare it, and never show it.
     Text(String),
     /// An item of the bundle, by its name there. On the host it is a link into the store of items.
     Item(String),

@@ -1,12 +1,14 @@
 //! What a host says of itself. Plans are made from this and from `cluster.yaml`, and from nothing else.
 
 mod setup;
+mod system;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::setup::{Place, Proxy, Route, Setup, SetupQuery};
+pub use self::system::{Condition, SysctlSetting, System};
 use crate::component::Authority;
 use crate::layout;
 
@@ -111,6 +113,9 @@ pub struct Machine {
     pub clock_ms: i64,
     /// Identifies this boot.
     pub boot: String,
+    /// Whether an update waits for a reboot.
+    #[serde(default)]
+    pub needs_reboot: bool,
     /// 1 or 2: which version of control groups has the memory controller.
     pub cgroups: u32,
     /// What the kernel lacks that a cluster needs, in words.

@@ -58,6 +58,7 @@ fn reporter(broker: &Broker) -> Reporter<'_> {
         plans: &broker.plans,
         upgrade: broker.view.rollout(Subject::Release),
         reconfiguration: broker.view.rollout(Subject::Settings),
+        maintenance: broker.view.rollout(Subject::Hosts),
         store_connected: broker.view.is_connected(),
         problems: broker.view.problems(),
     }

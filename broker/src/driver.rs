@@ -13,7 +13,7 @@ use crate::model::clock::Millis;
 use crate::model::failure::Failure;
 use crate::model::parameters::Access;
 use crate::model::record::Drift;
-use crate::model::record::Host;
+use crate::model::record::{Host, System};
 
 pub(crate) use cluster_file::{in_file, target};
 
@@ -38,6 +38,12 @@ pub trait Driver: Send + Sync {
     /// # Errors
     /// Why they do not match.
     fn apply(&self, target: &Target, context: &dyn Context) -> Result<(), Failure>;
+
+    /// Patches and reboots the hosts, one at a time.
+    ///
+    /// # Errors
+    /// The first host's failure.
+    fn maintain(&self, target: &Target, context: &dyn Context) -> Result<(), Failure>;
 
     /// Reports health and drift. Changes nothing.
     ///
@@ -177,6 +183,8 @@ pub struct Report {
     pub is_blocked: bool,
     /// What [`Driver::apply`] would do.
     pub drift: Drift,
+    /// The operating system of each node that responded.
+    pub systems: BTreeMap<String, System>,
 }
 
 impl Report {

@@ -30,6 +30,7 @@ pub(crate) struct Reporter<'a> {
     pub(crate) plans: &'a PlansFile,
     pub(crate) upgrade: Option<Rollout>,
     pub(crate) reconfiguration: Option<Rollout>,
+    pub(crate) maintenance: Option<Rollout>,
     pub(crate) store_connected: bool,
     /// The broker's own, by their source.
     pub(crate) problems: BTreeMap<&'static str, String>,
@@ -59,6 +60,10 @@ impl Reporter<'_> {
                     .count(),
                 ..totals(&clusters)
             },
+            maintenance: self
+                .maintenance
+                .as_ref()
+                .map(|it| self.progress(it, snapshot)),
             upgrade: self.upgrade.as_ref().map(|it| self.progress(it, snapshot)),
             reconfiguration: self
                 .reconfiguration
@@ -131,6 +136,7 @@ impl Reporter<'_> {
             due: self.due(cluster),
             last_backup: cluster.backups.first().map(|it| seconds(it.taken)),
             certificate_days: health.and_then(|it| it.certificate_days),
+            systems: health.map(|it| it.systems.clone()).unwrap_or_default(),
         }
     }
 
@@ -159,6 +165,11 @@ fn totals(clusters: &[Summary]) -> Totals {
     for cluster in clusters {
         *totals.states.entry(cluster.state().to_owned()).or_default() += 1;
         totals.hosts += cluster.hosts;
+        totals.need_reboot += cluster
+            .systems
+            .values()
+            .filter(|it| it.needs_reboot)
+            .count();
         totals.busy += usize::from(cluster.activity.is_some());
         totals.need_attention += usize::from(!cluster.problems.is_empty());
         if cluster.phase != Phase::Deleted {

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use edge::{Edge, EdgeRoute};
+pub(crate) use fields::ReadHost;
 pub use firewall::{Firewall, Monitoring, PodEgress};
 pub use image_pulls::ImagePulls;
 pub use ingress_config::IngressConfig;
@@ -80,6 +81,8 @@ pub struct ClusterSpec {
     pub eviction: Eviction,
     /// How a host gets another size.
     pub resize: Resize,
+    /// How hosts are patched.
+    pub maintenance: Maintenance,
     /// How the masters back up what they have. They do not when absent.
     pub backup: Option<Backup>,
     /// Persistent volumes on the workers' own disks. There are none when absent.
@@ -285,6 +288,15 @@ pub enum IngressController {
     F5,
     /// ingress-nginx of the Kubernetes project, which nobody has maintained since March 2026.
     IngressNginx,
+}
+
+/// What `provisioner maintain` does on each host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Maintenance {
+    /// The patch command. Empty: hosts are only rebooted.
+    pub command: Vec<String>,
+    /// The timeout of the command, and that of a reboot.
+    pub timeout: Duration,
 }
 
 impl ClusterSpec {

@@ -19,6 +19,7 @@ pub mod guard;
 pub mod limits;
 pub mod net;
 pub mod plans;
+pub mod platform;
 pub mod pod_network;
 pub mod pool;
 pub mod ports;
@@ -50,6 +51,7 @@ pub fn fuzz_parse(text: &str) {
     let _ = broker::BrokerConfig::parse(text, file).map_err(report);
     let _ = broker::PlansFile::parse(text, file).map_err(report);
     let _ = pool::PoolFile::parse(text, file).map_err(report);
+    let _ = platform::PlatformSpec::parse(text, file).map_err(report);
     let _ = broker::Window::parse(text);
     match route::RouteFile::parse(text, file) {
         Ok(routes) => {

@@ -112,6 +112,11 @@ impl Reader {
         });
     }
 
+    /// The paths that were recorded so far.
+    pub(crate) fn paths(&mut self) -> &mut Vec<Placed<(PathKind, PathBuf)>> {
+        &mut self.notes.paths
+    }
+
     /// Reads a node that was made by [`Node::from_json`]. Only the paths that were added to it from the file are recorded.
     pub(crate) fn read_generated<K: Kind>(&mut self, kind: &K, node: &Node) -> Option<K::Value> {
         let before = self.notes.paths.len();

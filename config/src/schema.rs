@@ -5,6 +5,7 @@ use serde_json::Value;
 use crate::broker::{BrokerConfig, PlansFile};
 use crate::cluster::ClusterSpec;
 use crate::guard::{GuardConfig, PeerFile};
+use crate::platform::PlatformSpec;
 use crate::pool::PoolFile;
 use crate::reader::schema;
 use crate::registrar::RegistrarConfig;
@@ -65,6 +66,13 @@ pub fn all() -> Vec<(&'static str, Value)> {
             schema::<PoolFile>(
                 "pool.yaml",
                 "The hosts that `provisioner pool` leases to clusters.",
+            ),
+        ),
+        (
+            "platform",
+            schema::<PlatformSpec>(
+                "platform.yaml",
+                "The routers and the broker that `provisioner platform` installs.",
             ),
         ),
     ]

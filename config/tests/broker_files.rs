@@ -1,14 +1,16 @@
-//! What `broker.yaml`, `plans.yaml` and `pool.yaml` reject, and the defaults that depend on other fields.
+//! What `broker.yaml`, `plans.yaml`, `pool.yaml` and `platform.yaml` reject, and the defaults that depend on other fields.
 #![allow(clippy::unwrap_used)]
 
 use std::path::Path;
 
 use config::broker::{BrokerConfig, PlansFile};
+use config::platform::PlatformSpec;
 use config::pool::PoolFile;
 use config::router::RegistryStore;
 
 const BROKER: &str = include_str!("../examples/broker.yaml");
 const PLANS: &str = include_str!("../examples/plans.yaml");
+const PLATFORM: &str = include_str!("../examples/platform.yaml");
 const POOL: &str = include_str!("../examples/pool.yaml");
 
 /// Each case replaces a part of the file, and expects one error in a line that has `marker`.
@@ -68,4 +70,40 @@ fn a_broker_does_not_share_the_registrys_etcd_prefix() {
     let text = format!("{BROKER}store: {{etcd: {{endpoints: ['http://127.0.0.1:2379']}}}}");
     let config = BrokerConfig::parse(&text, Path::new("broker.yaml")).unwrap();
     assert!(matches!(config.store, RegistryStore::Etcd(it) if it.prefix == "/gatehouse-broker/"));
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_platform_file_is_checked_by_the_parsers_of_the_files_that_it_becomes() {
+    assert_rejected(PlatformSpec::parse, PLATFORM, &[
+        ("topology: single", "topology: singel", "singel", "singel"),
+        ("10.0.7.11", "10.0.0.11", "edge-1", "in the pool too"),
+        ("catalog:", "router: {https: {addresses: []}}\ncatalog:", "router:", "`addresses` is generated"),
+        ("catalog:", "router: {acme: {email: a@example.org}}\ncatalog:", "router:", "`acme` is generated"),
+        ("catalog:", "broker: {backups: {keeps: 2}}\ncatalog:", "broker:", "unknown field"),
+        ("catalog:", "catalog:\n  cluster: {dns: {zone: a.example}}", "cluster:", "`zone` is generated"),
+        ("dns: {command: [./dns-hook]}", "", "directory:", "wildcard certificate"),
+    ]);
+}
+
+#[test]
+fn edge_hosts_get_the_files_that_a_platform_file_names() {
+    let text = PLATFORM.replace("[./dns-hook]", "[hooks/dns, ./token, a/b]")
+        .replace("catalog:", "catalog:\n  cluster: {image_pulls: {ca: ../ca.pem}, maintenance: {command: [./patch]}}");
+    let spec = PlatformSpec::parse(&text, Path::new("/site/platform.yaml")).unwrap();
+    let uploads = Vec::from_iter(spec.uploads());
+    assert!(
+        uploads
+            .iter()
+            .map(|it| &it.from)
+            .eq(["/site/hooks/dns", "/site/token", "/site/../ca.pem"].map(Path::new))
+    );
+    assert_eq!(
+        spec.acme.as_ref().unwrap().fields["dns"]["command"],
+        serde_json::json!([uploads[0].to, uploads[1].to, "a/b"])
+    );
+    assert_eq!(
+        spec.catalog.fields["cluster"]["image_pulls"]["ca"],
+        "/etc/gatehouse/files/broker/.._2fca.pem"
+    );
 }

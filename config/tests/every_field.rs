@@ -7,6 +7,7 @@ use config::broker::{BrokerConfig, PlansFile};
 use config::cluster::ClusterSpec;
 use config::guard::{GuardConfig, PeerFile};
 use config::net::{DAY, SECOND, kinds, parse_duration};
+use config::platform::PlatformSpec;
 use config::pool::PoolFile;
 use config::reader::{self, Kind as _, Mapping, Notes};
 use config::registrar::RegistrarConfig;
@@ -93,6 +94,7 @@ fn fields(is_wanted: impl Fn(&Value) -> bool) -> Vec<Field> {
             "broker" => read::<BrokerConfig>,
             "plans" => read::<PlansFile>,
             "pool" => read::<PoolFile>,
+            "platform" => read::<PlatformSpec>,
             _ => panic!("no parser for {kind}"),
         };
         let (name, template) = (String::new(), "@".to_owned());

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use config::broker::{BrokerConfig, PlansFile};
 use config::cluster::ClusterSpec;
 use config::guard::{GuardConfig, PeerFile};
+use config::platform::PlatformSpec;
 use config::pool::PoolFile;
 use config::registrar::RegistrarConfig;
 use config::roles::Role;
@@ -52,6 +53,7 @@ fn kind(path: &Path) -> &'static str {
         "broker.yaml" => "broker",
         "plans.yaml" => "plans",
         "pool.yaml" => "pool",
+        "platform.yaml" => "platform",
         "registrar.yaml" => "registrar",
         "cluster.yaml" | "cluster-single.yaml" => "cluster",
         _ if name.starts_with("routes.d/") => "routes",
@@ -70,6 +72,7 @@ fn check(kind: &str, text: &str, file: &Path) -> Result<(), ConfigErrors> {
         "broker" => BrokerConfig::parse(text, file).map(drop),
         "plans" => PlansFile::parse(text, file).map(drop),
         "pool" => PoolFile::parse(text, file).map(drop),
+        "platform" => PlatformSpec::parse(text, file).map(drop),
         "cluster" => ClusterSpec::parse(text, file).map(drop),
         _ => panic!("no parser for {kind}"),
     }

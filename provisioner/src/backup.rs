@@ -11,6 +11,7 @@
 pub(crate) mod archive;
 pub(crate) mod destination;
 pub(crate) mod kept;
+pub(crate) mod platform;
 pub(crate) mod restic;
 pub(crate) mod secrets;
 pub(crate) mod take;

@@ -11,8 +11,10 @@ mod fleet;
 mod init;
 mod kubeconfig;
 mod lock;
+mod maintain;
 mod ordered;
 mod plan;
+mod platform;
 mod pool;
 mod progress;
 mod reset;
@@ -20,6 +22,7 @@ mod restore;
 mod serve;
 mod status;
 mod terminal;
+mod unit_user;
 mod verify;
 
 use std::path::PathBuf;
@@ -105,6 +108,11 @@ enum Command {
     /// Checks the pod network, DNS, exec and logs through the router, the ingress, a volume, the mesh and the node guards, and
     /// reports the likely cause of each failure. It needs no image registry, takes about a minute, and removes what it created.
     Verify(verify::VerifyArgs),
+    /// Patch and reboot the hosts, one at a time
+    ///
+    /// Each worker is drained first. The host runs `maintenance.command`, reboots if an update needs it, and must be healthy
+    /// before the next one starts.
+    Maintain(maintain::MaintainArgs),
     /// Remove the cluster from one host
     ///
     /// Removes every file, unit, network device and firewall rule that the provisioner recorded on the host, and nothing
@@ -134,6 +142,8 @@ enum Command {
     Bundle(bundle::BundleArgs),
     /// Show or break the locks on the hosts
     Lock(lock::LockArgs),
+    /// Install and manage the routers, their store and the broker, as described in platform.yaml
+    Platform(platform::PlatformArgs),
     /// Run the service broker, through which tenants order clusters
     ///
     /// Serves the Open Service Broker API 2.17, creates the ordered clusters on hosts from a provider, and keeps them
@@ -263,6 +273,8 @@ fn execute(command: Command) -> anyhow::Result<u8> {
         Command::Serve(args) => serve::run(&args),
         Command::Pool(args) => pool::run(&args),
         Command::Lock(args) => lock::run(&args),
+        Command::Maintain(args) => maintain::run(&args),
+        Command::Platform(args) => platform::run(&args),
         Command::Fleet(args) => fleet::run(&args),
         Command::Bundle(args) => bundle::run(&args),
         Command::Certs(args) => certs::run(&args),

@@ -23,7 +23,8 @@ use crate::host::site::{KeyStore, Site};
 use crate::model::error::Error;
 use crate::model::plan::{Action, Change, Plan, Step, names};
 use crate::phases::{
-    addons, etcd, guard, ingress, nodes, registry, removal, sizes, volumes, wireguard,
+    addons, etcd, guard, ingress, maintenance, nodes, platform, registry, removal, sizes, volumes,
+    wireguard,
 };
 
 /// How long a component may take to work after its start.
@@ -186,6 +187,8 @@ fn act(site: &Site<'_>, keys: &KeyStore, step: &Step) -> Result<()> {
         Action::Node(change) => nodes::run(site, host, change),
         Action::Volume(change) => volumes::run(site, host, change),
         Action::Resize => sizes::run(site, host),
+        Action::Maintain(what) => maintenance::run(site, host, what),
+        Action::Platform(change) => platform::run(site, host, change),
         Action::Registry(change) => registry::run(site, host, change),
         Action::Reset(role) => {
             removal::confirm(site, *role, host)?;

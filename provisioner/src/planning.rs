@@ -7,3 +7,5 @@ pub(crate) mod preflight;
 pub(crate) mod planner;
 
 pub(crate) mod survey;
+
+pub(crate) mod platform;

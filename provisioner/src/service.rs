@@ -30,8 +30,8 @@ use crate::operations::backup::{
 };
 use crate::operations::credentials::{self, Revoked, Role};
 use crate::operations::{
-    self, ApplyOptions, Departures, DestroyOptions, Error, Executable, RestoreOptions,
-    RestoredVolumes, StatusOptions, Wanted,
+    self, ApplyOptions, Departures, DestroyOptions, Error, Executable, MaintainOptions,
+    RestoreOptions, RestoredVolumes, StatusOptions, Wanted,
 };
 
 /// Works on real hosts.
@@ -98,6 +98,12 @@ impl Driver for Provisioner {
         };
         Session::open(self, target, context)?
             .run(|it| operations::apply(&wanted, &options, it).map(drop))
+    }
+
+    fn maintain(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {
+        let wanted = wanted(target)?;
+        Session::open(self, target, context)?
+            .run(|it| operations::maintain(&wanted, &MaintainOptions::default(), it).map(drop))
     }
 
     fn check(&self, target: &Target, context: &dyn Context) -> Result<Report, Failure> {

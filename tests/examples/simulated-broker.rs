@@ -116,6 +116,10 @@ impl Driver for Simulated {
         self.call("apply", target, json!({}), Some(context))
     }
 
+    fn maintain(&self, target: &Target, context: &dyn Context) -> Result<(), Failure> {
+        self.call("maintain", target, json!({}), Some(context))
+    }
+
     fn check(&self, target: &Target, context: &dyn Context) -> Result<Report, Failure> {
         self.call("check", target, json!({}), Some(context))
     }

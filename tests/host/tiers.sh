@@ -7,6 +7,7 @@ SUBJECTS='router registry guard provisioner broker clusters harness docs'
 SCENARIOS=tests/tests/long/scenarios.txt
 CLUSTER='edge hosts parts kubernetes'
 WIREGUARD=wireguard-go:wireguard-go
+PLAYGROUND='dnsmasq-base:dnsmasq pebble:pebble jq:jq'
 
 tier() {
     [ "${1-}" != fresh ] || { shift; fresh "$@"; return; }
@@ -123,7 +124,7 @@ long_tier() {
             migrations) all="$all $CLUSTER $WIREGUARD unisolated-release" ;;
             docker) all="$all edge hosts parts kubernetes-docker" ;;
             private_site) all="$all $CLUSTER docker-registry:docker-registry dnsmasq-base:dnsmasq" ;;
-            tutorial | playground) all="$all $CLUSTER dnsmasq-base:dnsmasq" ;;
+            tutorial | playground | platform) all="$all $CLUSTER $PLAYGROUND" ;;
             official) all="$all $CLUSTER docker-registry:docker-registry" ;;
             floods) all="$all guard second-guard" ;;
             nft_floods | mutants) all="$all guard" ;;
@@ -184,6 +185,7 @@ drills_tier() {
     for name in $names; do
         case $name in
             debian_kernel) all="$all qemu $WIREGUARD" ;;
+            libvirt) all="$all libvirt" ;;
             kubeadm) all="$all kubernetes-docker" ;;
             upgrade | mishaps) all="$all kubernetes-previous" ;;
         esac

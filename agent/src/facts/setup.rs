@@ -13,6 +13,8 @@ pub struct SetupQuery {
     pub paths: BTreeSet<String>,
     /// Programs that the host has to provide.
     pub programs: BTreeSet<String>,
+    /// Sysctls that its configuration files must not change.
+    pub sysctls: Vec<String>,
 }
 
 /// The answer. The default is a host on which nothing is in the way.
@@ -46,6 +48,8 @@ pub struct Setup {
     pub proxy: Option<Proxy>,
     /// The kernel's `MemAvailable`.
     pub available_memory_bytes: u64,
+    /// Its distribution, services and settings.
+    pub system: super::System,
 }
 
 /// A path.

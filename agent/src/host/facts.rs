@@ -6,6 +6,7 @@ mod machine;
 mod ports;
 mod setup;
 mod ssh;
+mod system;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -146,7 +147,12 @@ fn units(wanted: &[String]) -> Result<BTreeMap<String, UnitFact>> {
                       ActiveEnterTimestampMonotonic";
     let mut arguments = vec!["show", properties, "--"];
     arguments.extend(wanted.iter().map(String::as_str));
-    let shown = unit::systemctl(&arguments)?;
+    let shown = unit::systemctl(&arguments).map_err(|error| {
+        match Path::new("/run/systemd/system").exists() {
+            true => error,
+            false => error.context("it does not run systemd: use Debian 12 or 13"),
+        }
+    })?;
     // In the order in which they were asked for. `Id` may be another name of theirs.
     let facts = wanted.iter().cloned().zip(shown.split("\n\n"));
     Ok(facts

@@ -122,7 +122,7 @@ fn draft(broker: &Broker, options: RolloutOptions) -> Result<Rollout, Rejection>
     };
     let is_edited = match options.subject {
         Subject::Release => options.release.version != rollout.release.version,
-        Subject::Settings => options.shared != broker.plans.cluster,
+        Subject::Settings | Subject::Hosts => options.shared != broker.plans.cluster,
     };
     if options.is_dry_run {
         rollout.release = options.release;

@@ -35,6 +35,7 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
             None => before.volume_notices,
         },
         certificate_days: report.certificate_days,
+        systems: report.systems.clone(),
         unknown_since: report
             .workers_down
             .is_none()

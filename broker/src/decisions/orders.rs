@@ -90,6 +90,7 @@ pub(crate) fn create(
         attempts: BTreeMap::new(),
         upgrade: None,
         reconfiguration: None,
+        maintenance: None,
         sweep_at: None,
         purge_at: None,
     })

@@ -2,7 +2,7 @@
 
 use config::broker::Release;
 
-use crate::model::clock::{Millis, after, plausible};
+use crate::model::clock::{DAY, Millis, after, plausible};
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{
     Cluster, Phase, Rollout, RolloutState, Settings, Subject, Upgrade, UpgradeState,
@@ -40,12 +40,27 @@ pub(crate) fn new(
             .clone(),
         settings: (subject == Subject::Settings).then(|| at.policy.settings.clone()),
         fallback: last.and_then(last_good).cloned(),
+        continues: (subject == Subject::Hosts).then(|| unfinished_runs(last, at.now)),
         is_proven: false,
         parallel: 1,
         skip: Vec::new(),
         started: at.now,
         state: RolloutState::Running,
     }
+}
+
+/// A repeated maintenance does not drain the clusters again that its last attempts have patched, unless those are old.
+fn unfinished_runs(last: Option<&Rollout>, now: Millis) -> Vec<String> {
+    let last = last.filter(|it| {
+        matches!(
+            it.state,
+            RolloutState::Running | RolloutState::Stopped { .. }
+        ) && now < it.started + 7 * DAY
+    });
+    last.into_iter()
+        .flat_map(|it| it.continues.iter().flatten().chain([&it.id]))
+        .cloned()
+        .collect()
 }
 
 /// The settings of a new cluster: the plans file's once they have passed a check, and until then the last ones that did.
@@ -85,7 +100,7 @@ pub(crate) fn is_active(subject: Subject, cluster: &Cluster) -> bool {
 
 /// Whether the change waits for the cluster's maintenance window. Settings do only if they have proved disruptive.
 pub(crate) fn needs_window(rollout: &Rollout, cluster: &Cluster) -> bool {
-    rollout.subject() == Subject::Release
+    rollout.subject() != Subject::Settings
         || state_in(rollout, cluster) == Some(&UpgradeState::Deferred)
 }
 
@@ -95,7 +110,7 @@ pub(crate) fn obstacle(
     cluster: &Cluster,
     at: &Situation<'_>,
 ) -> Option<&'static str> {
-    let is_upgrade = rollout.subject() == Subject::Release;
+    let is_upgrade = rollout.subject() != Subject::Settings;
     let rest = RETRY_CHECKS * at.config.maintenance.check_every;
     if rollout.skip.contains(&cluster.name) {
         Some("skipped")
@@ -125,7 +140,21 @@ pub(crate) fn is_behind(rollout: &Rollout, cluster: &Cluster) -> bool {
         && match rollout.subject() {
             Subject::Release => lacks(cluster, &rollout.release),
             Subject::Settings => cluster.settings != rollout.settings,
+            Subject::Hosts => awaits_maintenance(rollout, cluster),
         }
+}
+
+fn awaits_maintenance(rollout: &Rollout, cluster: &Cluster) -> bool {
+    let mut runs = rollout.continues.iter().flatten().chain([&rollout.id]);
+    match cluster
+        .maintenance
+        .as_ref()
+        .filter(|part| runs.any(|it| *it == part.rollout))
+    {
+        Some(part) => part.state != UpgradeState::Done,
+        // Otherwise it was created afterwards.
+        None => rollout.state != RolloutState::Done || rollout.skip.contains(&cluster.name),
+    }
 }
 
 /// Whether a cluster has an older release, or its upgrade to this one is unfinished.
@@ -161,7 +190,7 @@ pub(crate) fn next<'a>(
                 });
             }
             Some(UpgradeState::Done) => is_proven = true,
-            Some(UpgradeState::Blocked { .. }) if rollout.subject() == Subject::Release => {}
+            Some(UpgradeState::Blocked { .. }) if rollout.subject() != Subject::Settings => {}
             _ if is_active(rollout.subject(), cluster) => active += 1,
             _ if is_behind(rollout, cluster) && !rollout.skip.contains(&cluster.name) => {
                 behind.push(cluster)

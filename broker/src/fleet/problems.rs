@@ -30,6 +30,14 @@ impl Reporter<'_> {
             );
             problems.push(problem("reconfigure", 0, &text));
         }
+        if let Some(RolloutState::Stopped { cluster, .. }) =
+            self.maintenance.as_ref().map(|it| &it.state)
+        {
+            let text = format!(
+                "the maintenance of hosts failed on {cluster}: fix the cause, and run `provisioner fleet maintain`"
+            );
+            problems.push(problem("maintain", 0, &text));
+        }
         problems
     }
 

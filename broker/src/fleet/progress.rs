@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{FleetUpgrade, FleetUpgradeState, Reporter, UpgradeFailure, Waiting, seconds};
 use crate::decisions::rollout;
-use crate::model::record::{Rollout, RolloutState, Settings, UpgradeState};
+use crate::model::record::{Rollout, RolloutState, Settings, Subject, UpgradeState};
 use crate::storage::view::Snapshot;
 
 impl Reporter<'_> {
@@ -47,7 +47,7 @@ impl Reporter<'_> {
                 Some(UpgradeState::Done) => report.upgraded += 1,
                 Some(UpgradeState::Failed(_)) => report.waiting.push(Waiting {
                     cluster: name,
-                    reason: if rollout.settings.is_some() {
+                    reason: if rollout.subject() != Subject::Release {
                         "failed"
                     } else {
                         "its upgrade failed"

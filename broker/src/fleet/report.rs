@@ -8,7 +8,9 @@ use config::cluster::Version;
 use config::roles::Role;
 use serde::{Deserialize, Serialize};
 
-use crate::model::record::{Chore, OperationKind, OperationState, Phase, SlotState, Subject};
+use crate::model::record::{
+    Chore, OperationKind, OperationState, Phase, SlotState, Subject, System,
+};
 
 /// Seconds since 1970.
 pub type Seconds = u64;
@@ -36,6 +38,8 @@ pub struct Fleet {
     pub upgrade: Option<FleetUpgrade>,
     /// The latest rollout of settings.
     pub reconfiguration: Option<FleetUpgrade>,
+    /// The latest maintenance of hosts.
+    pub maintenance: Option<FleetUpgrade>,
     /// In the order of their names.
     pub clusters: Vec<Summary>,
 }
@@ -57,6 +61,9 @@ pub struct Totals {
     pub need_attention: usize,
     /// Running clusters that lack the latest release.
     pub outdated: usize,
+    /// Hosts on which an update waits for a reboot.
+    #[serde(default)]
+    pub need_reboot: usize,
 }
 
 /// One cluster in brief.
@@ -98,6 +105,9 @@ pub struct Summary {
     pub last_backup: Option<Seconds>,
     /// Days until its first certificate expires.
     pub certificate_days: Option<i64>,
+    /// The operating system of each node, as of the last check.
+    #[serde(default)]
+    pub systems: BTreeMap<String, System>,
 }
 
 /// The result of a running cluster's last health check.

@@ -13,6 +13,7 @@ fn report(cluster: &Cluster, rollout: Option<Rollout>, now: Millis) -> Fleet {
         plans: &fixtures::plans(),
         upgrade: rollout,
         reconfiguration: None,
+        maintenance: None,
         store_connected: true,
         problems: BTreeMap::new(),
     };

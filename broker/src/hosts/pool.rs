@@ -78,6 +78,19 @@ impl Pool {
         Ok(host)
     }
 
+    /// The hosts whose SSH key neither the file, a hook nor `mark-clean` has given. Writes nothing.
+    #[must_use]
+    pub fn hosts_without_key(&self) -> Vec<&config::pool::PoolHost> {
+        let mut leases = directory::peek(&self.0.state).unwrap_or_default();
+        leases.reconcile(&self.0.hosts);
+        leases.0.retain(|it| it.is_listed && it.host_key.is_none());
+        self.0
+            .hosts
+            .iter()
+            .filter(|host| leases.0.iter().any(|it| it.name == host.name))
+            .collect()
+    }
+
     /// The hosts that a cluster has leased.
     ///
     /// # Errors

@@ -7,7 +7,9 @@ mod host;
 mod operation;
 mod rollout;
 mod slot;
+mod system;
 
+pub use self::system::System;
 pub use binding::Binding;
 pub use cluster::{Attempt, Backup, Chore, Cluster, Drift, Health, Loss, Phase, Shape};
 pub use controls::Controls;

@@ -187,6 +187,11 @@ impl Backend for Simulated<'_> {
         self.install(desired, context)
     }
 
+    fn maintain(&self, _: &Desired<'_>, context: &dyn Context) -> Result<(), Failure> {
+        context.approve(true);
+        self.wait(60_000, FailureKind::Step).map(drop)
+    }
+
     fn check(&self, desired: &Desired<'_>, _: &dyn Context) -> Result<Report, Failure> {
         Ok(self.wait(2000, FailureKind::Step)?.report(desired))
     }

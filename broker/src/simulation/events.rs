@@ -114,7 +114,7 @@ impl World {
             {
                 Some((RolloutState::Running, release)) if release == self.plans.latest() => {}
                 Some((RolloutState::Running | RolloutState::Done, _))
-                    if subject == Subject::Settings => {}
+                    if subject != Subject::Release => {}
                 _ => self.start_rollout(subject),
             }
         }

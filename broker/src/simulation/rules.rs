@@ -373,6 +373,7 @@ impl World {
             plans: &self.plans,
             upgrade: None,
             reconfiguration: None,
+            maintenance: None,
             store_connected: true,
             problems: BTreeMap::new(),
         }

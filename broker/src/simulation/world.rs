@@ -48,7 +48,7 @@ pub(super) struct World {
     pub(super) policy: Arc<Policy>,
     pub(super) records: BTreeMap<String, Arc<Cluster>>,
     pub(super) controls: Controls,
-    pub(super) rollouts: [Option<Rollout>; 2],
+    pub(super) rollouts: [Option<Rollout>; Subject::ALL.len()],
     pub(super) jobs: Vec<Job>,
     pub(super) is_killed: bool,
 
@@ -167,7 +167,7 @@ impl World {
             plans,
             records: BTreeMap::new(),
             controls: Controls::default(),
-            rollouts: [None, None],
+            rollouts: Default::default(),
             jobs: Vec::new(),
             is_killed: true,
             victims: BTreeMap::new(),

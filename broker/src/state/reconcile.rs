@@ -59,7 +59,7 @@ pub(super) fn reconcile(cluster: &mut Cluster, found: &Found, purge_at: Millis) 
         cluster.target_release,
         cluster.upgrade,
     ) = (None, None, None);
-    (cluster.progress, cluster.sweep_at) = (None, None);
+    (cluster.progress, cluster.sweep_at, cluster.maintenance) = (None, None, None);
     (cluster.health, cluster.drift, cluster.check_at) = (None, Drift::None, 0);
     (
         cluster.reconfiguration,

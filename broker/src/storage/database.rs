@@ -27,6 +27,7 @@ pub(crate) mod keys {
         match subject {
             Subject::Release => "rollout",
             Subject::Settings => "reconfiguration",
+            Subject::Hosts => "maintenance",
         }
     }
 

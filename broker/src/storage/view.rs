@@ -47,7 +47,7 @@ struct State {
     bindings: HashMap<String, Binding>,
     claims: HashMap<String, Option<LeaseId>>,
     /// One for each subject.
-    rollouts: [Option<Rollout>; 2],
+    rollouts: [Option<Rollout>; Subject::ALL.len()],
     controls: Controls,
     /// The broker's own problems, by their source.
     problems: BTreeMap<&'static str, String>,

@@ -39,6 +39,7 @@ pub(crate) trait Backend: Sync {
     fn release(&self, request: &provider::Release, permit: &Permit) -> Result<(), Failure>;
 
     fn apply(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure>;
+    fn maintain(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure>;
     fn check(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<Report, Failure>;
     fn restore(
         &self,

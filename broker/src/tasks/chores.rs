@@ -13,6 +13,7 @@ pub(super) fn run(session: &Session<'_>, chore: Chore) -> Result<(), Failure> {
         Chore::Replace => replace::run(session),
         Chore::Upgrade => rollout::run(session, chore, Subject::Release),
         Chore::Reconfigure => rollout::run(session, chore, Subject::Settings),
+        Chore::Maintain => rollout::run(session, chore, Subject::Hosts),
         Chore::Repair => converge::reconcile(session, "Repairing the cluster"),
         Chore::Check => session.check().map(drop),
         Chore::Backup => backup::take(session, "Taking a backup"),
@@ -34,6 +35,7 @@ fn record(cluster: &mut Cluster, chore: Chore, failure: Option<&Failure>, now: M
         (_, Some(FailureKind::Cancelled)) => return,
         (Chore::Upgrade, _) if is_concluded(Subject::Release) => None,
         (Chore::Reconfigure, _) if is_concluded(Subject::Settings) => None,
+        (Chore::Maintain, _) if is_concluded(Subject::Hosts) => None,
         (_, Some(FailureKind::Declined)) => {
             cluster.drift = Drift::Destructive;
             None

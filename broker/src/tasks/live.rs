@@ -110,6 +110,10 @@ impl Backend for Claim<'_> {
         self.broker.driver.apply(&self.target(desired), context)
     }
 
+    fn maintain(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<(), Failure> {
+        self.broker.driver.maintain(&self.target(desired), context)
+    }
+
     fn check(&self, desired: &Desired<'_>, context: &dyn Context) -> Result<Report, Failure> {
         self.broker.driver.check(&self.target(desired), context)
     }

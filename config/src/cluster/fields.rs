@@ -12,13 +12,14 @@ use std::net::IpAddr;
 use serde_json::json;
 
 use self::dns::{refuse_foreign_domains, refuse_long_names};
-use self::hosts::{ReadHost, refuse_counts};
+pub(crate) use self::hosts::ReadHost;
+use self::hosts::refuse_counts;
 use self::networks::{ReadNetworks, refuse_addresses_inside};
 use super::edge::RouterEntry;
 use super::ssh::SshDefaults;
 use super::{
     Backup, ClusterSpec, Components, Dns, Edge, Eviction, Firewall, ImagePulls, Ingress,
-    IngressConfig, MAX_DOMAINS, Monitoring, Oidc, Registry, Resize, Runtime, Version,
+    IngressConfig, MAX_DOMAINS, Maintenance, Monitoring, Oidc, Registry, Resize, Runtime, Version,
     VolumeBackups, Volumes,
 };
 use crate::error::InvalidValue;
@@ -132,6 +133,12 @@ impl Mapping for ClusterSpec {
             "resize",
             "How a host is resized when its `size` changes.",
             mapping::<Resize>(),
+            json!({}),
+        );
+        let maintenance = f.defaulted(
+            "maintenance",
+            "How `provisioner maintain` patches each host.",
+            mapping::<Maintenance>(),
             json!({}),
         );
         let backup = f.optional(
@@ -332,6 +339,7 @@ impl Mapping for ClusterSpec {
             image_pulls: image_pulls?,
             eviction: eviction?,
             resize: resize?,
+            maintenance: maintenance?,
             backup: backup?,
             volumes: volumes?,
             volume_backups: volume_backups?,

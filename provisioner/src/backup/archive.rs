@@ -156,6 +156,10 @@ pub(crate) fn read<T>(
     identity: &Path,
     then: impl FnOnce(&Backup, &mut dyn Read) -> Result<T>,
 ) -> Result<T> {
+    within(decrypt(file, identity)?, then).with_context(|| file.display().to_string())
+}
+
+pub(super) fn decrypt(file: &Path, identity: &Path) -> Result<impl Read + use<>> {
     let name = || file.display().to_string();
     let text = read_as(identity, |text, _| Ok(Zeroizing::new(text.to_owned())))?;
     let text = text.trim_start_matches('\u{feff}');
@@ -175,10 +179,9 @@ pub(crate) fn read<T>(
     let decryptor = Decryptor::new_buffered(input);
     let decryptor = decryptor.with_context(|| format!("{} is not a backup", name()))?;
     let keys = identities.iter().map(|it| &**it as &dyn age::Identity);
-    let plain = decryptor
+    decryptor
         .decrypt(keys)
-        .with_context(|| format!("{} cannot be decrypted with {}", name(), identity.display()))?;
-    within(plain, then).with_context(name)
+        .with_context(|| format!("{} cannot be decrypted with {}", name(), identity.display()))
 }
 
 fn within<T>(

@@ -1,5 +1,6 @@
 //! Proves that a live cluster works: it runs a test application, checks it from inside and through the router, and removes it.
 
+pub(crate) mod edge_host;
 mod fixture;
 mod guard;
 mod image;

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use broker::driver::Target;
+use broker::hosts::pool::Pool;
 use config::broker::{BrokerConfig, PlansFile};
 use config::cluster::{ClusterSpec, Ssh};
 use config::pool::PoolFile;
@@ -12,6 +13,7 @@ use config::reader::kinds::PathKind;
 use daemon::files::{self, Lint, check_path};
 use registry_client::{Credentials, Proof};
 
+use crate::host::remote::is_key_unknown;
 use crate::host::remote::key::KeyProblem;
 use crate::model::input::read_as;
 use crate::model::pki;
@@ -49,6 +51,22 @@ pub(super) fn broker(file: &Path, config: &BrokerConfig, examples: &[Target]) ->
     }
     lint.files.extend(invalid);
     Ok(lint)
+}
+
+/// A warning for each host of the pool that SSH would reject.
+pub(super) fn host_keys(config: &BrokerConfig) -> Result<Vec<String>> {
+    let Some(file) = super::pool::file_of(&config.provider).transpose()? else {
+        return Ok(Vec::new());
+    };
+    let pool = Pool(files::parse(&file, PoolFile::parse)?);
+    let hosts = pool.hosts_without_key().into_iter();
+    let unknown =
+        hosts.filter(|it| is_key_unknown(it.address, &it.ssh, config.ssh_config.as_deref()));
+    let warnings = unknown.map(|host| format!(
+        "{}: the SSH host key of {} is not in the broker's known_hosts, so an order that gets this host fails: set its \
+         `host_key` to the content of its /etc/ssh/ssh_host_ed25519_key.pub",
+        file.display(), host.name));
+    Ok(warnings.collect())
 }
 
 /// What is wrong with the content of the files that a cluster needs, apart from its bundle. [`Lint`] reports those that cannot

@@ -67,6 +67,11 @@ enum Command {
     /// The broker starts this rollout by itself when it starts with new settings or a new binary. One cluster goes first. If it
     /// fails its health check, it is rolled back and the rollout stops.
     Reconfigure(RolloutArgs),
+    /// Patch and reboot the hosts of all clusters
+    ///
+    /// Runs `provisioner maintain` on each cluster while its maintenance window is open, with the same order and checks as
+    /// `upgrade`.
+    Maintain(RolloutArgs),
     /// Stop repairs, replacements, rollouts, host releases and the deletion of backups
     ///
     /// Health checks, backups and tenants' orders continue. Certificates are not renewed.
@@ -143,6 +148,7 @@ pub(super) fn run(args: &FleetArgs) -> Result<u8> {
         Command::Store(command) => store::run(command, &args.config),
         Command::Upgrade(args) => rollout::run(&client, &config, Subject::Release, args),
         Command::Reconfigure(args) => rollout::run(&client, &config, Subject::Settings, args),
+        Command::Maintain(args) => rollout::run(&client, &config, Subject::Hosts, args),
         Command::Pause { cluster } => set_paused(&client, cluster.as_deref(), true),
         Command::Resume { cluster } => set_paused(&client, cluster.as_deref(), false),
         Command::Replace(args) => replace(&client, args),

@@ -42,6 +42,6 @@ impl Ordered {
 pub(super) fn advice(text: &str) -> String {
     match ORDERED.get() {
         Some(ordered) => advice::for_ordered(&ordered.target.name, text),
-        None => text.to_owned(),
+        None => super::platform::advice(text),
     }
 }

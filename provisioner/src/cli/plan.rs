@@ -11,7 +11,7 @@ use super::ordered::{self, ORDERED};
 use super::{CHANGES, ClusterArgs, FAILED, OK};
 use crate::cli::progress::told;
 use crate::model::plan::shown;
-use crate::operations::{self, Departures, Preview, Problem, Wanted};
+use crate::operations::{self, Departures, Plan, Preview, Problem, Wanted};
 use crate::planning::survey::read_spec;
 use crate::service;
 
@@ -126,9 +126,18 @@ pub(super) fn run(args: &PlanArgs) -> Result<u8> {
         }
         assessed => assessed?,
     };
-    let plan = plan.with_deferred();
+    report(&plan.with_deferred(), &problems, is_complete, args.json)
+}
+
+/// Prints a plan, and returns the exit code.
+pub(super) fn report(
+    plan: &Plan,
+    problems: &[Problem],
+    is_complete: bool,
+    json: bool,
+) -> Result<u8> {
     let is_fatal = problems.iter().any(|it| it.fatal);
-    if args.json {
+    if json {
         let key = if is_complete {
             "steps"
         } else {
@@ -137,9 +146,9 @@ pub(super) fn run(args: &PlanArgs) -> Result<u8> {
         let text = json!({"problems": problems, key: plan.steps});
         output::print(&format!("{text:#}\n"))?;
     } else {
-        output::complain(&ordered::advice(&told(&problems)));
+        output::complain(&ordered::advice(&told(problems)));
         if !plan.is_empty() || !is_fatal {
-            output::print(&shown(&plan))?;
+            output::print(&super::platform::advice(&shown(plan)))?;
         }
     }
     Ok(match () {

@@ -1,7 +1,7 @@
 //! `provisioner pool`: the built-in host provider, and the operator's commands for it.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow};
 use broker::hosts::pool::{HostStatus, Pool, PoolError, read_request};
@@ -15,15 +15,9 @@ use super::OK;
 
 #[derive(Debug, Args)]
 pub(super) struct PoolArgs {
-    /// Pool file; relative paths in it are resolved against its directory
-    #[arg(
-        long,
-        short,
-        global = true,
-        value_name = "FILE",
-        default_value = "pool.yaml"
-    )]
-    file: PathBuf,
+    /// Pool file; relative paths in it are resolved against its directory. Default: pool.yaml, here or else in /etc/gatehouse
+    #[arg(long, short, global = true, value_name = "FILE")]
+    file: Option<PathBuf>,
     #[command(subcommand)]
     command: PoolCommand,
 }
@@ -61,9 +55,26 @@ enum PoolCommand {
     Release,
 }
 
+impl PoolArgs {
+    /// A provider never falls back to `/etc/gatehouse`, which may hold another broker's pool.
+    fn file(&self) -> &Path {
+        use PoolCommand::{MarkClean, Reimage, Status};
+        let [here, system] = ["pool.yaml", "/etc/gatehouse/pool.yaml"].map(Path::new);
+        match (&self.file, &self.command) {
+            (Some(file), _) => file,
+            (None, Status { .. } | Reimage { .. } | MarkClean { .. })
+                if !here.exists() && system.exists() =>
+            {
+                system
+            }
+            (None, _) => here,
+        }
+    }
+}
+
 pub(super) fn run(args: &PoolArgs) -> Result<u8> {
     // The broker resolves a relative `ssh.key` against another directory.
-    let file = std::path::absolute(&args.file).context("resolve --file")?;
+    let file = std::path::absolute(args.file()).context("resolve --file")?;
     let file = files::parse(&file, PoolFile::parse);
     let pool = Pool(file.map_err(|it| anyhow!("{}", it.report().trim_end()))?);
     match respond(&pool, &args.command) {
@@ -86,7 +97,7 @@ pub(super) fn file_of(provider: &Program) -> Option<Result<PathBuf, clap::Error>
     let words = arguments.iter().map(String::as_str).chain(["list"]);
     let matches = PoolArgs::augment_args(clap::Command::new("pool")).try_get_matches_from(words);
     let args = matches.and_then(|it| PoolArgs::from_arg_matches(&it));
-    Some(args.map(|it| provider.directory.join(it.file)))
+    Some(args.map(|it| provider.directory.join(it.file())))
 }
 
 fn respond(pool: &Pool, command: &PoolCommand) -> Result<String> {

@@ -21,7 +21,7 @@ pub(super) struct ServeArgs {
         default_value = "/etc/gatehouse/broker.yaml"
     )]
     config: PathBuf,
-    /// Validate the configuration, the plans, the pool and every file that they name, then exit. Run it as the broker's user
+    /// Validate the configuration, the plans, the pool and every file that they name, then exit. For root, the check runs as the unit's user
     #[arg(long)]
     check: bool,
     /// Log format
@@ -33,6 +33,9 @@ pub(super) struct ServeArgs {
 }
 
 pub(super) fn run(args: &ServeArgs) -> Result<u8> {
+    if args.check {
+        super::unit_user::switch(&args.config)?;
+    }
     let service = Service::load(&args.config)?;
     let driver = Provisioner::new(&service)?;
     let examples = service.check(&driver)?;
@@ -48,6 +51,7 @@ pub(super) fn run(args: &ServeArgs) -> Result<u8> {
         ));
     }
     if args.check {
+        output::warn(&super::check::host_keys(&service.config)?);
         let plans: Vec<&str> = service
             .plans
             .plans

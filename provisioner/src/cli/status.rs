@@ -8,7 +8,7 @@ use daemon::output;
 
 use super::{ClusterArgs, FAILED, OK, ordered};
 use crate::model::untrusted;
-use crate::operations::status::Checked;
+use crate::operations::status::{Checked, HostStatus};
 use crate::operations::{self, Status, StatusOptions};
 
 #[derive(Debug, Args)]
@@ -32,10 +32,10 @@ pub(super) fn run(args: &StatusArgs) -> Result<u8> {
     Ok(if status.healthy { OK } else { FAILED })
 }
 
-fn for_people(status: &Status) -> String {
+pub(super) fn hosts(hosts: &[HostStatus]) -> String {
     let mut text = String::new();
     let gib = |bytes: u64| bytes >> 30;
-    for host in &status.hosts {
+    for host in hosts {
         let up = host.components.values().filter(|it| *it == "active");
         // Writing to a String cannot fail.
         let _ = writeln!(
@@ -51,8 +51,17 @@ fn for_people(status: &Status) -> String {
             host.certificate_days
                 .map_or("-".to_owned(), |days| days.to_string()),
         );
+        indented(
+            &mut text,
+            host.system.as_ref().map(ToString::to_string).as_slice(),
+        );
         indented(&mut text, &host.problems);
     }
+    text
+}
+
+fn for_people(status: &Status) -> String {
+    let mut text = hosts(&status.hosts);
     let own = |subject: &str, lines: &[String]| {
         Vec::from_iter(
             lines
@@ -169,7 +178,7 @@ fn summary<'a>(healthy: &'a str, problems: &[String], of_platform: &[String]) ->
     }
 }
 
-fn section(text: &mut String, name: &str, summary: &str, details: &[String]) {
+pub(super) fn section(text: &mut String, name: &str, summary: &str, details: &[String]) {
     let _ = writeln!(text, "{name:16} {summary}");
     indented(text, details);
 }

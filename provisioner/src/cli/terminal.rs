@@ -10,7 +10,7 @@ use daemon::output;
 
 use super::SpecArgs;
 use super::ordered::{self, ORDERED};
-use crate::cli::progress::Display;
+use crate::cli::progress::{Display, told};
 use crate::host::environment::{Approver, CancelToken, Environment, Event, Proposal};
 use crate::host::remote::{Client, Executable};
 use crate::host::state_home::StateDirectory;
@@ -57,6 +57,9 @@ impl SpecArgs {
             cancel,
             events: Box::new(move |event| match event {
                 Event::Notice(text) => display.show(&Event::Notice(&ordered::advice(text))),
+                Event::Problems(problems) if super::platform::is_running() => {
+                    output::complain(&ordered::advice(&told(problems)))
+                }
                 event => display.show(event),
             }),
             ..Environment::new(client, holder(), StateDirectory::of_user())
@@ -84,7 +87,7 @@ pub(super) fn approver(spec: &ClusterSpec, approval: Approval, yes: bool) -> App
         let question = match *proposal {
             Proposal::Plan(plan) => {
                 ORDERED.get().map_or(Ok(()), |it| it.check(plan))?;
-                output::print(&shown(plan))?;
+                output::print(&super::platform::advice(&shown(plan)))?;
                 let mut approval = approval.lock().unwrap_or_else(PoisonError::into_inner);
                 approval.question(plan).map(str::to_owned)
             }

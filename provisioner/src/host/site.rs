@@ -338,10 +338,15 @@ impl<'a> Site<'a> {
     /// # Errors
     /// If one is damaged, here or there, or does not arrive.
     pub(crate) fn send(&self, host: &str, items: &[String]) -> Result<()> {
-        let remote = self.remote(host)?;
         let bundle = self.bundle.context("there is no bundle")?;
         let current = bundle.items().iter().map(|item| item.sha256.clone());
         self.call(host, Request::Prune(current.collect()))?;
+        self.upload(host, bundle, items)
+    }
+
+    /// Sends those of a bundle's items that a host's store lacks.
+    pub(crate) fn upload(&self, host: &str, bundle: &Bundle, items: &[String]) -> Result<()> {
+        let remote = self.remote(host)?;
         let wanted = items.iter().filter_map(|item| bundle.item(item));
         let hashes = wanted.map(|item| item.sha256.clone()).collect();
         let Answer::Lacks(lacking) = self.call(host, Request::Lacks(hashes))? else {

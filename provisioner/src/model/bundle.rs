@@ -109,6 +109,11 @@ impl Bundle {
         &self.items
     }
 
+    /// The text of its manifest, which identifies its content.
+    pub(crate) fn manifest(&self) -> String {
+        manifest::write(&self.items).expect("items are plain values")
+    }
+
     /// The item of this name: `etcd`, `cni/bridge`.
     #[must_use]
     pub fn item(&self, name: &str) -> Option<&Item> {

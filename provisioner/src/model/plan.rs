@@ -120,6 +120,7 @@ impl Step {
                 action,
                 Action::Reset(_)
                     | Action::Resize
+                    | Action::Maintain(_)
                     | Action::Volume(VolumeChange::Move(_) | VolumeChange::Rescue(_))
                     | Action::Node(
                         NodeChange::Vacate

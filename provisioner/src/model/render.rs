@@ -22,6 +22,7 @@ pub(crate) mod name_servers;
 pub(crate) mod network_policy;
 pub mod nodeguard;
 mod oidc;
+pub mod platform;
 mod pod_security;
 pub mod registrar;
 pub mod reserved;
@@ -97,6 +98,8 @@ pub struct Context<'a> {
     pub cgroup_driver: CgroupDriver,
     /// The size whose [reservations](reserved) its kubelet has, if any.
     pub reserved: Option<Size>,
+    /// Set if it is an edge host, which has the platform's components in place of a cluster's.
+    pub platform: Option<&'a platform::Platform>,
 }
 
 impl Context<'_> {
@@ -139,6 +142,13 @@ pub(crate) fn components_named(
     context: &Context<'_>,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Vec<Component> {
+    if let Some(platform) = context.platform {
+        return platform
+            .components(context)
+            .into_iter()
+            .filter(|it| is_wanted(it.name))
+            .collect();
+    }
     context
         .stack
         .parts(context.spec, context.role)

@@ -84,6 +84,14 @@ pub(crate) struct Seen<'a> {
 }
 
 impl Seen<'_> {
+    /// Whether a component's change was interrupted or has failed.
+    pub(crate) fn is_half_changed(&self) -> bool {
+        self.facts
+            .files
+            .keys()
+            .any(|it| it.starts_with(&agent::layout::unfinished("")))
+    }
+
     /// What a worker reports of its volumes.
     pub(crate) fn inventory(&self) -> Option<Inventory> {
         stream::read_result(self.facts.answer(INVENTORY)?.as_bytes()).ok()

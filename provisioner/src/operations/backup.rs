@@ -59,7 +59,7 @@ pub enum Destination<'a> {
 }
 
 /// The public keys to which a backup is encrypted; at least one.
-pub struct Recipients(Vec<Box<dyn Recipient + Send>>);
+pub struct Recipients(pub(super) Vec<Box<dyn Recipient + Send>>);
 
 /// A key pair for backups.
 pub struct KeyPair {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use broker::model::record::System;
 use serde::{Serialize, Serializer};
 
 use super::{Departures, Preview};
@@ -16,6 +17,7 @@ use crate::model::render;
 use crate::model::state::ClusterState;
 use crate::model::state::domains::Domain;
 use crate::model::untrusted;
+use crate::planning::preflight;
 use crate::planning::survey::Wanted;
 
 /// Options of [`status`].
@@ -166,6 +168,7 @@ pub(crate) struct HostStatus {
     pub(crate) cpus: u32,
     pub(crate) memory_bytes: u64,
     pub(crate) free_bytes: u64,
+    pub(crate) system: Option<System>,
 }
 
 /// Checks hosts, components, etcd, backups, the pod network, add-ons, routes and routers. Changes nothing and takes no lock.
@@ -183,21 +186,7 @@ pub fn status(
     unreachable.extend(site.skipped());
     let mut view = wanted.view(&found);
     view.backup = options.plan.as_ref().and_then(|it| it.backup.clone());
-    let mut hosts: Vec<HostStatus> = view.hosts.iter().map(|seen| of_host(&view, seen)).collect();
-    for (role, host) in wanted.spec.hosts() {
-        if let Some(reason) = unreachable.get(&host.name) {
-            hosts.push(HostStatus {
-                name: host.name.clone(),
-                role: role.as_str(),
-                problems: vec![format!("unreachable: {reason}")],
-                components: BTreeMap::new(),
-                certificate_days: None,
-                cpus: 0,
-                memory_bytes: 0,
-                free_bytes: 0,
-            });
-        }
-    }
+    let hosts = of_hosts(&view, &unreachable);
     let etcd = health::etcd::Report::of(&view);
     let backups = health::backups::Report::of(&site, &view);
     let network = Checked {
@@ -263,6 +252,7 @@ pub fn status(
         ingress,
         installed,
     };
+    status.notices.extend(preflight::host_notices(&view));
     status.notices.extend(health::mutual_tls::notices(&view));
     status.notices.extend(health::network_policy::notice(&view));
     of_tenant.extend(health::network_policy::of_tenant(&view));
@@ -303,6 +293,27 @@ pub fn status(
     Ok(status)
 }
 
+/// `unreachable`: the hosts that were not inspected, with the reasons.
+pub(super) fn of_hosts(view: &View<'_>, unreachable: &BTreeMap<String, String>) -> Vec<HostStatus> {
+    let mut hosts: Vec<HostStatus> = view.hosts.iter().map(|seen| of_host(view, seen)).collect();
+    for (role, host) in view.spec.hosts() {
+        if let Some(reason) = unreachable.get(&host.name) {
+            hosts.push(HostStatus {
+                name: host.name.clone(),
+                role: role.as_str(),
+                problems: vec![format!("unreachable: {reason}")],
+                components: BTreeMap::new(),
+                certificate_days: None,
+                cpus: 0,
+                memory_bytes: 0,
+                free_bytes: 0,
+                system: None,
+            });
+        }
+    }
+    hosts
+}
+
 fn of_host(view: &View<'_>, seen: &Seen<'_>) -> HostStatus {
     let mut problems = Vec::new();
     let mut components = BTreeMap::new();
@@ -315,6 +326,7 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>) -> HostStatus {
         }
         components.insert(component.name, state.to_owned());
     }
+    problems.extend(health::network::sysctl_problems(view, seen));
     problems.extend(health::isolation::problems(view, seen));
     problems.extend(health::network_policy::problem(view, seen));
     if seen.role.is_worker() {
@@ -357,6 +369,11 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>) -> HostStatus {
         cpus: machine.cpus,
         memory_bytes: machine.memory_bytes,
         free_bytes: machine.free_bytes,
+        system: Some(System::new(
+            &machine.system,
+            &machine.kernel,
+            machine.needs_reboot,
+        )),
     }
 }
 

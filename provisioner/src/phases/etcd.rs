@@ -13,7 +13,7 @@ use std::net::IpAddr;
 
 use config::cluster::Host;
 pub(crate) use conflicts::conflict;
-pub(crate) use membership::run;
+pub(crate) use membership::{run, step_down, wait_for_voters};
 pub(crate) use snapshot::plan_snapshot;
 
 use self::data::has_data;

@@ -291,6 +291,13 @@ fn ingress_pods(host: &str) -> Selection<Pod> {
     kube::pods().namespace(ingress::NAME).on_node(host)
 }
 
+pub(super) fn remove_ingress_if_drained(site: &Site<'_>, host: &str) -> Result<()> {
+    match node(site, host)?.metadata.annotations.contains_key(VACATED) {
+        true => ingress_leaves(site, host),
+        false => Ok(()),
+    }
+}
+
 /// Before a vacated host goes off: its ingress finishes the requests that are under way.
 pub(super) fn ingress_leaves(site: &Site<'_>, host: &str) -> Result<()> {
     patch(

@@ -124,20 +124,23 @@ pub(crate) fn run(site: &Site<'_>, host: &str) -> Result<()> {
         }
         let health = etcdctl(&["endpoint", "health"]);
         site.wait(host, "its etcd member to be healthy", health, START_SECONDS)?;
-        let wait = site.poll(
-            host,
-            "its API server to be ready",
-            Duration::from_secs(START_SECONDS),
-        );
-        return wait
-            .retry(|| site.kube().on(host).probe("/readyz"))?
-            .context("its API server is not ready");
+        return wait_for_api_server(site, host, Duration::from_secs(START_SECONDS));
     }
     let (cpus, memory) = nodes::capacity(site, host)?;
     match &lacks_for(size, cpus, memory)[..] {
         [] => Ok(()),
         lacks => bail!("according to Kubernetes, {}", lacks.join(", and ")),
     }
+}
+
+pub(super) fn wait_for_api_server(site: &Site<'_>, host: &str, timeout: Duration) -> Result<()> {
+    site.poll(
+        host,
+        "its API server to be ready",
+        timeout,
+    )
+    .retry(|| site.kube().on(host).probe("/readyz"))?
+    .context("its API server is not ready")
 }
 
 fn ask_platform(host: &Host, program: &str, arguments: &[String]) -> Result<()> {

@@ -12,8 +12,8 @@ mod workloads;
 pub(crate) use blame::unfit;
 use config::ports;
 use config::roles::Role;
-pub(crate) use host::{problems as host_problems, setup_query};
-pub(crate) use workloads::obstacles;
+pub(crate) use host::{notices as host_notices, problems as host_problems, setup_query};
+pub(crate) use workloads::{SILENT_API, obstacles};
 
 use crate::installers;
 use crate::model::plan::{Seen, View};

@@ -1,7 +1,7 @@
 //! Looks at everything that a plan is made from: the files here, the hosts, the registry.
 
 mod domains;
-mod facts;
+pub(super) mod facts;
 mod retry;
 pub(crate) mod sick_workers;
 
@@ -214,6 +214,7 @@ impl Wanted {
             images: &self.images,
             peers: &self.peers,
             old_vxlan_port: None,
+            platform: None,
             // Whether the cluster has WireGuard is yet to be seen, so hosts are asked as if it had.
             isolation: Some(Isolation::settled(
                 InboundMode::Enforce,

@@ -1,8 +1,9 @@
 //! Rewrites the commands in a message for an ordered cluster, which has no `cluster.yaml`.
 
 /// The commands that `provisioner fleet run` accepts.
-pub(crate) const COMMANDS: [&str; 10] = [
+pub(crate) const COMMANDS: [&str; 11] = [
     "status",
+    "maintain",
     "plan",
     "verify",
     "kubeconfig",

@@ -7,6 +7,7 @@ use broker::model::failure::{Failure, FailureKind};
 use super::advice;
 use crate::model::plan::Action;
 use crate::operations::{Error, Event};
+use crate::planning::preflight::SILENT_API;
 
 /// What an operation's events say about its error.
 #[derive(Default)]
@@ -55,6 +56,7 @@ impl Causes {
             Error::Preflight(_) if self.failed.is_subset(&self.unreachable) => {
                 of(FailureKind::Unreachable).on(self.failed.clone())
             }
+            Error::Preflight(_) if self.failed.iter().eq([SILENT_API]) => of(FailureKind::Step),
             Error::Preflight(_) => of(FailureKind::Invalid).on(self.unfit.clone()),
             Error::Locked(_) => of(FailureKind::Locked),
             Error::Unreachable(_) => of(FailureKind::Unreachable).on(self.unreachable.clone()),
@@ -101,5 +103,6 @@ mod tests {
         assert_eq!(failure("off", &[]), "Unreachable off");
         assert_eq!(failure("spare", &["spare".to_owned()]), "Invalid spare");
         assert_eq!(failure("the bundle", &[]), "Invalid ");
+assert_eq!(failure(SILENT_API, &[]), "Step ");
     }
 }

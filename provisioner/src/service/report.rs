@@ -74,6 +74,11 @@ pub(super) fn of<'a>(
         portable: status.volumes.portable.clone(),
         without_room: status.volumes.without_room.clone(),
         volume_notices: status.volumes.notices.clone(),
+        systems: status
+            .hosts
+            .iter()
+            .filter_map(|it| Some((it.name.clone(), it.system.clone()?)))
+            .collect(),
         is_blocked: !blockers.is_empty(),
         drift: status.pending.as_ref().map_or(Drift::None, drift),
     }

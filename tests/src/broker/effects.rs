@@ -48,6 +48,7 @@ impl Call<'_> {
             Verb::Resize => self.resize(),
             Verb::Release => self.release(node),
             Verb::Apply => self.apply(None),
+            Verb::Maintain => self.installed().map(|_| Value::Null),
             Verb::Check => self.check(),
             Verb::Backup => self.backup(),
             Verb::Restore => self.restore(),

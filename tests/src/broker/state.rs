@@ -17,6 +17,7 @@ pub enum Verb {
     Resize,
     Release,
     Apply,
+    Maintain,
     Check,
     Backup,
     Restore,

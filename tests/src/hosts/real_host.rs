@@ -362,6 +362,18 @@ impl RealHost {
         self.wait_for(End::Killed)
     }
 
+    /// Switches it on again if something inside it has rebooted it, as firmware does. Returns whether it did.
+    ///
+    /// # Errors
+    /// As [`RealHost::switch_on`].
+    pub fn finish_reboot(&mut self) -> Result<bool> {
+        let reboots = self.power.is_some() && !self.is_on() && self.wait_for_end()? == End::Reboot;
+        if reboots {
+            self.switch_on()?;
+        }
+        Ok(reboots)
+    }
+
     /// Whether it has a first process.
     pub fn is_on(&mut self) -> bool {
         let power = self.power.as_mut();

@@ -26,7 +26,8 @@ const DNS_MANAGEMENT_PORT: u16 = 8055;
 pub struct Pebble {
     server: Process,
     _dns: Process,
-    claim: Claim,
+    address: IpAddr,
+    _claim: Claim,
     folder: Folder,
 }
 
@@ -39,7 +40,7 @@ impl Pebble {
         Self::launch(None, target, settings)
     }
 
-    /// As [`Pebble::start`], on a host, whose name server other hosts reach at port 8053. It cannot be restarted.
+    /// As [`Pebble::start`], at a host's address, with the name server on port 8053. It cannot be restarted.
     ///
     /// # Errors
     /// If it does not start.
@@ -51,11 +52,14 @@ impl Pebble {
     fn launch(host: Option<&Host>, target: IpAddr, settings: &Value) -> Result<Self> {
         let namespace = host.map(|it| &it.namespace);
         let (claim, folder) = (Claim::new()?, Folder::new("pebble")?);
-        let (home, at) = (folder.path(), |port| claim.port(port).to_string());
+        let address = host.map_or(claim.port(0).ip(), |it| it.v4);
+        let (home, at) = (folder.path(), |port| {
+            SocketAddr::new(address, port).to_string()
+        });
         let ca = Ca::new("CA of Pebble's own certificate")?;
         folder::write(&home.join("ca.pem"), ca.pem())?;
         let (certificate, key) = ca
-            .issue(&[&claim.port(0).ip().to_string()], KeyKind::Ecdsa)?
+            .issue(&[&address.to_string()], KeyKind::Ecdsa)?
             .write(home, "pebble")?;
         let mut config = json!({
             "listenAddress": at(ACME_PORT),
@@ -73,7 +77,7 @@ impl Pebble {
             json!({"pebble": config}).to_string(),
         )?;
 
-        let name_server = host.map_or(claim.port(DNS_PORT), |it| SocketAddr::new(it.v4, DNS_PORT));
+        let name_server = SocketAddr::new(address, DNS_PORT);
         let mut dns = Command::new("pebble-challtestsrv");
         dns.args(["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="])
             .args([
@@ -85,11 +89,12 @@ impl Pebble {
             .args(["-management", &at(DNS_MANAGEMENT_PORT)]);
         let dns = Process::start("dns", dns, namespace, home)?;
         listens(name_server)?;
-        listens(claim.port(DNS_MANAGEMENT_PORT))?;
+        listens(SocketAddr::new(address, DNS_MANAGEMENT_PORT))?;
         Ok(Self {
-            server: serve(&claim, name_server, namespace, home)?,
+            server: serve(address, name_server, namespace, home)?,
             _dns: dns,
-            claim,
+            address,
+            _claim: claim,
             folder,
         })
     }
@@ -100,7 +105,7 @@ impl Pebble {
     /// If it does not come up.
     pub fn restart(&mut self) -> Result<()> {
         self.stop();
-        self.server = serve(&self.claim, self.port(DNS_PORT), None, self.folder.path())?;
+        self.server = serve(self.address, self.port(DNS_PORT), None, self.folder.path())?;
         Ok(())
     }
 
@@ -112,7 +117,7 @@ impl Pebble {
     /// An address beside its own, for which `pebble.crt` in [`Pebble::file`] is valid too.
     #[must_use]
     pub fn port(&self, port: u16) -> SocketAddr {
-        self.claim.port(port)
+        SocketAddr::new(self.address, port)
     }
 
     /// One of its files: `ca.pem` verifies its listeners, and `root.pem` what it issues.
@@ -189,7 +194,7 @@ impl Pebble {
 }
 
 fn serve(
-    claim: &Claim,
+    address: IpAddr,
     name_server: SocketAddr,
     namespace: Option<&Namespace>,
     home: &Path,
@@ -200,13 +205,16 @@ fn serve(
         .args(["-strict", "-dnsserver", &name_server.to_string()])
         .envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0")]);
     let server = Process::start("pebble", command, namespace, home)?;
-    listens(claim.port(ACME_PORT))?;
-    listens(claim.port(MANAGEMENT_PORT))?;
+    listens(SocketAddr::new(address, ACME_PORT))?;
+    listens(SocketAddr::new(address, MANAGEMENT_PORT))?;
     let root = Tool::new("curl")
         .namespace(namespace)
         .args(["--silent", "--show-error", "--fail", "--cacert"])
         .args([home.join("ca.pem")])
-        .args([format!("https://{}/roots/0", claim.port(MANAGEMENT_PORT))])
+        .args([format!(
+            "https://{}/roots/0",
+            SocketAddr::new(address, MANAGEMENT_PORT)
+        )])
         .succeed()?;
     folder::write(&home.join("root.pem"), root)?;
     Ok(server)

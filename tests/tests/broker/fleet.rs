@@ -177,6 +177,41 @@ fn a_fleet_upgrade_starts_with_one_cluster_and_waits_for_windows() {
 }
 
 #[test]
+fn maintenance_waits_for_windows_stops_at_a_failure_and_repeats_no_cluster() {
+    let broker = start();
+    let api = broker.client();
+    let first = api.create("first", "single");
+    let [broken, late] = ["broken", "late"].map(|it| api.create(it, "clustered"));
+    assert_eq!(api.update("late", window(12)).status, 200);
+    settle(&broker, 3);
+    let counts =
+        || [&first, &broken, &late].map(|it| broker.world.state().count(Verb::Maintain, it));
+
+    let fault = broker.world.fail(Verb::Maintain, &broken, "step");
+    expect(
+        &broker,
+        &["maintain", "--wait"],
+        1,
+        &["is stopped: 1 patched"],
+    );
+    expect(&broker, &["status"], 1, &["maintenance of hosts failed"]);
+    drop(fault);
+    expect(
+        &broker,
+        &["maintain"],
+        0,
+        &["outside its maintenance window"],
+    );
+    until(&broker, None, |it| it["maintenance"]["upgraded"] == 1);
+    assert_eq!(counts(), [1, 2, 0]);
+
+    assert_eq!(api.update("late", window(23)).status, 200);
+    until(&broker, None, |it| it["maintenance"]["state"] == "done");
+    expect(&broker, &["maintain", "--wait"], 0, &["is done: 3 patched"]);
+    assert_eq!(counts(), [2, 3, 2]);
+}
+
+#[test]
 fn a_fleet_upgrade_stops_at_the_first_failure_and_continues_without_that_cluster() {
     let broker = start();
     let broken = broker.client().create("broken", "single");

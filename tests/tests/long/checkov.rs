@@ -46,6 +46,7 @@ fn commands(version: &str) -> BTreeMap<String, Vec<String>> {
     for (role, host) in spec.hosts() {
         let components = render::components(&Context {
             old_vxlan_port: None,
+            platform: None,
             isolation: None,
             ssh_ports: &[],
             name_servers: &[],

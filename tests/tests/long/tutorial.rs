@@ -1,4 +1,4 @@
-//! `docs/getting-started/manual-setup.md`, followed word for word in the playground.
+//! The two guides in `docs/getting-started`, followed word for word in the playground.
 //!
 //! Each `sh` block is run, and must succeed. A `text` block lists lines that the block before it must print, in any order, since
 //! hosts work in parallel. `...` stands for omitted lines or the rest of a line.
@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use harness::tool::Tool;
 
-const PAGE: &str = include_str!("../../../docs/getting-started/manual-setup.md");
 const MARKER: &str = "=== next block ===\n";
 
 /// Each block of commands, with the output that the page shows for it.
-fn steps() -> Vec<(&'static str, &'static str)> {
+fn steps(page: &'static str) -> Vec<(&'static str, &'static str)> {
     let mut steps = Vec::new();
-    for block in PAGE.split("\n```").skip(1).step_by(2) {
+    for block in page.split("\n```").skip(1).step_by(2) {
         match block.split_once('\n').unwrap() {
             ("sh", commands) => steps.push((commands, "")),
             ("text", output) => steps.last_mut().unwrap().1 = output,
@@ -44,8 +43,19 @@ fn is_printed(shown: &str, output: &str) -> bool {
 }
 
 #[test]
-fn the_tutorial_ends_with_an_application_and_prints_what_it_shows() {
-    let steps = steps();
+fn the_tutorial_ends_with_an_application_on_an_ordered_cluster() {
+    follow(include_str!("../../../docs/getting-started/tutorial.md"));
+}
+
+#[test]
+fn the_manual_setup_ends_with_an_application() {
+    follow(include_str!(
+        "../../../docs/getting-started/manual-setup.md"
+    ));
+}
+
+fn follow(page: &'static str) {
+    let steps = steps(page);
     let [(start, _), steps @ ..] = &steps[..] else {
         panic!("the page has no commands");
     };

@@ -160,3 +160,16 @@ fn serve_check_fails_if_no_order_could_succeed() {
         );
     }
 }
+
+#[test]
+fn serve_check_names_pool_hosts_with_an_unknown_key() {
+    let edit = r#"key=$(cut -d ' ' -f 1,2 secrets/ssh-key.pub)
+        echo "10.0.7.11 $key" >known_hosts
+        echo "UserKnownHostsFile $PWD/known_hosts" >ssh_config
+        echo 'ssh_config: ssh_config' >>broker.yaml
+        echo 'state: pool' >>pool.yaml
+        provisioner pool mark-clean rack1-02 --host-key "$key""#;
+    let output = after(set_up().path(), edit, "serve --check --config broker.yaml");
+    let is_named = [1, 2, 3].map(|it| output.stderr.contains(&format!("host key of rack1-0{it}")));
+    assert_eq!(is_named, [false, false, true], "{output:?}");
+}

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt as _;
 use std::thread;
 use std::time::SystemTime;
 
@@ -38,10 +39,31 @@ pub(super) fn look(tree: &Tree) -> Machine {
         swap_bytes: swap(&text("/proc/swaps")),
         clock_ms,
         boot: text("/proc/sys/kernel/random/boot_id").trim().to_owned(),
+        needs_reboot: needs_reboot(tree, &text("/proc/stat")),
         cgroups: cgroups(&text("/proc/cgroups")),
         lacks: kernel::lacks(tree),
         addresses: addresses(),
     }
+}
+
+/// Without unattended-upgrades, Debian's kernel packages do not create the flag file.
+fn needs_reboot(tree: &Tree, stat: &str) -> bool {
+    let booted = stat
+        .lines()
+        .find_map(|it| it.strip_prefix("btime ")?.parse::<i64>().ok());
+    let files = tree.at("/boot").ok().and_then(|it| fs::read_dir(it).ok());
+    let mut kernels = files
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|it| it.file_name().to_string_lossy().starts_with("vmlinuz-"));
+    tree.at("/run/reboot-required").is_ok_and(|it| it.exists())
+        || kernels.any(|it| {
+            it.metadata()
+                .ok()
+                .zip(booted)
+                .is_some_and(|(file, booted)| file.ctime() > booted)
+        })
 }
 
 fn system(release: &str) -> String {

@@ -71,6 +71,7 @@ pub(super) fn look(
         routes: routes::list().ok(),
         loopback_resolver: loopback_resolver(tree),
         name_servers: upstream_name_servers(tree),
+        system: super::system::look(tree, &query.sysctls),
         ssh_ports,
         ssh_client,
         has_wireguard: super::kernel::has_wireguard(tree)
@@ -170,22 +171,22 @@ fn proxy(environment: &str) -> Option<Proxy> {
     })
 }
 
-fn text(tree: &Tree, path: &str) -> String {
+pub(super) fn text(tree: &Tree, path: &str) -> String {
     let bytes = tree.at(path).ok().and_then(|it| fs::read(it).ok());
     String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
 }
 
-fn names(tree: &Tree, directory: &str) -> impl Iterator<Item = String> + use<> {
+pub(super) fn names(tree: &Tree, directory: &str) -> impl Iterator<Item = String> + use<> {
     let entries = tree.at(directory).ok().and_then(|it| fs::read_dir(it).ok());
     let entries = entries.into_iter().flatten().flatten();
     entries.map(|it| it.file_name().to_string_lossy().into_owned())
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn host(files: &[(&str, &str)]) -> (tempfile::TempDir, Tree) {
+    pub(crate) fn host(files: &[(&str, &str)]) -> (tempfile::TempDir, Tree) {
         let root = tempfile::tempdir().unwrap();
         let tree = Tree::new(root.path());
         for (path, text) in files {

@@ -11,6 +11,7 @@ import { counted, element, find, number, setText } from "./text.js";
  * @property {string} plan
  * @property {string} kubernetes
  * @property {number} hosts
+ * @property {Record<string, {name: string, kernel: string, needs_reboot: boolean}>} systems
  * @property {string | null} activity
  * @property {{source: string, failures: number, message: string}[]} problems
  * @property {string[]} notices
@@ -99,6 +100,10 @@ function cells({ state, cluster, more_problems }, now) {
   if (more_problems > 0) status.push(element("div", "muted", `and ${number(more_problems)} more`));
   if (cluster.paused) status.push(element("div", "note", "automatic changes are paused"));
   status.push(...cluster.notices.map((it) => line("line note", `for the tenant: ${it}`)));
+  const systems = Object.entries(cluster.systems);
+  const reboots = systems.filter(([, it]) => it.needs_reboot).map(([node]) => node);
+  if (reboots.length > 0) status.push(line("line note", `needs a reboot: ${reboots.join(", ")}`));
+  const versions = new Set(systems.flatMap(([, it]) => [it.name.replace(" GNU/Linux", ""), `Linux ${it.kernel}`]));
   // Every running cluster has a health check due.
   const due = cluster.due.filter((it) => it.task !== "check");
   return [
@@ -106,7 +111,7 @@ function cells({ state, cluster, more_problems }, now) {
     [element("div", "mono", cluster.name), line("line note", cluster.instance_id)],
     [element("div", "line", tenant)],
     [line("line", cluster.plan), element("div", "note", counted(cluster.hosts, "host"))],
-    [cluster.kubernetes],
+    [cluster.kubernetes, ...[...versions].sort().map((it) => line("line note", it))],
     status,
     due.map((it, index) => element("div", index > 0 ? "note" : "", `${it.task} ${when(it.at - now)}`)),
   ].map((content) => element("td", "", ...content));

@@ -91,7 +91,11 @@ pub(crate) fn undelete(
     }
     (cluster.release, cluster.restore_from) = (backup.release.clone(), Some(backup.file.clone()));
     (cluster.phase, cluster.is_settled, cluster.purge_at) = (Phase::Creating, false, None);
-    (cluster.upgrade, cluster.reconfiguration) = (None, None);
+    (
+        cluster.upgrade,
+        cluster.reconfiguration,
+        cluster.maintenance,
+    ) = (None, None, None);
     cluster.attempts.clear();
     cluster.substitutions.clear();
     cluster.begin(OperationKind::Create, at.now);

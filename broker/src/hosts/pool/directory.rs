@@ -113,6 +113,12 @@ impl<'a> Directory<'a> {
     }
 }
 
+/// The leases, if they can be read. It needs no lock, because the file is replaced atomically.
+pub(super) fn peek(directory: &Path) -> Option<Leases> {
+    let (bytes, _) = files::read_with_mode(&directory.join(LEASES), MAX_STATE_BYTES).ok()?;
+    decode(&bytes).ok()
+}
+
 const RECOVERY: &str = "see \"Lost state\" in docs/operator/broker/host-providers.md";
 
 fn decode(bytes: &[u8]) -> Result<Leases, String> {

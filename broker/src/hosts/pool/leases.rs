@@ -30,7 +30,7 @@ pub(super) struct Record {
     ssh: Ssh,
     /// `None` after a resize that did not finish.
     pub(super) size: Option<Size>,
-    host_key: Option<String>,
+    pub(super) host_key: Option<String>,
     /// The values in `pool.yaml`. Hooks override them until the operator edits them.
     configured_size: Size,
     configured_host_key: Option<String>,

@@ -8,7 +8,7 @@ use config::roles::Role;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Operation, OperationKind, OperationState, Settings, Slot, SlotState, Subject, Upgrade,
+    Operation, OperationKind, OperationState, Settings, Slot, SlotState, Subject, System, Upgrade,
     UpgradeState,
 };
 use crate::model::clock::Millis;
@@ -97,6 +97,8 @@ pub struct Cluster {
     pub upgrade: Option<Upgrade>,
     /// Its part in the latest rollout of settings that reached it.
     pub reconfiguration: Option<Upgrade>,
+    /// Its part in the latest maintenance of hosts that reached it.
+    pub maintenance: Option<Upgrade>,
     /// When to ask the provider once more for hosts that an interrupted `acquire` created.
     pub sweep_at: Option<Millis>,
     /// When the record and the backups of a deleted cluster are removed.
@@ -166,6 +168,8 @@ pub struct Health {
     pub volume_notices: Vec<String>,
     /// Whether a replacement or a rollback can take its next step.
     pub needs_replacement: bool,
+    /// The operating system of each node that responded.
+    pub systems: BTreeMap<String, System>,
 }
 
 /// Volumes that were given up with their host.
@@ -225,6 +229,8 @@ pub enum Chore {
     Upgrade,
     /// Take part in a rollout of settings.
     Reconfigure,
+    /// Patch and reboot its hosts.
+    Maintain,
     /// Repair drift and renew certificates.
     Repair,
     /// Check its health.
@@ -307,6 +313,7 @@ impl Cluster {
         match subject {
             Subject::Release => self.upgrade.as_ref(),
             Subject::Settings => self.reconfiguration.as_ref(),
+            Subject::Hosts => self.maintenance.as_ref(),
         }
     }
 
@@ -314,6 +321,7 @@ impl Cluster {
         match subject {
             Subject::Release => &mut self.upgrade,
             Subject::Settings => &mut self.reconfiguration,
+            Subject::Hosts => &mut self.maintenance,
         }
     }
 

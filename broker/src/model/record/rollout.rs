@@ -1,4 +1,4 @@
-//! A change to all clusters: a fleet upgrade, or new shared settings.
+//! A change to all clusters: a fleet upgrade, new shared settings, or the maintenance of hosts.
 
 use config::broker::{Release, Template};
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,8 @@ pub enum Subject {
     Release,
     /// The [`Settings`].
     Settings,
+    /// The hosts' operating systems.
+    Hosts,
 }
 
 /// What all clusters' hosts are configured from, besides their release.
@@ -35,6 +37,8 @@ pub struct Rollout {
     pub settings: Option<Settings>,
     /// The last settings that passed a check. New clusters get them until these do.
     pub fallback: Option<Settings>,
+    /// Set for the maintenance of hosts: the IDs of the unfinished runs that it continues.
+    pub continues: Option<Vec<String>>,
     /// Whether a cluster has passed its check.
     #[serde(default)]
     pub is_proven: bool,
@@ -112,7 +116,7 @@ pub enum UpgradeState {
 }
 
 impl Subject {
-    pub(crate) const ALL: [Self; 2] = [Self::Release, Self::Settings];
+    pub(crate) const ALL: [Self; 3] = [Self::Release, Self::Settings, Self::Hosts];
 
     /// Its rollout, in messages.
     #[must_use]
@@ -120,6 +124,7 @@ impl Subject {
         match self {
             Self::Release => "fleet upgrade",
             Self::Settings => "rollout of settings",
+            Self::Hosts => "maintenance of hosts",
         }
     }
 
@@ -129,6 +134,7 @@ impl Subject {
         match self {
             Self::Release => "provisioner fleet upgrade",
             Self::Settings => "provisioner fleet reconfigure",
+            Self::Hosts => "provisioner fleet maintain",
         }
     }
 }
@@ -137,6 +143,7 @@ impl Rollout {
     pub(crate) fn subject(&self) -> Subject {
         match self.settings {
             Some(_) => Subject::Settings,
+            None if self.continues.is_some() => Subject::Hosts,
             None => Subject::Release,
         }
     }

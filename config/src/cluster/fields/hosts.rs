@@ -11,16 +11,20 @@ use crate::plans::{Plan, Size};
 use crate::reader::kinds::{Placed, mapping, placed};
 use crate::reader::{Fields, Mapping};
 
-pub(super) struct ReadHost {
-    pub(super) name: Placed<String>,
-    pub(super) address: Placed<IpAddr>,
+pub(crate) struct ReadHost {
+    pub(crate) name: Placed<String>,
+    pub(crate) address: Placed<IpAddr>,
     size: Size,
     ssh: Ssh,
 }
 
 impl Mapping for ReadHost {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let name = f.required("name", "The name of its Kubernetes Node.", placed(label()));
+        let name = f.required(
+            "name",
+            "The host's name. A worker's Kubernetes Node gets it too.",
+            placed(label()),
+        );
         let address = f.required(
             "address",
             "The IP address at which other nodes and the routers reach this host.",
@@ -58,7 +62,7 @@ impl Mapping for ReadHost {
 }
 
 impl ReadHost {
-    pub(super) fn with(self, defaults: &SshDefaults) -> Host {
+    pub(crate) fn with(self, defaults: &SshDefaults) -> Host {
         Host {
             name: self.name.value,
             address: self.address.value,

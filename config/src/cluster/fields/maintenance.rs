@@ -1,10 +1,10 @@
-//! `eviction`, `backup`, `volume_backups` and `resize`.
+//! `eviction`, `backup`, `volume_backups`, `resize` and `maintenance`.
 
 use std::time::Duration;
 
 use serde_json::json;
 
-use crate::cluster::{Backup, Blocked, Eviction, Resize, S3, VolumeBackups};
+use crate::cluster::{Backup, Blocked, Eviction, Maintenance, Resize, S3, VolumeBackups};
 use crate::error::InvalidValue;
 use crate::net::kinds::{duration, size};
 use crate::net::url::url;
@@ -149,6 +149,22 @@ impl Mapping for Resize {
         let timeout = f.defaulted(
             "timeout",
             "How long to wait for the host to come back with the new size.",
+            duration().usually(MINUTE, DAY),
+            json!("30m"),
+        );
+        Some(Self {
+            command: command?,
+            timeout: timeout?,
+        })
+    }
+}
+
+impl Mapping for Maintenance {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let command = f.defaulted("command", "Command and arguments to run as root on each host, without a shell. Default: none; hosts are only rebooted.", command(), json!([]));
+        let timeout = f.defaulted(
+            "timeout",
+            "Timeout for the command, and for a reboot.",
             duration().usually(MINUTE, DAY),
             json!("30m"),
         );

@@ -11,7 +11,8 @@ use config::net::IpRange;
 
 use crate::host::site::Site;
 use crate::model::kube::{self, Pod};
-use crate::model::render::{ingress, wireguard};
+use crate::model::plan::{Seen, View};
+use crate::model::render::{self, ingress, wireguard};
 use crate::model::untrusted;
 
 /// How long flannel and pods may take to settle after a change.
@@ -79,6 +80,16 @@ pub(crate) fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
     Ok(problems)
 }
 
+/// The sysctls of a host that break the pod network. A single host has no other to ping it.
+pub(crate) fn sysctl_problems(view: &View<'_>, seen: &Seen<'_>) -> Vec<String> {
+    let components = render::components(&view.context(seen));
+    let problems = components.iter().flat_map(|it| it.sysctls).filter_map(|&(name, wanted)| {
+        let value = seen.facts.sysctls.get(name).filter(|it| *it != wanted)?;
+        Some(format!("the sysctl {name} is {value}, and the pod network needs {wanted}: run `provisioner apply`"))
+    });
+    problems.collect()
+}
+
 /// Checks until the pod network works.
 ///
 /// # Errors
@@ -125,8 +136,9 @@ pub(crate) fn explain(spec: &ClusterSpec, broken: &[Broken]) -> Vec<String> {
     let lost = between(Reach::None).map(|pairs| match spec.networks.backend {
         NetworkBackend::Vxlan => format!(
             "UDP {} is probably blocked between {pairs}: allow it in every firewall, or set `networks.vxlan_port`. If it is \
-             open, check flanneld's log. With WireGuard, the port is {}",
+             open, check that the hosts' own firewalls forward {}, and flanneld's log. With WireGuard, the port is {}",
             spec.networks.vxlan_port,
+ spec.networks.pods,
             wireguard::PORT
         ),
         NetworkBackend::HostGw => format!(

@@ -257,7 +257,7 @@ impl Router {
     }
 }
 
-fn bounded(exchange: impl Future<Output = Result<Response>>) -> Result<Response> {
+pub(super) fn bounded(exchange: impl Future<Output = Result<Response>>) -> Result<Response> {
     let result = runtime()?.block_on(async { tokio::time::timeout(TIMEOUT, exchange).await });
     result.ok().context("timed out")?
 }
@@ -272,7 +272,7 @@ async fn locate(spec: &ClusterSpec) -> Vec<SocketAddr> {
 }
 
 /// Replaces an operator's error page with the router's own text, by which the checks recognize the router.
-async fn read(mut response: reqwest::Response) -> Result<Response> {
+pub(super) async fn read(mut response: reqwest::Response) -> Result<Response> {
     let (status, (name, value)) = (response.status(), config::router::ErrorPage::HEADER);
     if response.headers().get(name).is_some_and(|it| it == value) {
         return Ok(Response {

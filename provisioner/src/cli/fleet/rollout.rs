@@ -1,4 +1,4 @@
-//! `provisioner fleet upgrade` and `reconfigure`.
+//! `provisioner fleet upgrade`, `reconfigure` and `maintain`.
 
 use std::num::NonZeroU16;
 use std::thread;
@@ -72,7 +72,11 @@ fn wait(client: &Client, started: &FleetUpgrade) -> Result<u8> {
         let fleet = client
             .fleet()
             .with_context(|| format!("cannot follow the {noun}, which is not cancelled"))?;
-        let mut rollouts = fleet.upgrade.into_iter().chain(fleet.reconfiguration);
+        let mut rollouts = fleet
+            .upgrade
+            .into_iter()
+            .chain(fleet.reconfiguration)
+            .chain(fleet.maintenance);
         let rollout = rollouts.find(|it| it.id == started.id).with_context(|| {
             format!("another {noun} has replaced this one: see `provisioner fleet status`")
         })?;

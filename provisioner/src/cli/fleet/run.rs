@@ -44,7 +44,7 @@ Examples:
 pub(super) struct RunArgs {
     /// Name or instance ID of the cluster
     cluster: String,
-    /// One of status, plan, verify, kubeconfig, credentials, certs, etcd, backup, restore and lock, with its arguments
+    /// One of status, plan, verify, maintain, kubeconfig, credentials, certs, etcd, backup, restore and lock, with its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<String>,
 }
@@ -83,8 +83,10 @@ pub(super) fn run(args: &RunArgs, config: &BrokerConfig) -> Result<u8> {
         }
     };
     reject_reserved(&matches)?;
-    // These go on to apply the cluster file.
-    if matches!(words[0], "restore" | "certs") && !words.starts_with(&["certs", "status"]) {
+    // These change the hosts.
+    if matches!(words[0], "restore" | "certs" | "maintain")
+        && !words.starts_with(&["certs", "status"])
+    {
         ensure_settled(&client, &target)?;
     }
     let revoked = Revoked {

@@ -80,6 +80,10 @@ pub(super) fn fleet(fleet: &Fleet) -> String {
         "Latest release: {} ({} outdated)\n",
         fleet.latest_release, totals.outdated
     );
+    text.extend(
+        (totals.need_reboot > 0)
+            .then(|| format!("Hosts that need a reboot: {}\n", totals.need_reboot)),
+    );
     text += &holds(fleet);
     if let Some([before, after]) = fleet.clock_gap.map(|it| it.map(time)) {
         text += &format!(
@@ -91,7 +95,12 @@ pub(super) fn fleet(fleet: &Fleet) -> String {
         .reconfiguration
         .iter()
         .filter(|it| !it.changes.is_empty() || it.failure.is_some());
-    for report in fleet.upgrade.iter().chain(unfinished) {
+    for report in fleet
+        .upgrade
+        .iter()
+        .chain(unfinished)
+        .chain(&fleet.maintenance)
+    {
         text += &format!("\n{}", upgrade(report));
     }
     let row = |it: &Summary, first: &str, count: usize| {
@@ -200,9 +209,13 @@ pub(super) fn details(details: &Details) -> String {
             it.claims
                 .first()
                 .map_or("-".to_owned(), |_| cell(&some_of(it.claims.clone()))),
+            cluster
+                .systems
+                .get(&it.name)
+                .map_or("-".to_owned(), |it| cell(&it.to_string())),
         ]
     };
-    let head = ["NODE", "ADDRESS", "HOST", "STATE", "CLAIMS"];
+    let head = ["NODE", "ADDRESS", "HOST", "STATE", "CLAIMS", "SYSTEM"];
     text += &section(head, details.nodes.iter().map(node).collect());
     let operation = |it: &OperationReport| {
         let result = match (it.state, it.next_attempt) {
@@ -224,6 +237,7 @@ pub(super) fn progress(upgrade: &FleetUpgrade) -> String {
     let [done, doing] = match upgrade.subject {
         Subject::Release => ["upgraded", "upgrading"],
         Subject::Settings => ["changed", "changing"],
+        Subject::Hosts => ["patched", "patching"],
     };
     let mut text = format!("{} {done}", upgrade.upgraded);
     if !upgrade.upgrading.is_empty() {
@@ -277,7 +291,7 @@ pub(super) fn preview(upgrade: &FleetUpgrade) -> String {
 fn title(upgrade: &FleetUpgrade) -> String {
     match upgrade.subject {
         Subject::Release => format!("The {} to {}", upgrade.subject.noun(), upgrade.release),
-        Subject::Settings => format!("The {}", upgrade.subject.noun()),
+        Subject::Settings | Subject::Hosts => format!("The {}", upgrade.subject.noun()),
     }
 }
 

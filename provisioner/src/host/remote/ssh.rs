@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{self, Write as _};
+use std::net::IpAddr;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -221,6 +222,32 @@ impl Route {
         let sudo = if self.user == "root" { "" } else { "sudo " };
         format!("{} {sudo}{command}", self.typed())
     }
+}
+
+/// Whether ssh would find no key for a host in its `known_hosts` files. The host is not contacted.
+pub(crate) fn is_key_unknown(address: IpAddr, ssh: &Ssh, config: Option<&Path>) -> bool {
+    let address = ssh.address.clone().unwrap_or_else(|| address.to_string());
+    let settings = settings(&address, ssh.user.as_deref(), config).unwrap_or_default();
+    let setting = |prefix| settings.lines().find_map(|it| it.strip_prefix(prefix));
+    let (Some(host), None) = (setting("hostname "), setting("knownhostscommand ")) else {
+        return false;
+    };
+    let port = ssh.port.or_else(|| setting("port ")?.parse().ok());
+    let names = match setting("hostkeyalias ") {
+        Some(alias) => vec![alias.to_owned()],
+        None => vec![host.to_owned(), format!("[{host}]:{}", port.unwrap_or(22))],
+    };
+    let files = ["userknownhostsfile ", "globalknownhostsfile "]
+        .into_iter()
+        .filter_map(setting);
+    !files.flat_map(|it| it.split(' ')).any(|file| {
+        names.iter().any(|name| {
+            let found = Command::new("ssh-keygen")
+                .args(["-F", name, "-f", file])
+                .output();
+            found.is_ok_and(|it| it.status.success())
+        })
+    })
 }
 
 /// Moves AES-GCM ahead of OpenSSH's first choice, ChaCha20, whose CPU time limits uploads. No cipher is added or removed.

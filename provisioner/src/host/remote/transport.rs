@@ -30,6 +30,11 @@ pub trait Transport: Send + Sync {
         None
     }
 
+    /// The same for a shell script.
+    fn shell_command(&self, _host: &Host, _script: &str) -> Option<Command> {
+        None
+    }
+
     /// What an operator types to run a command on a host as root.
     fn ssh_line(&self, host: &Host, command: &str) -> String {
         ssh::Route::new(host, None).typed_as_root(command)
@@ -71,10 +76,13 @@ impl Transport for Client {
     }
 
     fn agent_command(&self, host: &Host, arguments: &[String]) -> Option<Command> {
-        let script = ssh::job_script(&self.executable, arguments);
+        self.shell_command(host, &ssh::job_script(&self.executable, arguments))
+    }
+
+    fn shell_command(&self, host: &Host, script: &str) -> Option<Command> {
         Some(match self.is_here {
-            true => ssh::here(&script),
-            false => ssh::Route::new(host, self.ssh_config.as_deref()).command(&script),
+            true => ssh::here(script),
+            false => ssh::Route::new(host, self.ssh_config.as_deref()).command(script),
         })
     }
 

@@ -23,6 +23,11 @@ impl Site<'_> {
         self.run_for(host, line, input, COMMAND_SECONDS)
     }
 
+    /// As [`Site::run`], for a shell script that contains no user's text. It stops at the first failure.
+    pub(crate) fn script(&self, host: &str, script: &str) -> Result<String> {
+        self.run(host, &["sh", "-ec", script], "")
+    }
+
     /// As [`Site::run`], for commands that may take this many seconds.
     ///
     /// # Errors

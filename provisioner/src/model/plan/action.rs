@@ -1,9 +1,10 @@
 //! What a step does, as data. The phase that plans an action also runs it.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use agent::component::Component;
-use config::cluster::IngressController;
+use config::cluster::{Host, IngressController};
 use config::roles::Role;
 
 use super::Change;
@@ -43,10 +44,61 @@ pub(crate) enum Action {
     Volume(VolumeChange),
     /// The host gets the size that the file says.
     Resize,
+    /// The host is patched, and rebooted if necessary.
+    Maintain(Maintenance),
+    /// Something happens to the platform's store, broker or pool.
+    Platform(PlatformChange),
     /// Names are leased, or a token is made.
     Registry(RegistryChange),
     /// The host, which had this role, is made what it was before.
     Reset(Role),
+}
+
+/// The maintenance of one host.
+#[derive(Clone, Debug)]
+pub(crate) struct Maintenance {
+    /// Whether it reboots even if no update needs that.
+    pub always_reboots: bool,
+    /// The units that must run afterwards, in the order in which they start.
+    pub units: Vec<&'static str>,
+}
+
+/// What happens to the platform.
+#[derive(Clone, Debug)]
+pub(crate) enum PlatformChange {
+    /// The broker's host gets this bundle, in this directory.
+    Bundle(PathBuf, String),
+    /// It gets the platform's data from a backup.
+    Unpack(PlatformBackup),
+    /// It gets the data from this host, without these bundles.
+    Fetch(String, Vec<String>),
+    /// The route registry's store is filled from that data.
+    RestoreRegistry,
+    /// The broker's store is filled from that data.
+    RestoreBroker {
+        /// Whether the data may be outdated.
+        is_old: bool,
+    },
+    /// The embedded store is copied to etcd.
+    MigrateRegistry,
+    /// The broker gets SSH access to this pool host.
+    Enrol(Host),
+    /// The clusters get the current list of routers.
+    RollOut {
+        /// The clusters to leave out.
+        skip: Vec<String>,
+        /// Whether the fleet is restored, and so is paused before and after.
+        is_restored: bool,
+    },
+}
+
+/// A backup of the platform.
+#[derive(Clone, Debug)]
+pub struct PlatformBackup {
+    /// The encrypted file.
+    pub file: PathBuf,
+    /// The file with a key that decrypts it.
+    pub identity: PathBuf,
 }
 
 /// What happens to a host's tunnel.

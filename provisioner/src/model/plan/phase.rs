@@ -19,6 +19,16 @@ pub(crate) struct Phase {
 }
 
 impl Phase {
+    /// One that a cluster's `apply` does not run, and whose caller adds the steps.
+    pub(crate) const fn named(name: &'static str, parts: &'static [&'static str]) -> Self {
+        Self {
+            name,
+            about: "",
+            parts,
+            plan: |_, _, _| {},
+        }
+    }
+
     /// What this phase installs on a host.
     #[must_use]
     pub(crate) fn components(&self, context: &Context<'_>) -> Vec<Component> {

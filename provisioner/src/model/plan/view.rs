@@ -16,6 +16,7 @@ use super::difference::Known;
 use super::{isolation, reserved};
 use crate::model::catalog::VolumeBackup;
 use crate::model::pki;
+use crate::model::render::platform::Platform;
 use crate::model::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::model::stack::Stack;
 use crate::model::state::etcd::LocalMember;
@@ -71,6 +72,8 @@ pub(crate) struct View<'a> {
     pub mutual_tls: Decision,
     /// What is known beyond single hosts.
     pub known: Known,
+    /// Set if the hosts are the platform's edge hosts.
+    pub platform: Option<Platform>,
 }
 
 impl<'a> View<'a> {
@@ -133,6 +136,7 @@ impl<'a> View<'a> {
             registry: None,
             router_sources: BTreeMap::new(),
             mutual_tls: Decision::default(),
+            platform: None,
             known: Known {
                 items,
                 shared,
@@ -259,6 +263,7 @@ impl<'a> View<'a> {
             texts: &self.texts,
             peers: &self.peers,
             old_vxlan_port: old_vxlan_port(self),
+            platform: self.platform.as_ref(),
             isolation: self.isolation,
             ssh_ports: &seen.facts.setup.ssh_ports,
             name_servers: &seen.facts.setup.name_servers,

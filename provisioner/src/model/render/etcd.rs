@@ -2,8 +2,9 @@
 
 use std::net::IpAddr;
 
-use agent::component::{Authority, Component, Probe, Shared, Trace};
+use agent::component::{Authority, Certificate, Component, Probe, Shared, Trace};
 use agent::layout;
+use config::cluster::Host;
 use config::ports::{ETCD_CLIENT, ETCD_PEER};
 
 use super::unit::{self, CommandLine};
@@ -46,6 +47,8 @@ pub(super) const PEER_NAME: &str = "localhost";
 
 /// Stem of the certificate of etcd's administrator.
 pub const ROOT: &str = "/etc/etcd/pki/root";
+const SERVER: &str = "/etc/etcd/pki/server";
+const PEER: &str = "/etc/etcd/pki/peer";
 
 /// What flannel may read. It writes its subnets only: the `config` key can make flanneld run commands.
 const FLANNEL_KEYS: &str = "/coreos.com/network/";
@@ -100,9 +103,17 @@ pub fn access() -> Vec<Vec<String>> {
     .collect()
 }
 
+pub(super) fn certificates(host: &Host) -> Vec<Certificate> {
+    // What etcd shows to its clients names the host and no user: it may do nothing there.
+    let certificate = |stem| server(client(stem, Authority::Etcd, &host.name, None), host);
+    vec![
+        certificate(SERVER),
+        certificate(PEER),
+        client(ROOT, Authority::Etcd, "root", None),
+    ]
+}
+
 pub(super) fn component(context: &Context<'_>) -> Component {
-    const SERVER: &str = "/etc/etcd/pki/server";
-    const PEER: &str = "/etc/etcd/pki/peer";
     let host = context.host;
     let ca = authority(Authority::Etcd);
     let clients = format!("https://{}", at(host.address, ETCD_CLIENT));
@@ -142,8 +153,6 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         "OOMScoreAdjust=-999".to_owned(),
     ];
     let own = own.each_ref().map(String::as_str);
-    // What etcd shows to its clients names the host and no user: it may do nothing there.
-    let certificate = |stem| server(client(stem, Authority::Etcd, &host.name, None), host);
     let mut component = Component {
         files: vec![
             item("etcd"),
@@ -155,11 +164,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
                 unit::service("etcd", "", &command, &[&own, unit::CONFINED]),
             ),
         ],
-        certificates: vec![
-            certificate(SERVER),
-            certificate(PEER),
-            client(ROOT, Authority::Etcd, "root", None),
-        ],
+        certificates: certificates(host),
         unit: Some(UNIT),
         // Its health is asked for once it has a vote: a learner tells nobody.
         ready: Some(Probe::Command(etcdctl(&["endpoint", "status"]))),

@@ -36,7 +36,7 @@ const TEMPLATE: &str = "/etc/cni/net.d/10-gatehouse.template";
 const CNI: &str = "/etc/cni/net.d/10-gatehouse.conflist";
 const SCRIPT: &str = "/etc/flannel/configure-cni";
 const DEVICE_SCRIPT: &str = "/etc/flannel/create-device";
-const SYSCTL: &str = "/etc/sysctl.d/90-gatehouse.conf";
+pub(crate) const SYSCTL: &str = "/etc/sysctl.d/90-gatehouse.conf";
 const SYSCTLS: [(&str, &str); 2] = [
     ("net.ipv4.ip_forward", "1"),
     ("net.bridge.bridge-nf-call-iptables", "1"),

@@ -121,13 +121,16 @@ fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
         .monitoring
         .iter()
         .map(|it| json!({"ports": [Monitoring::REGISTRAR_PORT], "from": it.from}));
+    let public = context
+        .platform
+        .map(|it| json!({"ports": it.public_ports(context.host), "from": ["0.0.0.0/0", "::/0"]}));
     let expose = spec.firewall.expose.iter().map(|it| json!(it));
     json!({
         "mode": mode,
         "services": [spec.networks.services],
         "router_ports": router_ports,
         "ssh": ssh,
-        "expose": Vec::from_iter(expose.chain(scrapers)),
+        "expose": Vec::from_iter(expose.chain(scrapers).chain(public)),
         "confirm_within": format!("{CONFIRM_SECONDS}s"),
     })
 }

@@ -92,6 +92,7 @@ impl Cluster {
                     images: &self.images,
                     peers: &self.peers,
                     old_vxlan_port: None,
+                    platform: None,
                     isolation: Some(Isolation::settled(
                         config::guard::InboundMode::Enforce,
                         false,

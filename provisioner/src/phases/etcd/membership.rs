@@ -96,7 +96,7 @@ fn voters(members: &[Member]) -> Vec<&str> {
 }
 
 /// A change of the membership is made only while every voter is well: one that is not would be outvoted, or missed.
-fn wait_for_voters(site: &Site<'_>, via: &str) -> Result<()> {
+pub(crate) fn wait_for_voters(site: &Site<'_>, via: &str) -> Result<()> {
     // Its own member may have just restarted.
     wait_for_member(site, via)?;
     voters(&site.etcd(via).members()?)
@@ -189,12 +189,7 @@ fn leave(site: &Site<'_>, name: &str, id: u64, lost: bool) -> Result<()> {
     }
     if !lost {
         wait_for_voters(site, &via)?;
-        // A leader that is removed costs an election; one that hands over does not. Fine if it is none.
-        let via_id = members.iter().find(|it| it.name == via).map(|it| it.id);
-        if let Some(via_id) = via_id {
-            let target = format!("{via_id:x}");
-            let _ = site.etcd(name).run(&["move-leader", &target]);
-        }
+        move_leader(site, name, &via, &members);
     }
     if site.masters().all(|it| it != name) {
         removal::confirm(site, Role::Master, name)?;
@@ -204,6 +199,22 @@ fn leave(site: &Site<'_>, name: &str, id: u64, lost: bool) -> Result<()> {
         bail!("etcd still has {name} as a member");
     }
     Ok(())
+}
+
+/// Before a host goes down: another member leads, if there is one.
+pub(crate) fn step_down(site: &Site<'_>, host: &str) {
+    if let Ok((via, members)) = voter(site, host) {
+        move_leader(site, host, &via, &members);
+    }
+}
+
+/// A leader that disappears costs an election. The command fails harmlessly on any other member.
+fn move_leader(site: &Site<'_>, from: &str, to: &str, members: &[Member]) {
+    if let Some(target) = members.iter().find(|it| it.name == to) {
+        let _ = site
+            .etcd(from)
+            .run(&["move-leader", &format!("{:x}", target.id)]);
+    }
 }
 
 /// flannel looks for its lease by address. Its value stays but for that, and so does the time that it has left.

@@ -9,6 +9,7 @@ mod leftovers;
 mod machine;
 mod network;
 mod packages;
+mod system;
 #[cfg(test)]
 mod tests;
 
@@ -32,6 +33,9 @@ pub(crate) fn setup_query(components: &[Component]) -> SetupQuery {
         query.paths.extend(data_paths(component).map(str::to_owned));
         query.paths.extend(directories::managed(component));
         query.paths.extend(directories::entered(component));
+        query
+            .sysctls
+            .extend(component.sysctls.iter().map(|it| it.0.to_owned()));
     }
     query.programs = packages::PROGRAMS.map(|it| it.name.to_owned()).into();
     query
@@ -58,6 +62,19 @@ pub(crate) fn problems(
         }
     }
     problems
+}
+
+/// The settings that put running hosts at risk, for `status`.
+#[must_use]
+pub(crate) fn notices(view: &View<'_>) -> Vec<String> {
+    let (plan, mut notices) = (Plan::default(), Vec::new());
+    for seen in &view.hosts {
+        let host = Host::new(view, seen, &plan);
+        let mut note = |_, what| notices.push(format!("{}: {what}", seen.host.name));
+        system::check(&host, &mut note);
+        network::firewalls(&host, &mut note);
+    }
+    notices
 }
 
 /// Whether a host fails a check that does not depend on the cluster's settings.
@@ -100,6 +117,7 @@ impl<'a> Host<'a> {
         item_bytes: &dyn Fn(&str) -> u64,
         wrong: &mut impl FnMut(bool, String),
     ) {
+        system::check(self, wrong);
         packages::check(self, wrong);
         leftovers::check(self, wrong);
         directories::check(self, wrong);
@@ -108,6 +126,12 @@ impl<'a> Host<'a> {
 
     fn has(&self, name: &str) -> bool {
         self.components.iter().any(|it| it.name == name)
+    }
+
+    /// Whether none of its units is installed yet.
+    fn is_new(&self) -> bool {
+        let mut units = self.components.iter().filter_map(|it| it.unit);
+        !units.any(|it| self.seen.facts.has_own(it))
     }
 
     /// Whether the plan changes this component.

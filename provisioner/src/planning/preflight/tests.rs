@@ -69,7 +69,7 @@ fn whatever_is_wrong_with_a_machine_is_told_of() {
     let spec = spec(FILE);
     assert_eq!(told(&spec, &healthy(&spec)), []);
     type Change = fn(&mut Facts);
-    let wrong: [(&str, bool, &str, Change); 9] = [
+    let wrong: [(&str, bool, &str, Change); 8] = [
         ("w1", true, "its architecture is sparc", |it| {
             it.machine.architecture = "sparc".to_owned();
         }),
@@ -87,9 +87,6 @@ fn whatever_is_wrong_with_a_machine_is_told_of() {
                 it.machine.addresses = vec!["10.0.0.12".parse().unwrap()];
             },
         ),
-        ("w1", true, "swap is enabled", |it| {
-            it.machine.swap_bytes = 1
-        }),
         ("w1", true, "its kernel lacks overlay", |it| {
             it.machine.lacks = vec!["overlay".to_owned()];
         }),
@@ -272,6 +269,7 @@ fn a_host_is_not_blamed_for_the_file_or_for_this_machines_clock() {
             .for_each(|(host, facts)| change(host, facts));
         with_view(&spec, &facts, |view| {
             let mut blockers = problems(view, 0);
+            blockers.extend(super::host_problems(view, &planner::plan(view), &|_| 0));
             blockers.retain(|it| it.fatal);
             assert_ne!(blockers, []);
             super::unfit(view, &planner::plan(view), &blockers, &|_| 0).join(" ")

@@ -4,12 +4,15 @@ use super::Problem;
 use crate::model::plan::{Action, Plan, Step, View};
 use crate::phases::nodes;
 
+/// The subject of the problem that no API server responds, which may pass by itself.
+pub(crate) const SILENT_API: &str = "the cluster";
+
 /// What may keep a plan's steps from succeeding: pods that leave a node as their disruption budgets allow.
 #[must_use]
 pub(crate) fn obstacles(view: &View<'_>, plan: &Plan) -> Vec<Problem> {
     if view.is_api_unknown() && plan.is_empty() {
         return vec![Problem {
-            host: "the cluster".to_owned(),
+            host: SILENT_API.to_owned(),
             what: "no API server reports the nodes and add-ons, so they cannot be checked: see `provisioner status` and the \
                    journal of kube-apiserver on the masters"
                 .to_owned(),

@@ -12,7 +12,7 @@ use crate::host::site::Site;
 const RETRY_SECONDS: u64 = 15;
 
 /// What hosts say, also those that are busy.
-pub(super) fn ask(
+pub(crate) fn ask(
     site: &Site<'_>,
     queries: &BTreeMap<String, Query>,
 ) -> Result<BTreeMap<String, Facts>> {

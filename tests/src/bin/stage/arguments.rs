@@ -5,11 +5,10 @@ use std::path::PathBuf;
 use anyhow::{Result, bail, ensure};
 use harness::cluster::provisioned::ClusterPlan;
 
-use crate::edge;
+use crate::{edge, platform};
 
 const USAGE: &str = "usage: stage MASTERS WORKERS [SPARE...] | stage bundle";
-const PLAYGROUND_USAGE: &str =
-    "usage: ./x playground [--bundle BUNDLE] [--tutorial | MASTERS WORKERS [SPARE...]]";
+const PLAYGROUND_USAGE: &str = "usage: ./x playground [--bundle BUNDLE] [--platform [SPARE...] | --tutorial | MASTERS WORKERS [SPARE...]]";
 
 /// Enough to replace every host of the largest cluster.
 const MOST_SPARES: usize = 8;
@@ -34,8 +33,18 @@ pub(crate) struct Layout {
     workers: usize,
     /// Booted, but not in `cluster.yaml`.
     spares: Vec<String>,
-    /// The user sets up the router, DNS and `cluster.yaml`.
-    pub(crate) is_tutorial: bool,
+    pub(crate) mode: Mode,
+}
+
+/// What is left to the user.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// To apply `cluster.yaml`.
+    Cluster,
+    /// To set up the router, DNS and `cluster.yaml` by hand.
+    Manual,
+    /// To write and apply `platform.yaml`.
+    Platform,
 }
 
 impl Arguments {
@@ -63,7 +72,7 @@ impl Arguments {
                 bundle = Some(path.into());
             } else {
                 ensure!(
-                    word == "--tutorial" || !word.starts_with('-'),
+                    matches!(word, "--tutorial" | "--platform") || !word.starts_with('-'),
                     PLAYGROUND_USAGE
                 );
                 rest.push(word);
@@ -71,8 +80,12 @@ impl Arguments {
         }
         let layout = match rest[..] {
             [] => Layout::parse("1", "2", &[])?,
+            ["--platform", ref spares @ ..] => Layout {
+                mode: Mode::Platform,
+                ..Layout::parse("1", "0", spares)?
+            },
             ["--tutorial"] => Layout {
-                is_tutorial: true,
+                mode: Mode::Manual,
                 ..Layout::parse("1", "2", &[])?
             },
             [masters, workers, ref spares @ ..] if !rest.contains(&"--tutorial") => {
@@ -105,7 +118,7 @@ impl Layout {
             masters,
             workers,
             spares: Vec::new(),
-            is_tutorial: false,
+            mode: Mode::Cluster,
         };
         for &name in spares {
             ensure!(
@@ -123,7 +136,10 @@ impl Layout {
 
     /// `m1`, `m2`, ..., `w1`, `w2`, ..., then the spares. The tutorial's have the names that `provisioner init` gives them.
     pub(crate) fn hosts(&self) -> Vec<String> {
-        if self.is_tutorial {
+        if self.mode == Mode::Platform {
+            return [&platform::HOSTS.map(str::to_owned)[..], &self.spares].concat();
+        }
+        if self.mode == Mode::Manual {
             let hosts = [edge::NAME, "master-1", "worker-1", "worker-2"];
             return hosts.map(str::to_owned).into();
         }

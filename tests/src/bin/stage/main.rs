@@ -11,6 +11,7 @@
 mod arguments;
 mod edge;
 mod orders;
+mod platform;
 mod playground;
 mod script;
 
@@ -23,7 +24,7 @@ use harness::cluster::provisioned::{Site, ZONE};
 use harness::tool::Tool;
 use harness::{interrupt, program};
 
-use arguments::{Arguments, Layout};
+use arguments::{Arguments, Layout, Mode};
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -74,9 +75,12 @@ fn with_site<T>(
     let hosts = layout.hosts();
     let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
     let mut site = Site::start("stage", &hosts, &bundle)?;
-    if layout.is_tutorial {
+    if layout.mode != Mode::Cluster {
         site.fleet.routers.clear();
-        edge::install_router(site.host(edge::NAME))?;
+        let _ca = match layout.mode {
+            Mode::Platform => Some(platform::start_ca(&site)?),
+            _ => edge::install_router(site.host(edge::NAME)).map(|()| None)?,
+        };
         std::os::unix::fs::symlink(&bundle, site.home.join("bundle.tar"))?;
         site.write("hosts", "127.0.0.1 localhost\n")?;
         return action(&mut site);

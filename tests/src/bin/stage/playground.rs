@@ -16,7 +16,7 @@ use harness::cluster::provisioned::{Site, ZONE};
 use harness::process::Process;
 use harness::{interrupt, program, wait};
 
-use crate::orders;
+use crate::{orders, platform};
 
 /// Tells `playground` where the socket is.
 const SOCKET: &str = "PLAYGROUND_SOCKET";
@@ -36,7 +36,7 @@ pub(crate) fn open(site: &mut Site) -> Result<ExitCode> {
     write_commands(site)?;
     write_settings(site)?;
     let router = site.fleet.routers.first().map(|it| it.host.v4);
-    let mut dns = router.map(|it| start_dns(site, it)).transpose()?;
+    let mut dns = router.map(|it| start_dns(site, &[it])).transpose()?;
     let socket = site.home.join(".etc/orders");
     let listener = UnixListener::bind(&socket).context("create the control socket")?;
     listener.set_nonblocking(true)?;
@@ -48,6 +48,9 @@ pub(crate) fn open(site: &mut Site) -> Result<ExitCode> {
         }
         if interrupt::is_interrupted() {
             break None;
+        }
+        for host in &mut site.hosts {
+            host.finish_reboot()?;
         }
         match listener.accept() {
             // A sender that has gone needs no response.
@@ -70,7 +73,7 @@ pub(crate) fn open(site: &mut Site) -> Result<ExitCode> {
 pub(crate) fn send(order: &str) -> Result<()> {
     if matches!(order, "" | "help" | "--help" | "-h") {
         println!("usage: playground COMMAND\n{}", orders::HELP);
-        println!("  dns ADDRESS       resolve *.{ZONE} to this address");
+        println!("  dns ADDRESS...    resolve *.{ZONE} to these addresses");
         return Ok(());
     }
     let socket = std::env::var_os(SOCKET).context("not inside a playground: run ./x playground")?;
@@ -94,13 +97,20 @@ fn serve(site: &mut Site, dns: &mut Option<Process>, mut stream: &UnixStream) ->
     writeln!(stream, "{response}")
 }
 
-fn replace_dns(site: &Site, dns: &mut Option<Process>, address: &str) -> Result<()> {
-    let router = address.parse().ok();
-    let router = router.with_context(|| format!("{address:?} is not an IP address"))?;
+fn replace_dns(site: &Site, dns: &mut Option<Process>, addresses: &str) -> Result<()> {
+    let parse = |it: &str| {
+        it.parse()
+            .ok()
+            .with_context(|| format!("{it:?} is not an IP address"))
+    };
+    let routers: Vec<IpAddr> = addresses
+        .split_whitespace()
+        .map(parse)
+        .collect::<Result<_>>()?;
     // The old server holds the port, and names in the hosts file would override the new one.
     *dns = None;
     fs::write(site.home.join("hosts"), "127.0.0.1 localhost\n")?;
-    *dns = Some(start_dns(site, router)?);
+    *dns = Some(start_dns(site, &routers)?);
     Ok(())
 }
 
@@ -142,7 +152,7 @@ fn write_settings(site: &Site) -> Result<()> {
 }
 
 /// Resolves every name in the clusters' zone to the router, as a wildcard record does.
-fn start_dns(site: &Site, router: IpAddr) -> Result<Process> {
+fn start_dns(site: &Site, routers: &[IpAddr]) -> Result<Process> {
     let mut command = Command::new("/usr/sbin/dnsmasq");
     command
         .args([
@@ -152,10 +162,8 @@ fn start_dns(site: &Site, router: IpAddr) -> Result<Process> {
             "--no-hosts",
         ])
         .args(["--listen-address=127.0.0.1", "--bind-interfaces"])
-        .args([
-            format!("--local=/{ZONE}/"),
-            format!("--address=/{ZONE}/{router}"),
-        ]);
+        .arg(format!("--local=/{ZONE}/"))
+        .args(routers.iter().map(|it| format!("--address=/{ZONE}/{it}")));
     let namespace = Some(&site.fleet.client.namespace);
     // An earlier server's log says "started" too.
     File::create(site.fleet.home().join("dnsmasq.log"))?;
@@ -180,6 +188,8 @@ fn start_shell(site: &Site, socket: &Path) -> Result<Child> {
         .env("KUBECACHEDIR", home.join("state/kubectl"));
     if !site.fleet.routers.is_empty() {
         command.env("SSL_CERT_FILE", &ca).env("CURL_CA_BUNDLE", &ca);
+    } else if home.join(platform::ROOT).exists() {
+        command.env("CURL_CA_BUNDLE", home.join(platform::ROOT));
     }
     // The playground's network reaches no proxy.
     for proxy in ["http_proxy", "https_proxy", "all_proxy"] {
@@ -200,7 +210,12 @@ fn print_welcome(site: &Site, router: Option<IpAddr>) {
     match router {
         Some(router) => print_first_commands(router),
         None => println!(
-            "\nThis shell is the operator's machine. Its network reaches these hosts and nothing else. Continue with docs/getting-started/tutorial.md.\n"
+            "\nThis shell is the operator's machine. Its network reaches these hosts and nothing else. Continue with docs/getting-started/{}.md.\n",
+            if site.home.join(platform::ROOT).exists() {
+                "tutorial"
+            } else {
+                "manual-setup"
+            }
         ),
     }
     println!(

@@ -446,6 +446,9 @@ impl World {
             Action::Restart(unit) => return Err(format!("{unit} is up to date")),
             Action::Volume(_) => {}
             Action::Resize => self.resize(host)?,
+            Action::Maintain(_) | Action::Platform(_) => {
+                unreachable!("`apply` does not plan these")
+            }
             Action::Registry(change) => self.change_registry(host, change)?,
             Action::Reset(_) => {
                 let is_member = self

@@ -41,14 +41,6 @@ pub(crate) fn machine(seen: &Seen<'_>, now_ms: i64, wrong: &mut impl FnMut(bool,
             ),
         );
     }
-    if seen.role.is_worker() && machine.swap_bytes > 0 {
-        wrong(
-            true,
-            "swap is enabled, so pod memory limits are not enforced: run `swapoff -a`, and \
-             remove the swap entry from /etc/fstab"
-                .to_owned(),
-        );
-    }
     for lack in &machine.lacks {
         wrong(true, format!("its kernel lacks {lack}"));
     }
@@ -68,7 +60,10 @@ pub(crate) fn taken_ports(view: &View<'_>, seen: &Seen<'_>, wrong: &mut impl FnM
         units.iter().any(|unit| {
             is_cluster
                 || (seen.facts.is_active(unit)
-                    && program.starts_with(unit.trim_end_matches(".service")))
+                    && program.starts_with(
+                        unit.trim_start_matches("gatehouse-")
+                            .trim_end_matches(".service"),
+                    ))
         })
     };
     for (port, program) in &seen.facts.ports {

@@ -1,6 +1,6 @@
 //! The host's own network, beside the cluster's.
 
-use agent::facts::Route;
+use agent::facts::{Condition, Route};
 use config::cluster::NetworkBackend;
 use config::net::IpRange;
 
@@ -13,6 +13,11 @@ const MIN_PREFIX: u8 = 8;
 const MAX_NAMED: usize = 5;
 
 pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
+    firewalls(host, wrong);
+    proxy(host, wrong);
+    if !host.has("flannel") {
+        return;
+    }
     let (spec, setup) = (host.view.spec, &host.seen.facts.setup);
     let (address, is_new) = (host.seen.host.address, host.installs("flannel"));
     if address.is_ipv6() {
@@ -54,7 +59,40 @@ pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
             ),
         );
     }
-    proxy(host, wrong);
+}
+
+/// Their open ports are not checked: the rules can take too many forms.
+pub(super) fn firewalls(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
+    const PORTS: &str = "allow the ports in docs/reference/requirements.md";
+    let (system, pods) = (&host.seen.facts.setup.system, host.view.spec.networks.pods);
+    match &system.firewalld {
+        Some(trusted) if host.has("flannel") && !trusted.iter().any(|it| covers(it, &pods)) => {
+            wrong(
+                host.installs("flannel"),
+                format!(
+                    "firewalld does not trust the pod network, and rejects its traffic: run `firewall-cmd --permanent \
+                 --zone=trusted --add-source={pods} && firewall-cmd --reload` and {PORTS}, or disable it"
+                ),
+            )
+        }
+        Some(_) if host.is_new() => wrong(
+            false,
+            format!("firewalld is enabled: {PORTS}, or disable it"),
+        ),
+        _ => {}
+    }
+    if system.conditions.contains(&Condition::Ufw) && host.is_new() {
+        let of_pods = host
+            .has("flannel")
+            .then(|| format!(" and run `ufw allow from {pods}`"));
+        wrong(
+            false,
+            format!(
+                "ufw is enabled: {PORTS}{}, or disable it",
+                of_pods.unwrap_or_default()
+            ),
+        );
+    }
 }
 
 fn covers(outer: &IpRange, inner: &IpRange) -> bool {
@@ -111,10 +149,11 @@ fn proxy(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
         .filter_map(|it| it.parse().ok())
         .collect();
     let hosts = spec.hosts().map(|(_, it)| IpRange::single(it.address));
-    let needed = hosts.chain([spec.networks.pods, spec.networks.services]);
+    let networks = [spec.networks.pods, spec.networks.services];
+    let needed = hosts.chain(networks.into_iter().filter(|_| host.has("flannel")));
     let missing = needed.filter(|it| !ranges.iter().any(|range| covers(range, it)));
     let mut missing: Vec<String> = missing.map(|it| it.to_string()).collect();
-    if !has(&[".svc", "*.svc", "svc"]) {
+    if host.has("flannel") && !has(&[".svc", "*.svc", "svc"]) {
         missing.push(".svc".to_owned());
     }
     if missing.is_empty() || has(&["*"]) {

@@ -25,6 +25,10 @@ pub(super) const PROGRAMS: [Program; 5] = [
 pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
     let (spec, setup) = (host.view.spec, &host.seen.facts.setup);
     let is_nftables = spec.networks.proxy == ProxyMode::Nftables;
+    let install = |package: &str| match super::system::is_debian(host) {
+        true => format!("`apt-get install {package}`"),
+        false => format!("install the equivalent of Debian's package {package}"),
+    };
     for Program {
         name,
         package,
@@ -41,14 +45,17 @@ pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
         let is_backend = name == if is_nftables { "nft" } else { "iptables" };
         wrong(
             host.installs(user) || (is_backend && host.starts("kube-proxy")),
-            format!("{name} is not installed, and {user} needs it: `apt-get install {package}`"),
+            format!(
+                "{name} is not installed, and {user} needs it: {}",
+                install(package)
+            ),
         );
     }
     if !setup.lacks_ca_certificates {
         return;
     }
     let mut lacks = |fatal, effect: &str| {
-        let fix = "`apt-get install ca-certificates`";
+        let fix = install("ca-certificates");
         wrong(
             fatal,
             format!("it has no CA certificates, so {effect}: {fix}"),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use agent::facts::{Facts, FileFact, Place, Proxy, Route, UnitFact};
+use agent::facts::{Condition, Facts, FileFact, Place, Proxy, Route, SysctlSetting, UnitFact};
 use config::cluster::ClusterSpec;
 use config::plans::Size;
 
@@ -33,6 +33,15 @@ fn route(to: &str, device: &str) -> Route {
 fn place<'a>(facts: &'a mut Facts, path: &str) -> &'a mut Place {
     let place = facts.setup.places.get_mut(path);
     place.unwrap_or_else(|| panic!("{path} is not asked about"))
+}
+
+fn set_forwarding(facts: &mut Facts, file: &str, value: &str) {
+    let [file, name, value] = [file, "net.ipv4.ip_forward", value].map(str::to_owned);
+    facts
+        .setup
+        .system
+        .sysctls
+        .push(SysctlSetting { file, name, value });
 }
 
 /// Bare hosts, on which each path has a large disk of its own.
@@ -120,6 +129,21 @@ const HARMLESS_ONCE_INSTALLED: &[(&str, bool, &str, Change)] = &[
     ("m1", true, "add 10.0.0.11,10.244.0.0/16,", |it| {
         it.setup.proxy = Some(Proxy { variable: "https_proxy".into(), bypass: vec!["10.0.0.0/30".into()] });
     }),
+    ("m1", true, "Linux 5.15.0-91-generic", |it| it.machine.kernel = "5.15.0-91-generic".into()),
+    ("m1", true, "systemd 245", |it| it.setup.system.systemd = Some(245)),
+    ("w1", true, "swap is enabled", |it| it.machine.swap_bytes = 1),
+    ("w1", true, "/etc/sysctl.conf sets net.ipv4.ip_forward to 0", |it| set_forwarding(it, "/etc/sysctl.conf", "0")),
+    ("w1", true, "99-cis.conf sets", |it| set_forwarding(it, "/etc/sysctl.d/99-cis.conf", "0")),
+    ("w1", true, "all.network also matches", |it| it.setup.system.networkd_file = Some("all.network".into())),
+    ("w1", true, "SELinux", |it| it.setup.system.conditions = [Condition::Selinux].into()),
+    ("w1", true, "--add-source=10.244.0.0/16", |it| it.setup.system.firewalld = Some(vec!["10.244.0.0/24".parse().unwrap()])),
+    ("w1", false, "firewalld is enabled", |it| it.setup.system.firewalld = Some(vec!["10.0.0.0/8".parse().unwrap()])),
+    ("w1", false, "ufw allow from 10.244.0.0/16", |it| it.setup.system.conditions = [Condition::Ufw].into()),
+    ("m1", false, "nftables.service", |it| it.setup.system.conditions = [Condition::NftablesFlush].into()),
+    ("m1", false, "unmanaged-devices", |it| it.setup.system.conditions = [Condition::NetworkManager].into()),
+    ("m1", false, "cloud-init status --wait", |it| it.setup.system.conditions = [Condition::CloudInit].into()),
+    ("w1", false, "swap at the next boot", |it| it.setup.system.conditions = [Condition::SwapAtBoot].into()),
+    ("m1", false, "is untested", |it| it.setup.system.distributions = ["rocky".into()].into()),
     ("w1", false, "no default route", |it| it.setup.routes = Some(Vec::new())),
     ("w1", false, "loopback resolver (127.0.0.1)", |it| it.setup.loopback_resolver = "127.0.0.1".parse().ok()),
     ("w1", false, "too small", |it| it.machine.memory_bytes = 1 << 30),
@@ -238,4 +262,49 @@ fn a_running_node_reserves_only_once_its_pods_fit() {
         false,
         "w1: it reserves no CPU",
     );
+}
+
+#[test]
+fn harmless_system_settings_are_not_reported() {
+    let change: Change = |it| {
+        set_forwarding(it, "/usr/lib/sysctl.d/60-cloud.conf", "0");
+        set_forwarding(it, "/etc/sysctl.conf", "1");
+        (it.machine.kernel, it.machine.swap_bytes) = ("6.1.0-13-amd64".into(), 1);
+        it.setup.system.conditions = [Condition::SwapAtBoot].into();
+    };
+    assert_eq!(after(bare(&file()), "m1", change, true), []);
+}
+
+#[test]
+fn other_distributions_are_not_told_to_use_apt() {
+    let change: Change = |it| {
+        it.setup.system.distributions = ["rocky".into()].into();
+        it.setup.missing_programs = ["ip".into()].into();
+    };
+    assert_one(
+        &after(installed(&file()), "m1", change, true),
+        false,
+        "equivalent of Debian's package iproute2",
+    );
+}
+
+#[test]
+fn status_names_what_puts_a_running_host_at_risk() {
+    let mut hosts = installed(&file());
+    assert_eq!(with_view(&file(), &hosts, notices), [""; 0]);
+    let worker = hosts.get_mut("w1").unwrap();
+    set_forwarding(worker, "/etc/sysctl.conf", "0");
+    worker
+        .sysctls
+        .insert("net.ipv4.ip_forward".into(), "0".into());
+    worker.machine.swap_bytes = 1;
+    worker.setup.system.firewalld = Some(Vec::new());
+    with_view(&file(), &hosts, |view| {
+        let notices = notices(view).join("\n");
+        for start in ["w1: /etc/sysctl.conf", "w1: swap", "w1: firewalld"] {
+            assert!(notices.contains(start), "{notices}");
+        }
+        let problems = crate::checks::health::network::sysctl_problems(view, &view.hosts[1]);
+        assert!(problems[0].contains("ip_forward is 0"), "{problems:?}");
+    });
 }

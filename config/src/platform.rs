@@ -1,0 +1,272 @@
+//! `platform.yaml`: the edge hosts, and the settings from which the files of their routers and their broker are generated.
+
+mod section;
+
+use std::path::Path;
+
+use serde_json::json;
+
+use self::section::SectionKind;
+pub use self::section::{FILES, Section, Upload};
+use crate::broker::{BrokerConfig, PlansFile, Program};
+use crate::cluster::{ClusterSpec, Firewall, Maintenance, ReadHost, SshDefaults};
+use crate::error::{ConfigErrors, InvalidValue};
+use crate::net::kinds::{host_name, label};
+use crate::plans::Plan;
+use crate::pool::PoolFile;
+use crate::reader::kinds::{list, mapping, placed, refuse_twice, values};
+use crate::reader::{self, Fields, Mapping};
+use crate::router::{AcmeConfig, RouterConfig};
+
+/// Everything in `platform.yaml`.
+#[derive(Clone, Debug)]
+pub struct PlatformSpec {
+    /// The edge hosts, as the masters of a cluster that runs no Kubernetes. It has their zone, firewall and maintenance.
+    pub edge: ClusterSpec,
+    /// `acme` of `router.yaml`.
+    pub acme: Option<Section<AcmeConfig>>,
+    /// The other fields of `router.yaml`.
+    pub router: Section<RouterConfig>,
+    /// `broker.yaml`.
+    pub broker: Section<BrokerConfig>,
+    /// `plans.yaml`.
+    pub catalog: Section<PlansFile>,
+    /// `pool.yaml`.
+    pub pool: Option<Section<PoolFile>>,
+    /// The host provider, if there is no pool.
+    pub provider: Option<Section<Program>>,
+    /// The users of the broker.
+    pub accounts: Vec<Account>,
+}
+
+/// A user of the broker, whose password is generated.
+#[derive(Clone, Debug)]
+pub struct Account {
+    /// The user name.
+    pub name: String,
+    /// The tenant of all its orders. `None`: the organization that each order names.
+    pub tenant: Option<String>,
+}
+
+impl PlatformSpec {
+    /// Reads `platform.yaml`. `file` names the text in errors, and relative paths are resolved against its directory.
+    ///
+    /// # Errors
+    /// Everything that is wrong with the file, at once.
+    pub fn parse(text: &str, file: &Path) -> Result<Self, ConfigErrors> {
+        reader::read(text, file)
+    }
+
+    /// The operator's files that the edge hosts need.
+    pub fn uploads(&self) -> impl Iterator<Item = &Upload> {
+        let optional = [
+            self.acme.as_ref().map(|it| &it.uploads),
+            self.pool.as_ref().map(|it| &it.uploads),
+            self.provider.as_ref().map(|it| &it.uploads),
+        ];
+        optional
+            .into_iter()
+            .flatten()
+            .chain([
+                &self.router.uploads,
+                &self.broker.uploads,
+                &self.catalog.uploads,
+            ])
+            .flatten()
+    }
+}
+
+impl Mapping for PlatformSpec {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let zone = f.required(
+            "zone",
+            "The DNS zone of the clusters and of the broker, which is at broker.ZONE.",
+            host_name(),
+        );
+        let edge = f.required("edge", "The hosts that run the routers and the broker. Use one, or three for high availability.", list(mapping::<ReadHost>()).of_length(1..=6));
+        let ssh = f.defaulted(
+            "ssh",
+            "SSH settings for the edge hosts. Those of the pool's hosts are `pool.ssh`.",
+            mapping::<SshDefaults>(),
+            json!({}),
+        );
+        let acme = f.optional(
+            "acme",
+            "`acme` of router.yaml. With `dns`, the routers obtain the certificate for *.ZONE.",
+            SectionKind::<AcmeConfig>::new("router", json!({"encryption_key": "key"})),
+        );
+        let dns = json!({"zone": zone.as_ref().map_or("example.org", |it| it.as_str())});
+        let routers = json!([{"name": "edge", "addresses": ["192.0.2.2"]}]);
+        let registry = json!({"addresses": ["https://example.org"], "ca": "ca", "credentials": {"token": "token"}});
+        let catalog = f.required(
+            "catalog",
+            "The fields of plans.yaml. The edge hosts run the Gatehouse binaries and the etcd of the last release's bundle.",
+            SectionKind::<PlansFile>::new("broker", json!({"cluster": {"dns": dns, "routers": routers, "registry": registry}})),
+        );
+        let pool = f.optional("pool", "The fields of pool.yaml. Without `ssh.key`, the broker's own key is installed on the hosts.", SectionKind::<PoolFile>::new("broker", json!({"state": "/"})));
+        let provider = f.optional(
+            "provider",
+            "`provider` of broker.yaml, in place of `pool`.",
+            SectionKind::<Program>::new("broker", json!({})),
+        );
+        let accounts = f.defaulted(
+            "accounts",
+            "The users of the broker. Their passwords are generated.",
+            list(placed(mapping::<Account>())).of_length(1..=1000),
+            json!([{"name": "admin"}]),
+        );
+        let router = f.defaulted(
+            "router",
+            "Other fields of router.yaml.",
+            router_kind(),
+            json!({}),
+        );
+        let broker = f.defaulted(
+            "broker",
+            "Other fields of broker.yaml.",
+            broker_kind(),
+            json!({}),
+        );
+        let firewall = f.defaulted(
+            "firewall",
+            "What the edge hosts admit besides HTTP, HTTPS and the route registry.",
+            mapping::<Firewall>(),
+            json!({}),
+        );
+        let maintenance = f.defaulted(
+            "maintenance",
+            "How `provisioner platform maintain` patches each edge host.",
+            mapping::<Maintenance>(),
+            json!({}),
+        );
+
+        if let Some(edge) = &edge {
+            refuse_twice(
+                f,
+                &Vec::from_iter(edge.iter().map(|it| it.name.clone())),
+                "this name",
+                Clone::clone,
+            );
+            refuse_twice(
+                f,
+                &Vec::from_iter(edge.iter().map(|it| it.address.clone())),
+                "this address",
+                Clone::clone,
+            );
+            let pooled = || pool.iter().flatten().flat_map(|it| &it.value.hosts);
+            for host in edge
+                .iter()
+                .filter(|host| pooled().any(|it| it.address == host.address.value))
+            {
+                f.refuse_item(
+                    &host.address,
+                    InvalidValue::new("this host is in the pool too")
+                        .help("tenants must not get an edge host"),
+                );
+            }
+        }
+        if let Some(accounts) = &accounts {
+            refuse_twice(f, accounts, "this account", |it| it.name.clone());
+        }
+        if let (Some(pool), Some(provider)) = (&pool, &provider)
+            && pool.is_some() == provider.is_some()
+        {
+            f.refuse(
+                "pool",
+                InvalidValue::new("exactly one of `pool` and `provider` is required"),
+            );
+        }
+        if let (Some(acme), Some(router)) = (&acme, &router)
+            && acme.iter().all(|it| it.value.dns.is_none())
+            && router.value.certificates.is_none()
+        {
+            f.refuse(
+                "acme",
+                InvalidValue::new("nothing provides the wildcard certificate")
+                    .help("set `acme.dns.command`, or `router.certificates`"),
+            );
+        }
+        if firewall
+            .as_ref()
+            .is_some_and(|it| it.pods != Firewall::default().pods)
+        {
+            f.refuse(
+                "firewall",
+                InvalidValue::new("edge hosts have no `pods`")
+                    .help("use `catalog.cluster.firewall`"),
+            );
+        }
+
+        let (ssh, catalog, _) = (ssh?, catalog?, zone?);
+        let base = json!({
+            "name": "platform",
+            "plan": "single",
+            "version": "1.34.0",
+            "masters": [{"name": "master", "address": "192.0.2.1"}],
+            // A node guard requires both networks. These are reserved for benchmarks (RFC 2544).
+            "networks": {"pods": "198.18.0.0/20", "services": "198.18.16.0/24"},
+            "dns": dns,
+            "routers": routers,
+        });
+        let edge = ClusterSpec {
+            plan: Plan::Clustered,
+            masters: edge?.into_iter().map(|it| it.with(&ssh)).collect(),
+            routers: Vec::new(),
+            firewall: firewall?,
+            maintenance: maintenance?,
+            ..reader::read_json(&base)
+                .map_err(|it| f.refuse("zone", it))
+                .ok()?
+        };
+        Some(Self {
+            edge,
+            acme: acme?,
+            router: router?,
+            broker: broker?,
+            catalog,
+            pool: pool?,
+            provider: provider?,
+            accounts: values(accounts?),
+        })
+    }
+}
+
+fn router_kind() -> SectionKind<RouterConfig> {
+    let generated = json!({
+        "routes": ["/"],
+        "state": "/",
+        "admin": "127.0.0.1:9180",
+        "http": {"addresses": ["0.0.0.0:80"]},
+        "https": {"addresses": ["0.0.0.0:443"]},
+        "acme": {"directory": "https://example.org"},
+        "registry": {"state": "/", "store": "embedded", "api": {"addresses": ["0.0.0.0:8444"], "certificate": "crt", "key": "key", "operators": "tokens"}},
+    });
+    SectionKind::new("router", generated)
+}
+
+fn broker_kind() -> SectionKind<BrokerConfig> {
+    let generated = json!({
+        "listen": "0.0.0.0:8445",
+        "admin": "127.0.0.1:9445",
+        "certificate": "crt",
+        "key": "key",
+        "state": "/",
+        "store": "embedded",
+        "plans": "plans",
+        "accounts": [{"name": "admin", "password_file": "password"}],
+        "provider": {"command": ["provisioner"]},
+        "backups": {"directory": "/", "key": "key"},
+    });
+    SectionKind::new("broker", generated)
+}
+
+impl Mapping for Account {
+    fn fields(f: &mut Fields<'_>) -> Option<Self> {
+        let name = f.required("name", "The user name for basic authentication.", label());
+        let tenant = f.optional("tenant", "The tenant of all orders from this account. Set it for an account that a tenant uses directly.", label());
+        Some(Self {
+            name: name?,
+            tenant: tenant?,
+        })
+    }
+}

@@ -1,0 +1,256 @@
+//! `provisioner platform`.
+
+mod init;
+mod text;
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Result, ensure};
+use clap::{Args, Subcommand};
+use config::cluster::{Host, Ssh};
+use config::plans::Size;
+use config::platform::PlatformSpec;
+use daemon::files::Lint;
+use daemon::output;
+
+use super::maintain::RollArgs;
+use super::terminal::approver;
+use super::{FAILED, OK, SpecArgs, exit_code};
+use crate::checks::verify::edge_host;
+use crate::model::input::read_as;
+use crate::model::plan::Approval;
+use crate::operations::Environment;
+use crate::operations::backup::Recipients;
+use crate::operations::platform::{self, Options, PlatformBackup, WantedPlatform, renewal};
+
+static IS_RUNNING: AtomicBool = AtomicBool::new(false);
+
+#[derive(Debug, Args)]
+pub(super) struct PlatformArgs {
+    /// Platform file; relative paths in it are resolved against its directory
+    #[arg(
+        long,
+        short,
+        global = true,
+        value_name = "FILE",
+        default_value = "platform.yaml"
+    )]
+    file: PathBuf,
+    /// SSH configuration file to use instead of your own, as with `ssh -F`
+    #[arg(long, global = true, value_name = "FILE", env = "GATEHOUSE_SSH_CONFIG")]
+    ssh_config: Option<PathBuf>,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Write a commented platform.yaml
+    Init(init::InitArgs),
+    /// Show the steps that would make the edge hosts match platform.yaml (dry run)
+    Plan {
+        #[command(flatten)]
+        change: ChangeArgs,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Install, change or upgrade the platform, one edge host at a time
+    Apply(ApplyArgs),
+    /// Show the health of the edge hosts, etcd and the broker
+    Status {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Print the password of one of the broker's accounts
+    Password {
+        /// Name of the account
+        #[arg(default_value = "admin")]
+        account: String,
+    },
+    /// Patch and reboot the edge hosts, one at a time
+    Maintain(RollArgs),
+    /// Write the platform's secrets and data, and the clusters' backups, to one encrypted file
+    Backup {
+        /// File of public keys to encrypt to, as printed by `provisioner backup key`
+        #[arg(long, value_name = "FILE")]
+        recipients: PathBuf,
+        /// File to write
+        #[arg(long, short, value_name = "FILE")]
+        output: PathBuf,
+    },
+    /// Apply, and take what is lost from a backup: the broker's data, or everything on new edge hosts
+    Restore {
+        /// File from `provisioner platform backup`
+        backup: PathBuf,
+        /// File with a private key that decrypts it
+        #[arg(long, value_name = "FILE")]
+        identity: PathBuf,
+        #[command(flatten)]
+        apply: ApplyArgs,
+    },
+    /// Renew this edge host's certificates
+    #[command(hide = true)]
+    Renew { name: String, address: IpAddr },
+    /// Print the problems of this edge host's router
+    #[command(hide = true)]
+    Probe { zone: String },
+}
+
+#[derive(Debug, Args)]
+struct ChangeArgs {
+    /// Remove this lost edge host, which is no longer in the file, without connecting to it. May be repeated
+    #[arg(long, value_name = "HOST")]
+    abandon: Vec<String>,
+    /// Open a new router to clients although this cluster does not admit it. May be repeated
+    #[arg(long, value_name = "CLUSTER")]
+    skip: Vec<String>,
+    /// Generate a new password for this account. May be repeated
+    #[arg(long, value_name = "ACCOUNT")]
+    new_password: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+struct ApplyArgs {
+    #[command(flatten)]
+    change: ChangeArgs,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+    /// Take over the hosts' locks even if their holder is still active
+    #[arg(long)]
+    force_lock: bool,
+}
+
+impl ChangeArgs {
+    fn options(&self) -> Options {
+        Options {
+            abandon: self.abandon.iter().cloned().collect(),
+            skip: self.skip.clone(),
+            new_passwords: self.new_password.clone(),
+            ..Options::default()
+        }
+    }
+}
+
+impl PlatformArgs {
+    fn open(&self, yes: bool) -> Result<(WantedPlatform, Environment<'static>)> {
+        read_as(&self.file, PlatformSpec::parse)?;
+        let lint = Lint::of::<PlatformSpec>(&self.file);
+        ensure!(lint.files.is_empty(), "{}", lint.files.join("\n"));
+        output::warn(&lint.values);
+        let wanted = WantedPlatform::read(&self.file)?;
+        let mut environment = SpecArgs {
+            file: self.file.clone(),
+            ssh_config: self.ssh_config.clone(),
+            is_here: false,
+        }
+        .interruptible(true)?;
+        environment.approve = approver(&wanted.spec().edge, Approval::default(), yes);
+        Ok((wanted, environment))
+    }
+
+    fn apply(&self, args: &ApplyArgs, backup: Option<PlatformBackup>) -> Result<u8> {
+        let (wanted, environment) = self.open(args.yes)?;
+        let options = Options {
+            backup,
+            force_lock: args.force_lock,
+            ..args.change.options()
+        };
+        let result = platform::apply(&wanted, &options, &environment);
+        if let Ok((has_changed, status)) = &result {
+            output::print(&text::applied(wanted.spec(), *has_changed, status))?;
+        }
+        exit_code(result)
+    }
+}
+
+pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
+    IS_RUNNING.store(true, Ordering::Relaxed);
+    let lines = match &args.command {
+        Command::Init(init) => vec![init.write(&args.file)?],
+        Command::Plan { change, json } => {
+            let (wanted, environment) = args.open(false)?;
+            let (plan, problems) = platform::plan(&wanted, &change.options(), &environment)?;
+            return super::plan::report(&plan, &problems, true, *json);
+        }
+        Command::Apply(apply) => return args.apply(apply, None),
+        Command::Restore {
+            backup,
+            identity,
+            apply,
+        } => {
+            return args.apply(
+                apply,
+                Some(PlatformBackup {
+                    file: backup.clone(),
+                    identity: identity.clone(),
+                }),
+            );
+        }
+        Command::Status { json } => {
+            let (wanted, environment) = args.open(false)?;
+            let status = platform::status(&wanted, &environment)?;
+            output::print(&advice(&if *json {
+                serde_json::to_string_pretty(&status)? + "\n"
+            } else {
+                text::status(&status)
+            }))?;
+            return Ok(if status.healthy { OK } else { FAILED });
+        }
+        Command::Password { account } => {
+            let (wanted, environment) = args.open(false)?;
+            vec![platform::password(&wanted, account, &environment)?]
+        }
+        Command::Maintain(roll) => {
+            let (wanted, environment) = args.open(roll.yes)?;
+            return roll.run(|it| platform::maintain(&wanted, it, &environment));
+        }
+        Command::Backup { recipients, output } => {
+            ensure!(
+                !output.exists(),
+                "{} exists: choose another name",
+                output.display()
+            );
+            let (wanted, environment) = args.open(false)?;
+            let recipients = Recipients::parse(
+                &read_as(recipients, |text, _| Ok(text.to_owned()))?,
+                &recipients.display().to_string(),
+            )?;
+            platform::back_up(&wanted, &recipients, output, &environment)?;
+            vec![format!(
+                "Wrote {}. A restore also needs {} and the files that it names.",
+                output.display(),
+                args.file.display()
+            )]
+        }
+        Command::Renew { name, address } => {
+            let renewed = renewal::renew(&Host {
+                name: name.clone(),
+                address: *address,
+                size: Size::Small,
+                ssh: Ssh::default(),
+            })?;
+            renewed.iter().map(|it| format!("renewed {it}")).collect()
+        }
+        Command::Probe { zone } => edge_host::problems(zone),
+    };
+    output::print(&String::from_iter(lines.into_iter().map(|it| it + "\n")))?;
+    Ok(OK)
+}
+
+pub(super) fn is_running() -> bool {
+    IS_RUNNING.load(Ordering::Relaxed)
+}
+
+/// While one of these commands runs, messages of the code that it shares with clusters name its own file and commands.
+pub(super) fn advice(text: &str) -> String {
+    if is_running() {
+        text::for_platform(text)
+    } else {
+        text.to_owned()
+    }
+}

@@ -1,0 +1,89 @@
+//! What `provisioner platform` prints.
+
+use std::fmt::Write as _;
+
+use config::platform::PlatformSpec;
+use serde_json::json;
+
+use crate::cli::status::{hosts, section};
+use crate::operations::platform::PlatformStatus;
+
+pub(super) fn for_platform(text: &str) -> String {
+    let terms = [
+        ("provisioner apply", "provisioner platform apply"),
+        ("provisioner status", "provisioner platform status"),
+        (
+            "with `provisioner restore`",
+            "on new hosts with `provisioner platform restore`",
+        ),
+        (", or start over with `provisioner destroy`", ""),
+        ("cluster file", "platform file"),
+        ("in cluster.yaml", "in the platform file"),
+        ("cluster identity", "platform identity"),
+        ("all cluster components", "all components"),
+        (", and requests to this API server", ""),
+        ("no master ", "no edge host "),
+    ];
+    terms
+        .iter()
+        .fold(text.to_owned(), |text, (old, new)| text.replace(old, new))
+}
+
+pub(super) fn status(status: &PlatformStatus) -> String {
+    let mut text = hosts(&status.hosts);
+    match &status.etcd {
+        Some(etcd) => section(&mut text, "etcd", &etcd.summary(), &etcd.details()),
+        None => section(&mut text, "store", "embedded in the router", &[]),
+    }
+    let fleet = status.fleet.as_ref().map(|it| {
+        format!(
+            "; clusters: {}, of which {} need attention",
+            it.clusters, it.need_attention
+        )
+    });
+    section(
+        &mut text,
+        "broker",
+        &format!("on {}{}", status.broker, fleet.unwrap_or_default()),
+        &status.broker_problems,
+    );
+    text
+}
+
+/// The result of `apply`, the DNS records, and how to order.
+pub(super) fn applied(spec: &PlatformSpec, has_changed: bool, status: &PlatformStatus) -> String {
+    let (zone, catalog, account) = (
+        &spec.edge.dns.zone,
+        &spec.catalog.value,
+        &spec.accounts[0].name,
+    );
+    let mut text = format!(
+        "{}: every host matches the platform file.\n",
+        if has_changed { "Done" } else { "Nothing to do" }
+    );
+    text += "\nDNS needs these records, or the same with the hosts' public addresses:\n";
+    for host in &spec.edge.masters {
+        let _ = writeln!(
+            text,
+            "  *.{zone}. 60 IN {} {}",
+            if host.address.is_ipv4() { "A" } else { "AAAA" },
+            host.address
+        );
+    }
+    let order = json!({"service_id": catalog.service.id, "plan_id": catalog.plans[0].id, "organization_guid": "demo", "space_guid": "demo"});
+    let _ = writeln!(
+        text,
+        "\nTo order a cluster, with the password from `provisioner platform password {account}`:\n  \
+         curl --user {account} -H 'X-Broker-API-Version: 2.17' -X PUT \\\n    \
+         'https://broker.{zone}/v2/service_instances/demo?accepts_incomplete=true' \\\n    --json '{order}'\n\n\
+         The broker runs on {}: use `provisioner fleet` there.",
+        status.broker
+    );
+    text.extend(
+        status
+            .broker_problems
+            .iter()
+            .map(|it| format!("  warning: {it}\n")),
+    );
+    text
+}

@@ -1,0 +1,134 @@
+//! The router of an edge host.
+
+use agent::component::{Authority, Component, File, Probe};
+use agent::{layout, sha256};
+use config::cluster::Host;
+use config::ports::ETCD_CLIENT;
+use serde_json::{Value, json};
+
+use super::{
+    BROKER_PORT, Platform, REGISTRY_PORT, REGISTRY_TLS, ROUTER_ADMIN, ROUTER_UNIT, ROUTER_USER,
+    ROUTES, STORE_TLS, merged, secret,
+};
+use crate::model::render::{at, authority, empty, item, live, unit, unit_file, yaml};
+
+const OPERATORS: &str = "/etc/gatehouse/secrets/operators.tokens";
+const ACME_KEY: &str = "/etc/gatehouse/secrets/acme.key";
+
+/// A running router gets a new binary or configuration by a binary upgrade, which closes no listener and fails safely.
+pub(super) fn component(platform: &Platform, host: &Host) -> Component {
+    let record = &platform.record;
+    let mut token = record.operator_token.split('_').skip(1);
+    let operator = format!(
+        "platform {} {}\n",
+        token.next().unwrap_or_default(),
+        sha256::of(token.next().unwrap_or_default())
+    );
+    let mut files = vec![
+        File {
+            live: true,
+            ..item("router")
+        },
+        secret(
+            "/etc/gatehouse/router.yaml",
+            config(platform, host),
+            ROUTER_USER,
+        ),
+        secret(OPERATORS, operator, ROUTER_USER),
+        secret(ACME_KEY, &record.acme_key, ROUTER_USER),
+        unit_file(
+            ROUTER_UNIT,
+            unit::ours(include_str!(
+                "../../../../../router/systemd/gatehouse-router.service"
+            )),
+        ),
+    ];
+    files.extend(platform.uploads("router", ROUTER_USER));
+    let upgrade = r#"! systemctl is-active --quiet "$0" || "$1" upgrade --pid "$(systemctl show --value --property=MainPID "$0")""#;
+    Component {
+        files,
+        prunes: Some("/etc/gatehouse/files/router"),
+        commands: vec![
+            ["sh", "-c", upgrade, ROUTER_UNIT, &layout::program("router")]
+                .map(str::to_owned)
+                .into(),
+        ],
+        unit: Some(ROUTER_UNIT),
+        ready: Some(Probe::Get {
+            url: format!("http://{ROUTER_ADMIN}/readyz"),
+            ca: None,
+            identity: None,
+        }),
+        interrupts: Some("new connections to this router"),
+        ..empty("router")
+    }
+}
+
+fn config(platform: &Platform, host: &Host) -> String {
+    let spec = &platform.source.spec;
+    let api = json!({
+        "addresses": [at(host.address, REGISTRY_PORT)],
+        "certificate": format!("{REGISTRY_TLS}.crt"),
+        "key": format!("{REGISTRY_TLS}.key"),
+        "operators": OPERATORS,
+    });
+    let mut config = merged(
+        &spec.router.fields,
+        json!({"routes": [ROUTES], "admin": ROUTER_ADMIN, "registry": {"store": store(platform), "api": api}}),
+    );
+    if let Some(acme) = &spec.acme {
+        let mut generated = json!({"encryption_key": ACME_KEY});
+        if acme.value.dns.is_some() {
+            generated["dns"] = json!({"names": [format!("*.{}", spec.edge.dns.zone)]});
+        }
+        config["acme"] = merged(&acme.fields, generated);
+    }
+    yaml::document(&config)
+}
+
+fn store(platform: &Platform) -> Value {
+    if !platform.has_etcd {
+        return json!("embedded");
+    }
+    let mut endpoints = Vec::from_iter(
+        platform
+            .source
+            .spec
+            .edge
+            .masters
+            .iter()
+            .map(|it| format!("https://{}", at(it.address, ETCD_CLIENT))),
+    );
+    endpoints.sort();
+    json!({"etcd": {
+        "endpoints": endpoints,
+        "ca": authority(Authority::Etcd),
+        "certificate": format!("{STORE_TLS}.crt"),
+        "key": format!("{STORE_TLS}.key"),
+    }})
+}
+
+pub(super) fn store_config(platform: &Platform) -> String {
+    yaml::document(
+        &json!({"routes": [], "certificates": {"directory": "unused"}, "registry": {"store": store(platform)}}),
+    )
+}
+
+/// The broker limits connections by source, and sees only the routers. So they limit each client.
+pub(super) fn broker_route(platform: &Platform) -> Component {
+    let route = json!({
+        "tenant": "platform",
+        "upstreams": {"broker": {
+            "endpoints": [at(platform.broker.address, BROKER_PORT)],
+            "tls": {"server_name": "localhost", "ca": authority(Authority::Cluster)},
+        }},
+        "routes": [{"host": format!("broker.{}", platform.source.spec.edge.dns.zone), "upstream": "broker", "client_connections": 32}],
+    });
+    Component {
+        files: vec![live(
+            format!("{ROUTES}/broker.yaml"),
+            yaml::document(&route),
+        )],
+        ..empty("broker route")
+    }
+}

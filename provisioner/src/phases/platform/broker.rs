@@ -1,0 +1,175 @@
+//! Steps on the broker's host.
+
+use std::path::Path;
+use std::time::Duration;
+
+use agent::layout;
+use anyhow::{Context as _, Result, bail, ensure};
+use broker::fleet::{Fleet, FleetUpgrade, FleetUpgradeState};
+
+use crate::backup::platform::{SNAPSHOT, discard_snapshot};
+use crate::host::site::Site;
+use crate::host::wait::listed;
+use crate::model::bundle::{Bundle, MANIFEST};
+use crate::model::untrusted;
+
+/// The name of [`fleet_query`].
+pub(crate) const FLEET: &str = "fleet";
+
+const PROVISIONER: &str = "/usr/local/bin/provisioner";
+const TIMEOUT: Duration = Duration::from_hours(12);
+/// How long a rollout may finish no cluster.
+const MAX_STALL: Duration = Duration::from_mins(15);
+const STUCK: &str = "not every cluster was updated, so a new router stays closed to clients. Fix these clusters, or use `--skip CLUSTER`";
+
+/// Its exit status is the fleet's health.
+pub(crate) fn fleet_query() -> Vec<String> {
+    [PROVISIONER, "fleet", "status", "--json"]
+        .map(str::to_owned)
+        .into()
+}
+
+pub(super) fn fleet(site: &Site<'_>, host: &str, arguments: &[&str]) -> Result<String> {
+    site.run_for(
+        host,
+        &[&[PROVISIONER, "fleet"], arguments].concat(),
+        "",
+        TIMEOUT.as_secs(),
+    )
+}
+
+/// The items are hard links into the host's store, so bundles share them. The manifest comes last, and marks a complete one.
+pub(super) fn upload_bundle(
+    site: &Site<'_>,
+    host: &str,
+    bundle: &Path,
+    directory: &str,
+) -> Result<()> {
+    let bundle = Bundle::open(bundle)?;
+    site.upload(
+        host,
+        &bundle,
+        &Vec::from_iter(bundle.items().iter().map(|it| it.name.clone())),
+    )?;
+    let links = String::from_iter(
+        bundle
+            .items()
+            .iter()
+            .map(|it| format!("{} {directory}/{}\n", layout::item(&it.sha256), it.name)),
+    );
+    site.run(
+        host,
+        &[
+            "sh",
+            "-ec",
+            r#"while read -r item path; do mkdir -p "${path%/*}"; cp -lf "$item" "$path"; done"#,
+        ],
+        &links,
+    )?;
+    let write = [
+        "sh",
+        "-ec",
+        r#"cat >"$0.new"; sync -f "$0.new"; mv "$0.new" "$0/$1""#,
+        directory,
+        MANIFEST,
+    ];
+    site.run(host, &write, &bundle.manifest()).map(drop)
+}
+
+pub(super) fn restore(site: &Site<'_>, host: &str, is_old: bool) -> Result<()> {
+    site.script(host, "cd /var/lib/gatehouse/broker; [ ! -e broker.redb ] || mv --backup=numbered broker.redb broker.redb.old")?;
+    fleet(
+        site,
+        host,
+        &["store", "restore", &format!("{SNAPSHOT}/broker.json")],
+    )?;
+    if is_old {
+        let corrections = fleet(site, host, &["store", "accept", "--dry-run"])?;
+        site.environment.notice(&untrusted::message(&corrections));
+        fleet(site, host, &["store", "accept", "--yes"])?;
+    }
+    discard_snapshot(site, host)
+}
+
+/// Starts the broker's rollout of its settings, and waits for it.
+pub(super) fn roll_out(site: &Site<'_>, host: &str, skip: &[String]) -> Result<()> {
+    // A new rollout retries blocked clusters at once. There may be none to cancel.
+    let _ = fleet(site, host, &["reconfigure", "--cancel"]);
+    let skip = skip.iter().flat_map(|it| ["--skip", it]);
+    fleet(
+        site,
+        host,
+        &Vec::from_iter(["reconfigure", "--parallel", "4"].into_iter().chain(skip)),
+    )?;
+    let clock = &site.environment.clock;
+    let (mut done, mut since) = (0, clock.now());
+    site.poll(host, "the clusters", TIMEOUT).require(|| {
+        let rollout = report(site, host)?
+            .reconfiguration
+            .context("the broker has no rollout of settings")?;
+        if rollout.upgraded > done {
+            (done, since) = (rollout.upgraded, clock.now());
+        }
+        let left = remaining(&rollout)?;
+        ensure!(clock.now() < since + MAX_STALL, "{STUCK}{}", listed(&left));
+        Ok(left)
+    })
+}
+
+/// A router that is down would fail a rollout's checks, and stop it.
+pub(crate) fn wait_for_rollouts(site: &Site<'_>, host: &str) -> Result<()> {
+    site.poll(host, "the broker's rollouts", MAX_STALL)
+        .require(|| {
+            // A broker that is down changes nothing.
+            let rollouts = report(site, host)
+                .into_iter()
+                .flat_map(|it| [it.upgrade, it.reconfiguration, it.maintenance])
+                .flatten();
+            let running = rollouts.filter(|it| it.state == FleetUpgradeState::Running);
+            Ok(running
+                .flat_map(|it| {
+                    it.waiting
+                        .into_iter()
+                        .filter(|it| it.reason == "ready")
+                        .map(|it| it.cluster)
+                        .chain(it.upgrading)
+                })
+                .collect())
+        })
+}
+
+fn report(site: &Site<'_>, host: &str) -> Result<Fleet> {
+    let end = site.try_run(host, fleet_query(), "", 60)?;
+    serde_json::from_str(&end.stdout)
+        .ok()
+        .with_context(|| untrusted::line(&end.stderr))
+}
+
+/// The clusters to wait for. It fails if the others cannot follow without the operator.
+fn remaining(rollout: &FleetUpgrade) -> Result<Vec<String>> {
+    let (soon, stuck): (Vec<_>, Vec<_>) = rollout
+        .waiting
+        .iter()
+        .partition(|it| it.until.is_none() && it.reason != "paused");
+    let active = Vec::from_iter(
+        rollout
+            .upgrading
+            .iter()
+            .chain(soon.iter().map(|it| &it.cluster))
+            .cloned(),
+    );
+    let failures = rollout
+        .failure
+        .iter()
+        .chain(&rollout.blocked)
+        .map(|it| (&it.cluster, &it.error));
+    let stuck = failures.chain(stuck.iter().map(|it| (&it.cluster, &it.reason)));
+    let stuck = Vec::from_iter(
+        stuck.map(|(cluster, reason)| untrusted::line(&format!("{cluster}: {reason}"))),
+    );
+    match rollout.state {
+        FleetUpgradeState::Done => Ok(Vec::new()),
+        FleetUpgradeState::Running if !active.is_empty() || stuck.is_empty() => Ok(active),
+        _ => bail!("{STUCK}{}", listed(&stuck)),
+    }
+}

@@ -1,0 +1,59 @@
+//! The life of a platform, as shell sessions in the playground. Needs root.
+
+use std::time::Duration;
+
+use harness::folder::Folder;
+use harness::tool::Tool;
+
+fn playground(spares: &[&str]) -> Tool {
+    Tool::new(env!("CARGO_BIN_EXE_stage"))
+        .args(["playground", "--platform"])
+        .args(spares)
+}
+
+fn run(playground: Tool, session: &str) {
+    let functions = include_str!("platform/functions.sh");
+    let output = playground
+        .input(format!(
+            "set -e\n{{\n{functions}\n{session}\n}} </dev/null 2>&1\n"
+        ))
+        .patience(Duration::from_secs(1800))
+        .run()
+        .unwrap();
+    eprintln!("{}{}", output.stdout, output.stderr);
+    assert!(output.status.success());
+}
+
+#[test]
+fn growing_upgrading_and_patching_lose_no_request() {
+    run(playground(&[]), include_str!("platform/changes.sh"));
+}
+
+#[test]
+fn it_survives_the_loss_of_one_edge_host_and_of_all() {
+    run(
+        playground(&["h2", "e4"]),
+        include_str!("platform/recovery.sh"),
+    );
+}
+
+#[test]
+fn it_serves_and_takes_orders_after_400_days_without_an_operator() {
+    let directory = Folder::new("clock").unwrap();
+    let [library, clock] =
+        ["clock.so", "days"].map(|it| directory.path().join(it).display().to_string());
+    Tool::new("cc")
+        .args([
+            "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o", &library, "-xc", "-",
+        ])
+        .input(include_str!("platform/clock.c"))
+        .succeed()
+        .unwrap();
+    std::fs::write(&clock, "400").unwrap();
+    run(
+        playground(&["h2"])
+            .environment("LD_PRELOAD", &library)
+            .environment("GATEHOUSE_CLOCK", &clock),
+        include_str!("platform/year.sh"),
+    );
+}

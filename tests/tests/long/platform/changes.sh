@@ -1,0 +1,44 @@
+# shellcheck shell=sh disable=SC2034 # functions.sh reads the variables
+
+describe edge-1
+apply
+dns edge-1
+open_shop
+
+# A new router is closed to clients until the cluster admits it.
+start_traffic
+ssh edge-1 provisioner fleet pause
+describe edge-1 edge-2 edge-3
+expect 1 'stays closed' provisioner platform apply --yes
+expect 28 '' page_from edge-2
+ssh edge-1 provisioner fleet resume
+apply
+page_from edge-2
+no_request_failed
+dns edge-1 edge-2 edge-3
+
+# Another build of each binary.
+cp -r bundle.tar/ next
+for name in router nodeguard provisioner; do echo >>"next/$name" && update_manifest next "$name"; done
+start_traffic
+RELEASE=', {version: 1.34.4, kubernetes: 1.34.3, bundle: next}'
+describe edge-1 edge-2 edge-3
+apply
+# shellcheck disable=SC2016 # for the host's shell
+expect 0 "$(sha256sum next/router | cut -c 1-64)" ssh edge-3 'readlink /proc/$(systemctl show -P MainPID gatehouse-router)/exe'
+expect 0 'maintained: 3' provisioner platform maintain --reboot --yes
+no_request_failed
+
+# The broker moves off a host that is removed.
+dns edge-2 edge-3
+start_traffic
+describe edge-2 edge-3
+apply
+no_request_failed
+expect 0 'broker  *on edge-2; clusters: 1' provisioner platform status
+expect 2 'No such file' ssh edge-1 ls /var/lib/gatehouse/platform.json
+bind_to shop second
+
+expect 0 '1 patched' ssh edge-2 provisioner fleet maintain --wait
+expect 0 'Debian.*Linux' ssh edge-2 provisioner fleet status shop
+eventually page

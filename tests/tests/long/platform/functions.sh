@@ -1,0 +1,101 @@
+# shellcheck shell=sh
+# Used by every session.
+
+address() { ssh -G "$1" </dev/null 2>/dev/null | sed -n 's/^hostname //p'; }
+hosts() { for host; do printf '{name: %s, address: %s}, ' "$host" "$(address "$host")"; done; }
+# shellcheck disable=SC2046 # one address a word
+dns() { playground dns $(for host; do address "$host"; done); }
+
+# describe EDGE_HOST...
+describe() {
+    # shellcheck disable=SC2086 # one host a word
+    cat >platform.yaml <<END
+zone: k8s.example.org
+edge: [$(hosts "$@")]
+acme: {directory: "https://10.77.0.3:14000/dir", ca: pebble-server.pem, dns: {command: [./dns-hook]}}
+broker: {router_ca: pebble-root.pem}
+catalog:
+  releases: [{kubernetes: 1.34.3, bundle: bundle.tar}${RELEASE-}]
+  plans: [{name: single, description: One host, topology: single}]
+  cluster: {maintenance: {command: [touch, /run/reboot-required]}}
+pool: {hosts: [$(hosts ${POOL-host-1})]}
+END
+}
+
+# update_manifest BUNDLE ITEM
+update_manifest() {
+    jq --arg name "$2" --arg sum "$(sha256sum "$1/$2" | cut -c 1-64)" --argjson bytes "$(wc -c <"$1/$2")" \
+        '(.items[] | select(.name == $name)) |= (.sha256 = $sum | .bytes = $bytes)' "$1/bundle.json" >manifest
+    mv manifest "$1/bundle.json"
+}
+
+# expect CODE TEXT COMMAND...
+expect() {
+    wanted=$1 text=$2 code=0
+    shift 2
+    echo "== $(date +%T) $*"
+    "$@" >output 2>&1 || code=$?
+    if [ "$code" != "$wanted" ] || ! grep -q -- "$text" output; then tail -n 40 output && false; fi
+}
+
+apply() { expect 0 '^Done' provisioner platform apply --yes "$@"; }
+
+eventually() {
+    for _ in $(seq 150); do "$@" >output 2>&1 && return; sleep 2; done
+    "$@"
+}
+
+# osb METHOD PATH [CURL_ARGUMENT...]
+osb() {
+    [ -s netrc ] || echo "default login admin password $(provisioner platform password)" >netrc
+    method=$1 path=$2
+    shift 2
+    curl -fsS --connect-timeout 6 --netrc-file netrc -H 'X-Broker-API-Version: 2.17' -X "$method" "$@" \
+        "https://broker.k8s.example.org/v2/service_instances/$path"
+}
+
+is_done() { osb GET "$1/last_operation" | jq -en 'input | ., .state == "succeeded"'; }
+
+# create PATH: orders or binds, and waits.
+create() {
+    osb PUT "$1?accepts_incomplete=true" --output created \
+        --json '{"service_id": "gatehouse-kubernetes", "plan_id": "single", "organization_guid": "a", "space_guid": "a"}'
+    eventually is_done "$1"
+}
+
+# bind_to INSTANCE BINDING: kubectl then uses that cluster.
+bind_to() {
+    create "$1/service_bindings/$2"
+    osb GET "$1/service_bindings/$2" | jq -r .credentials.kubeconfig >kubeconfig
+    expect 0 ' Ready ' kubectl get nodes
+}
+
+open_shop() {
+    create shop
+    SHOP=shop-apps-$(jq -r .metadata.attributes.cluster created).k8s.example.org
+    bind_to shop first
+    playground load host-1
+    kubectl create deployment shop --image=gatehouse.test/web:1
+    kubectl expose deployment shop --port=80
+    kubectl create ingress shop "--rule=$SHOP/*=shop:80"
+    eventually page
+}
+
+page() { curl -fsS --connect-timeout 6 --max-time 20 --output /dev/null "$@" "https://$SHOP/"; }
+page_from() { page --resolve "$SHOP:443:$(address "$1")"; }
+
+# Requests without retries, until `no_request_failed`.
+start_traffic() {
+    rm -f stop
+    while [ ! -e stop ]; do
+        if page; then echo ok; else date; fi
+        sleep 0.2
+    done >traffic 2>&1 &
+    traffic=$!
+}
+
+no_request_failed() {
+    touch stop && wait "$traffic"
+    echo "== requests: $(grep -cx ok traffic)"
+    expect 0 ok cat traffic && [ "$(grep -vx ok traffic | tee /dev/stderr)" = '' ]
+}
