@@ -27,6 +27,7 @@ fn place(kind: &str) -> &'static str {
     match kind {
         "broker" => "broker.yaml",
         "plans" => "plans.yaml",
+        "platform" => "platform.yaml",
         "pool" => "pool.yaml",
         "cluster" => "cluster.yaml",
         "nodeguard" => "nodeguard.yaml",

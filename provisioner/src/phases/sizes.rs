@@ -134,13 +134,9 @@ pub(crate) fn run(site: &Site<'_>, host: &str) -> Result<()> {
 }
 
 pub(super) fn wait_for_api_server(site: &Site<'_>, host: &str, timeout: Duration) -> Result<()> {
-    site.poll(
-        host,
-        "its API server to be ready",
-        timeout,
-    )
-    .retry(|| site.kube().on(host).probe("/readyz"))?
-    .context("its API server is not ready")
+    site.poll(host, "its API server to be ready", timeout)
+        .retry(|| site.kube().on(host).probe("/readyz"))?
+        .context("its API server is not ready")
 }
 
 fn ask_platform(host: &Host, program: &str, arguments: &[String]) -> Result<()> {

@@ -103,6 +103,6 @@ mod tests {
         assert_eq!(failure("off", &[]), "Unreachable off");
         assert_eq!(failure("spare", &["spare".to_owned()]), "Invalid spare");
         assert_eq!(failure("the bundle", &[]), "Invalid ");
-assert_eq!(failure(SILENT_API, &[]), "Step ");
+        assert_eq!(failure(SILENT_API, &[]), "Step ");
     }
 }

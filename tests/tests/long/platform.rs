@@ -32,7 +32,7 @@ fn growing_upgrading_and_patching_lose_no_request() {
 #[test]
 fn it_survives_the_loss_of_one_edge_host_and_of_all() {
     run(
-        playground(&["h2", "e4"]),
+        playground(&["spare", "e4"]),
         include_str!("platform/recovery.sh"),
     );
 }
@@ -51,7 +51,7 @@ fn it_serves_and_takes_orders_after_400_days_without_an_operator() {
         .unwrap();
     std::fs::write(&clock, "400").unwrap();
     run(
-        playground(&["h2"])
+        playground(&["spare"])
             .environment("LD_PRELOAD", &library)
             .environment("GATEHOUSE_CLOCK", &clock),
         include_str!("platform/year.sh"),

@@ -1,6 +1,6 @@
 # shellcheck shell=sh disable=SC2034 # functions.sh reads the variables
 
-POOL='host-1 h2'
+POOL='host-1 spare'
 describe edge-1 edge-2 edge-3
 apply
 dns edge-1 edge-2 edge-3

@@ -2,7 +2,7 @@
 # The clock starts 400 days ago and ends today. clock.c does not reach pods, systemd and static binaries, which need the
 # cluster's certificates to be valid today. The routers' short-lived client certificates are not, so mutual TLS is off.
 
-EDGE='edge-1 edge-2 edge-3' POOL='host-1 h2'
+EDGE='edge-1 edge-2 edge-3' POOL='host-1 spare'
 
 set_clock() {
     echo "== $1 days ago"

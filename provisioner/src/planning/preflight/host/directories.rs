@@ -88,8 +88,18 @@ pub(super) fn managed(component: &Component) -> Vec<String> {
         return Vec::new();
     }
     let lines = texts(component).flat_map(|(_, text)| text.lines());
-    lines.filter_map(|line| MANAGED.iter().find_map(|(key, base)| Some((base, line.strip_prefix(key)?))))
- .flat_map(|(base, names)| names.split_whitespace().map(move |it| format!("{base}/{it}"))).collect()
+    lines
+        .filter_map(|line| {
+            MANAGED
+                .iter()
+                .find_map(|(key, base)| Some((base, line.strip_prefix(key)?)))
+        })
+        .flat_map(|(base, names)| {
+            names
+                .split_whitespace()
+                .map(move |it| format!("{base}/{it}"))
+        })
+        .collect()
 }
 
 /// Directories that a component without privileges has to enter: those above what its command line names, and above what the
