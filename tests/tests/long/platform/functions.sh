@@ -97,5 +97,6 @@ start_traffic() {
 no_request_failed() {
     touch stop && wait "$traffic"
     echo "== requests: $(grep -cx ok traffic)"
-    expect 0 ok cat traffic && [ "$(grep -vx ok traffic | tee /dev/stderr)" = '' ]
+    expect 0 ok cat traffic
+    ! grep -vx ok traffic
 }
