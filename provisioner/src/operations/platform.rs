@@ -23,7 +23,8 @@ use crate::host::inventory;
 use crate::host::site::{KeyStore, Site};
 use crate::model::error::Error;
 pub use crate::model::plan::action::PlatformBackup;
-use crate::model::plan::{Plan, View};
+use crate::model::plan::action::PlatformChange;
+use crate::model::plan::{Action, Plan, View};
 use crate::model::problem::Problem;
 use crate::model::render::platform::{Platform, Store};
 use crate::phases::platform::{self as phases, Extras};
@@ -60,7 +61,8 @@ pub fn plan(
     let site = connect(wanted, environment)?;
     let found = wanted.look(&site, &BTreeMap::new())?;
     let (view, plan) = decide(wanted, &site, &found, options)?;
-    let problems = wanted.problems(&site, &view, &found, &plan);
+    let mut problems = wanted.problems(&site, &view, &found, &plan);
+    problems.extend(unused_options(options, &view, &plan));
     Ok((plan, problems))
 }
 
@@ -79,6 +81,7 @@ pub fn apply(
         let found = wanted.look(&site, &BTreeMap::new())?;
         let (view, plan) = decide(wanted, &site, &found, &options)?;
         let mut problems = wanted.problems(&site, &view, &found, &plan);
+        problems.extend(unused_options(&options, &view, &plan));
         problems.retain(|it| it.fatal || round == 0);
         environment.emit(&Event::Problems(&problems));
         if problems.iter().any(|it| it.fatal) {
@@ -111,6 +114,37 @@ pub fn apply(
         "the hosts still do not match the platform file: run `provisioner platform plan`"
             .to_owned(),
     ))
+}
+
+/// These are only warnings, so that an interrupted command can be repeated.
+fn unused_options(options: &Options, view: &View<'_>, plan: &Plan) -> Vec<Problem> {
+    let rolls_out = plan
+        .steps
+        .iter()
+        .any(|it| matches!(it.action, Action::Platform(PlatformChange::RollOut { .. })));
+    let abandoned = options
+        .abandon
+        .iter()
+        .filter(|name| view.leaving.iter().all(|it| it.name != **name));
+    let abandoned = abandoned.map(|it| {
+        (
+            it,
+            "`--abandon` has no effect: the platform has no such host",
+        )
+    });
+    let skipped = options
+        .skip
+        .iter()
+        .filter(|_| !rolls_out && view.leaving.is_empty());
+    let skipped = skipped.map(|it| (it, "`--skip` has no effect: the routers do not change"));
+    abandoned
+        .chain(skipped)
+        .map(|(name, what)| Problem {
+            host: name.clone(),
+            what: what.to_owned(),
+            fatal: false,
+        })
+        .collect()
 }
 
 fn connect<'a>(

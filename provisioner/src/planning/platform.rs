@@ -28,7 +28,7 @@ use crate::model::pki;
 use crate::model::plan::{Action, Plan, View};
 use crate::model::problem::Problem;
 use crate::model::render::platform::{
-    BROKER_PORT, BUNDLES, Platform, REGISTRY_PORT, Record, Source,
+    BROKER_ADMIN, BROKER_PORT, BUNDLES, Platform, REGISTRY_PORT, ROUTER_ADMIN, Record, Source,
 };
 use crate::model::stack::Stack;
 use crate::phases;
@@ -151,6 +151,8 @@ impl WantedPlatform {
                 config::ports::ETCD_PEER,
                 REGISTRY_PORT,
                 BROKER_PORT,
+                ROUTER_ADMIN.port(),
+                BROKER_ADMIN.port(),
             ];
             query.files.extend(
                 self.source

@@ -5,7 +5,7 @@ mod record;
 mod router;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use agent::component::{Authority, Certificate, Component, File, Trace};
@@ -21,7 +21,8 @@ pub(crate) const ROUTER_UNIT: &str = "gatehouse-router.service";
 pub(crate) const BROKER_UNIT: &str = "gatehouse-broker.service";
 pub(crate) const REGISTRY_PORT: u16 = 8444;
 pub(crate) const BROKER_PORT: u16 = 8445;
-pub(crate) const ROUTER_ADMIN: &str = "127.0.0.1:9180";
+pub(crate) const ROUTER_ADMIN: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 9180);
+pub(crate) const BROKER_ADMIN: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 9445);
 /// The broker's bundles, each in a directory that is named after its content.
 pub(crate) const BUNDLES: &str = "/opt/gatehouse/bundles";
 /// A router's file that only names the store, for `router registry copy`.

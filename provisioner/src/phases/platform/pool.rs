@@ -107,7 +107,8 @@ fn authorize(site: &Site<'_>, host: &Host, user: &str, public_key: &str) -> Resu
     let connection = site
         .environment
         .transport
-        .connect(host, &site.environment.cancel)?;
+        .connect(host, &site.environment.cancel)
+        .context("a new host must be reachable once: start it, or remove it from `pool` for now")?;
     if let Answer::Owner(Some(owner)) = connection.call(&Request::Owner, &mut |_| {})? {
         bail!(
             "it belongs to the cluster {}: remove it from `pool`, or reinstall it. To recover a lost platform, run `provisioner platform restore` on new edge hosts",

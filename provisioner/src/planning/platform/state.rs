@@ -149,6 +149,18 @@ fn check_hosts(view: &View<'_>, record: &Record) -> Result<()> {
     {
         bail!("{name} is still in `edge`: remove it there to abandon it");
     }
+    for old in view
+        .leaving
+        .iter()
+        .filter(|it| !view.abandoned.contains(&it.name))
+    {
+        ensure!(
+            view.spec.masters.iter().all(|it| it.address != old.address),
+            "the edge host at {} is named {1}, and cannot be renamed: restore that name, or use `--abandon {1}` if the host was reinstalled",
+            old.address,
+            old.name
+        );
+    }
     if let Some(moved) = view.moving.first() {
         bail!(
             "{} has the address {}, which cannot be changed: add a host with another name",

@@ -235,6 +235,16 @@ fn the_broker_moves_off_a_removed_host() {
     let mut world = World::with(&[1, 2, 3]);
     world.assert_resumes(&[2, 3], &world.record("e1"), "e2");
     assert!(world.refusal(&[2, 3, 4]).contains("add e4 first"));
+
+    let mut renamed = source(&[1, 2, 3]);
+    Arc::get_mut(&mut renamed).unwrap().spec.edge.masters[0].name = "new".to_owned();
+    assert!(
+        world
+            .apply(&renamed, 0)
+            .unwrap_err()
+            .to_string()
+            .contains("cannot be renamed")
+    );
 }
 
 #[test]

@@ -57,6 +57,7 @@ impl Power {
             "SYSTEMD_PAGER=",
         ];
         Tool::new("nsenter")
+            .environment("LD_PRELOAD", "")
             .args(options)
             .args(["--", "env", "-i"])
             .args(environment)

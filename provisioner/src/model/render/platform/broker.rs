@@ -4,12 +4,11 @@ use agent::component::{Authority, Component, File, Probe};
 use serde_json::{Value, json};
 
 use super::{
-    BROKER_PORT, BROKER_TLS, BROKER_UNIT, BROKER_USER, Platform, REGISTRY_PORT, merged, secret,
-    words,
+    BROKER_ADMIN, BROKER_PORT, BROKER_TLS, BROKER_UNIT, BROKER_USER, Platform, REGISTRY_PORT,
+    merged, secret, words,
 };
 use crate::model::render::{at, authority, empty, unit_file, yaml};
 
-const ADMIN: &str = "127.0.0.1:9445";
 const POOL: &str = "/etc/gatehouse/pool.yaml";
 const TOKEN: &str = "/etc/gatehouse/secrets/broker.token";
 const BACKUP_KEY: &str = "/etc/gatehouse/secrets/backup.key";
@@ -70,11 +69,13 @@ pub(super) fn component(platform: &Platform) -> Component {
         ],
         unit: Some(BROKER_UNIT),
         ready: Some(Probe::Get {
-            url: format!("http://{ADMIN}/healthz"),
+            url: format!("http://{BROKER_ADMIN}/healthz"),
             ca: None,
             identity: None,
         }),
-        interrupts: Some("the broker's API; running operations resume afterwards"),
+        interrupts: Some(
+            "the broker's API; afterwards it resumes its operations, and rolls changes of `catalog.cluster` out to all clusters",
+        ),
         ..empty("broker")
     }
 }
@@ -92,7 +93,7 @@ fn config(platform: &Platform) -> Value {
     let pool = json!({"command": ["/usr/local/bin/provisioner", "pool", "--file", POOL]});
     let mut generated = json!({
         "listen": at(platform.broker.address, BROKER_PORT),
-        "admin": ADMIN,
+        "admin": BROKER_ADMIN,
         "certificate": format!("{BROKER_TLS}.crt"),
         "key": format!("{BROKER_TLS}.key"),
         "accounts": Vec::from_iter(accounts),
