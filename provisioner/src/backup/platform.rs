@@ -12,7 +12,7 @@ use super::archive::decrypt;
 use crate::host::remote::Pipe;
 use crate::host::site::Site;
 use crate::model::plan::action::PlatformBackup;
-use crate::model::render::platform::{BUNDLES, Record, STORE_CONFIG};
+use crate::model::render::platform::{BUNDLES, Record, STORE_CONFIG, etcd_config};
 
 pub(crate) const FORMAT: u32 = 1;
 const MAX_HEADER_BYTES: u64 = 16 << 20;
@@ -91,7 +91,12 @@ pub(crate) fn verify(backup: &PlatformBackup) -> Result<Header> {
 pub(crate) fn snapshot_registry(site: &Site<'_>, host: &str, is_embedded: bool) -> Result<()> {
     site.script(host, &format!("rm -rf {SNAPSHOT}; install -d -m 711 {SNAPSHOT}; install -d -m 700 -o gatehouse {SNAPSHOT}/registry"))?;
     if !is_embedded {
-        return copy_registry(site, host, STORE_CONFIG, &format!("{SNAPSHOT}/registry")).map(drop);
+        return match copy_registry(site, host, STORE_CONFIG, &format!("{SNAPSHOT}/registry")) {
+            Err(error) if error.to_string().contains("store is unreachable") => {
+                snapshot_member(site, host)
+            }
+            result => result.map(drop),
+        };
     }
     // A file that has not changed during the copy is as consistent as after a crash.
     let (from, to) = (REGISTRY_FILE, format!("{SNAPSHOT}/registry/registry.redb"));
@@ -100,6 +105,32 @@ pub(crate) fn snapshot_registry(site: &Site<'_>, host: &str, is_embedded: bool) 
         &format!("until cmp -s {from} {to}; do cp -p {from} {to}; done"),
     )
     .map(drop)
+}
+
+/// Without a quorum, a temporary etcd serves a copy of this host's member.
+fn snapshot_member(site: &Site<'_>, host: &str) -> Result<()> {
+    const URL: &str = "https://127.0.0.1:12379";
+    const UNIT: &str = "gatehouse-etcd-copy";
+    site.environment.notice(&format!(
+        "etcd has no quorum, so the route registry is read from the member on {host}."
+    ));
+    let (etcd, config) = (
+        agent::layout::program("etcd"),
+        format!("{SNAPSHOT}/store.yaml"),
+    );
+    let start = format!(
+        "umask 022; cat >{config}; systemctl stop {UNIT} 2>/dev/null || true
+        systemd-run --quiet --collect --unit={UNIT} -p Type=notify -p RuntimeMaxSec=1h -p PrivateTmp=yes -p WorkingDirectory=/var/tmp \
+            -p 'ExecStartPre=cp -a /var/lib/etcd/data data' \
+            {etcd} --force-new-cluster --data-dir=data --listen-peer-urls=unix://peer:0 \
+            --listen-client-urls={URL} --advertise-client-urls={URL} --client-cert-auth --trusted-ca-file=/etc/etcd/pki/ca.crt \
+            --cert-file=/etc/etcd/pki/server.crt --key-file=/etc/etcd/pki/server.key"
+    );
+    site.run(host, &["sh", "-ec", &start], &etcd_config(URL))?;
+    let result = copy_registry(site, host, &config, &format!("{SNAPSHOT}/registry"));
+    site.run(host, &["systemctl", "stop", UNIT], "")
+        .and(result)
+        .map(drop)
 }
 
 /// Returns whether the source had any data.

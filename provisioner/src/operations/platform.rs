@@ -184,8 +184,10 @@ fn decide<'a>(
     });
     view.platform = Some(state::platform(&view, &wanted.source, record));
     if let Some(header) = &header {
-        site.environment
-            .notice(&format!("The backup is from {}.", header.taken));
+        site.environment.notice(&format!(
+            "The backup is from {}. Keep the lost hosts off until they are reinstalled.",
+            header.taken
+        ));
     }
     let extras = Extras {
         backup: options.backup.clone(),

@@ -196,7 +196,7 @@ fn patch(site: &Site<'_>, host: &str) -> Result<()> {
             )
             .unwrap_or_default();
         bail!(
-            "`maintenance.command` failed{}",
+            "`maintenance.command` failed, or exceeded `maintenance.timeout` ({seconds} s){}",
             untrusted::quoted(&(log + &end.stderr))
         );
     }

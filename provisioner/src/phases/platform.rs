@@ -337,6 +337,7 @@ impl Planner<'_> {
                 );
             }
         }
+        self.everywhere(&Phase::named(PHASE.name, &["broker fence"]));
         self.plan.components(&PHASE, &self.view, &seen);
         self.record(PHASE.name, |it| it.broker = Some(broker.name));
         self.everywhere(&Phase::named(PHASE.name, &["broker route"]));

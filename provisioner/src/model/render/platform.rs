@@ -15,6 +15,7 @@ use config::platform::{FILES, PlatformSpec};
 use serde_json::Value;
 
 pub(crate) use self::record::{Record, Store};
+pub(crate) use self::router::etcd_config;
 use super::{Context, client, empty, etcd, item, live, nodeguard, server, text, unit_file};
 
 pub(crate) const ROUTER_UNIT: &str = "gatehouse-router.service";
@@ -79,7 +80,10 @@ impl Platform {
         let mut all = vec![self.record.component(), nodeguard::component(context)];
         all.extend(self.has_etcd.then(|| etcd::component(context)));
         all.extend([self.tools(), renewal(host), router::component(self, host)]);
-        all.extend((host.name == self.broker.name).then(|| broker::component(self)));
+        if host.name == self.broker.name {
+            all.extend(self.has_etcd.then(broker::fence));
+            all.push(broker::component(self));
+        }
         all.push(router::broker_route(self));
         all
     }

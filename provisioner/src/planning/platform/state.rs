@@ -10,17 +10,14 @@ use registry_client::hex::to_hex;
 use registry_client::token::TokenKind;
 
 use crate::backup::platform::Header;
-use crate::model::plan::View;
+use crate::model::plan::{Seen, View};
 use crate::model::render::etcd;
 use crate::model::render::platform::{BROKER_UNIT, Platform, ROUTER_UNIT, Record, Source, Store};
 use crate::phases::platform::BROKER_DATA;
 
 /// The newest of the hosts' records. `None`: the platform is not installed.
 pub(crate) fn recorded(view: &View<'_>) -> Result<Option<Record>> {
-    let records = view
-        .hosts
-        .iter()
-        .filter_map(|it| serde_json::from_str::<Record>(it.facts.answer(Record::PATH)?).ok());
+    let records = view.hosts.iter().filter_map(record_of);
     let record = records.max_by_key(|it| it.serial);
     ensure!(
         record.is_some()
@@ -31,6 +28,10 @@ pub(crate) fn recorded(view: &View<'_>) -> Result<Option<Record>> {
         Record::PATH
     );
     Ok(record)
+}
+
+fn record_of(seen: &Seen<'_>) -> Option<Record> {
+    serde_json::from_str(seen.facts.answer(Record::PATH)?).ok()
 }
 
 /// The platform that a record leads to.
@@ -159,6 +160,14 @@ fn check_hosts(view: &View<'_>, record: &Record) -> Result<()> {
             "the edge host at {} is named {1}, and cannot be renamed: restore that name, or use `--abandon {1}` if the host was reinstalled",
             old.address,
             old.name
+        );
+    }
+    for seen in &view.hosts {
+        let name = &seen.host.name;
+        let was_broker = record_of(seen).is_some_and(|it| it.broker.as_ref() == Some(name));
+        ensure!(
+            !was_broker || record.broker.as_ref().is_none_or(|it| it == name),
+            "{name} still has a broker that was replaced: remove the host from `edge`, or reinstall it"
         );
     }
     if let Some(moved) = view.moving.first() {

@@ -251,12 +251,17 @@ fn the_broker_moves_off_a_removed_host() {
 fn lost_data_is_never_replaced_by_an_empty_store() {
     let mut world = World::with(&[1, 2, 3]);
     let record = world.record("e1");
-    world.facts.remove("e1");
+    let lost = world.facts.remove("e1").unwrap();
     assert!(world.refusal(&[1, 2, 3]).contains("platform restore"));
     world.abandoned.insert("e1".to_owned());
     assert!(world.refusal(&[2, 3]).contains("platform restore"));
     world.backup = Some(record.clone());
     world.assert_resumes(&[2, 3], &record, "e2");
+
+    world.apply(&source(&[2, 3]), usize::MAX).unwrap();
+    world.facts.insert("e1".to_owned(), lost);
+    (world.backup, world.abandoned) = (None, BTreeSet::new());
+    assert!(world.refusal(&[1, 2, 3]).contains("e1 still has a broker"));
 
     let mut bare = World {
         backup: Some(record.clone()),

@@ -19,7 +19,7 @@ provisioner backup key --output backup.key >backup.pub
 expect 0 Wrote provisioner platform backup --recipients backup.pub --output platform.backup
 restore() { provisioner platform restore platform.backup --identity backup.key --yes "$@"; }
 expect 1 'nothing is restored' restore
-playground kill edge-1
+playground unplug edge-1
 page_from edge-2
 page_from edge-3
 expect 22 'error: 50[234]' osb GET shop
@@ -31,8 +31,17 @@ expect 1 'platform restore' provisioner platform apply --yes --abandon edge-1
 expect 0 'fleet is paused' restore --abandon edge-1
 bind_to shop second
 
-# All are lost.
-playground kill edge-2 edge-3
+# It returns, and runs no second broker.
+playground plug edge-1
+sleep 15
+expect 3 activating ssh edge-1 systemctl is-active gatehouse-broker
+playground kill edge-1
+
+# A backup needs no quorum. Then all hosts are lost.
+playground kill edge-3
+rm platform.backup
+expect 0 'no quorum' provisioner platform backup --recipients backup.pub --output platform.backup
+playground kill edge-2
 describe e4
 expect 0 'fleet is paused' restore
 dns e4

@@ -7,8 +7,9 @@ use super::{
     BROKER_ADMIN, BROKER_PORT, BROKER_TLS, BROKER_UNIT, BROKER_USER, Platform, REGISTRY_PORT,
     merged, secret, words,
 };
-use crate::model::render::{at, authority, empty, unit_file, yaml};
+use crate::model::render::{at, authority, empty, etcd, unit_file, yaml};
 
+const FENCE_UNIT: &str = "gatehouse-broker-fence.service";
 const POOL: &str = "/etc/gatehouse/pool.yaml";
 const TOKEN: &str = "/etc/gatehouse/secrets/broker.token";
 const BACKUP_KEY: &str = "/etc/gatehouse/secrets/backup.key";
@@ -18,8 +19,17 @@ pub(super) fn component(platform: &Platform) -> Component {
     let (source, record) = (&platform.source, &platform.record);
     // There it finds the agent beside its own binary.
     let directory = source.bundles.last().expect("a catalog has a release");
-    let unit = include_str!("../../../../systemd/gatehouse-broker.service")
+    let mut unit = include_str!("../../../../systemd/gatehouse-broker.service")
         .replace("/usr/local/bin", directory);
+    if platform.has_etcd {
+        unit = unit.replace(
+            "\nExecStart=",
+            &format!(
+                "\nExecStartPre=+/bin/sh -c '{}'\nExecStart=",
+                quorum_check()
+            ),
+        );
+    }
     let read_at_start = |path: &str, text: &str| File {
         live: false,
         ..secret(path, text, BROKER_USER)
@@ -78,6 +88,29 @@ pub(super) fn component(platform: &Platform) -> Component {
         ),
         ..empty("broker")
     }
+}
+
+/// Kills the broker when its host loses etcd's quorum, because the operator may restore it on another host.
+pub(super) fn fence() -> Component {
+    let unit = format!(
+        "[Unit]\nDescription=Stop the Gatehouse broker while this host has no etcd quorum\n\n\
+         [Service]\nExecStart=/bin/sh -c 'while sleep 10; do {} || systemctl kill --signal=KILL {BROKER_UNIT}; done'\nRestart=always\n\n\
+         [Install]\nWantedBy=multi-user.target\n",
+        quorum_check()
+    );
+    Component {
+        files: vec![unit_file(FENCE_UNIT, unit)],
+        unit: Some(FENCE_UNIT),
+        ..empty("broker fence")
+    }
+}
+
+/// A linearizable read from the local member. The retries outlast its restart or an election.
+fn quorum_check() -> String {
+    let read = etcd::etcdctl(&["get", "fence"]).join(" ");
+    format!(
+        "(for _ in 1 2 3 4; do {read} && exit; sleep 5; done; echo this host has no etcd quorum; exit 1)"
+    )
 }
 
 fn config(platform: &Platform) -> Value {

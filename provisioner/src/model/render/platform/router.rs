@@ -100,6 +100,10 @@ fn store(platform: &Platform) -> Value {
             .map(|it| format!("https://{}", at(it.address, ETCD_CLIENT))),
     );
     endpoints.sort();
+    etcd_store(&endpoints)
+}
+
+fn etcd_store(endpoints: &[String]) -> Value {
     json!({"etcd": {
         "endpoints": endpoints,
         "ca": authority(Authority::Etcd),
@@ -109,8 +113,17 @@ fn store(platform: &Platform) -> Value {
 }
 
 pub(super) fn store_config(platform: &Platform) -> String {
+    config_with(&store(platform))
+}
+
+/// As [`STORE_CONFIG`](super::STORE_CONFIG), for another etcd that has the same certificates.
+pub(crate) fn etcd_config(endpoint: &str) -> String {
+    config_with(&etcd_store(&[endpoint.to_owned()]))
+}
+
+fn config_with(store: &Value) -> String {
     yaml::document(
-        &json!({"routes": [], "certificates": {"directory": "unused"}, "registry": {"store": store(platform)}}),
+        &json!({"routes": [], "certificates": {"directory": "unused"}, "registry": {"store": store}}),
     )
 }
 
