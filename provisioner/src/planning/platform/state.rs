@@ -150,14 +150,13 @@ fn check_hosts(view: &View<'_>, record: &Record) -> Result<()> {
     {
         bail!("{name} is still in `edge`: remove it there to abandon it");
     }
-    for old in view
-        .leaving
-        .iter()
-        .filter(|it| !view.abandoned.contains(&it.name))
-    {
+    for old in view.cluster.records.iter().flat_map(|it| &it.hosts) {
         ensure!(
-            view.spec.masters.iter().all(|it| it.address != old.address),
-            "the edge host at {} is named {1}, and cannot be renamed: restore that name, or use `--abandon {1}` if the host was reinstalled",
+            view.spec
+                .masters
+                .iter()
+                .all(|it| it.address != old.address || it.name == old.name),
+            "the edge host at {} is named {}, and cannot be renamed: restore that name",
             old.address,
             old.name
         );
