@@ -195,6 +195,11 @@ fn component(part: &Part, context: &Context<'_>) -> Component {
     }
 }
 
+/// A single host never gets a second master. While its pods keep the CPUs busy, leaders would lose their leases and restart.
+fn elects_leaders(context: &Context<'_>) -> bool {
+    context.role != Role::Single
+}
+
 /// A component without anything.
 pub(crate) fn empty(name: &'static str) -> Component {
     Component {

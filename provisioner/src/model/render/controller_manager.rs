@@ -25,7 +25,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         .flag("tls-private-key-file", format!("{STEM}.key"))
         .flag("client-ca-file", ca)
         .flag("profiling", false)
-        .flag("leader-elect", true)
+        .flag("leader-elect", super::elects_leaders(context))
         .flag("use-service-account-credentials", true)
         // flannel leases them.
         .flag("allocate-node-cidrs", false)

@@ -21,7 +21,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         .flag("tls-private-key-file", format!("{STEM}.key"))
         .flag("client-ca-file", ca)
         .flag("profiling", false)
-        .flag("leader-elect", true);
+        .flag("leader-elect", super::elects_leaders(context));
     Component {
         files: vec![
             item("kube-scheduler"),

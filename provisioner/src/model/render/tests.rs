@@ -122,6 +122,23 @@ fn texts(components: &[Component]) -> BTreeMap<&str, &str> {
 }
 
 #[test]
+fn a_single_host_elects_no_leaders() {
+    for (text, flag) in [
+        (SINGLE, "leader-elect=false"),
+        (CLUSTERED, "leader-elect=true"),
+    ] {
+        let (.., components) = Cluster::new(text, 36, None).hosts().remove(0);
+        assert_eq!(
+            texts(&components)
+                .values()
+                .filter(|it| it.contains(flag))
+                .count(),
+            2
+        );
+    }
+}
+
+#[test]
 fn each_role_has_its_parts() {
     let names = |text, role| -> Vec<&'static str> {
         let cluster = Cluster::new(text, 20, None);
