@@ -53,7 +53,8 @@ make_guest_image() {
         echo '/dev/vda1 / ext4 defaults 0 1' >guest/etc/fstab
         echo '127.0.0.1 localhost' >guest/etc/hosts
         # Neither CPU mitigations nor SSH over vsock are of use in emulation.
-        printf 'set root=hd0,msdos1\nlinux /vmlinuz root=/dev/vda1 ro console=ttyS0 quiet mitigations=off systemd.ssh_auto=no\ninitrd /initrd.img\nboot\n' >grub.cfg
+        # These options avoid what is slow in emulation, above all the HPET, which Go programs would read constantly.
+        printf 'set root=hd0,msdos1\nlinux /vmlinuz root=/dev/vda1 ro console=ttyS0 quiet mitigations=off tsc=reliable clocksource=tsc no5lvl clearcpuid=erms init_on_alloc=0 systemd.ssh_auto=no\ninitrd /initrd.img\nboot\n' >grub.cfg
         grub-mkimage --format i386-pc --prefix /boot --config grub.cfg --output core.img biosdisk part_msdos ext2 linux boot
         truncate --size 2049M disk
         echo 'start=2048, bootable' | sfdisk disk
