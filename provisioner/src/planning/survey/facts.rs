@@ -8,9 +8,6 @@ use anyhow::Result;
 use super::retry;
 use crate::host::site::Site;
 
-/// The timeout of a query that is retried on its own.
-const RETRY_SECONDS: u64 = 15;
-
 /// What hosts say, also those that are busy.
 pub(crate) fn ask(
     site: &Site<'_>,
@@ -20,7 +17,7 @@ pub(crate) fn ask(
     let answers = site.on_all(&hosts, |host| {
         let query = &queries[host];
         let mut facts = requested(site.facts(host, query.clone())?, query);
-        let ask = |line: &[String]| site.try_run(host, line.to_vec(), "", RETRY_SECONDS);
+        let ask = |line: &[String], seconds| site.try_run(host, line.to_vec(), "", seconds);
         let again = retry::failed(query, &facts, ask)?;
         facts.commands.extend(again);
         anyhow::Ok(facts)

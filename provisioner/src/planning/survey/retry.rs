@@ -5,7 +5,13 @@ use agent::facts::{CommandFact, Facts, Query};
 use agent::layout;
 use anyhow::Result;
 
-use crate::model::render::nodeguard;
+use crate::model::render::{admin, nodeguard};
+
+/// The timeout of a query that is retried on its own.
+const RETRY_SECONDS: u64 = 15;
+
+/// The request timeout for an API server that is ready but slow: its host is busy, or the list is long.
+const SLOW_SECONDS: u64 = 30;
 
 /// Who asks, and the unit that answers.
 const SERVERS: [(&str, &str); 2] = [
@@ -13,13 +19,14 @@ const SERVERS: [(&str, &str); 2] = [
     ("kubectl", "kube-apiserver.service"),
 ];
 
-/// New answers to the questions that have failed although their server runs, by name.
+/// New answers to the questions that have failed although their server runs, by name. `ask` gets a timeout in seconds.
 pub(super) fn failed(
     query: &Query,
     facts: &Facts,
-    mut ask: impl FnMut(&[String]) -> Result<CommandFact>,
+    mut ask: impl FnMut(&[String], u64) -> Result<CommandFact>,
 ) -> Result<Vec<(String, CommandFact)>> {
     let mut answers = Vec::new();
+    let ready = admin::kubectl(&["get", "--raw=/readyz", "--request-timeout=5s"]);
     for (client, unit) in SERVERS {
         if !facts.is_active(unit) {
             continue;
@@ -29,9 +36,21 @@ pub(super) fn failed(
             if line.first() != Some(&client) || facts.answer(name).is_some() {
                 continue;
             }
-            let answer = ask(line)?;
+            let mut answer = ask(line, RETRY_SECONDS)?;
+            if is_silent(&answer)
+                && client == ready[0]
+                && ask(&ready, SLOW_SECONDS)?.status == Some(0)
+            {
+                // The last of repeated flags applies.
+                let line = [
+                    line.as_slice(),
+                    &[format!("--request-timeout={SLOW_SECONDS}s")],
+                ]
+                .concat();
+                answer = ask(&line, SLOW_SECONDS + RETRY_SECONDS)?;
+            }
             // This server is more than busy, and every further question would be waited for in vain.
-            if answer.status != Some(0) && answer.stdout.is_empty() {
+            if is_silent(&answer) {
                 break;
             }
             answers.push((name.clone(), answer));
@@ -43,14 +62,17 @@ pub(super) fn failed(
         let (Some(program), Some(fact)) = (line.first(), facts.commands.get(name)) else {
             continue;
         };
-        let is_silent = fact.status != Some(0) && fact.stdout.is_empty();
         if program == "cat" && fact.status.is_none()
-            || *program == guard && is_silent && facts.is_active(nodeguard::UNIT)
+            || *program == guard && is_silent(fact) && facts.is_active(nodeguard::UNIT)
         {
-            answers.push((name.clone(), ask(line)?));
+            answers.push((name.clone(), ask(line, RETRY_SECONDS)?));
         }
     }
     Ok(answers)
+}
+
+fn is_silent(fact: &CommandFact) -> bool {
+    fact.status != Some(0) && fact.stdout.is_empty()
 }
 
 #[cfg(test)]
@@ -69,6 +91,10 @@ mod tests {
 
     /// What a master is asked again that has told nothing but its nodes, and how many answers that brings.
     fn asked(state: &str, answer: &CommandFact) -> (String, usize) {
+        asked_with(state, |_, _| answer.clone())
+    }
+
+    fn asked_with(state: &str, answer: impl Fn(&str, u64) -> CommandFact) -> (String, usize) {
         let (mut query, mut facts) = (Query::default(), Facts::default());
         for (client, name, status) in [
             ("etcdctl", "health", Some(1)),
@@ -90,9 +116,14 @@ mod tests {
             facts.units.insert(unit.to_owned(), fact);
         }
         let mut asked = Vec::new();
-        let answers = failed(&query, &facts, |line| {
-            asked.push(line[1].clone());
-            Ok(answer.clone())
+        let answers = failed(&query, &facts, |line, seconds| {
+            let text = line.join(" ");
+            asked.push(if text.contains("/readyz") {
+                "ready".to_owned()
+            } else {
+                line[1].clone()
+            });
+            Ok(answer(&text, seconds))
         });
         (asked.join(" "), answers.unwrap().len())
     }
@@ -109,7 +140,7 @@ mod tests {
                 .insert(name.into(), nodeguard::command(&["status"]));
             facts.commands.insert(name.into(), fact);
         }
-        let again = |facts: &Facts| failed(&query, facts, |_| Ok(ended(Some(0), "{}"))).unwrap();
+        let again = |facts: &Facts| failed(&query, facts, |_, _| Ok(ended(Some(0), "{}"))).unwrap();
         assert_eq!(again(&facts), []);
         facts.units.entry(nodeguard::UNIT.into()).or_default().state = "active".into();
         assert_eq!(again(&facts), [("slow".into(), ended(Some(0), "{}"))]);
@@ -132,7 +163,7 @@ mod tests {
                 .insert("hosts".to_owned(), vec!["cat".to_owned()]);
             facts.commands.insert("hosts".to_owned(), ended(status, ""));
             assert_eq!(
-                failed(&query, &facts, |_| Ok(ended(Some(0), "{}")))
+                failed(&query, &facts, |_, _| Ok(ended(Some(0), "{}")))
                     .unwrap()
                     .len(),
                 retries
@@ -141,9 +172,23 @@ mod tests {
     }
 
     #[test]
+    fn an_api_server_that_is_ready_but_slow_gets_more_time() {
+        let slow = |line: &str, seconds| {
+            let responds =
+                line.contains("/readyz") || line.ends_with("--request-timeout=30s") && seconds > 30;
+            ended(responds.then_some(0), "")
+        };
+        let asked = "health budgets ready budgets claims ready claims";
+        assert_eq!(asked_with("active", slow), (asked.to_owned(), 2));
+    }
+
+    #[test]
     fn a_silent_server_is_waited_for_once_and_a_stopped_one_not_at_all() {
         let silence = ended(None, "");
-        assert_eq!(asked("active", &silence), ("health budgets".to_owned(), 0));
+        assert_eq!(
+            asked("active", &silence),
+            ("health budgets ready".to_owned(), 0)
+        );
         assert_eq!(asked("inactive", &silence), (String::new(), 0));
     }
 }
