@@ -280,6 +280,15 @@ pub struct Waiting {
     pub until: Option<Seconds>,
 }
 
+impl Fleet {
+    /// The latest rollout of each subject.
+    pub fn into_rollouts(self) -> impl Iterator<Item = FleetUpgrade> {
+        [self.upgrade, self.reconfiguration, self.maintenance]
+            .into_iter()
+            .flatten()
+    }
+}
+
 impl Summary {
     /// Every value of [`Summary::state`].
     pub const STATES: [&str; 7] = [

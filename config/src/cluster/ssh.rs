@@ -1,6 +1,6 @@
 //! `ssh:` in `cluster.yaml`, for one host and for all of them.
 
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 
@@ -34,6 +34,12 @@ pub struct Ssh {
 }
 
 impl Ssh {
+    /// Where ssh connects for the host at `address`.
+    #[must_use]
+    pub fn address_or(&self, address: IpAddr) -> String {
+        self.address.clone().unwrap_or_else(|| address.to_string())
+    }
+
     /// User, host and port of `ann@bastion:2200`.
     #[must_use]
     pub fn split_bastion(bastion: &str) -> (Option<&str>, &str, Option<&str>) {

@@ -138,11 +138,11 @@ impl ChangeArgs {
 
 impl PlatformArgs {
     fn open(&self, yes: bool) -> Result<(WantedPlatform, Environment<'static>)> {
-        read_as(&self.file, PlatformSpec::parse)?;
+        let spec = read_as(&self.file, PlatformSpec::parse)?;
         let lint = Lint::of::<PlatformSpec>(&self.file);
         ensure!(lint.files.is_empty(), "{}", lint.files.join("\n"));
         output::warn(&lint.values);
-        let wanted = WantedPlatform::read(&self.file)?;
+        let wanted = WantedPlatform::new(spec)?;
         let mut environment = SpecArgs {
             file: self.file.clone(),
             ssh_config: self.ssh_config.clone(),

@@ -53,17 +53,15 @@ pub(crate) struct Found {
 }
 
 impl WantedPlatform {
-    /// Reads the file, the files that it names, and the bundles' manifests.
+    /// Reads the files that `spec` names, and the bundles' manifests.
     ///
     /// # Errors
-    /// Everything that is wrong with the file, or the first other file that cannot be used.
-    pub fn read(file: &Path) -> Result<Self, Error> {
-        read_as(file, PlatformSpec::parse)
-            .and_then(Self::new)
-            .map_err(Error::invalid)
+    /// The first file that cannot be used.
+    pub fn new(spec: PlatformSpec) -> Result<Self, Error> {
+        Self::read(spec).map_err(Error::invalid)
     }
 
-    fn new(spec: PlatformSpec) -> Result<Self> {
+    fn read(spec: PlatformSpec) -> Result<Self> {
         let (mut files, mut bundles, catalog) = (BTreeMap::new(), Vec::new(), &spec.catalog.value);
         spec.uploads()
             .try_for_each(|it| read_upload(&it.from, &it.to, 0, &mut files))?;

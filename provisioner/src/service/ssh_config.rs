@@ -17,11 +17,7 @@ pub(super) fn write<'a>(
     let (mut config, mut keys) = (String::new(), String::new());
     for host in hosts {
         let Some(key) = &host.host_key else { continue };
-        let address = host
-            .ssh
-            .address
-            .clone()
-            .unwrap_or_else(|| host.address.to_string());
+        let address = host.ssh.address_or(host.address);
         // With an alias, ssh looks the key up under that name, whatever the port and `HostName` are.
         let _ = write!(
             config,

@@ -138,7 +138,7 @@ pub(crate) fn explain(spec: &ClusterSpec, broken: &[Broken]) -> Vec<String> {
             "UDP {} is probably blocked between {pairs}: allow it in every firewall, or set `networks.vxlan_port`. If it is \
              open, check that the hosts' own firewalls forward {}, and flanneld's log. With WireGuard, the port is {}",
             spec.networks.vxlan_port,
- spec.networks.pods,
+            spec.networks.pods,
             wireguard::PORT
         ),
         NetworkBackend::HostGw => format!(

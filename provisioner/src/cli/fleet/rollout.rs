@@ -72,14 +72,12 @@ fn wait(client: &Client, started: &FleetUpgrade) -> Result<u8> {
         let fleet = client
             .fleet()
             .with_context(|| format!("cannot follow the {noun}, which is not cancelled"))?;
-        let mut rollouts = fleet
-            .upgrade
-            .into_iter()
-            .chain(fleet.reconfiguration)
-            .chain(fleet.maintenance);
-        let rollout = rollouts.find(|it| it.id == started.id).with_context(|| {
-            format!("another {noun} has replaced this one: see `provisioner fleet status`")
-        })?;
+        let rollout = fleet
+            .into_rollouts()
+            .find(|it| it.id == started.id)
+            .with_context(|| {
+                format!("another {noun} has replaced this one: see `provisioner fleet status`")
+            })?;
         if rollout.state != FleetUpgradeState::Running {
             output::print(&text::upgrade(&rollout))?;
             return Ok(code(rollout.state == FleetUpgradeState::Done));

@@ -57,8 +57,7 @@ pub(super) fn piped(mut command: Command) -> Command {
 impl Route {
     pub(super) fn new(host: &Host, config: Option<&Path>) -> Self {
         let text = |it: &Path| it.to_string_lossy().into_owned();
-        let address = host.ssh.address.clone();
-        let address = address.unwrap_or_else(|| host.address.to_string());
+        let address = host.ssh.address_or(host.address);
         let settings = settings(&address, host.ssh.user.as_deref(), config).unwrap_or_default();
         let setting = |prefix| settings.lines().find_map(|it| it.strip_prefix(prefix));
         let user = host
@@ -226,7 +225,7 @@ impl Route {
 
 /// Whether ssh would find no key for a host in its `known_hosts` files. The host is not contacted.
 pub(crate) fn is_key_unknown(address: IpAddr, ssh: &Ssh, config: Option<&Path>) -> bool {
-    let address = ssh.address.clone().unwrap_or_else(|| address.to_string());
+    let address = ssh.address_or(address);
     let settings = settings(&address, ssh.user.as_deref(), config).unwrap_or_default();
     let setting = |prefix| settings.lines().find_map(|it| it.strip_prefix(prefix));
     let (Some(host), None) = (setting("hostname "), setting("knownhostscommand ")) else {

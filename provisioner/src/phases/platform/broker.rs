@@ -123,8 +123,7 @@ pub(crate) fn wait_for_rollouts(site: &Site<'_>, host: &str) -> Result<()> {
             // A broker that is down changes nothing.
             let rollouts = report(site, host)
                 .into_iter()
-                .flat_map(|it| [it.upgrade, it.reconfiguration, it.maintenance])
-                .flatten();
+                .flat_map(Fleet::into_rollouts);
             let running = rollouts.filter(|it| it.state == FleetUpgradeState::Running);
             Ok(running
                 .flat_map(|it| {

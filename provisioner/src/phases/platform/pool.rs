@@ -56,17 +56,10 @@ pub(super) fn to_enrol(spec: &PlatformSpec, broker: &Facts) -> Vec<Host> {
         .collect()
 }
 
-fn ssh_address(host: &Host) -> String {
-    host.ssh
-        .address
-        .clone()
-        .unwrap_or_else(|| host.address.to_string())
-}
-
 fn known_as(host: &Host) -> String {
     match host.ssh.port {
-        None | Some(22) => ssh_address(host),
-        Some(port) => format!("[{}]:{port}", ssh_address(host)),
+        None | Some(22) => host.ssh.address_or(host.address),
+        Some(port) => format!("[{}]:{port}", host.ssh.address_or(host.address)),
     }
 }
 
@@ -83,7 +76,10 @@ pub(super) fn enrol(site: &Site<'_>, broker: &str, host: &Host) -> Result<()> {
         if uses_own_key { public_key.trim() } else { "" },
     )?;
     let entries = String::from_iter(keys.iter().map(|it| format!("{} {it}\n", known_as(host))));
-    let (port, address) = (host.ssh.port.unwrap_or(22).to_string(), ssh_address(host));
+    let (port, address) = (
+        host.ssh.port.unwrap_or(22).to_string(),
+        host.ssh.address_or(host.address),
+    );
     let mut line = vec![
         "runuser",
         "-u",
