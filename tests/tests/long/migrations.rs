@@ -1,5 +1,5 @@
-//! A cluster of the last release without isolation gets default deny, mutual TLS and WireGuard under traffic, and lives on. Needs
-//! root.
+//! A cluster of the last release without isolation gets default deny, mutual TLS, WireGuard and NetworkPolicies under traffic,
+//! and lives on. Needs root.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -74,6 +74,14 @@ fn migrate(site: &mut Site, person: &Person) {
         "networks: {wireguard: true}\n",
     );
     assert!(!are_requests_readable(site, person));
+
+    assert!(run(site, "status", 0).contains("NetworkPolicies are not enforced"));
+    apply_without_loss(
+        site,
+        person,
+        "enforce-policies",
+        "networks: {policies: true}\n",
+    );
     let status = run(site, "status", 0);
     assert!(!status.contains("notice"), "{status}");
 }
