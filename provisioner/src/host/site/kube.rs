@@ -332,12 +332,7 @@ exit 1"#;
 
     /// Checks that a GET of this path succeeds within 3 seconds.
     pub(crate) fn probe(self, path: &str) -> Result<()> {
-        self.run_line(
-            &kubectl(&["get", "--request-timeout=3s", "--raw", path]),
-            "",
-            10,
-        )
-        .map(drop)
+        self.run_line(&admin::probe(path, 3), "", 10).map(drop)
     }
 
     /// The API server's version, if it responds.

@@ -31,6 +31,13 @@ pub fn kubectl(arguments: &[&str]) -> Vec<String> {
     line
 }
 
+/// A command that succeeds if a GET of this path does within the timeout.
+#[must_use]
+pub fn probe(path: &str, seconds: u64) -> Vec<String> {
+    let timeout = format!("--request-timeout={seconds}s");
+    kubectl(&["get", &timeout, "--raw", path])
+}
+
 /// Arguments of kubectl that print the cluster's CA bundle from the master's disk; [`cluster_ca`] reads the output.
 pub const CLUSTER_CA: [&str; 4] = [
     "config",

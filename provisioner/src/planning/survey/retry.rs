@@ -26,29 +26,32 @@ pub(super) fn failed(
     mut ask: impl FnMut(&[String], u64) -> Result<CommandFact>,
 ) -> Result<Vec<(String, CommandFact)>> {
     let mut answers = Vec::new();
-    let ready = admin::kubectl(&["get", "--raw=/readyz", "--request-timeout=5s"]);
+    let ready = admin::probe("/readyz", 5);
     for (client, unit) in SERVERS {
         if !facts.is_active(unit) {
             continue;
         }
         let client = layout::program(client);
+        let mut slow = false;
         for (name, line) in &query.commands {
             if line.first() != Some(&client) || facts.answer(name).is_some() {
                 continue;
             }
-            let mut answer = ask(line, RETRY_SECONDS)?;
-            if is_silent(&answer)
-                && client == ready[0]
-                && ask(&ready, SLOW_SECONDS)?.status == Some(0)
-            {
-                // The last of repeated flags applies.
-                let line = [
-                    line.as_slice(),
-                    &[format!("--request-timeout={SLOW_SECONDS}s")],
-                ]
-                .concat();
-                answer = ask(&line, SLOW_SECONDS + RETRY_SECONDS)?;
-            }
+            let answer = loop {
+                if slow {
+                    // The last of repeated flags applies.
+                    let timeout = format!("--request-timeout={SLOW_SECONDS}s");
+                    let line = [line.as_slice(), &[timeout]].concat();
+                    break ask(&line, SLOW_SECONDS + RETRY_SECONDS)?;
+                }
+                let answer = ask(line, RETRY_SECONDS)?;
+                slow = is_silent(&answer)
+                    && client == ready[0]
+                    && ask(&ready, SLOW_SECONDS)?.status == Some(0);
+                if !slow {
+                    break answer;
+                }
+            };
             // This server is more than busy, and every further question would be waited for in vain.
             if is_silent(&answer) {
                 break;
@@ -178,7 +181,7 @@ mod tests {
                 line.contains("/readyz") || line.ends_with("--request-timeout=30s") && seconds > 30;
             ended(responds.then_some(0), "")
         };
-        let asked = "health budgets ready budgets claims ready claims";
+        let asked = "health budgets ready budgets claims";
         assert_eq!(asked_with("active", slow), (asked.to_owned(), 2));
     }
 
