@@ -328,7 +328,7 @@ mod tests {
             b"no backup".to_vec(),
             whole[..200].to_vec(),
             whole[..whole.len() / 2].to_vec(),
-            [&whole[..150_000], &[1], &whole[150_001..]].concat(),
+            [&whole[..150_000], &[!whole[150_000]], &whole[150_001..]].concat(),
         ] {
             fs::write(&file, damaged).unwrap();
             read(&file, &identity, sum).unwrap_err();
