@@ -66,6 +66,8 @@ impl PodNetwork {
             socket.bind_device(Some(device.as_bytes()))?;
             sockets.push(socket);
         }
+        node.wait_for_links()?;
+        others.wait_for_links()?;
         Ok(Self {
             node,
             sockets,

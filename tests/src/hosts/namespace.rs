@@ -16,6 +16,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::tool::Tool;
+use crate::wait;
 
 /// A network namespace; clones share it.
 #[derive(Clone, Debug)]
@@ -94,6 +95,23 @@ impl Namespace {
             std::process::id(),
             self.handle.as_raw_fd()
         )
+    }
+
+    /// Waits until every connected veth device can transmit. Call it at both ends of a new link.
+    ///
+    /// The kernel activates a device on a work queue after `ip link set up` has returned, and drops its packets until then.
+    ///
+    /// # Errors
+    /// If `ip` fails, or on timeout.
+    pub fn wait_for_links(&self) -> Result<()> {
+        let pending = |link: &str| link.contains("LOWER_UP") && !link.contains(" state UP ");
+        wait::until("veth devices to come up", wait::PATIENCE, || {
+            let ip = Tool::new("ip").args(["-oneline", "link", "show", "type", "veth"]);
+            match ip.namespace(Some(self)).succeed() {
+                Ok(links) if links.lines().any(pending) => None,
+                result => Some(result.map(drop)),
+            }
+        })?
     }
 
     pub(crate) fn ip(&self, arguments: &[&str]) -> Result<()> {
@@ -178,6 +196,11 @@ impl Host {
         Ok(dropped(&self.switch, &self.port, went)? + dropped(&self.namespace, "eth0", came)?)
     }
 
+    fn wait_for_link(&self) -> Result<()> {
+        self.switch.wait_for_links()?;
+        self.namespace.wait_for_links()
+    }
+
     fn plug_in(&self) -> Result<()> {
         let inside = self.namespace.path();
         let (port, mac) = (self.port.as_str(), self.mac.as_str());
@@ -234,6 +257,7 @@ impl Network {
             "nodad",
         ])?;
         namespace.ip(&["link", "set", "eth0", "up"])?;
+        host.wait_for_link()?;
         Ok(host)
     }
 
@@ -263,6 +287,7 @@ impl Network {
     /// # Errors
     /// If `ip` fails.
     pub fn plug(&self, host: &Host) -> Result<()> {
-        self.switch.ip(&["link", "set", &host.port, "up"])
+        self.switch.ip(&["link", "set", &host.port, "up"])?;
+        host.wait_for_link()
     }
 }

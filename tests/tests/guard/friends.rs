@@ -33,6 +33,9 @@ fn cable(from: &Host, to: &Host) {
     for host in [from, to] {
         ip(&host.namespace, "link set cable up");
     }
+    for host in [from, to] {
+        host.namespace.wait_for_links().unwrap();
+    }
 }
 
 #[test]

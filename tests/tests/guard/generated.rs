@@ -54,6 +54,8 @@ fn hosts() -> (Namespace, Namespace) {
         ip(&node, &format!("route add {range} dev {device} {via}"));
     }
     script(&node, WITNESS);
+    node.wait_for_links().unwrap();
+    outside.wait_for_links().unwrap();
     (node, outside)
 }
 

@@ -101,6 +101,8 @@ pub(crate) fn behind(host: &Host, device: &str, network: &str) -> Namespace {
     host.namespace
         .run(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1"))
         .unwrap();
+    host.namespace.wait_for_links().unwrap();
+    inner.wait_for_links().unwrap();
     inner
 }
 
@@ -122,4 +124,16 @@ pub(crate) fn assert_carries(mut from: &TcpStream, mut to: &TcpStream) {
     from.write_all(b"x").unwrap();
     to.set_read_timeout(Some(wait::PATIENCE)).unwrap();
     to.read_exact(&mut [0]).unwrap();
+}
+
+#[test]
+fn a_new_link_carries_its_first_packet() {
+    let mut network = Network::new().unwrap();
+    let host = network.host("host").unwrap();
+    for number in 0..30 {
+        let inner = behind(&host, &format!("link{number}"), &format!("172.20.{number}"));
+        assert!(reaches(&inner, "10.77.0.1:22"), "direct link {number}");
+        let other = network.host("other").unwrap();
+        assert!(reaches(&other.namespace, "10.77.0.1:22"), "port {number}");
+    }
 }

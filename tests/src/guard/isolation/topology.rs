@@ -67,6 +67,9 @@ impl Topology {
                 anyhow::Ok(())
             })?;
         }
+        for namespace in topology.hosts.values().chain([&switch]) {
+            namespace.wait_for_links()?;
+        }
         Ok(topology)
     }
 
