@@ -1,6 +1,7 @@
 //! Hosts: network namespaces, and Debians with a systemd of their own.
 
 pub mod faketime;
+pub mod line;
 pub mod machine;
 pub mod namespace;
 #[allow(unsafe_code)]

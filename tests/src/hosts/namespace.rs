@@ -158,8 +158,8 @@ pub struct Host {
     pub v6: IpAddr,
     /// Hardware address of its `eth0`: the card's own, and so the same after a reboot.
     pub mac: String,
-    port: String,
-    switch: Namespace,
+    pub(super) port: String,
+    pub(super) switch: Namespace,
 }
 
 impl Host {

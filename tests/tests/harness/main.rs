@@ -5,5 +5,6 @@
 mod clients;
 mod host_traces;
 mod leftovers;
+mod line;
 mod pods;
 mod real_hosts;
