@@ -65,7 +65,7 @@ default_tier() {
 # subject NAME: sets its needs, the crates whose unit tests belong to it, and the binaries that its end-to-end tests start.
 subject() {
     case $1 in
-        router) needs='edge keepalived:keepalived pebble:pebble' crates=router binaries=router ;;
+        router) needs='edge guard haproxy:haproxy keepalived:keepalived pebble:pebble' crates=router binaries='router nodeguard' ;;
         registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
         provisioner) needs='edge etcd hosts parts docker-registry:docker-registry' crates='sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
@@ -130,7 +130,8 @@ long_tier() {
             nft_floods | mutants) all="$all guard" ;;
             boots) all="$all guard hosts" ;;
             broker_kills) all="$all edge" ;;
-            pressure) all="$all edge pebble:pebble" ;;
+            pressure) all="$all edge guard pebble:pebble" ;;
+            mixes) all="$all edge guard haproxy:haproxy" ;;
             simulation) all="$all iproute2:ip" ;;
             registry_drills) all="$all edge etcd nftables:nft" ;;
             storm) all="$all edge etcd" ;;

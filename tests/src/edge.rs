@@ -1,6 +1,8 @@
 //! The files of an edge: `router.yaml`, certificates, route files; and a router that reads them.
 
 pub mod fleet;
+pub mod guarded;
+pub mod mixes;
 pub mod router;
 pub mod upgradable;
 
@@ -9,13 +11,15 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use crate::address::Claim;
 use crate::ca::{Ca, KeyKind};
 use crate::clients::http1::{Connection, TlsClient};
 use crate::edge::router::Router;
 use crate::folder::{self, Folder};
+use crate::guard::Guard;
+use crate::hosts::namespace::{Host, Namespace};
 use crate::process::Process;
 
 /// The name that [`Edge::with_backend`] routes.
@@ -44,6 +48,7 @@ pub struct Edge {
     pub workers: u32,
     /// More lines for the end of `router.yaml`.
     pub more: String,
+    namespace: Option<Namespace>,
     claim: Claim,
     folder: Folder,
 }
@@ -123,6 +128,7 @@ impl Edge {
             default_certificate: None,
             workers: 1,
             more: String::new(),
+            namespace: None,
             claim,
             folder,
         })
@@ -146,6 +152,23 @@ impl Edge {
             ),
         )?;
         Ok(edge)
+    }
+
+    /// Lets the router run on `host`, on ports 80 and 443.
+    pub fn move_to(&mut self, host: &Host) {
+        self.http = vec![(host.v4, 80).into()];
+        self.https = vec![(host.v4, 443).into()];
+        self.namespace = Some(host.namespace.clone());
+    }
+
+    /// Starts the node guard of the router's host.
+    ///
+    /// # Errors
+    /// Before [`Edge::move_to`], or if the guard does not start.
+    pub fn start_guard(&self) -> Result<Guard> {
+        let namespace = self.namespace.as_ref().context("the edge has no host")?;
+        let ports = [self.http[0].port(), self.https[0].port()];
+        guarded::start_guard(namespace, self.https[0].ip(), &ports)
     }
 
     /// An address of this edge's own, for backends.
@@ -249,8 +272,9 @@ impl Edge {
     fn start_command(&self, command: Command) -> Result<Router> {
         self.write_settings()?;
         let addresses: Vec<SocketAddr> = self.http.iter().chain(&self.https).copied().collect();
-        let process = Process::start("router", command, None, self.folder())?;
-        Router::of(process, None, &addresses, self.admin)
+        let namespace = self.namespace.as_ref();
+        let process = Process::start("router", command, namespace, self.folder())?;
+        Router::of(process, namespace, &addresses, self.admin)
     }
 
     /// A TLS connection for HTTP/1.1 to the HTTPS listener.

@@ -23,6 +23,7 @@ mod killed;
 mod library;
 mod maintenance;
 mod migrations;
+mod mixes;
 mod monitoring;
 mod mutants;
 mod mutual_tls;

@@ -23,6 +23,7 @@ mod keepalive;
 mod load_balancer;
 mod log_file;
 mod metrics;
+mod mixes;
 mod no_ipv6;
 mod passthrough;
 mod redirect;

@@ -1,0 +1,266 @@
+//! Plays the visitors of a mix. They never retry a request.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use http::{HeaderMap, Request, Response, header};
+use hyper::body::Incoming;
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use super::Failures;
+use super::endpoint::{INTACT, VERDICT};
+use super::model::{Exchange, Flow, Kind, Link, Mix, Protocol, SCRIPT, Visitor};
+use super::payload::{Outgoing, Payload};
+use super::stall::{Stall, StallingStream};
+use crate::ca::Ca;
+use crate::clients::http1::TlsClient;
+use crate::stopwatch::Stopwatch;
+
+pub(super) async fn run(mix: &Mix, proxy: SocketAddr, ca: &Ca) -> Failures {
+    let mut clients = JoinSet::new();
+    for visitor in &mix.visitors {
+        let alpn = if visitor.protocol == Protocol::Http1 {
+            "http/1.1"
+        } else {
+            "h2"
+        };
+        let client = Client {
+            proxy,
+            host: visitor.route.host(visitor.tenant),
+            tls: TlsClient::new(ca, &[alpn]).config().into(),
+            stall: Stall::new(),
+            hang_after: Duration::from_secs(if mix.link == Link::Throttled { 300 } else { 90 }),
+        };
+        clients.spawn(client.visit(visitor.clone()));
+    }
+    clients.join_all().await.into_iter().flatten().collect()
+}
+
+#[derive(Clone)]
+struct Client {
+    proxy: SocketAddr,
+    host: String,
+    tls: TlsConnector,
+    stall: Stall,
+    hang_after: Duration,
+}
+
+impl Client {
+    async fn visit(self, visitor: Visitor) -> Failures {
+        let results = match visitor.protocol {
+            Protocol::Http1 => self.visit_http1(&visitor).await,
+            Protocol::Http2 { stream_window } => self.visit_http2(&visitor, stream_window).await,
+        };
+        let failure = |(id, result): (u32, Result<()>)| Some((id, format!("{:#}", result.err()?)));
+        results.into_iter().filter_map(failure).collect()
+    }
+
+    async fn visit_http1(&self, visitor: &Visitor) -> Vec<(u32, Result<()>)> {
+        let (mut results, mut idle) = (Vec::new(), None);
+        for batch in &visitor.batches {
+            sleep(batch.pause_before).await;
+            self.stall.start(batch.stall);
+            for exchange in &batch.exchanges {
+                let work = self.exchange_http1(exchange, &mut idle);
+                results.push((exchange.id, self.unless_cancelled(exchange, work).await));
+            }
+        }
+        results
+    }
+
+    async fn exchange_http1(
+        &self,
+        exchange: &Exchange,
+        idle: &mut Option<http1::SendRequest<Outgoing>>,
+    ) -> Result<()> {
+        let mut sender = match idle.take() {
+            Some(sender) => sender,
+            None => {
+                let (sender, connection) = http1::handshake(self.connect().await?).await?;
+                tokio::spawn(connection.with_upgrades());
+                sender
+            }
+        };
+        sender.ready().await.context("reuse the connection")?;
+        let mut request = request(exchange, "")?;
+        request
+            .headers_mut()
+            .insert(header::HOST, self.host.parse()?);
+        let response = sender.send_request(request).await?;
+        let closes = response
+            .headers()
+            .get(header::CONNECTION)
+            .is_some_and(|it| it == "close");
+        verify(exchange, response).await?;
+        if !closes && !matches!(exchange.kind, Kind::Events | Kind::WebSocket) {
+            *idle = Some(sender);
+        }
+        Ok(())
+    }
+
+    async fn visit_http2(&self, visitor: &Visitor, stream_window: u32) -> Vec<(u32, Result<()>)> {
+        let sender = self.unless_hung(self.connect_http2(stream_window)).await;
+        let sender = sender.map_err(|error| format!("{error:#}"));
+        let mut results = Vec::new();
+        for batch in &visitor.batches {
+            sleep(batch.pause_before).await;
+            self.stall.start(batch.stall);
+            let mut streams = JoinSet::new();
+            for &exchange in &batch.exchanges {
+                let (client, sender) = (self.clone(), sender.clone());
+                streams.spawn(async move {
+                    let work = async {
+                        let mut sender = sender.map_err(anyhow::Error::msg)?;
+                        let request = request(&exchange, &format!("https://{}", client.host))?;
+                        verify(&exchange, sender.send_request(request).await?).await
+                    };
+                    (exchange.id, client.unless_cancelled(&exchange, work).await)
+                });
+            }
+            results.extend(streams.join_all().await);
+        }
+        results
+    }
+
+    async fn connect_http2(&self, stream_window: u32) -> Result<http2::SendRequest<Outgoing>> {
+        // Like Chromium, it has a large connection window and ignores late frames of cancelled streams.
+        let (sender, connection) = http2::Builder::new(TokioExecutor::new())
+            .initial_stream_window_size(stream_window)
+            .initial_connection_window_size(15 << 20)
+            .max_concurrent_reset_streams(usize::MAX)
+            .reset_stream_duration(self.hang_after)
+            .handshake(self.connect().await?)
+            .await?;
+        tokio::spawn(connection);
+        Ok(sender)
+    }
+
+    async fn connect(&self) -> Result<TokioIo<TlsStream<StallingStream>>> {
+        let tcp = TcpStream::connect(self.proxy).await.context("connect")?;
+        tcp.set_nodelay(true)?;
+        let stream = StallingStream {
+            tcp,
+            stall: self.stall.clone(),
+        };
+        let handshake = self.tls.connect(self.host.clone().try_into()?, stream);
+        Ok(TokioIo::new(handshake.await.context("TLS handshake")?))
+    }
+
+    /// An exchange that is cancelled must have been correct until then.
+    async fn unless_cancelled(
+        &self,
+        exchange: &Exchange,
+        work: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        match exchange.cancel_after {
+            Some(delay) => timeout(delay, work).await.unwrap_or(Ok(())),
+            None => self.unless_hung(work).await,
+        }
+    }
+
+    async fn unless_hung<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let (watch, limit) = (Stopwatch::start(), self.hang_after);
+        let deadline = async {
+            while let Some(left) = limit.checked_sub(watch.elapsed()) {
+                sleep(left).await;
+            }
+        };
+        tokio::select! {
+            result = work => result,
+            () = deadline => Err(anyhow!("not finished after {limit:?}")),
+        }
+    }
+}
+
+/// Builds the request, and starts to write its body.
+fn request(exchange: &Exchange, origin: &str) -> Result<Request<Outgoing>> {
+    let mut request = Request::get(format!("{origin}/{}", exchange.id))
+        .header(SCRIPT, serde_json::to_string(exchange)?)
+        .header(header::COOKIE, cookie(exchange));
+    if exchange.up.has_length {
+        request = request.header(header::CONTENT_LENGTH, exchange.up.bytes);
+    }
+    let upload = || {
+        let (sender, body) = Outgoing::channel();
+        let payload = Payload::new(exchange.id, exchange.up);
+        tokio::spawn(async move { payload.send(&sender).await });
+        body
+    };
+    let request = match exchange.kind {
+        Kind::Get | Kind::NotModified | Kind::Events => request.body(Outgoing::default()),
+        Kind::Head => request.method("HEAD").body(Outgoing::default()),
+        Kind::Post => request.method("POST").body(upload()),
+        Kind::Grpc => request
+            .method("POST")
+            .header(header::CONTENT_TYPE, "application/grpc")
+            .header(header::TE, "trailers")
+            .body(upload()),
+        Kind::WebSocket => request
+            .header(header::CONNECTION, "upgrade")
+            .header(header::UPGRADE, "websocket")
+            .header(header::SEC_WEBSOCKET_VERSION, 13)
+            .header(header::SEC_WEBSOCKET_KEY, "dGhlIHNhbXBsZSBub25jZQ==")
+            .body(Outgoing::default()),
+    };
+    Ok(request?)
+}
+
+fn cookie(exchange: &Exchange) -> String {
+    format!("id={}{}", exchange.id, "x".repeat(exchange.cookie_bytes))
+}
+
+async fn verify(exchange: &Exchange, response: Response<Incoming>) -> Result<()> {
+    let status = match exchange.kind {
+        Kind::WebSocket => 101,
+        Kind::NotModified => 304,
+        _ => 200,
+    };
+    ensure!(response.status() == status, "status {}", response.status());
+    let echoed = response.headers().get(header::SET_COOKIE);
+    ensure!(
+        echoed.is_some_and(|it| *it == cookie(exchange)),
+        "wrong cookie {echoed:?}"
+    );
+
+    let [up, down] = [exchange.up, exchange.down].map(|it| Payload::new(exchange.id, it));
+    match exchange.kind {
+        Kind::Head | Kind::NotModified => {
+            let empty = Payload::new(exchange.id, Flow::default());
+            empty.receive_to_end(response.into_body()).await?;
+        }
+        Kind::Get | Kind::Post => {
+            check_verdict(response.headers())?;
+            down.receive_to_end(response.into_body()).await?;
+        }
+        Kind::Events => down.receive(&mut response.into_body()).await?,
+        Kind::Grpc => {
+            let trailers = down.receive_to_end(response.into_body()).await?;
+            check_verdict(&trailers.context("no trailers")?)?;
+        }
+        Kind::WebSocket => {
+            let mut tunnel = TokioIo::new(hyper::upgrade::on(response).await?);
+            up.swap(down, &mut tunnel).await?;
+            let mut verdict = String::new();
+            tunnel
+                .read_to_string(&mut verdict)
+                .await
+                .context("read the end of the tunnel")?;
+            ensure!(verdict == INTACT, "the endpoint reports {verdict:?}");
+        }
+    }
+    Ok(())
+}
+
+fn check_verdict(fields: &HeaderMap) -> Result<()> {
+    let verdict = fields.get(VERDICT).context("no verdict")?;
+    ensure!(verdict == INTACT, "the endpoint reports {verdict:?}");
+    Ok(())
+}

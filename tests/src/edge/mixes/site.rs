@@ -1,0 +1,166 @@
+//! The hosts and lines around one proxy, and the configuration of both proxies.
+
+use std::fmt::Write as _;
+use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
+use super::endpoint::{Endpoint, PLAIN_PORT, TLS_PORT};
+use super::model::{Link, Mix, Route, TENANTS};
+use super::{Failures, client};
+use crate::ca::KeyKind;
+use crate::edge::Edge;
+use crate::edge::router::Router;
+use crate::guard::Guard;
+use crate::hosts::line::{Line, Shape};
+use crate::hosts::namespace::{Host, Network};
+use crate::process::Process;
+use crate::{folder, wait};
+
+const FAR_ENDPOINT: Shape = Shape::new(1_000_000, Duration::from_millis(10));
+
+pub(super) struct Site {
+    edge: Edge,
+    proxy: Host,
+    /// In the order of [`TENANTS`].
+    endpoints: [Endpoint; 2],
+    /// In the order of [`Link::ALL`].
+    visitors: Vec<Host>,
+    _lines: Vec<Line>,
+}
+
+impl Site {
+    pub(super) fn new() -> Result<Self> {
+        let (_, most_files) = getrlimit(Resource::RLIMIT_NOFILE)?;
+        setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files)?;
+        let mut network = Network::new()?;
+        let proxy = network.host("proxy")?;
+        let mut edge = Edge::new("mixes")?;
+        edge.move_to(&proxy);
+        // The defaults on an edge host with two cores and 4 GiB.
+        edge.workers = 2;
+        edge.more = "limits: {buffer_memory: 512MiB}\n".to_owned();
+        // On a busy machine, the test's own clients and endpoints would miss the short timeouts.
+        edge.more += "timeouts: {connect: 60s, handshake: 60s, request_head: 60s}\n";
+        let leaf = edge.ca.issue(&["*.example.org"], KeyKind::Ecdsa)?;
+        leaf.write(&edge.folder().join("certs"), "all")?;
+        folder::write(&edge.folder().join("ca.pem"), edge.ca.pem())?;
+
+        let (near, far) = (network.host("near")?, network.host("far")?);
+        let (mut lines, mut visitors) = (vec![Line::to(&far, FAR_ENDPOINT)?], Vec::new());
+        for link in Link::ALL {
+            let host = network.host("visitors")?;
+            if let Some(shape) = link.shape() {
+                lines.push(Line::to(&host, shape)?);
+            }
+            visitors.push(host);
+        }
+        Ok(Self {
+            edge,
+            proxy,
+            endpoints: [
+                Endpoint::start(&near, &leaf)?,
+                Endpoint::start(&far, &leaf)?,
+            ],
+            visitors,
+            _lines: lines,
+        })
+    }
+
+    pub(super) fn run(&self, mix: &Mix) -> Result<Failures> {
+        self.visitors[mix.link as usize].namespace.run(|| {
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?;
+            Ok(runtime.block_on(client::run(mix, self.edge.https[0], &self.edge.ca)))
+        })
+    }
+
+    pub(super) fn start_router(&self) -> Result<(Guard, Router)> {
+        let directory = self.edge.folder().display();
+        for (tenant, route, endpoint) in self.routes() {
+            let (name, host) = (route.name(), route.host(tenant));
+            let tls = format!("tls: {{server_name: {host}, ca: {directory}/ca.pem}}");
+            let options = match route {
+                Route::Http1 => "protocol: http1",
+                Route::Http1Tls => &tls,
+                Route::Http2 => "protocol: http2",
+                Route::Http2Tls => &format!("protocol: http2, {tls}"),
+                Route::Passthrough => "passthrough: true",
+            };
+            let text = format!(
+                "tenant: {tenant}\nupstreams: {{{name}: {{endpoints: ['{endpoint}'], {options}}}}}\n\
+                 routes: [{{host: {host}, upstream: {name}}}]\n"
+            );
+            self.edge.routes(&host, &text)?;
+        }
+        Ok((self.edge.start_guard()?, self.edge.start()?))
+    }
+
+    /// HAProxy has its defaults, and the router's timeouts.
+    pub(super) fn start_haproxy(&self) -> Result<Process> {
+        let (address, directory) = (self.edge.https[0], self.edge.folder());
+        let mut text = format!(
+            "\
+global
+    ssl-load-extra-del-ext
+defaults
+    mode http
+    timeout connect 60s
+    timeout client 60s
+    timeout server 1h
+    timeout tunnel 1h
+listen by-name
+    mode tcp
+    bind {address}
+    tcp-request inspect-delay 60s
+    tcp-request content accept if {{ req.ssl_hello_type 1 }}
+    use_backend %[req.ssl_sni] if {{ req.ssl_sni -m sub passthrough }}
+    server https abns@https
+frontend https
+    bind abns@https ssl crt certs/all.crt alpn h2,http/1.1
+    use_backend %[req.hdr(host)]
+"
+        );
+        for (tenant, route, endpoint) in self.routes() {
+            let host = route.host(tenant);
+            let options = match route {
+                Route::Http1 => "",
+                Route::Http1Tls => "ssl ca-file ca.pem",
+                Route::Http2 => "proto h2 ws h1",
+                Route::Http2Tls => "ssl ca-file ca.pem alpn h2 ws h1",
+                Route::Passthrough => "\n    mode tcp",
+            };
+            writeln!(
+                text,
+                "backend {host}\n    server endpoint {endpoint} {options}"
+            )?;
+        }
+        folder::write(&directory.join("haproxy.cfg"), text)?;
+        let mut command = Command::new("haproxy");
+        command
+            .args(["-db", "-f", "haproxy.cfg"])
+            .current_dir(directory);
+        let namespace = &self.proxy.namespace;
+        let process = Process::start("haproxy", command, Some(namespace), directory)?;
+        let listens = || namespace.run(|| TcpStream::connect(address).is_ok());
+        wait::until_true("HAProxy to listen", listens).with_context(|| process.log())?;
+        Ok(process)
+    }
+
+    fn routes(&self) -> impl Iterator<Item = (&'static str, Route, SocketAddr)> {
+        let tenants = TENANTS.into_iter().zip(&self.endpoints);
+        tenants.flat_map(|(tenant, endpoint)| {
+            Route::ALL.map(|route| {
+                let port = match route {
+                    Route::Http1 | Route::Http2 => PLAIN_PORT,
+                    _ => TLS_PORT,
+                };
+                (tenant, route, SocketAddr::new(endpoint.address, port))
+            })
+        })
+    }
+}
