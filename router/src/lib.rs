@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+pub(crate) mod tcp_info;
 pub(crate) mod traffic;
 
 pub mod limits;

@@ -13,13 +13,12 @@
 use std::io;
 use std::time::Duration;
 
-use nix::sys::socket::getsockopt;
-use nix::{getsockopt_impl, libc, sockopt_impl};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
 use super::connect::Wanted;
 use super::stream::Stream;
+use crate::tcp_info::TcpInfo;
 
 /// Shorter than that, a host that is only busy would be taken for one that is gone.
 const LEAST_PATIENCE: Duration = Duration::from_secs(1);
@@ -33,15 +32,6 @@ const PROBES: u32 = 3;
 
 /// Retransmissions that may be lost, one after the other: a single loss is no silence.
 const RETRANSMITS: u8 = 2;
-
-sockopt_impl!(
-    /// What the kernel knows of a connection.
-    TcpInfo,
-    GetOnly,
-    libc::IPPROTO_TCP,
-    libc::TCP_INFO,
-    libc::tcp_info
-);
 
 /// How long a host may leave what it was sent unacknowledged: as long as it may take to answer
 /// when it is connected to.
@@ -77,14 +67,14 @@ impl Stream {
     /// Whether the host has acknowledged nothing for so long, though it was sent something. A host
     /// whose window is closed acknowledges probes; nothing is under way to it.
     pub(crate) fn is_unacknowledged(&self, patience: Duration) -> bool {
-        getsockopt(self.tcp(), TcpInfo).is_ok_and(|info| is_unacknowledged(&info, patience))
+        TcpInfo::of(self.tcp()).is_some_and(|info| is_unacknowledged(&info, patience))
     }
 }
 
-fn is_unacknowledged(info: &libc::tcp_info, patience: Duration) -> bool {
-    info.tcpi_unacked > 0
-        && info.tcpi_retransmits >= RETRANSMITS
-        && u128::from(info.tcpi_last_ack_recv) >= patience.as_millis()
+fn is_unacknowledged(info: &TcpInfo, patience: Duration) -> bool {
+    info.unacked > 0
+        && info.retransmits >= RETRANSMITS
+        && u128::from(info.last_ack_recv) >= patience.as_millis()
 }
 
 #[cfg(test)]
@@ -100,15 +90,15 @@ mod tests {
         let tcp = TcpStream::connect(address).await.unwrap();
         watch(&tcp, Wanted::Http1, PATIENCE).unwrap();
         assert!(SockRef::from(&tcp).keepalive().unwrap());
-        let mut info = getsockopt(&tcp, TcpInfo).unwrap();
+        let mut info = TcpInfo::of(&tcp).unwrap();
         assert!(!is_unacknowledged(&info, Duration::ZERO));
         // A window that is closed: probes are acknowledged, and nothing is under way.
-        (info.tcpi_retransmits, info.tcpi_last_ack_recv) = (9, 60_000);
+        (info.retransmits, info.last_ack_recv) = (9, 60_000);
         assert!(!is_unacknowledged(&info, PATIENCE));
-        info.tcpi_unacked = 1;
+        info.unacked = 1;
         assert!(is_unacknowledged(&info, PATIENCE));
         for (retransmits, last_ack) in [(1, 60_000), (9, 999)] {
-            (info.tcpi_retransmits, info.tcpi_last_ack_recv) = (retransmits, last_ack);
+            (info.retransmits, info.last_ack_recv) = (retransmits, last_ack);
             assert!(!is_unacknowledged(&info, PATIENCE));
         }
     }

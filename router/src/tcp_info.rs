@@ -1,0 +1,64 @@
+//! What the kernel knows of a TCP connection.
+
+use std::os::fd::AsFd;
+
+use nix::sys::socket::getsockopt;
+use nix::{getsockopt_impl, libc, sockopt_impl};
+
+/// The start of `struct tcp_info`, as Linux 4.6 has it. libc's type grows with the newest kernel, and nix panics if
+/// the running kernel fills less of it.
+#[derive(Clone, Copy, Debug)]
+#[repr(C)]
+#[expect(unreachable_pub, reason = "nix's macro makes the option public")]
+pub struct TcpInfo {
+    _states: [u8; 2],
+    /// Timeouts in a row.
+    pub(crate) retransmits: u8,
+    _timers: [u8; 21],
+    /// Segments in flight.
+    pub(crate) unacked: u32,
+    _losses: [u32; 4],
+    /// Milliseconds ago.
+    pub(crate) last_data_sent: u32,
+    _times: [u32; 2],
+    /// Milliseconds ago.
+    pub(crate) last_ack_recv: u32,
+    _metrics: [u32; 15],
+    pub(crate) bytes_acked: u64,
+    _counters: [u32; 5],
+    /// Microseconds.
+    pub(crate) min_rtt: u32,
+}
+
+sockopt_impl!(
+    /// See tcp(7).
+    Info,
+    GetOnly,
+    libc::IPPROTO_TCP,
+    libc::TCP_INFO,
+    TcpInfo
+);
+
+impl TcpInfo {
+    pub(crate) fn of(socket: &impl AsFd) -> Option<Self> {
+        getsockopt(socket, Info).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::mem::offset_of;
+
+    use super::*;
+
+    #[test]
+    fn the_layout_is_the_kernels() {
+        macro_rules! same {
+            ($($ours:ident $theirs:ident),*) => {
+                $(assert_eq!(offset_of!(TcpInfo, $ours), offset_of!(libc::tcp_info, $theirs));)*
+            };
+        }
+        same!(retransmits tcpi_retransmits, unacked tcpi_unacked, last_data_sent tcpi_last_data_sent);
+        same!(last_ack_recv tcpi_last_ack_recv, bytes_acked tcpi_bytes_acked, min_rtt tcpi_min_rtt);
+    }
+}
