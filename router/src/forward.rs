@@ -1,38 +1,33 @@
 //! The request path: a client's request in, an endpoint's answer out.
 //!
-//! `h1` and `h2` read clients' requests, `stream` is one stream of the latter; `decide` says where it goes. Then four
-//! files carry a request and its answer, one for each pair of versions (`h1_to_h1` to `h2_to_h2`:
-//! client first), and `upgrade` what follows a switch of protocols. `http2_upstream` and `sending` are
-//! what the two towards HTTP/2 share.
+//! `h1` and `h2` read clients' requests, and `stream` is one stream of the latter. `decide` says where a request goes.
+//! `exchange` forwards it between two `adapters`, one for the client's protocol and one for the endpoint's.
 
 mod abandoned;
+mod adapters;
 mod attempts;
 mod batch;
 mod cdn;
 mod client;
 mod coalesce;
-mod deadline;
 mod decide;
 mod edits;
+mod exchange;
 mod failure;
-mod flow;
 pub(crate) mod h1;
-mod h1_to_h1;
-mod h1_to_h2;
 pub(crate) mod h2;
 mod h2_request;
-mod h2_to_h1;
-mod h2_to_h2;
-mod http2_upstream;
 mod ids;
 mod linger;
 mod log;
 pub(crate) mod passthrough;
+mod peer;
 pub(crate) mod policy;
 mod raw_paths;
 mod respond;
-mod sending;
+mod send_buffer;
 mod stream;
+mod transfer;
 mod upgrade;
 mod verdict;
 mod window;

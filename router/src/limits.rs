@@ -9,6 +9,7 @@ mod budget;
 pub(crate) mod buffers;
 pub(crate) mod clients;
 mod log_share;
+mod pressure;
 mod share;
 mod tenant;
 mod usage;
@@ -16,6 +17,7 @@ mod usage;
 pub(crate) use account::{Account, Accounts, Claim, Shared};
 pub use budget::Budget;
 pub(crate) use log_share::may_log;
+pub(crate) use pressure::Pressure;
 pub use share::{fair_order, is_within_share};
 pub use tenant::{Tenant, Tenants};
 pub(crate) use usage::Slots;
@@ -40,11 +42,13 @@ pub enum Limit {
     ConnectionShare,
     /// The tenant's share of a worker's requests in flight.
     RequestShare,
+    /// The tenant's share of `buffer_memory`.
+    BufferShare,
 }
 
 impl Limit {
     /// Every limit, in the order of declaration.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::TenantConnections,
         Self::TenantRequests,
         Self::TenantRate,
@@ -53,6 +57,7 @@ impl Limit {
         Self::UpstreamRate,
         Self::ConnectionShare,
         Self::RequestShare,
+        Self::BufferShare,
     ];
 
     /// Its name in logs and metrics.
@@ -66,6 +71,7 @@ impl Limit {
             Self::UpstreamRate => "upstream-rate-limit",
             Self::ConnectionShare => "tenant-connection-share",
             Self::RequestShare => "tenant-request-share",
+            Self::BufferShare => "tenant-buffer-share",
         }
     }
 

@@ -5,7 +5,6 @@
 //! at all slots (some 20,000 of them at ten ticks a second are 0.02 % of a core). A deadline fires
 //! up to two ticks late and never early.
 
-mod backlog;
 mod idle;
 
 use std::cell::{Cell, RefCell};
@@ -13,12 +12,17 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use crate::limits::Account;
-
 /// How often slots are looked at.
 pub(crate) const TICK: Duration = Duration::from_millis(100);
 
 const NEVER: u64 = u64::MAX;
+
+/// A duration in the unit of the workers' clocks.
+#[inline]
+pub(crate) const fn millis(duration: Duration) -> u64 {
+    let whole = duration.as_secs().saturating_mul(1000);
+    whole.saturating_add(duration.subsec_millis() as u64)
+}
 
 /// All deadlines of one worker.
 pub(crate) struct Timers {
@@ -40,8 +44,6 @@ struct Slots {
     free: Vec<usize>,
     /// Whether a connection may have become idle since the last search.
     has_new_idle: bool,
-    /// The sum over all entries.
-    backlog: usize,
 }
 
 struct Slot {
@@ -50,10 +52,6 @@ struct Slot {
     /// From when its connection may be closed to make room for another.
     idle_from: u64,
     evicted: bool,
-    /// Bytes that wait for a receiver.
-    backlog: usize,
-    /// Who pays for them, if the timer is a stream's.
-    account: Option<Rc<Account>>,
 }
 
 impl Slot {
@@ -62,8 +60,6 @@ impl Slot {
         waker: None,
         idle_from: NEVER,
         evicted: false,
-        backlog: 0,
-        account: None,
     };
 }
 
@@ -83,7 +79,7 @@ impl Timers {
 
     /// Milliseconds at which something that starts now and takes `after` is over.
     pub(crate) fn later(&self, after: Duration) -> u64 {
-        let after = u64::try_from(after.as_millis()).unwrap_or(NEVER);
+        let after = millis(after);
         // One tick more: `now` may be that much behind, and a deadline must not fire early.
         self.now
             .get()
@@ -138,7 +134,18 @@ impl Timers {
 impl Timer {
     /// Sets the deadline, in place of the one before.
     pub(crate) fn set(&self, after: Duration) {
-        let deadline = self.timers.later(after);
+        self.set_at(self.timers.later(after));
+    }
+
+    /// The worker's clock; see [`Timers::now`].
+    #[inline]
+    pub(crate) fn now(&self) -> u64 {
+        self.timers.now()
+    }
+
+    /// Sets the deadline to a time of that clock.
+    #[inline]
+    pub(crate) fn set_at(&self, deadline: u64) {
         self.timers.slots.borrow_mut().entries[self.key].deadline = deadline;
     }
 
@@ -170,7 +177,6 @@ impl Timer {
 impl Drop for Timer {
     fn drop(&mut self) {
         let mut slots = self.timers.slots.borrow_mut();
-        slots.backlog -= slots.entries[self.key].backlog;
         slots.entries[self.key] = Slot::UNSET;
         slots.free.push(self.key);
     }

@@ -71,16 +71,8 @@ pub(crate) fn status_class(status: u16) -> usize {
 impl Traffic {
     /// Counts a request. A passthrough connection has no latency.
     #[inline]
-    pub(crate) fn request(
-        &mut self,
-        status: u16,
-        latency: Option<Duration>,
-        received: u64,
-        sent: u64,
-    ) {
+    pub(crate) fn request(&mut self, status: u16, latency: Option<Duration>) {
         self.statuses[status_class(status)] += 1;
-        self.received += received;
-        self.sent += sent;
         if let Some(latency) = latency {
             let microseconds = latency.as_micros() as u64;
             self.durations[BOUNDS.partition_point(|it| *it < microseconds)] += 1;
@@ -179,8 +171,9 @@ mod tests {
     #[test]
     fn a_steady_rate_is_read_at_any_time_and_ends_with_the_traffic() {
         let (mut periods, mut second) = (Periods::default(), Traffic::default());
-        second.request(200, Some(Duration::from_millis(5)), 1, 2);
-        second.request(503, Some(Duration::from_millis(7)), 3, 4);
+        second.request(200, Some(Duration::from_millis(5)));
+        second.request(503, Some(Duration::from_millis(7)));
+        (second.received, second.sent) = (4, 6);
         assert_eq!(
             (second.durations, second.mean_latency()),
             ([1, 1, 0, 0, 0, 0, 0], Some(0.006))

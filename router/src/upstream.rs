@@ -17,7 +17,6 @@ mod upload;
 pub(crate) use admission::{Admitted, Gate};
 pub(crate) use blame::HostId;
 pub use endpoint::{Endpoint, Named, Retired, Upstream};
-pub(crate) use http2::Place;
 pub(crate) use pool::{
     Active, EndpointState, Http2Lease, Lease, NoEndpoint, Pools, Tried, Verdict,
 };

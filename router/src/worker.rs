@@ -6,6 +6,6 @@ mod connections;
 mod context;
 mod socket;
 
-pub(crate) use buffers::{Buffers, MOST_BYTES, READ_BYTES, skewed};
+pub(crate) use buffers::{Buffers, LARGE_BYTES, MOST_BYTES, READ_BYTES, skewed};
 pub(crate) use context::Worker;
 pub(crate) use socket::ClientSocket;

@@ -19,6 +19,21 @@ pub(crate) struct Attempts {
     unread: u8,
 }
 
+/// How far the request of a failed attempt got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reached {
+    /// The connection ended before the endpoint read it.
+    Nothing,
+    /// The endpoint refused it without processing it.
+    Refused,
+    /// The endpoint may have processed it.
+    Unknown,
+    /// Likewise, and only its stream was reset.
+    Reset,
+    /// A response had begun.
+    Response,
+}
+
 impl Attempts {
     /// A connection for the next attempt. The second one never rides on a pooled connection, and
     /// goes to another endpoint if there is one.
@@ -66,51 +81,20 @@ impl Attempts {
         Ok(())
     }
 
-    /// Whether a request whose attempt has failed may be sent once more: only if the connection
-    /// died without a byte of answer, nothing of the request is lost with it, and doing it twice
-    /// does what doing it once does (RFC 9110, section 9.2.2).
+    /// Whether a request whose connection died may be sent once more. `is_repeatable`: no response had begun, nothing of
+    /// the request is lost, and it is idempotent (RFC 9110, section 9.2.2).
     pub(crate) fn again(
         &mut self,
-        at: (&Pools, &Settings),
-        lease: &Lease,
-        failed: (&Failure, bool),
-        request: (bool, bool),
-    ) -> bool {
-        let again = self.again_after(at, &lease.endpoint, failed, request);
-        if again {
-            // It may have died because its endpoint did, and its siblings with it.
-            lease.endpoint.distrust_idle();
-        }
-        again
-    }
-
-    /// Likewise for a request that went by HTTP/2.
-    pub(crate) fn again_http2(
-        &mut self,
-        at: (&Pools, &Settings),
-        lease: &Http2Lease,
-        failure: &Failure,
-        request: (bool, bool),
-    ) -> bool {
-        let again = self.again_after(at, &lease.endpoint, (failure, false), request);
-        if again {
-            lease.endpoint.http2.distrust(&lease.place);
-        }
-        again
-    }
-
-    fn again_after(
-        &mut self,
-        (pools, settings): (&Pools, &Settings),
+        pools: &Pools,
+        settings: &Settings,
         endpoint: &Rc<EndpointState>,
-        (failure, heard): (&Failure, bool),
-        (bodyless, idempotent): (bool, bool),
+        failure: &Failure,
+        is_repeatable: bool,
     ) -> bool {
         if matches!(failure, Failure::UpstreamLost) {
             pools.lost(endpoint, settings.timeouts.endpoint_rest);
         }
-        let repeatable = failure.is_of_connection() && !heard && bodyless && idempotent;
-        if self.again || !repeatable {
+        if self.again || !is_repeatable || !failure.is_of_connection() {
             return false;
         }
         self.again = true;
@@ -118,14 +102,14 @@ impl Attempts {
         true
     }
 
-    /// Whether a request that the endpoint has not looked at may be sent anew; whatever its method,
-    /// since nothing was done. `refused`: the endpoint wants no more requests now, rather than none
-    /// on this connection.
-    pub(crate) fn anew(&mut self, lease: &Http2Lease, refused: bool) -> bool {
-        self.unread += 1;
-        if refused {
-            self.tried.add(&lease.endpoint);
+    /// Whether a request may be sent anew whatever its method, because the endpoint has not processed it.
+    pub(crate) fn anew(&mut self, endpoint: &EndpointState, reached: Reached) -> bool {
+        match reached {
+            Reached::Nothing => {}
+            Reached::Refused => self.tried.add(endpoint),
+            Reached::Unknown | Reached::Reset | Reached::Response => return false,
         }
+        self.unread += 1;
         self.unread <= MOST_UNREAD
     }
 }

@@ -11,22 +11,22 @@ use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 
 use crate::fairness;
-use crate::worker::{MOST_BYTES, READ_BYTES};
+use crate::worker::{ClientSocket, MOST_BYTES, READ_BYTES};
 
 /// The most ciphertext that waits for a client: one read of a body, and the head before it.
 const BATCH_BYTES: usize = MOST_BYTES + READ_BYTES;
 
 /// A TLS stream whose writes wait for a flush.
-pub(crate) struct Batched<IO>(TlsStream<IO>);
+pub(crate) struct Batched(TlsStream<ClientSocket>);
 
-impl<IO> Batched<IO> {
-    pub(crate) fn new(mut stream: TlsStream<IO>) -> Self {
+impl Batched {
+    pub(crate) fn new(mut stream: TlsStream<ClientSocket>) -> Self {
         stream.get_mut().1.set_buffer_limit(Some(BATCH_BYTES));
         Self(stream)
     }
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Batched<IO> {
+impl AsyncWrite for Batched {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -45,6 +45,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Batched<IO> {
             ready!(Pin::new(&mut self.0).poll_flush(cx))?;
             written = self.0.get_mut().1.writer().write_vectored(bufs)?;
         }
+        self.0.get_ref().0.count_encrypted(written);
         fairness::charge(written, cx);
         Poll::Ready(Ok(written))
     }
@@ -62,7 +63,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Batched<IO> {
     }
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Batched<IO> {
+impl AsyncRead for Batched {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -72,7 +73,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Batched<IO> {
     }
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncBufRead for Batched<IO> {
+impl AsyncBufRead for Batched {
     fn poll_fill_buf(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
         Pin::new(&mut self.get_mut().0).poll_fill_buf(cx)
     }

@@ -5,6 +5,7 @@ use std::io;
 use super::respond::Answer;
 use crate::http1::body::BodyFault;
 use crate::http1::response::Fault;
+use crate::limits::Limit;
 use crate::upstream;
 
 /// Whether an endpoint has closed before it read all that it was sent: then its kernel resets the
@@ -17,7 +18,7 @@ pub(crate) fn is_early_close(error: &io::Error) -> bool {
 }
 
 /// How an exchange failed. The endpoint's connection is of no more use then.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
     /// The client closed or reset its connection.
     ClientGone,
@@ -37,6 +38,10 @@ pub(crate) enum Failure {
     UpstreamBody(BodyFault),
     /// The endpoint did not answer, or did not take the request, in time.
     UpstreamStalled,
+    /// The transfer stalled while its tenant was out of buffer memory.
+    Reclaimed,
+    /// The router reset the client's connection to make room.
+    Evicted,
 }
 
 impl Failure {
@@ -58,6 +63,18 @@ impl Failure {
         matches!(self, Self::UpstreamGone | Self::UpstreamLost)
     }
 
+    /// Whether the endpoint caused it.
+    pub(crate) fn is_of_endpoint(&self) -> bool {
+        !matches!(
+            self,
+            Self::ClientGone
+                | Self::ClientBody(_)
+                | Self::ClientStalled
+                | Self::Reclaimed
+                | Self::Evicted
+        )
+    }
+
     /// What the client is told, if it has not been told anything yet.
     pub(crate) fn answer(&self) -> Answer {
         match self {
@@ -71,6 +88,8 @@ impl Failure {
             Self::UpstreamBody(fault) => Answer::new(502, fault.reason()),
             Self::UpstreamProtocol(reason) => Answer::new(502, reason),
             Self::UpstreamStalled => Answer::new(504, "upstream-stalled"),
+            Self::Reclaimed => Limit::BufferShare.into(),
+            Self::Evicted => Answer::new(503, "connection-evicted"),
         }
     }
 }

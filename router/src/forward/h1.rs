@@ -11,24 +11,19 @@ use http::Method;
 use http::request::Parts;
 use tokio::io::{AsyncBufRead, AsyncWrite, AsyncWriteExt};
 
-use super::attempts::Attempts;
+use super::adapters::{Http1Client, Http1Endpoint, Http2Endpoint, http2_endpoint};
 use super::client::Client;
 use super::decide::decide;
 use super::edits::Message;
-use super::failure::Failure;
-use super::flow::Announced;
-use super::h1_to_h1::{Exchange, Request, flows};
-use super::h1_to_h2::{FromHttp1, FromHttp1Error};
-use super::http2_upstream;
+use super::exchange::{Exchange, Failed};
 use super::linger::{SILENCE, linger};
 use super::log::Transaction;
+use super::peer::{Facts, Request};
 use super::policy::{self, RequestSettings};
 use super::respond::Answer;
-use super::upgrade::{self, allowed_upgrade};
-use super::verdict::verdict;
+use super::upgrade::allowed_upgrade;
 use crate::http1::FieldSlots;
-use crate::http1::body::BodyDecoder;
-use crate::http1::head::{Framing, RequestHead, Version, parse_request};
+use crate::http1::head::{RequestHead, Version, parse_request};
 use crate::http1::refusal::Refusal;
 use crate::http1::response::RequestKind;
 use crate::http1::rewrite;
@@ -58,10 +53,10 @@ struct Connection<C> {
 struct Plan {
     settings: RequestSettings,
     admitted: Admitted,
-    request: Request,
-    framing: Framing,
-    /// RFC 9110, section 9.2.2: sending it twice does what sending it once does.
-    idempotent: bool,
+    facts: Facts,
+    version: Version,
+    /// Whether the client may send another request afterwards.
+    persistent: bool,
     /// The head for an endpoint of HTTP/2; otherwise it lies in the connection.
     http2: Option<Box<Parts>>,
 }
@@ -147,9 +142,6 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
                 }
             };
             log.end(&self.worker);
-            if persistent.is_some() {
-                self.timer.set_blocked(false);
-            }
             match persistent {
                 Some(true) => {}
                 Some(false) => {
@@ -271,7 +263,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         let method = Method::from_bytes(request.method.as_bytes()).unwrap_or(Method::POST);
         // What switches protocols does so over HTTP/1.1, whatever the endpoint speaks otherwise.
         let http2 = if upstream.protocol == UpstreamProtocol::Http2 && upgrade.is_none() {
-            let mut parts = http2_upstream::head(
+            let mut parts = http2_endpoint::head(
                 method.clone(),
                 request.path,
                 request.end_to_end_fields(),
@@ -295,22 +287,17 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
             None
         };
         let plan = Plan {
-            request: Request {
-                version: request.version,
-                kind: match method {
-                    Method::HEAD => RequestKind::Head,
-                    _ => RequestKind::Other,
-                },
-                persistent: request.persistent,
-                upgrade: upgrade.is_some(),
+            facts: Facts {
+                may_switch: upgrade.is_some(),
+                ..Facts::new(&method, request.framing)
             },
-            framing: request.framing,
-            idempotent: method.is_idempotent(),
+            version: request.version,
+            persistent: request.persistent,
             admitted,
             settings,
             http2,
         };
-        self.head_only = plan.request.kind == RequestKind::Head;
+        self.head_only = plan.facts.kind == RequestKind::Head;
         let length = request.len;
         self.input.advance(length);
         Ok(Some(Next::Forward(plan)))
@@ -319,151 +306,38 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
     /// Forwards a request and its answer. `None`: the connection is of no more use.
     /// Otherwise the flag says whether it may carry another request.
     async fn forward(&mut self, plan: Plan, log: &mut Transaction) -> Option<bool> {
-        let worker = Rc::clone(&self.worker);
         let _serving = self.client.socket.serving();
-        let settings = &plan.settings;
-        let upstream = plan.admitted.upstream();
-        let draining = || worker.is_draining();
-        let bodyless = plan.framing.is_bodyless();
-        if let Some(parts) = &plan.http2 {
-            return Box::pin(self.forward_http2(&plan, parts, log)).await;
-        }
-        let mut attempts = Attempts::default();
-        loop {
-            let mut lease = match attempts
-                .lease(&worker.pools, plan.admitted.gate(), settings)
-                .await
-            {
-                Ok(lease) => lease,
-                Err(answer) => return Box::pin(self.fail(answer, bodyless, &plan, log)).await,
-            };
-            log.attempted(&worker, lease.address(), lease.reused);
-            let (mut request, response) = flows(
-                std::mem::take(&mut self.input),
-                [
-                    worker.buffers.take(),
-                    worker.buffers.take_large(),
-                    worker.buffers.take(),
-                ],
-            );
-            request.outbox.extend_from_slice(&self.head);
-            let announced = match plan.framing {
-                Framing::Chunked => Announced::Chunked,
-                Framing::None | Framing::Length(_) => Announced::Plain,
-            };
-            let decoder = BodyDecoder::request(plan.framing).limited(settings.body_limit());
-            request.begin(decoder, announced);
-            let mut exchange = Exchange::new(
-                (&mut self.io, &mut lease.stream),
-                (request, response),
-                plan.request,
-                &self.timer,
-                settings,
-                &draining,
-            );
-            exchange.edits = log.edits.as_deref();
-            let result = exchange.run().await;
-            let (status, heard) = (exchange.status, exchange.heard);
-            let (mut request, mut response) = exchange.into_flows();
-            self.input = std::mem::take(&mut request.inbox);
-            log.transferred(status, request.body_bytes, response.body_bytes);
-            let failure = result.as_ref().err().map(|it| settings.for_verdict(it));
-            let verdict = verdict(status, failure, lease.reused, || log.age());
-            worker
-                .pools
-                .report(upstream, &lease.active, log.host, verdict, settings);
-            match result {
-                Ok(end) if end.switched => {
-                    worker.buffers.give(request.outbox);
-                    worker.buffers.give(response.outbox);
-                    let left = (std::mem::take(&mut self.input), response.inbox);
-                    let tunnel = upgrade::tunnel(
-                        &mut self.io,
-                        lease,
-                        left,
-                        &self.timer,
-                        settings,
-                        &worker,
-                        log,
-                    );
-                    Box::pin(tunnel).await;
-                    return None;
-                }
-                Ok(end) => {
-                    worker.buffers.give(request.outbox);
-                    worker.buffers.give(response.outbox);
-                    worker.buffers.give(std::mem::take(&mut response.inbox));
-                    if end.upstream_persistent {
-                        worker.pools.put(lease, settings);
-                    }
-                    return Some(end.client_persistent);
-                }
-                Err(failure)
-                    if attempts.again(
-                        (&worker.pools, settings),
-                        &lease,
-                        (&failure, heard),
-                        (bodyless, plan.idempotent),
-                    ) =>
-                {
-                    log.retried(&worker);
-                }
-                Err(failure) => {
-                    log.failed(&failure);
-                    if status.is_some() || matches!(failure, Failure::ClientGone) {
-                        return None;
-                    }
-                    let answer = failure.answer();
-                    drop(lease);
-                    return Box::pin(self.fail(answer, bodyless, &plan, log)).await;
-                }
-            }
-        }
-    }
-
-    /// Forwards a request to an endpoint of HTTP/2; returns as [`Self::forward`] does.
-    async fn forward_http2(
-        &mut self,
-        plan: &Plan,
-        parts: &Parts,
-        log: &mut Transaction,
-    ) -> Option<bool> {
-        let worker = Rc::clone(&self.worker);
-        let exchange = FromHttp1 {
-            io: &mut self.io,
-            input: &mut self.input,
-            timer: &self.timer,
+        let request = Request {
+            worker: &self.worker,
+            client: &self.client,
+            gate: &Rc::clone(plan.admitted.gate()),
             settings: &plan.settings,
-            framing: plan.framing,
-            facts: plan.request,
+            timer: &self.timer,
+            facts: plan.facts,
         };
-        match exchange
-            .run(&worker, plan.admitted.gate(), parts, log)
-            .await
-        {
-            Ok(persistent) => Some(persistent),
-            Err(FromHttp1Error::Answer(answer)) => {
-                let bodyless = plan.framing.is_bodyless();
-                self.fail(answer, bodyless, plan, log).await
+        let input = std::mem::take(&mut self.input);
+        let mut client =
+            Http1Client::new(&request, &mut self.io, input, plan.version, plan.persistent);
+        let result = {
+            let mut exchange = Exchange::new(&request, &mut client, log);
+            match &plan.http2 {
+                Some(head) => Box::pin(exchange.run::<Http2Endpoint>(head, plan.admitted)).await,
+                None => {
+                    exchange
+                        .run::<Http1Endpoint<'_>>(&self.head, plan.admitted)
+                        .await
+                }
             }
-            Err(FromHttp1Error::Begun(failure)) => {
-                log.failed(&failure);
-                None
-            }
-        }
-    }
-
-    /// Answers a request that could not be forwarded.
-    async fn fail(
-        &mut self,
-        answer: Answer,
-        bodyless: bool,
-        plan: &Plan,
-        log: &mut Transaction,
-    ) -> Option<bool> {
-        let persistent = plan.request.persistent && plan.request.version == Version::Http11;
-        let close = !persistent || !bodyless || self.worker.is_draining();
-        let sent = self.answer(answer, close, log).await;
+        };
+        self.input = client.take_input();
+        let answer = match result {
+            Ok(()) => return Some(client.is_persistent()),
+            Err(Failed::Abort(_)) => return None,
+            Err(Failed::Answer(answer)) => answer,
+        };
+        let persistent = plan.persistent && plan.version == Version::Http11;
+        let close = !persistent || !plan.facts.framing.is_bodyless() || self.worker.is_draining();
+        let sent = Box::pin(self.answer(answer, close, log)).await;
         sent.then_some(!close)
     }
 

@@ -4,26 +4,29 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::ops::ControlFlow;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use h2::server::{Builder, Connection};
 use h2::{Ping, PingPong, Reason};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::task::coop;
 
 use super::abandoned::{Answered, Unended};
+use super::adapters::Http2Client;
 use super::client::Client;
 use super::coalesce::{Coalesced, Flusher, coalesce};
 use super::linger::linger;
 use super::log::Transaction;
 use super::raw_paths::{RawPaths, Replacing};
 use super::respond::Answer;
+use super::send_buffer::{Payload, SHARED_BYTES, SendBuffer};
 use super::stream;
 use super::window::{self, Next, Window};
 use crate::observe::access_log::RequestLine;
 use crate::observe::metrics::ClientProtocol;
 use crate::timers::Timer;
+use crate::upstream::Upload;
 use crate::worker::Worker;
 
 /// Bytes that a client may send on all of its streams together before we take them, beside what one
@@ -31,8 +34,6 @@ use crate::worker::Worker;
 const CONNECTION_WINDOW: u32 = 1024 * 1024;
 /// How long a window stays wide while there is no stream.
 const WIDE: Duration = Duration::from_secs(2);
-/// Bytes of one stream that h2 keeps for a client that does not take them.
-const SEND_BUFFER: usize = 64 * 1024;
 
 /// Serves one client until it leaves, idles too long, or the worker drains.
 pub(crate) async fn serve<C>(io: C, client: Client, worker: Rc<Worker>)
@@ -51,8 +52,8 @@ where
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_concurrent_streams(limits.h2_streams)
             .max_header_list_size(u32::try_from(limits.head_bytes).unwrap_or(u32::MAX))
-            .max_send_buffer_size(SEND_BUFFER);
-        let mut handshake = Box::pin(builder.handshake::<_, Bytes>(io));
+            .max_send_buffer_size(SHARED_BYTES);
+        let mut handshake = Box::pin(builder.handshake::<_, Payload>(io));
         let connect = async move {
             // The preface is answered before it has come, so its flush is ours, too.
             let connection = poll_fn(|cx| {
@@ -80,12 +81,12 @@ where
     let mut session = Session {
         connection,
         flusher,
+        buffer: SendBuffer::new(&client.socket),
         client: Rc::new(client),
         timer,
         idle,
         streams,
         window: Window::new(),
-        unflushed_streams: 0,
         ping: None,
         busy: true,
         marked_idle: true,
@@ -112,15 +113,14 @@ where
 
 /// One client connection.
 struct Session<C: AsyncRead + AsyncWrite + Unpin> {
-    connection: Connection<Coalesced<Replacing<Unended<C>>>, Bytes>,
+    connection: Connection<Coalesced<Replacing<Unended<C>>>, Payload>,
     flusher: Flusher<Replacing<Unended<C>>>,
     client: Rc<Client>,
     timer: Rc<Timer>,
     idle: Duration,
     streams: Rc<Streams>,
     window: Window,
-    /// Streams that have been open since the last complete flush. Each may have left data in h2.
-    unflushed_streams: usize,
+    buffer: Rc<SendBuffer>,
     /// Present once the window has asked for it.
     ping: Option<PingPong>,
     busy: bool,
@@ -171,13 +171,13 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
                 ControlFlow::Break(()) => {
                     // The last words (GOAWAY) have to leave as well.
                     if self.flusher.poll_flush(cx).is_ready() {
-                        self.timer.set_blocked(false);
                         return Poll::Ready(());
                     }
+                    self.buffer.is_congested.set(true);
                     if std::mem::take(&mut self.busy) {
                         self.timer.set(self.idle);
                     }
-                    return self.timer.poll_expired(cx);
+                    return self.poll_idle(cx);
                 }
             }
         }
@@ -210,7 +210,10 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
             self.timer.set(if wide { WIDE } else { self.idle });
         }
         self.busy = busy;
-        self.note_backlog(flushed.is_ready());
+        // A task that has used up its turn is pending too.
+        self.buffer
+            .is_congested
+            .set(flushed.is_pending() && coop::has_budget_remaining());
         if !busy && !self.marked_idle && flushed.is_ready() && !self.connection.has_streams() {
             self.marked_idle = true;
             self.timer.mark_idle();
@@ -218,6 +221,8 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
         if self.timer.poll_expired(cx).is_ready() {
             if self.window.is_wide() && self.set_window(window::USUAL) {
                 // Others may have what it was lent.
+            } else if self.poll_idle(cx).is_pending() {
+                return Poll::Pending;
             } else if self.leaving {
                 return Poll::Ready(());
             } else {
@@ -229,17 +234,15 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
         Poll::Pending
     }
 
-    /// Charges the connection for what h2 holds, which includes the last bytes of finished streams.
-    fn note_backlog(&mut self, is_flushed: bool) {
-        if is_flushed {
-            self.unflushed_streams = self.streams.open.get();
-            self.timer
-                .set_blocked(!self.busy && self.connection.has_streams());
-        } else {
-            let most = self.worker.settings().limits.h2_streams as usize;
-            self.timer
-                .set_backlog(self.unflushed_streams.clamp(1, most) * SEND_BUFFER);
+    /// Ready once the idle timeout has passed since the client last accepted response data.
+    fn poll_idle(&self, cx: &mut Context<'_>) -> Poll<()> {
+        ready!(self.timer.poll_expired(cx));
+        let left = self.idle.saturating_sub(self.buffer.idle_time());
+        if left.is_zero() || self.timer.is_evicted() {
+            return Poll::Ready(());
         }
+        self.timer.set(left);
+        self.timer.poll_expired(cx)
     }
 
     /// Takes one stream. False: there is none now. Break: the connection is over.
@@ -249,19 +252,23 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
                 if std::mem::take(&mut self.marked_idle) {
                     self.timer.mark_busy();
                 }
-                self.unflushed_streams += 1;
                 self.streams.paths.restore(&mut request);
                 let client = Rc::clone(&self.client);
                 let worker = Rc::clone(&self.worker);
                 self.streams.open.set(self.streams.open.get() + 1);
                 let open = Open(Rc::clone(&self.streams));
-                let taken = Rc::clone(&self.streams.taken);
-                let answered = self.streams.answered.clone();
+                let buffer = Rc::clone(&self.buffer);
+                let (parts, body) = request.into_parts();
                 tokio::task::spawn_local(async move {
-                    if stream::serve(request, (respond, answered), client, worker, taken).await {
-                        open.0.early.set(true);
+                    let streams = &open.0;
+                    let body = Upload::new(body, &streams.taken);
+                    let mut stream =
+                        Http2Client::new(&parts, body, respond, &buffer, &streams.answered);
+                    stream::serve(&parts, &mut stream, &client, &worker).await;
+                    if !stream.is_request_complete() {
+                        streams.early.set(true);
+                        stream.linger(&worker).await;
                     }
-                    drop(open);
                 });
                 ControlFlow::Continue(true)
             }

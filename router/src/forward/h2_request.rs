@@ -13,7 +13,6 @@ use crate::http1::host::HostPort;
 use crate::http1::rewrite::{self, Forwarding};
 use crate::http1::target::is_target;
 use crate::observe::access_log::RequestLine;
-use crate::upstream::Upload;
 
 /// The host a request is for: `:authority`, or Host where that is absent. Both must agree (RFC
 /// 9113, section 8.3.1).
@@ -59,7 +58,7 @@ fn sent_path(parts: &Parts) -> Option<&str> {
     }
 }
 
-pub(crate) fn framing(parts: &Parts, body: &Upload) -> Result<Framing, Answer> {
+pub(crate) fn framing(parts: &Parts, has_ended: bool) -> Result<Framing, Answer> {
     if let Some(expect) = parts.headers.get(EXPECT)
         && !expect.as_bytes().eq_ignore_ascii_case(b"100-continue")
     {
@@ -70,7 +69,7 @@ pub(crate) fn framing(parts: &Parts, body: &Upload) -> Result<Framing, Answer> {
     Ok(match length {
         // h2 resets a stream whose body is not as long as this says.
         Some(length) => Framing::Length(length),
-        None if body.is_end_stream() => Framing::None,
+        None if has_ended => Framing::None,
         None => Framing::Chunked,
     })
 }

@@ -29,6 +29,8 @@ pub(crate) struct Transaction {
     account: Option<Rc<Account>>,
     pub(crate) host: HostId,
     status: u16,
+    /// The time until the response head, which is the tenant's latency.
+    latency: Option<Duration>,
     reason: Option<&'static str>,
     request_bytes: u64,
     pub(super) response_bytes: u64,
@@ -45,6 +47,7 @@ impl Transaction {
             account: None,
             host: HostId::default(),
             status: 0,
+            latency: None,
             reason: None,
             request_bytes: 0,
             response_bytes: 0,
@@ -168,18 +171,27 @@ impl Transaction {
         }
     }
 
-    /// An attempt has ended, well or not: its answer's status if one was passed on, and the bytes
-    /// of both bodies.
-    pub(crate) fn transferred(&mut self, status: Option<u16>, request: u64, response: u64) {
-        self.status = status.unwrap_or(self.status);
+    /// The endpoint's final response head has been forwarded.
+    pub(crate) fn responded(&mut self, status: u16) {
+        self.status = status;
+        self.latency = Some(self.age());
+    }
+
+    /// Counts bytes of both bodies as they move.
+    pub(crate) fn transferred(&mut self, worker: &Worker, request: u64, response: u64) {
         self.request_bytes += request;
         self.response_bytes += response;
+        worker.metrics.bytes_from_clients.add(request);
+        worker.metrics.bytes_to_clients.add(response);
+        let mut traffic = self.account(worker).traffic.borrow_mut();
+        traffic.received += request;
+        traffic.sent += response;
     }
 
     /// An attempt has failed.
     pub(crate) fn failed(&mut self, failure: &Failure) {
         self.reason = Some(failure.answer().reason);
-        if self.status == 0 && matches!(failure, Failure::ClientGone) {
+        if self.status == 0 {
             self.status = failure.answer().status;
         }
     }
@@ -193,23 +205,17 @@ impl Transaction {
         }
         self.status = answer.status;
         self.reason = Some(answer.reason);
-        self.response_bytes += bytes as u64;
+        self.transferred(worker, 0, bytes as u64);
     }
 
     /// The answer is complete, or given up.
     pub(crate) fn end(mut self, worker: &Worker) {
         let duration = self.started.elapsed();
-        let metrics = &worker.metrics;
-        metrics.request(self.protocol, self.status, duration);
-        metrics.bytes_from_clients.add(self.request_bytes);
-        metrics.bytes_to_clients.add(self.response_bytes);
-        let latency = (self.protocol != ClientProtocol::Passthrough).then_some(duration);
-        self.account(worker).traffic.borrow_mut().request(
-            self.status,
-            latency,
-            self.request_bytes,
-            self.response_bytes,
-        );
+        worker.metrics.request(self.protocol, self.status, duration);
+        let has_latency = self.protocol != ClientProtocol::Passthrough;
+        let latency = has_latency.then_some(self.latency.unwrap_or(duration));
+        let traffic = &self.account(worker).traffic;
+        traffic.borrow_mut().request(self.status, latency);
         if let Some(mut record) = self.record.take() {
             record.status = self.status;
             record.reason = self.reason;

@@ -17,6 +17,7 @@ use super::failure::Failure;
 use super::log::Transaction;
 use super::policy::{self, RequestSettings};
 use super::respond::Answer;
+use super::transfer::Transfer;
 use super::verdict::verdict;
 use crate::http1::head::Framing;
 use crate::observe::metrics::ClientProtocol;
@@ -93,6 +94,7 @@ async fn forward(
         opening.splice(..0, proxy_protocol::write(Some(addresses)));
     }
     let (timer, _serving) = (client.tcp.timer(), client.tcp.serving());
+    let mut transfer = Transfer::new(&timer, admitted.gate(), settings.timeouts.connect);
     let mut attempts = Attempts::default();
     let (mut lease, reply) = loop {
         // Boxed: an open connection does not need the room.
@@ -108,9 +110,7 @@ async fn forward(
         match reply {
             Ok(reply) => break (lease, reply),
             // Until the endpoint has replied, the client cannot tell which one got its ClientHello.
-            Err(failure)
-                if attempts.again((pools, settings), &lease, (&failure, false), (true, true)) =>
-            {
+            Err(failure) if attempts.again(pools, settings, &lease.endpoint, &failure, true) => {
                 log.retried(worker);
             }
             Err(failure) => return Err(failure.answer()),
@@ -121,9 +121,22 @@ async fn forward(
         return Err(Answer::new(502, "upstream-tls-failed"));
     };
     worker.metrics.passthrough_open.increment();
-    let [up, down] = relay(&client.tcp, endpoint, reply, &timer, settings.timeouts()).await;
+    log.responded(RELAYED);
+    log.transferred(worker, hello_bytes, 0);
+    let count = |up, down| log.transferred(worker, up, down);
+    let ended = relay(
+        &client.tcp,
+        endpoint,
+        reply,
+        &mut transfer,
+        settings.timeouts(),
+        count,
+    )
+    .await;
     worker.metrics.passthrough_open.decrement();
-    log.transferred(Some(RELAYED), hello_bytes + up, down);
+    if let Err(failure @ Failure::Reclaimed) = ended {
+        log.failed(&failure);
+    }
     Ok(())
 }
 

@@ -351,39 +351,6 @@ impl BodyDecoder {
 
 const CHUNK: State = State::Size { size: 0, digits: 0 };
 
-/// Reads chunked coding from `input` and writes it again to `out` with the same chunks: sizes in
-/// lower-case hexadecimal, no extensions, no forbidden trailers. Returns how much was consumed:
-/// everything, unless the body ended before.
-///
-/// # Errors
-/// As [`BodyDecoder::decode`]; what was written to `out` before is then to be thrown away with the
-/// connection.
-pub fn relay_chunked(
-    decoder: &mut BodyDecoder,
-    input: &[u8],
-    out: &mut impl BufMut,
-) -> Result<usize, BodyFault> {
-    let mut at = 0;
-    loop {
-        let was_done = decoder.is_done();
-        let Decoded { consumed, event } = decoder.decode(&input[at..])?;
-        at += consumed;
-        match event {
-            Event::NeedMore => return Ok(at),
-            Event::ChunkStart(size) => write_chunk_head(size, out),
-            Event::Data(n) => out.put_slice(&input[at - n..at]),
-            Event::ChunkEnd => out.put_slice(b"\r\n"),
-            Event::Trailers => {}
-            Event::End => {
-                if !was_done {
-                    write_last_chunk(decoder.trailers(), out);
-                }
-                return Ok(at);
-            }
-        }
-    }
-}
-
 /// Writes the line before a chunk's data. The data and CRLF are to follow.
 ///
 /// `size` is not 0: that would end the body.

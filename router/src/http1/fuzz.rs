@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use bytes::BytesMut;
 use http::HeaderMap;
 
-use super::body::{BodyDecoder, BodyFault, Event, relay_chunked};
+use super::body::{BodyDecoder, BodyFault, Decoded, Event, write_chunk, write_last_chunk};
 use super::fields::FieldSlots;
 use super::head::{self, Framing, HeadLimits, Progress, RequestHead, parse_request};
 use super::names::{self, Name};
@@ -144,9 +144,34 @@ pub fn chunked_body(data: &[u8]) {
             assert_eq!(again.fault, None);
             assert_eq!(again.done, whole.done);
             assert_eq!(again.payload, whole.payload);
-            assert_eq!(again.chunks, whole.chunks);
+            assert!(!whole.done || again.chunks == whole.chunks);
             assert_eq!(again.trailers, whole.trailers);
             assert_eq!(again.consumed, out.len());
+        }
+    }
+}
+
+/// Decodes chunked coding and encodes it again, as an exchange does. Returns how much was consumed.
+pub(super) fn relay_chunked(
+    decoder: &mut BodyDecoder,
+    input: &[u8],
+    out: &mut Vec<u8>,
+) -> Result<usize, BodyFault> {
+    let mut at = 0;
+    loop {
+        let was_done = decoder.is_done();
+        let Decoded { consumed, event } = decoder.decode(&input[at..])?;
+        at += consumed;
+        match event {
+            Event::NeedMore => return Ok(at),
+            Event::Data(n) => write_chunk(&input[at - n..at], out),
+            Event::ChunkStart(_) | Event::ChunkEnd | Event::Trailers => {}
+            Event::End => {
+                if !was_done {
+                    write_last_chunk(decoder.trailers(), out);
+                }
+                return Ok(at);
+            }
         }
     }
 }

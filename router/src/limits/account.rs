@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 
+use super::pressure::{MemoryShare, Pressure};
 use super::{Tenant, is_within_share};
-use crate::traffic::Traffic;
+use crate::traffic::{Dropped, Traffic};
 
 /// A resource of a worker that tenants claim.
 #[derive(Clone, Copy, Debug)]
@@ -18,9 +19,11 @@ pub(crate) enum Shared {
     UploadCredit,
     /// Bytes of access log records that are not written yet.
     AccessLog,
+    /// Measured bytes that wait for slow receivers.
+    Buffers,
 }
 
-type Amounts = [Cell<usize>; 3];
+type Amounts = [Cell<usize>; 4];
 
 /// The accounts of one worker.
 #[derive(Default)]
@@ -36,6 +39,7 @@ pub(crate) struct Account {
     tenant: Option<Arc<Tenant>>,
     own: Amounts,
     all: Rc<Amounts>,
+    memory: Rc<Cell<MemoryShare>>,
     /// Since the last [`Accounts::sweep`].
     pub(crate) traffic: RefCell<Traffic>,
 }
@@ -57,10 +61,26 @@ impl Accounts {
             tenant: Some(Arc::clone(tenant)),
             own: Amounts::default(),
             all: Rc::clone(&self.anonymous.all),
+            memory: Rc::clone(&self.anonymous.memory),
             traffic: RefCell::default(),
         });
         tenants.insert(tenant.name().into(), Rc::clone(&account));
         account
+    }
+
+    /// Divides `capacity` bytes of buffer memory among the tenants. Returns how much is in use.
+    pub(crate) fn divide_memory(&self, capacity: usize) -> usize {
+        let used = self.anonymous.all[Shared::Buffers as usize].get();
+        let mut held = Vec::new();
+        if used > capacity / 2 {
+            let tenants = self.tenants.borrow();
+            let accounts = tenants.values().chain([&self.anonymous]);
+            held.extend(accounts.map(|it| it.holds(Shared::Buffers)));
+        }
+        self.anonymous
+            .memory
+            .set(MemoryShare::divide(capacity, held));
+        used
     }
 
     /// Publishes the traffic, and forgets the accounts that hold nothing.
@@ -88,6 +108,18 @@ impl Account {
     #[inline]
     pub(crate) fn holds(&self, resource: Shared) -> usize {
         self.own[resource as usize].get()
+    }
+
+    /// How short of buffer memory the tenant is.
+    pub(crate) fn pressure(&self) -> Pressure {
+        if self.is_alone() {
+            return Pressure::None;
+        }
+        self.memory.get().pressure(self.holds(Shared::Buffers))
+    }
+
+    pub(crate) fn count_drop(&self, what: Dropped) {
+        self.traffic.borrow_mut().count_drop(what);
     }
 
     /// Claims `amount` of a resource of size `capacity`, if that is within the tenant's share.

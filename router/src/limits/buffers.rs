@@ -4,9 +4,11 @@ use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use nix::sys::socket::getsockopt;
-use nix::{getsockopt_impl, libc, sockopt_impl};
+use nix::sys::socket::{getsockopt, setsockopt};
+use nix::{getsockopt_impl, libc, setsockopt_impl, sockopt_impl};
 use socket2::SockRef;
+
+use crate::tcp_info::TcpInfo;
 
 /// What the kernel accepts beyond what it can send now. Bytes in flight do not count, so this does not limit throughput.
 const UNSENT_BYTES: u32 = 128 << 10;
@@ -14,8 +16,9 @@ const UNSENT_BYTES: u32 = 128 << 10;
 /// The receive buffer for an endpoint; the kernel doubles it for its overhead.
 const RECEIVE_BYTES: usize = 128 << 10;
 
-/// What a transfer is charged while its receiver is behind: the endpoint's socket or HTTP/2 window, and the router's own buffers.
-pub(crate) const TRANSFER_BYTES: usize = 512 << 10;
+/// Both bounds while memory is short. A window below one segment stalls the sender, and loopback's segments have 64 KiB.
+const SHRUNK_UNSENT_BYTES: u32 = 16 << 10;
+const SHRUNK_WINDOW_BYTES: usize = 64 << 10;
 
 /// How long the kernel keeps a closed socket whose peer takes nothing.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,6 +33,32 @@ sockopt_impl!(
     libc::SO_MEMINFO,
     Counters
 );
+
+sockopt_impl!(
+    /// The largest window that a socket advertises; see tcp(7).
+    WindowClamp,
+    SetOnly,
+    libc::IPPROTO_TCP,
+    libc::TCP_WINDOW_CLAMP,
+    usize
+);
+
+/// Lets the peer send less ahead. Unlike a smaller buffer, this drops nothing that is in flight.
+pub(crate) fn shrink_window(socket: &impl AsFd) {
+    let _ = setsockopt(socket, WindowClamp, &SHRUNK_WINDOW_BYTES);
+}
+
+/// Lets the kernel accept less than [`limit_unsent`] does.
+pub(crate) fn shrink_unsent(socket: &impl AsFd) {
+    let _ = SockRef::from(socket).set_tcp_notsent_lowat(SHRUNK_UNSENT_BYTES);
+}
+
+/// How long ago the peer last accepted data. A closed window stops the sending, and a dead peer the acknowledgements.
+pub(crate) fn idle_time(socket: &impl AsFd) -> Option<Duration> {
+    let info = TcpInfo::of(socket)?;
+    let idle = info.last_data_sent.max(info.last_ack_recv);
+    Some(Duration::from_millis(idle.into()))
+}
 
 /// Connections inherit this from their listener.
 pub(crate) fn limit_unsent(socket: &impl AsFd) -> io::Result<()> {

@@ -49,7 +49,9 @@ pub struct Tenant {
     /// Open connections to its endpoints, idle ones included.
     pub(crate) sockets: AtomicUsize,
     rejected: [AtomicU64; Limit::ALL.len()],
+    slowed: [AtomicU64; Limit::ALL.len()],
     next_warning: AtomicU64,
+    next_slowed_warning: AtomicU64,
     tenants: Arc<AtomicUsize>,
 }
 
@@ -77,7 +79,9 @@ impl Tenants {
             traffic: Meter::default(),
             sockets: AtomicUsize::new(0),
             rejected: Default::default(),
+            slowed: Default::default(),
             next_warning: AtomicU64::new(0),
+            next_slowed_warning: AtomicU64::new(0),
             tenants: Arc::clone(&self.count),
         });
         state.policy.apply_to(&tenant);
@@ -162,6 +166,11 @@ impl Tenant {
         self.rejected[limit as usize].load(Relaxed)
     }
 
+    /// How many of its requests a limit has delayed or throttled.
+    pub fn slowed(&self, limit: Limit) -> u64 {
+        self.slowed[limit as usize].load(Relaxed)
+    }
+
     /// Whether there is no other tenant to leave room for.
     pub(crate) fn is_alone(&self) -> bool {
         self.tenants.load(Relaxed) == 1
@@ -170,16 +179,25 @@ impl Tenant {
     /// Counts a rejected request, and logs a warning at most once a minute.
     pub(crate) fn reject(&self, limit: Limit, upstream: &str, now_seconds: u64) {
         self.rejected[limit as usize].fetch_add(1, Relaxed);
-        let next = |due| (due <= now_seconds).then_some(now_seconds + WARNING_INTERVAL);
-        if self
-            .next_warning
-            .fetch_update(Relaxed, Relaxed, next)
-            .is_ok()
-        {
+        if is_due(&self.next_warning, now_seconds) {
             let (tenant, limit) = (self.name(), limit.reason());
             tracing::warn!(tenant, upstream, limit, "rejecting requests over a limit");
         }
     }
+
+    /// Likewise for a request that is delayed or throttled.
+    pub(crate) fn slow(&self, limit: Limit, upstream: &str, now_seconds: u64) {
+        self.slowed[limit as usize].fetch_add(1, Relaxed);
+        if is_due(&self.next_slowed_warning, now_seconds) {
+            let (tenant, limit) = (self.name(), limit.reason());
+            tracing::warn!(tenant, upstream, limit, "slowing requests at a limit");
+        }
+    }
+}
+
+fn is_due(next_warning: &AtomicU64, now_seconds: u64) -> bool {
+    let next = |due| (due <= now_seconds).then_some(now_seconds + WARNING_INTERVAL);
+    next_warning.fetch_update(Relaxed, Relaxed, next).is_ok()
 }
 
 impl Drop for Tenant {

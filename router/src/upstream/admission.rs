@@ -197,6 +197,13 @@ impl Gate {
         Ok(())
     }
 
+    /// Counts a request that a limit delays or throttles.
+    #[cold]
+    pub(crate) fn slow(&self, limit: Limit) {
+        let Upstream { owner, name, .. } = &*self.upstream;
+        owner.slow(limit, name, EPOCH.elapsed().as_secs());
+    }
+
     #[cold]
     fn reject(&self, limit: Limit) -> Limit {
         let Upstream { owner, name, .. } = &*self.upstream;

@@ -26,7 +26,7 @@ use super::endpoint::{Endpoint, Upstream};
 use super::http2::{Http2Pool, Place};
 use super::rest::Rest;
 use super::stream::Stream;
-use crate::limits::{Account, Budget, Limit};
+use crate::limits::{Account, Accounts, Budget, Limit};
 use crate::observe::metrics::{Connect, Shard};
 use crate::settings::Settings;
 use crate::timers::Timers;
@@ -130,6 +130,10 @@ impl Pools {
     /// Where requests for `upstream` are admitted.
     pub(crate) fn gate(&self, upstream: &Arc<Upstream>) -> Rc<Gate> {
         self.admission.gate(upstream)
+    }
+
+    pub(crate) fn accounts(&self) -> &Accounts {
+        &self.admission.accounts
     }
 
     /// The account of clients that have not named a tenant's host.
@@ -462,6 +466,12 @@ impl From<Limit> for NoEndpoint {
         Self {
             last: Some(limit.into()),
         }
+    }
+}
+
+impl Active {
+    pub(crate) fn endpoint(&self) -> &Rc<EndpointState> {
+        &self.state
     }
 }
 

@@ -12,6 +12,8 @@ const AHEAD_BYTES: usize = 64 * 1024;
 /// Reads ahead only after a read that filled its buffer, so short responses are not copied and an idle connection holds no memory.
 pub(crate) struct ReadAhead<IO> {
     pub(super) io: IO,
+    /// The size of a large read.
+    pub(super) limit: usize,
     ahead: BytesMut,
     expects_more: bool,
 }
@@ -20,9 +22,14 @@ impl<IO> ReadAhead<IO> {
     pub(super) fn new(io: IO) -> Self {
         Self {
             io,
+            limit: AHEAD_BYTES,
             ahead: BytesMut::new(),
             expects_more: false,
         }
+    }
+
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.ahead.capacity()
     }
 }
 
@@ -34,6 +41,7 @@ impl<IO: AsyncRead + Unpin> AsyncRead for ReadAhead<IO> {
     ) -> Poll<io::Result<()>> {
         let Self {
             io,
+            limit,
             ahead,
             expects_more,
         } = self.get_mut();
@@ -43,8 +51,8 @@ impl<IO: AsyncRead + Unpin> AsyncRead for ReadAhead<IO> {
                 *expects_more = buf.remaining() == 0;
                 return Poll::Ready(Ok(()));
             }
-            let mut read = BytesMut::with_capacity(AHEAD_BYTES);
-            *expects_more = ready!(pin!(io.read_buf(&mut read)).poll(cx))? == AHEAD_BYTES;
+            let mut read = BytesMut::with_capacity(*limit);
+            *expects_more = ready!(pin!(io.read_buf(&mut read)).poll(cx))? == *limit;
             *ahead = read;
         }
         let length = ahead.len().min(buf.remaining());

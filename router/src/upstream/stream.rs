@@ -19,8 +19,30 @@ pub(crate) enum Stream {
 }
 
 impl Stream {
+    /// Bounds what is read below TLS beyond what the caller asks for.
+    #[inline]
+    pub(crate) fn limit_read_ahead(&mut self, bytes: usize) {
+        if let Self::Tls(tls) = self {
+            tls.get_mut().0.limit = bytes;
+        }
+    }
+
+    /// What waits in the kernel and below TLS, in both directions.
+    pub(crate) fn buffered_bytes(&mut self) -> usize {
+        let in_kernel = buffers::queued_bytes(self.tcp());
+        let Self::Tls(tls) = self else {
+            return in_kernel;
+        };
+        let (io, session) = tls.get_mut();
+        // All records that were read have been processed, so this only reports the state.
+        let in_tls = session.process_new_packets().map_or(0, |it| {
+            it.plaintext_bytes_to_read() + it.tls_bytes_to_write()
+        });
+        in_kernel + in_tls + io.buffered_bytes()
+    }
+
     /// The connection below TLS.
-    pub(super) fn tcp(&self) -> &TcpStream {
+    pub(crate) fn tcp(&self) -> &TcpStream {
         match self {
             Self::Plain(tcp) => tcp,
             Self::Tls(tls) => &tls.get_ref().0.io,

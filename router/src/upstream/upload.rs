@@ -15,21 +15,22 @@ pub(crate) struct Upload {
     held: usize,
     /// Bytes that endpoints have taken off this client, on all of its streams.
     taken: Rc<Cell<u64>>,
-    whole: Option<Rc<Cell<bool>>>,
 }
 
 impl Upload {
-    /// With it comes, if there is a body, what tells whether all of it has come. It is set when the
-    /// body is let go of.
-    pub(crate) fn new(stream: RecvStream, taken: Rc<Cell<u64>>) -> (Self, Option<Rc<Cell<bool>>>) {
-        let whole = (!stream.is_end_stream()).then(Rc::default);
-        let upload = Self {
+    /// `None` if the request has ended with its head.
+    pub(crate) fn new(stream: RecvStream, taken: &Rc<Cell<u64>>) -> Option<Self> {
+        (!stream.is_end_stream()).then(|| Self {
             stream,
             held: 0,
-            taken,
-            whole: whole.clone(),
-        };
-        (upload, whole)
+            taken: Rc::clone(taken),
+        })
+    }
+
+    /// Bytes that h2 has received and that were not read yet.
+    pub(crate) fn buffered_bytes(&mut self) -> usize {
+        let unreleased = self.stream.flow_control().used_capacity();
+        unreleased.saturating_sub(self.held)
     }
 
     /// The next piece. Asking for it says that the one before has left: only then may the client
@@ -61,13 +62,5 @@ impl Upload {
 
     pub(crate) fn is_end_stream(&self) -> bool {
         self.stream.is_end_stream()
-    }
-}
-
-impl Drop for Upload {
-    fn drop(&mut self) {
-        if let Some(whole) = &self.whole {
-            whole.set(self.stream.is_end_stream());
-        }
     }
 }

@@ -8,6 +8,8 @@ use bytes::{Buf, BytesMut};
 pub(crate) const READ_BYTES: usize = 16 * 1024;
 /// The most that is kept of one direction.
 pub(crate) const MOST_BYTES: usize = 64 * 1024;
+/// The room for a large read: [`MOST_BYTES`] of a body, and its head.
+pub(crate) const LARGE_BYTES: usize = MOST_BYTES + 4 * 1024;
 /// Unused buffers of [`READ_BYTES`] kept per worker: 4 MiB.
 const MOST_KEPT: usize = 256;
 /// Unused buffers kept per worker that have grown for a long body: 4 MiB at most.
@@ -18,8 +20,12 @@ const MOST_LARGE: usize = 32;
 /// rustls copies to five bytes after the start of a page. On AMD Zen 3 and 4, `rep movsb`, which glibc
 /// uses for long copies, is many times slower when the source starts just before that page offset.
 pub(crate) fn skewed(capacity: usize) -> BytesMut {
-    const SKEW: usize = 512;
-    let mut buffer = BytesMut::with_capacity(SKEW + capacity);
+    skew(BytesMut::with_capacity(SKEW + capacity))
+}
+
+const SKEW: usize = 512;
+
+fn skew(mut buffer: BytesMut) -> BytesMut {
     buffer.resize(SKEW, 0);
     buffer.advance(SKEW);
     buffer
@@ -39,19 +45,23 @@ impl Buffers {
         kept.unwrap_or_else(|| BytesMut::with_capacity(READ_BYTES))
     }
 
-    /// An empty buffer for a response: a large one, if one is unused.
-    pub(crate) fn take_large(&self) -> BytesMut {
+    /// An empty buffer for a read of up to [`LARGE_BYTES`].
+    #[inline]
+    pub(crate) fn take_for(&self, bytes: usize) -> BytesMut {
+        if bytes <= READ_BYTES {
+            return self.take();
+        }
         let kept = self.large.borrow_mut().pop();
-        kept.unwrap_or_else(|| self.take())
+        kept.map_or_else(|| skewed(LARGE_BYTES), skew)
     }
 
     /// Takes a buffer back, whatever it holds.
     pub(crate) fn give(&self, mut buffer: BytesMut) {
         buffer.clear();
         // Moves the start back to the front of the allocation if nobody else holds a part of it.
-        let (kept, most) = if buffer.try_reclaim(MOST_BYTES) {
+        let (kept, most) = if buffer.try_reclaim(SKEW + LARGE_BYTES) {
             (&self.large, MOST_LARGE)
-        } else if buffer.try_reclaim(READ_BYTES) {
+        } else if buffer.try_reclaim(READ_BYTES) && buffer.capacity() == READ_BYTES {
             (&self.usual, MOST_KEPT)
         } else {
             return;
@@ -82,10 +92,10 @@ mod tests {
     #[test]
     fn a_large_buffer_is_kept_for_responses() {
         let buffers = Buffers::default();
-        buffers.give(BytesMut::with_capacity(MOST_BYTES));
-        assert_eq!(buffers.take().capacity(), READ_BYTES);
-        assert_eq!(buffers.take_large().capacity(), MOST_BYTES);
-        assert_eq!(buffers.take_large().capacity(), READ_BYTES);
+        buffers.give(buffers.take_for(LARGE_BYTES));
+        assert_eq!(buffers.take_for(READ_BYTES).capacity(), READ_BYTES);
+        assert_eq!(buffers.large.borrow().len(), 1);
+        assert_eq!(buffers.take_for(LARGE_BYTES).capacity(), LARGE_BYTES);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::rc::Rc;
 
 use super::ClientSocket;
-use crate::limits::fair_order;
+use crate::limits::{Claim, Pressure, Shared, buffers, fair_order};
 use crate::timers::Timers;
 use crate::traffic::Dropped;
 
@@ -19,8 +19,6 @@ pub(super) struct Connections {
     evictable: Vec<(usize, Option<u64>)>,
     /// When that was. `None` once its result is used up.
     searched: Option<u64>,
-    /// The sum over all entries.
-    queued: usize,
     next_measured: usize,
 }
 
@@ -30,13 +28,31 @@ struct Entry {
     grace: u64,
     /// Whether a search has seen it. Keys are reused.
     is_ranked: bool,
-    /// Bytes in the kernel when it was last measured.
-    queued: usize,
+    /// What it had queued when it was last measured.
+    charge: Option<Claim>,
 }
 
-enum Holder {
-    Connection(usize),
-    Stream(usize),
+impl Entry {
+    /// Renews the charge. A request ends by itself if it stalls, so only a connection without one is reset here.
+    fn measure(&mut self) {
+        self.charge = None;
+        let (socket, queued) = (&self.socket, self.socket.queued_bytes());
+        if queued == 0 || socket.is_reset() {
+            return;
+        }
+        let account = socket.account();
+        let charge = account.claim(Shared::Buffers, queued);
+        let pressure = account.pressure();
+        if pressure >= Pressure::Throttle {
+            let is_stalled = || socket.idle_time().is_some_and(|it| pressure.ends(it, it));
+            if socket.is_spare() && socket.has_unsent() && is_stalled() {
+                account.count_drop(Dropped::Transfer);
+                return socket.reset();
+            }
+            buffers::shrink_unsent(&*socket.tcp());
+        }
+        self.charge = Some(charge);
+    }
 }
 
 impl Connections {
@@ -54,13 +70,13 @@ impl Connections {
             socket,
             grace,
             is_ranked: false,
-            queued: 0,
+            charge: None,
         });
         key
     }
 
     pub(super) fn remove(&mut self, key: usize) {
-        self.queued -= self.entries[key].take().map_or(0, |it| it.queued);
+        self.entries[key] = None;
         self.free.push(key);
     }
 
@@ -69,11 +85,7 @@ impl Connections {
         let Some(socket) = self.next_evictable(timers) else {
             return false;
         };
-        socket
-            .account()
-            .traffic
-            .borrow_mut()
-            .count_drop(Dropped::Connection);
+        socket.account().count_drop(Dropped::Connection);
         match socket.timer().idle_from() {
             Some(_) => socket.timer().evict(),
             None => socket.reset(),
@@ -136,55 +148,7 @@ impl Connections {
         for _ in 0..self.entries.len().div_ceil(10).min(MAX_MEASURED) {
             self.next_measured = (self.next_measured + 1) % self.entries.len();
             if let Some(entry) = &mut self.entries[self.next_measured] {
-                self.queued -= entry.queued;
-                entry.queued = entry.socket.queued_bytes();
-                self.queued += entry.queued;
-            }
-        }
-    }
-
-    /// Bytes that wait for receivers.
-    pub(super) fn buffered(&self, timers: &Timers) -> usize {
-        self.queued + timers.backlog()
-    }
-
-    /// Ends transfers of the tenants that buffer the most, until the rest fits into `capacity`.
-    pub(super) fn reclaim(&self, capacity: usize, timers: &Timers) {
-        let mut used = self.buffered(timers);
-        if used <= capacity {
-            return;
-        }
-        let streams = timers
-            .stream_backlogs()
-            .into_iter()
-            .map(|(account, bytes, key)| (account, bytes, Holder::Stream(key)));
-        let connections = self.open().map(|(key, it)| {
-            (
-                it.socket.account(),
-                it.queued + it.socket.timer().backlog(),
-                Holder::Connection(key),
-            )
-        });
-        let mut holders = Vec::from_iter(
-            streams
-                .chain(connections)
-                .filter(|(_, bytes, _)| *bytes > 0),
-        );
-        holders.sort_by_key(|(_, bytes, _)| *bytes);
-        let mut ranked = fair_order(holders.iter().map(|it| (Rc::as_ptr(&it.0), it.1, it)));
-        while used > capacity
-            && let Some((_, (account, bytes, holder))) = ranked.pop()
-        {
-            used -= bytes;
-            if account.is_alone() {
-                continue;
-            }
-            account.traffic.borrow_mut().count_drop(Dropped::Transfer);
-            match *holder {
-                Holder::Stream(key) => timers.evict(key),
-                Holder::Connection(key) => {
-                    self.entries[key].iter().for_each(|it| it.socket.reset())
-                }
+                entry.measure();
             }
         }
     }

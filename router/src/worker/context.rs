@@ -182,16 +182,12 @@ impl Worker {
         {
             at_limit.set(0);
         }
-        let mut clients = self.clients.borrow_mut();
-        clients.measure();
-        clients.reclaim(
-            self.budget
-                .memory(self.settings.borrow().limits.buffer_memory),
-            &self.timers,
-        );
-        self.metrics
-            .buffered_bytes
-            .set(clients.buffered(&self.timers) as u64);
+        self.clients.borrow_mut().measure();
+        let capacity = self
+            .budget
+            .memory(self.settings.borrow().limits.buffer_memory);
+        let buffered = self.pools.accounts().divide_memory(capacity);
+        self.metrics.buffered_bytes.set(buffered as u64);
         self.log.borrow_mut().flush();
         if count.is_multiple_of(10) {
             self.date.replace(http_date());
@@ -210,7 +206,6 @@ impl OpenConnection {
         let timer = socket.timer();
         let (mut least, mut deadline) = (usize::MAX, 0);
         socket.end_output();
-        timer.set_blocked(false);
         while !worker.is_draining()
             && let Some(unsent) = socket.excess_unsent()
         {

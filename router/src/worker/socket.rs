@@ -31,6 +31,10 @@ struct State {
     is_closing: Cell<bool>,
     /// Bytes written.
     sent: Cell<u64>,
+    /// Bytes that wait in TLS.
+    encrypted: Cell<usize>,
+    framed: Cell<usize>,
+    is_discarded: Cell<bool>,
 }
 
 /// Counts an admitted request on its connection until dropped.
@@ -47,6 +51,9 @@ impl ClientSocket {
             is_reset: Cell::new(false),
             is_closing: Cell::new(false),
             sent: Cell::new(0),
+            encrypted: Cell::new(0),
+            framed: Cell::new(0),
+            is_discarded: Cell::new(false),
         }))
     }
 
@@ -80,19 +87,50 @@ impl ClientSocket {
         self.0.requests.get() == 0 && !self.0.is_reset.get() && !self.0.timer.is_evicted()
     }
 
+    /// What waits in the kernel, and above it on behalf of no request.
     pub(super) fn queued_bytes(&self) -> usize {
-        buffers::queued_bytes(&*self.tcp())
+        buffers::queued_bytes(&*self.tcp()) + self.0.encrypted.get() + self.0.framed.get()
+    }
+
+    pub(super) fn has_unsent(&self) -> bool {
+        self.0.framed.get() > 0 || self.is_behind()
+    }
+
+    /// Bytes of finished HTTP/2 streams that are not encrypted yet.
+    #[inline]
+    pub(crate) fn framed_bytes(&self) -> &Cell<usize> {
+        &self.0.framed
+    }
+
+    /// TLS holds these bytes until they are written.
+    #[inline]
+    pub(crate) fn count_encrypted(&self, bytes: usize) {
+        self.0.encrypted.update(|it| it + bytes);
+    }
+
+    /// How long ago the client last accepted data.
+    pub(crate) fn idle_time(&self) -> Option<Duration> {
+        buffers::idle_time(&*self.tcp())
+    }
+
+    /// Whether the worker has ended it.
+    pub(crate) fn is_reset(&self) -> bool {
+        self.0.is_reset.get()
     }
 
     /// Whoever writes to [`Self::tcp`] directly must call this.
     pub(crate) fn count_sent(&self, bytes: u64) {
         self.0.sent.update(|it| it + bytes);
+        self.0
+            .encrypted
+            .update(|it| it.saturating_sub(bytes as usize));
     }
 
     /// Whether closing it now would leave too much in the kernel. Takes no system call after a short response.
     pub(crate) fn is_behind(&self) -> bool {
-        let is_discarded = self.0.is_reset.get() || self.0.timer.has_stalled();
-        !is_discarded && self.0.sent.get() > MAX_ORPHANED as u64 && self.excess_unsent().is_some()
+        !self.0.is_discarded.get()
+            && self.0.sent.get() > MAX_ORPHANED as u64
+            && self.excess_unsent().is_some()
     }
 
     pub(super) fn excess_unsent(&self) -> Option<usize> {
@@ -111,25 +149,16 @@ impl ClientSocket {
     /// Ends the connection in any state, and discards what is queued.
     pub(super) fn reset(&self) {
         self.0.is_reset.set(true);
-        self.0.discard_on_close();
+        self.discard_on_close();
         // Wakes whoever waits for the socket.
         let _ = SockRef::from(&*self.tcp()).shutdown(Shutdown::Both);
         self.0.timer.evict();
     }
-}
 
-impl State {
     /// Otherwise the kernel keeps unsent bytes after the close, and no tenant pays for them.
-    fn discard_on_close(&self) {
-        let _ = SockRef::from(&*self.tcp.borrow()).set_linger(Some(Duration::ZERO));
-    }
-}
-
-impl Drop for State {
-    fn drop(&mut self) {
-        if self.timer.has_stalled() {
-            self.discard_on_close();
-        }
+    pub(crate) fn discard_on_close(&self) {
+        self.0.is_discarded.set(true);
+        let _ = SockRef::from(&*self.tcp()).set_linger(Some(Duration::ZERO));
     }
 }
 

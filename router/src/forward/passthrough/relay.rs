@@ -10,6 +10,7 @@ use std::io::{self, PipeReader, PipeWriter, Read};
 use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use config::router::Timeouts;
@@ -18,7 +19,9 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
 use crate::fairness;
-use crate::timers::Timer;
+use crate::forward::failure::Failure;
+use crate::forward::transfer::{Awaited, Probe, Transfer};
+use crate::limits::buffers;
 use crate::worker::ClientSocket;
 
 /// The most that one read copies. A read that fills it switches to splice.
@@ -39,41 +42,93 @@ thread_local! {
 }
 
 /// Relays until both directions have ended, a side resets, or nothing moves for too long. `reply` is what the endpoint has
-/// sent so far. Returns the bytes from the client and from the endpoint.
+/// sent so far. `count` is given the bytes from the client and from the endpoint as they move.
 pub(super) async fn relay(
-    client: &ClientSocket,
+    socket: &ClientSocket,
     endpoint: &mut TcpStream,
     reply: Vec<u8>,
-    timer: &Timer,
+    transfer: &mut Transfer<'_>,
     timeouts: &Timeouts,
-) -> [u64; 2] {
+    mut count: impl FnMut(u64, u64),
+) -> Result<(), Failure> {
     let (mut up, mut down) = (Direction::new(Vec::new()), Direction::new(reply));
-    timer.set(timeouts.upgraded_idle);
-    poll_fn(|cx| {
-        let client = &mut *client.tcp();
+    let ended = poll_fn(|cx| {
+        let client = &mut *socket.tcp();
         loop {
             // One step each, so that neither direction starves the other.
             let steps = [
                 up.step(client, endpoint, cx),
                 down.step(endpoint, client, cx),
             ];
+            if up.bytes + down.bytes > 0 {
+                transfer.count(up.bytes + down.bytes);
+                count(
+                    std::mem::take(&mut up.bytes),
+                    std::mem::take(&mut down.bytes),
+                );
+            }
             if steps.iter().any(|it| matches!(it, Poll::Ready(Err(_)))) || (up.ended && down.ended)
             {
-                return Poll::Ready(());
+                return Poll::Ready(Ok(()));
             }
             if steps.iter().all(Poll::is_pending) {
-                return timer.poll_expired(cx);
+                break;
             }
-            let is_blocked = !(up.pending.is_empty() && down.pending.is_empty());
-            timer.set_blocked(is_blocked);
-            timer.set(match is_blocked || up.ended || down.ended {
-                true => timeouts.body_idle.min(timeouts.upgraded_idle),
-                false => timeouts.upgraded_idle,
-            });
+            transfer.moved();
         }
+        let awaited = if !down.pending.is_empty() {
+            Awaited::Reader
+        } else if !up.pending.is_empty() {
+            Awaited::Endpoint
+        } else {
+            Awaited::Body
+        };
+        let timeout = if awaited != Awaited::Body || up.ended || down.ended {
+            timeouts.body_idle.min(timeouts.upgraded_idle)
+        } else {
+            timeouts.upgraded_idle
+        };
+        let mut sockets = Sockets {
+            client,
+            endpoint,
+            pending: up.pending.len() + down.pending.len(),
+        };
+        transfer.poll(awaited, timeout, &mut sockets, cx).map(Err)
     })
     .await;
-    [up.bytes, down.bytes]
+    if ended.is_err() && !down.pending.is_empty() {
+        socket.discard_on_close();
+    }
+    ended
+}
+
+struct Sockets<'a> {
+    client: &'a TcpStream,
+    endpoint: &'a TcpStream,
+    pending: usize,
+}
+
+impl Probe for Sockets<'_> {
+    fn buffered_bytes(&mut self) -> usize {
+        self.pending + buffers::queued_bytes(self.endpoint)
+    }
+
+    fn client_idle_time(&self) -> Option<Duration> {
+        buffers::idle_time(self.client)
+    }
+
+    fn endpoint_idle_time(&self) -> Option<Duration> {
+        buffers::idle_time(self.endpoint)
+    }
+
+    /// A relay never waits for a response head.
+    fn is_endpoint_lost(&self, _: Duration) -> bool {
+        false
+    }
+
+    fn shrink(&mut self) {
+        buffers::shrink_window(self.endpoint);
+    }
 }
 
 struct Direction {
@@ -81,6 +136,7 @@ struct Direction {
     pending: Bytes,
     is_bulk: bool,
     ended: bool,
+    /// Not counted yet.
     bytes: u64,
 }
 

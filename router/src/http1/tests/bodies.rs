@@ -1,9 +1,9 @@
 //! Chunked coding and the other framings.
 
 use crate::http1::body::{
-    BodyDecoder, BodyFault, Event, MAX_CHUNK_LINE, relay_chunked, write_chunk, write_chunk_head,
-    write_last_chunk,
+    BodyDecoder, BodyFault, Event, MAX_CHUNK_LINE, write_chunk, write_chunk_head, write_last_chunk,
 };
+use crate::http1::fuzz::relay_chunked;
 use crate::http1::head::Framing;
 use crate::http1::response::ResponseFraming;
 

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use daemon::prometheus::{Kind, Page};
 
 use super::STATUS_CLASSES;
-use crate::limits::{Limit, Tenants};
+use crate::limits::{Limit, Tenant, Tenants};
 use crate::traffic::{BOUNDS, Reading, Traffic};
 
 /// Tenants whose traffic is listed, for each of the [`RANKINGS`].
@@ -19,17 +19,25 @@ const RANKINGS: [fn(&Traffic) -> u64; 4] = [
 
 pub(super) fn render(page: &mut Page, tenants: Option<&Tenants>) {
     let tenants = tenants.map(Tenants::all).unwrap_or_default();
-    page.family(
-        "router_tenant_limited_total",
-        Kind::Counter,
-        "Requests rejected with 429 or 503 because of a limit, by tenant and limit.",
-    );
-    for tenant in &tenants {
-        for limit in Limit::ALL.into_iter().filter(|it| tenant.rejected(*it) > 0) {
-            let labels = [("tenant", tenant.name()), ("limit", limit.reason())];
-            page.sample(&labels, tenant.rejected(limit));
+    let mut by_limit = |name, help, count: fn(&Tenant, Limit) -> u64| {
+        page.family(name, Kind::Counter, help);
+        for tenant in &tenants {
+            for limit in Limit::ALL.into_iter().filter(|it| count(tenant, *it) > 0) {
+                let labels = [("tenant", tenant.name()), ("limit", limit.reason())];
+                page.sample(&labels, count(tenant, limit));
+            }
         }
-    }
+    };
+    by_limit(
+        "router_tenant_limited_total",
+        "Requests rejected with 429 or 503 because of a limit, by tenant and limit.",
+        Tenant::rejected,
+    );
+    by_limit(
+        "router_tenant_slowed_total",
+        "Requests delayed or throttled because of a limit, by tenant and limit.",
+        Tenant::slowed,
+    );
     page.family(
         "router_tenant_upstream_connections_open",
         Kind::Gauge,
@@ -82,7 +90,7 @@ fn render_traffic(page: &mut Page, readings: &[(&str, Reading)]) {
     );
     counters(
         "router_tenant_bytes_total",
-        "Payload bytes of the top tenants' completed requests, received from or sent to clients.",
+        "Payload bytes of the top tenants, received from or sent to clients.",
         "direction",
         &["received", "sent"],
         |it, index| [it.received, it.sent][index],
@@ -97,7 +105,7 @@ fn render_traffic(page: &mut Page, readings: &[(&str, Reading)]) {
     page.family(
         "router_tenant_request_duration_seconds",
         Kind::Histogram,
-        "Duration of the top tenants' requests.",
+        "Time until the response head, of the top tenants' completed requests.",
     );
     for (tenant, Reading { total, .. }) in readings {
         page.histogram(

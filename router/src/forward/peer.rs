@@ -1,0 +1,228 @@
+//! What the exchange needs from a client and from an endpoint, whichever protocol they speak.
+
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::response::Parts;
+use http::{HeaderMap, Method};
+
+use super::attempts::{Attempts, Reached};
+use super::client::Client;
+use super::edits::Edits;
+use super::failure::Failure;
+use super::policy::RequestSettings;
+use super::respond::Answer;
+use crate::http1::head::Framing;
+use crate::http1::response::{RequestKind, ResponseFraming, ResponseHead};
+use crate::http1::rewrite;
+use crate::timers::Timer;
+use crate::upstream::{Active, Gate};
+use crate::worker::Worker;
+
+/// An admitted request.
+pub(super) struct Request<'a> {
+    pub(super) worker: &'a Worker,
+    pub(super) client: &'a Client,
+    pub(super) gate: &'a Rc<Gate>,
+    pub(super) settings: &'a RequestSettings,
+    pub(super) timer: &'a Timer,
+    pub(super) facts: Facts,
+}
+
+/// What a request's head says about how to forward it.
+#[derive(Clone, Copy)]
+pub(super) struct Facts {
+    pub(super) framing: Framing,
+    pub(super) kind: RequestKind,
+    /// RFC 9110, section 9.2.2.
+    pub(super) is_idempotent: bool,
+    /// An upgrade is forwarded, so 101 is a valid response.
+    pub(super) may_switch: bool,
+}
+
+/// One side of an exchange. It is the source of one body and the receiver of the other.
+pub(super) trait Peer {
+    /// Whether other requests share its connection.
+    const IS_MULTIPLEXED: bool;
+
+    /// The next piece of its body. Reads at most `room` bytes from the network.
+    fn poll_piece(&mut self, room: usize, cx: &mut Context<'_>) -> Poll<Result<Piece, Failure>>;
+
+    /// Ready when it can take another piece, with the size that suits it.
+    fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, Closed>>;
+
+    /// Queues a piece, after [`Self::poll_room`] was ready.
+    fn send(&mut self, piece: Piece) -> Result<(), Closed>;
+
+    /// Ready when everything queued has left.
+    fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Closed>>;
+
+    /// The memory that this request holds on this side, in both directions.
+    fn buffered_bytes(&mut self) -> usize;
+
+    /// How long ago it last accepted data, if it can tell. On a slow line that happens long before there is room again.
+    fn idle_time(&self) -> Option<Duration>;
+}
+
+/// The client's side.
+pub(super) trait Downstream: Peer {
+    /// Queues an informational or the final response head. After 101, both bodies start again and last until the close.
+    fn send_head(&mut self, head: Head<'_>, edits: Option<&Edits>) -> Result<(), Closed>;
+
+    /// Queues the router's own `100 Continue`.
+    fn send_continue(&mut self);
+
+    /// Ready if the client has cancelled the request or disconnected.
+    fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()>;
+
+    /// Discards the request body. Some clients read nothing until they have sent all of it.
+    fn discard_body(&mut self, cx: &mut Context<'_>);
+}
+
+/// The endpoint's side of one attempt.
+pub(super) trait Endpoint<'a>: Peer + Sized {
+    /// The request head in its protocol.
+    type Head: ?Sized;
+
+    /// Takes a connection and queues the request head.
+    async fn open(
+        request: &'a Request<'a>,
+        head: &Self::Head,
+        attempts: &mut Attempts,
+    ) -> Result<Self, Answer>;
+
+    /// Whether the client waits for a `100 Continue` that this endpoint will not send.
+    fn omits_continue(head: &Self::Head) -> bool;
+
+    /// Passes the next response head to `deliver`, and returns its status.
+    fn poll_head(
+        &mut self,
+        room: usize,
+        cx: &mut Context<'_>,
+        deliver: impl FnOnce(Head<'_>) -> Result<(), Closed>,
+    ) -> Poll<Result<u16, Failure>>;
+
+    fn active(&self) -> &Active;
+
+    /// Whether the connection had carried a request before.
+    fn is_reused(&self) -> bool;
+
+    /// After a failure: how far the request got.
+    fn reached(&self) -> Reached;
+
+    /// Whether its host has acknowledged nothing for `timeout`.
+    fn is_lost(&self, timeout: Duration) -> bool;
+
+    /// Lets it send less ahead, because memory is short.
+    fn shrink(&mut self);
+
+    /// Closes pooled connections that probably died together with this one.
+    fn distrust_pool(&self);
+
+    /// After a complete response: keeps the connection if it can carry another request.
+    fn release(self);
+}
+
+/// A response head in the form in which it arrived, so that HTTP/1 fields can be copied in runs.
+#[derive(Clone, Copy)]
+pub(super) enum Head<'a> {
+    Http1(&'a ResponseHead<'a, 'a>),
+    /// Always final.
+    Http2 {
+        parts: &'a Parts,
+        /// A body of unknown length counts as chunked.
+        framing: ResponseFraming,
+        /// Neither data nor trailers follow.
+        has_ended: bool,
+    },
+}
+
+/// A piece of a body.
+pub(super) enum Piece {
+    Data(Bytes),
+    /// The last bytes, possibly none.
+    Last(Bytes),
+    /// The end of a body with trailers.
+    Trailers(Trailers),
+}
+
+/// Trailer fields, spelled as they arrived.
+#[derive(Clone)]
+pub(super) struct Trailers(Vec<(Vec<u8>, Vec<u8>)>);
+
+/// The receiver takes no more.
+pub(super) struct Closed;
+
+impl Facts {
+    #[inline]
+    pub(super) fn new(method: &Method, framing: Framing) -> Self {
+        Self {
+            framing,
+            kind: match *method {
+                Method::HEAD => RequestKind::Head,
+                _ => RequestKind::Other,
+            },
+            is_idempotent: method.is_idempotent(),
+            may_switch: false,
+        }
+    }
+}
+
+impl Head<'_> {
+    pub(super) fn status(self) -> u16 {
+        match self {
+            Self::Http1(head) => head.status,
+            Self::Http2 { parts, .. } => parts.status.as_u16(),
+        }
+    }
+
+    pub(super) fn framing(self) -> ResponseFraming {
+        match self {
+            Self::Http1(head) => head.framing,
+            Self::Http2 { framing, .. } => framing,
+        }
+    }
+}
+
+impl Piece {
+    pub(super) const END: Self = Self::Last(Bytes::new());
+
+    pub(super) fn new(data: Bytes, is_last: bool) -> Self {
+        if is_last {
+            Self::Last(data)
+        } else {
+            Self::Data(data)
+        }
+    }
+
+    pub(super) fn payload(&self) -> &[u8] {
+        match self {
+            Self::Data(data) | Self::Last(data) => data,
+            Self::Trailers(_) => &[],
+        }
+    }
+
+    pub(super) fn is_end(&self) -> bool {
+        !matches!(self, Self::Data(_))
+    }
+}
+
+impl Trailers {
+    pub(super) fn new<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Self {
+        Self(Vec::from_iter(
+            fields.map(|(name, value)| (name.to_vec(), value.to_vec())),
+        ))
+    }
+
+    pub(super) fn fields(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.0.iter().map(|(name, value)| (&name[..], &value[..]))
+    }
+
+    pub(super) fn to_map(&self) -> HeaderMap {
+        let mut map = HeaderMap::new();
+        rewrite::response_fields(self.fields(), &mut map);
+        map
+    }
+}

@@ -1,0 +1,193 @@
+//! The deadline and the memory charge of an exchange or a relay.
+//!
+//! While its receiver is behind, a transfer measures once a second what it holds and whether the receiver still accepts
+//! data. A transfer that is short or keeps up is never measured.
+
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use super::failure::Failure;
+use crate::limits::{Claim, Limit, Pressure, Shared};
+use crate::timers::{TICK, Timer, millis};
+use crate::traffic::Dropped;
+use crate::upstream::Gate;
+
+/// Milliseconds until the first measurement, in which the buffers of a blocked transfer fill.
+const SETTLE: u64 = 2 * millis(TICK);
+/// Milliseconds between later measurements.
+const INTERVAL: u64 = 1_000;
+
+/// What a transfer waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Awaited {
+    /// The client is to send more of the request.
+    Client,
+    /// The client is to take more of the response.
+    Reader,
+    /// The endpoint is to take more of the request.
+    Endpoint,
+    /// The response head, and nothing else.
+    Head,
+    /// More of the response. A watch may say nothing for long; that is no stall.
+    Body,
+}
+
+/// Measures the two ends of a transfer. Each method may take a system call.
+pub(super) trait Probe {
+    /// Without the client's socket, which the worker measures.
+    fn buffered_bytes(&mut self) -> usize;
+    /// How long ago the client last accepted data.
+    fn client_idle_time(&self) -> Option<Duration>;
+    /// How long ago the endpoint last accepted data.
+    fn endpoint_idle_time(&self) -> Option<Duration>;
+    /// Whether the endpoint's host has acknowledged nothing for `timeout`.
+    fn is_endpoint_lost(&self, timeout: Duration) -> bool;
+    /// Lets the endpoint send less ahead.
+    fn shrink(&mut self);
+}
+
+/// Times are milliseconds of the worker's coarse clock.
+pub(super) struct Transfer<'a> {
+    timer: &'a Timer,
+    gate: &'a Gate,
+    /// How long the endpoint's host may leave the request unacknowledged.
+    host_timeout: Duration,
+    awaited: Awaited,
+    moved_at: u64,
+    /// When it had last forwarded another 8 KiB, and the bytes since.
+    buffer_moved_at: u64,
+    bytes: u64,
+    measure_at: Option<u64>,
+    host_checked_at: u64,
+    charge: Option<Claim>,
+    is_throttled: bool,
+}
+
+impl<'a> Transfer<'a> {
+    #[inline]
+    pub(super) fn new(timer: &'a Timer, gate: &'a Gate, host_timeout: Duration) -> Self {
+        let now = timer.now();
+        Self {
+            timer,
+            gate,
+            host_timeout,
+            awaited: Awaited::Head,
+            moved_at: now,
+            buffer_moved_at: now,
+            bytes: 0,
+            measure_at: None,
+            host_checked_at: now,
+            charge: None,
+            is_throttled: false,
+        }
+    }
+
+    /// Restarts the timeout.
+    #[inline]
+    pub(super) fn moved(&mut self) {
+        self.moved_at = self.timer.now();
+    }
+
+    /// Counts payload that was forwarded.
+    #[inline]
+    pub(super) fn count(&mut self, bytes: u64) {
+        self.bytes += bytes;
+        if self.bytes >= 8 << 10 {
+            (self.bytes, self.buffer_moved_at) = (0, self.timer.now());
+        }
+    }
+
+    /// Whether it must read less at a time, because its tenant is short of memory.
+    pub(super) fn is_throttled(&self) -> bool {
+        self.is_throttled
+    }
+
+    /// Ready once nothing has moved for `timeout`, or the transfer must end for another reason.
+    pub(super) fn poll(
+        &mut self,
+        awaited: Awaited,
+        timeout: Duration,
+        probe: &mut dyn Probe,
+        cx: &mut Context<'_>,
+    ) -> Poll<Failure> {
+        let now = self.timer.now();
+        if std::mem::replace(&mut self.awaited, awaited) != awaited {
+            (self.moved_at, self.buffer_moved_at) = (now, now);
+        }
+        loop {
+            match self.check(now, timeout, probe) {
+                Ok(next) => self.timer.set_at(next),
+                Err(failure) => return Poll::Ready(failure),
+            }
+            ready!(self.timer.poll_expired(cx));
+        }
+    }
+
+    /// Does what is due, and returns when something is due next.
+    fn check(
+        &mut self,
+        now: u64,
+        timeout: Duration,
+        probe: &mut dyn Probe,
+    ) -> Result<u64, Failure> {
+        // One tick more: the clock may be that much behind, and a timeout must not fire early.
+        let after = |start: u64, time| (start + millis(TICK)).saturating_add(millis(time));
+        if self.is_blocked() {
+            self.measure_at.get_or_insert(now + SETTLE);
+        }
+        if self.measure_at.is_some_and(|it| it <= now) || after(self.moved_at, timeout) <= now {
+            self.measure(now, probe)?;
+        }
+        let deadline = after(self.moved_at, timeout);
+        let mut next = deadline.min(self.measure_at.unwrap_or(u64::MAX));
+        if self.awaited == Awaited::Head {
+            self.host_checked_at = self.host_checked_at.max(self.moved_at);
+            if after(self.host_checked_at, self.host_timeout).min(deadline) <= now {
+                if probe.is_endpoint_lost(self.host_timeout) {
+                    return Err(Failure::UpstreamLost);
+                }
+                self.host_checked_at = now;
+            }
+            next = next.min(after(self.host_checked_at, self.host_timeout));
+        }
+        if deadline > now {
+            return Ok(next);
+        }
+        Err(match self.awaited {
+            Awaited::Client | Awaited::Reader => Failure::ClientStalled,
+            Awaited::Endpoint | Awaited::Head | Awaited::Body => Failure::UpstreamStalled,
+        })
+    }
+
+    #[cold]
+    fn measure(&mut self, now: u64, probe: &mut dyn Probe) -> Result<(), Failure> {
+        (self.charge, self.measure_at) = (None, None);
+        let idle_time = match self.awaited {
+            Awaited::Reader => probe.client_idle_time(),
+            Awaited::Endpoint => probe.endpoint_idle_time(),
+            Awaited::Client | Awaited::Head | Awaited::Body => return Ok(()),
+        };
+        if let Some(idle_time) = idle_time {
+            self.moved_at = self.moved_at.max(now.saturating_sub(millis(idle_time)));
+        }
+        let account = &self.gate.account;
+        let charge = account.claim(Shared::Buffers, probe.buffered_bytes());
+        let pressure = account.pressure();
+        let since = |then| Duration::from_millis(now - then);
+        if pressure.ends(since(self.moved_at), since(self.buffer_moved_at)) {
+            account.count_drop(Dropped::Transfer);
+            return Err(Failure::Reclaimed);
+        }
+        if pressure >= Pressure::Throttle && !self.is_throttled {
+            self.is_throttled = true;
+            self.gate.slow(Limit::BufferShare);
+            probe.shrink();
+        }
+        (self.charge, self.measure_at) = (Some(charge), Some(now + INTERVAL));
+        Ok(())
+    }
+
+    fn is_blocked(&self) -> bool {
+        matches!(self.awaited, Awaited::Reader | Awaited::Endpoint)
+    }
+}
