@@ -10,6 +10,7 @@ pub(crate) mod buffers;
 pub(crate) mod clients;
 mod log_share;
 mod pressure;
+mod queue;
 mod share;
 mod tenant;
 mod usage;

@@ -112,6 +112,21 @@ impl<'a, C: Downstream> Exchange<'a, C> {
         head: &E::Head,
     ) -> Result<Result<(), Failure>, Answer> {
         let (request, worker) = (self.request, self.request.worker);
+        if request
+            .gate
+            .is_crowded(!E::IS_MULTIPLEXED, request.settings)
+        {
+            let room = Box::pin(
+                request
+                    .gate
+                    .wait_for_room(!E::IS_MULTIPLEXED, request.settings),
+            );
+            tokio::select! {
+                room = room => room?,
+                () = poll_fn(|cx| self.client.poll_gone(cx)) => return Ok(Err(Failure::ClientGone)),
+            }
+        }
+        self.transfer.start();
         let mut attempts = Attempts::default();
         let mut owes_continue = E::omits_continue(head);
         loop {

@@ -95,6 +95,10 @@ async fn forward(
     }
     let (timer, _serving) = (client.tcp.timer(), client.tcp.serving());
     let mut transfer = Transfer::new(&timer, admitted.gate(), settings.timeouts.connect);
+    if admitted.gate().is_crowded(true, settings) {
+        Box::pin(admitted.gate().wait_for_room(true, settings)).await?;
+    }
+    transfer.start();
     let mut attempts = Attempts::default();
     let (mut lease, reply) = loop {
         // Boxed: an open connection does not need the room.

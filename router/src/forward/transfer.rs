@@ -59,6 +59,8 @@ pub(super) struct Transfer<'a> {
     bytes: u64,
     measure_at: Option<u64>,
     host_checked_at: u64,
+    /// Counts it as starting or as blocked.
+    state: Option<Claim>,
     charge: Option<Claim>,
     is_throttled: bool,
 }
@@ -77,9 +79,16 @@ impl<'a> Transfer<'a> {
             bytes: 0,
             measure_at: None,
             host_checked_at: now,
+            state: None,
             charge: None,
             is_throttled: false,
         }
+    }
+
+    /// Counts it as starting until its first measurement.
+    #[inline]
+    pub(super) fn start(&mut self) {
+        self.state = Some(self.gate.account.claim(Shared::Starting, 1));
     }
 
     /// Restarts the timeout.
@@ -132,7 +141,7 @@ impl<'a> Transfer<'a> {
     ) -> Result<u64, Failure> {
         // One tick more: the clock may be that much behind, and a timeout must not fire early.
         let after = |start: u64, time| (start + millis(TICK)).saturating_add(millis(time));
-        if self.is_blocked() {
+        if self.is_blocked() || self.state.is_some() {
             self.measure_at.get_or_insert(now + SETTLE);
         }
         if self.measure_at.is_some_and(|it| it <= now) || after(self.moved_at, timeout) <= now {
@@ -161,7 +170,7 @@ impl<'a> Transfer<'a> {
 
     #[cold]
     fn measure(&mut self, now: u64, probe: &mut dyn Probe) -> Result<(), Failure> {
-        (self.charge, self.measure_at) = (None, None);
+        (self.state, self.charge, self.measure_at) = (None, None, None);
         let idle_time = match self.awaited {
             Awaited::Reader => probe.client_idle_time(),
             Awaited::Endpoint => probe.endpoint_idle_time(),
@@ -183,6 +192,7 @@ impl<'a> Transfer<'a> {
             self.gate.slow(Limit::BufferShare);
             probe.shrink();
         }
+        self.state = Some(account.claim(Shared::Blocked, 1));
         (self.charge, self.measure_at) = (Some(charge), Some(now + INTERVAL));
         Ok(())
     }

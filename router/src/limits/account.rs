@@ -7,6 +7,7 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 
 use super::pressure::{MemoryShare, Pressure};
+use super::queue::Queue;
 use super::{Tenant, is_within_share};
 use crate::traffic::{Dropped, Traffic};
 
@@ -21,9 +22,13 @@ pub(crate) enum Shared {
     AccessLog,
     /// Measured bytes that wait for slow receivers.
     Buffers,
+    /// Transfers that are too new to have been measured.
+    Starting,
+    /// Transfers that wait for a slow receiver.
+    Blocked,
 }
 
-type Amounts = [Cell<usize>; 4];
+type Amounts = [Cell<usize>; 6];
 
 /// The accounts of one worker.
 #[derive(Default)]
@@ -40,6 +45,8 @@ pub(crate) struct Account {
     own: Amounts,
     all: Rc<Amounts>,
     memory: Rc<Cell<MemoryShare>>,
+    /// Requests that wait for room: those for HTTP/2 endpoints, and those that need a connection of their own.
+    pub(crate) queues: [Queue; 2],
     /// Since the last [`Accounts::sweep`].
     pub(crate) traffic: RefCell<Traffic>,
 }
@@ -62,6 +69,7 @@ impl Accounts {
             own: Amounts::default(),
             all: Rc::clone(&self.anonymous.all),
             memory: Rc::clone(&self.anonymous.memory),
+            queues: Default::default(),
             traffic: RefCell::default(),
         });
         tenants.insert(tenant.name().into(), Rc::clone(&account));
@@ -116,6 +124,13 @@ impl Account {
             return Pressure::None;
         }
         self.memory.get().pressure(self.holds(Shared::Buffers))
+    }
+
+    /// Whether its share of buffer memory has room for another transfer.
+    #[inline]
+    pub(crate) fn has_memory(&self) -> bool {
+        let (own, starting) = (self.holds(Shared::Buffers), self.holds(Shared::Starting));
+        self.memory.get().admits(own, starting) || self.is_alone()
     }
 
     pub(crate) fn count_drop(&self, what: Dropped) {

@@ -6,6 +6,8 @@ use std::time::Duration;
 const STALLED: Duration = Duration::from_secs(10);
 /// The same under [`Pressure::Critical`].
 const STALLED_IF_CRITICAL: Duration = Duration::from_secs(2);
+/// What a new transfer may hold by its first measurement. This only spreads a burst over time, and ends nothing.
+const STARTING_BYTES: usize = 256 << 10;
 
 /// Each stage includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,7 +26,7 @@ pub(crate) enum Pressure {
 pub(super) struct MemoryShare {
     capacity: usize,
     /// What any one tenant may hold.
-    pub(super) share: usize,
+    share: usize,
 }
 
 impl Default for MemoryShare {
@@ -47,6 +49,12 @@ impl MemoryShare {
         }
         let share = (rest / holders).max(1);
         Self { capacity, share }
+    }
+
+    /// Whether a tenant that holds `own` bytes may start a transfer beside `starting` unmeasured ones.
+    #[inline]
+    pub(super) fn admits(self, own: usize, starting: usize) -> bool {
+        own + starting * STARTING_BYTES < self.share
     }
 
     pub(super) fn pressure(self, own: usize) -> Pressure {

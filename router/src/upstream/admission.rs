@@ -3,12 +3,15 @@
 //! Each admission is a value that gives back what it took when it is dropped.
 
 use std::cell::RefCell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use config::limits::TrafficLimits;
 use hashbrown::HashMap;
+use tokio::time::timeout;
 
 use super::endpoint::Upstream;
 use crate::limits::{
@@ -17,6 +20,11 @@ use crate::limits::{
 use crate::observe::metrics::Shard;
 use crate::settings::Settings;
 use crate::traffic::{EPOCH, nanoseconds};
+
+/// A shorter wait only smooths a burst, and is not reported.
+const NOTICEABLE_WAIT: Duration = Duration::from_millis(500);
+/// Descriptors that other workers may take between a request's wait and its connect.
+const DESCRIPTOR_MARGIN: usize = 8;
 
 /// The gates of one worker.
 pub(crate) struct Admission {
@@ -118,6 +126,63 @@ impl Gate {
         })
     }
 
+    /// Whether an admitted request must [wait](Self::wait_for_room). `connects`: it needs a connection of its own.
+    #[inline]
+    pub(crate) fn is_crowded(&self, connects: bool, settings: &Settings) -> bool {
+        !self.account.queues[usize::from(connects)].is_empty()
+            || self.shortage(connects, settings).is_some()
+    }
+
+    /// Waits for the tenant's transfers to free memory or descriptors, for up to `body_idle`.
+    pub(crate) async fn wait_for_room(
+        &self,
+        connects: bool,
+        settings: &Settings,
+    ) -> Result<(), Limit> {
+        let shortage = || self.shortage(connects, settings);
+        let queue = &self.account.queues[usize::from(connects)];
+        let mut turn = pin!(queue.wait(|| shortage().is_none()));
+        if timeout(NOTICEABLE_WAIT, &mut turn).await.is_ok() {
+            return Ok(());
+        }
+        if let Some(limit) = shortage() {
+            self.slow(limit);
+        }
+        let _ = timeout(settings.timeouts.body_idle, turn).await;
+        match shortage() {
+            Some(Limit::BufferShare) => Err(self.reject(Limit::BufferShare)),
+            // Taking the descriptor decides.
+            _ => Ok(()),
+        }
+    }
+
+    /// The share that is used up, if waiting can help.
+    #[inline]
+    fn shortage(&self, connects: bool, settings: &Settings) -> Option<Limit> {
+        let account = &self.account;
+        if !account.has_memory() {
+            return Some(Limit::BufferShare);
+        }
+        // Slow clients give their connections back. Watches and a backend that hangs may never do so.
+        if !connects || account.holds(Shared::Starting) + account.holds(Shared::Blocked) == 0 {
+            return None;
+        }
+        let budget = &self.worker.budget;
+        let capacity = budget.endpoints(settings.limits.connections);
+        let used = budget.sockets.load(Relaxed) + DESCRIPTOR_MARGIN;
+        (!is_within_share(self.own_sockets(), used, capacity)).then_some(Limit::ConnectionShare)
+    }
+
+    /// The connections that count against the tenant's share.
+    fn own_sockets(&self) -> usize {
+        let tenant = &self.upstream.owner;
+        if tenant.is_alone() {
+            0
+        } else {
+            tenant.sockets()
+        }
+    }
+
     /// Admits the use of a connection, new or pooled.
     pub(super) fn connection(self: &Rc<Self>) -> Result<Permit, Limit> {
         let limits = self.limits().map(|limits| limits.connections);
@@ -134,11 +199,7 @@ impl Gate {
     pub(super) fn spare_descriptor(&self, settings: &Settings) -> Option<Descriptor> {
         let (tenant, budget) = (&self.upstream.owner, &self.worker.budget);
         let capacity = budget.endpoints(settings.limits.connections);
-        let own = if tenant.is_alone() {
-            0
-        } else {
-            tenant.sockets()
-        };
+        let own = self.own_sockets();
         let next = |used| is_within_share(own, used, capacity).then(|| used + 1);
         budget.sockets.fetch_update(Relaxed, Relaxed, next).ok()?;
         tenant.sockets.fetch_add(1, Relaxed);
