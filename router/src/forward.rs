@@ -7,6 +7,7 @@ mod abandoned;
 mod adapters;
 mod attempts;
 mod batch;
+mod cancellations;
 mod cdn;
 mod client;
 mod coalesce;

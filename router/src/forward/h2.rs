@@ -14,6 +14,7 @@ use tokio::task::coop;
 
 use super::abandoned::{Answered, Unended};
 use super::adapters::Http2Client;
+use super::cancellations::{self, Cancellations, Sanction};
 use super::client::Client;
 use super::coalesce::{Coalesced, Flusher, coalesce};
 use super::linger::linger;
@@ -30,8 +31,10 @@ use crate::upstream::Upload;
 use crate::worker::Worker;
 
 /// Bytes that a client may send on all of its streams together before we take them, beside what one
-/// stream has been granted beyond the usual.
-const CONNECTION_WINDOW: u32 = 1024 * 1024;
+/// stream has been granted beyond the usual. Uploads that wait must leave room for the others.
+const CONNECTION_WINDOW: u32 = 128 * window::USUAL;
+/// What tiny frames may cost h2 beyond their bytes: enough for a stream's window full of 10-byte messages.
+const FRAME_BUDGET: usize = 2 * 1024 * 1024;
 /// How long a window stays wide while there is no stream.
 const WIDE: Duration = Duration::from_secs(2);
 
@@ -51,6 +54,9 @@ where
             .initial_window_size(window::USUAL)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_concurrent_streams(limits.h2_streams)
+            .max_pending_accept_reset_streams(cancellations::BURST as usize)
+            .max_concurrent_reset_streams(cancellations::BURST as usize)
+            .data_frame_budget(FRAME_BUDGET)
             .max_header_list_size(u32::try_from(limits.head_bytes).unwrap_or(u32::MAX))
             .max_send_buffer_size(SHARED_BYTES);
         let mut handshake = Box::pin(builder.handshake::<_, Payload>(io));
@@ -137,6 +143,7 @@ struct Streams {
     /// Bytes of their bodies that endpoints have taken.
     taken: Rc<Cell<u64>>,
     answered: Answered,
+    cancellations: Cancellations,
     paths: Rc<RawPaths>,
     /// One was answered before its end.
     early: Cell<bool>,
@@ -162,6 +169,9 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.worker.is_draining() {
             self.leave();
+        }
+        if let Some(sanction) = self.streams.cancellations.sanction(self.timer.now()) {
+            self.apply(sanction);
         }
         self.measure(cx);
         loop {
@@ -234,6 +244,17 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
         Poll::Pending
     }
 
+    #[cold]
+    fn apply(&mut self, sanction: Sanction) {
+        if !self.leaving {
+            self.log_rejection("http2-cancellation-flood");
+        }
+        self.leave();
+        if sanction == Sanction::Close {
+            self.connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
+        }
+    }
+
     /// Ready once the idle timeout has passed since the client last accepted response data.
     fn poll_idle(&self, cx: &mut Context<'_>) -> Poll<()> {
         ready!(self.timer.poll_expired(cx));
@@ -265,7 +286,9 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
                     let mut stream =
                         Http2Client::new(&parts, body, respond, &buffer, &streams.answered);
                     stream::serve(&parts, &mut stream, &client, &worker).await;
-                    if !stream.is_request_complete() {
+                    if !stream.has_responded() {
+                        streams.cancellations.count(worker.timers.now());
+                    } else if !stream.is_request_complete() {
                         streams.early.set(true);
                         stream.linger(&worker).await;
                     }

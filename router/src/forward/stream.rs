@@ -1,5 +1,7 @@
 //! One stream of a client of HTTP/2: decided, forwarded, answered.
 
+use std::task::{Context, Waker};
+
 use bytes::BytesMut;
 use config::route::UpstreamProtocol;
 use h2::Reason;
@@ -13,7 +15,7 @@ use super::exchange::{Exchange, Failed};
 use super::failure::Failure;
 use super::h2_request::{authority, fields, framing, path, request_line, write_head};
 use super::log::Transaction;
-use super::peer::{Facts, Request};
+use super::peer::{Downstream, Facts, Request};
 use super::policy;
 use crate::http1::head::Framing;
 use crate::observe::metrics::ClientProtocol;
@@ -71,6 +73,14 @@ async fn forward(
     let address = log.client_address(&settings, client, fields(&parts.headers))?;
     let target = decide(&snapshot, &client.certificate, authority.name)?;
     let gate = log.routed(target, authority.name, &client.socket, worker);
+    // Its cancellation may have arrived with it.
+    if stream
+        .poll_gone(&mut Context::from_waker(Waker::noop()))
+        .is_ready()
+    {
+        log.failed(&Failure::ClientGone);
+        return Err(Failed::Abort(Failure::ClientGone));
+    }
     let (admitted, settings) = policy::admit(&gate, settings, target, address, framing)?;
     drop(snapshot);
     let (upstream, settings) = (&gate.upstream, &settings);

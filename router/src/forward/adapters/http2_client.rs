@@ -76,6 +76,10 @@ impl<'a> Http2Client<'a> {
         self.body.as_ref().is_none_or(Upload::is_end_stream)
     }
 
+    pub(in crate::forward) fn has_responded(&self) -> bool {
+        self.out.is_some()
+    }
+
     /// Sends the final head.
     fn begin(&mut self, response: Response<()>, ends: bool) -> Result<(), Closed> {
         if let Some(answered) = self.abandonable {
