@@ -6,6 +6,7 @@
 //! client <--[download]-- endpoint                        \-> Tunnel (101)
 //! ```
 
+mod body_limit;
 mod pump;
 mod request_body;
 

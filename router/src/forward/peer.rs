@@ -40,6 +40,8 @@ pub(super) struct Facts {
     pub(super) is_idempotent: bool,
     /// An upgrade is forwarded, so 101 is a valid response.
     pub(super) may_switch: bool,
+    /// A gRPC call, with HTTP/2 on both sides.
+    pub(super) is_grpc: bool,
 }
 
 /// One side of an exchange. It is the source of one body and the receiver of the other.
@@ -166,6 +168,7 @@ impl Facts {
             },
             is_idempotent: method.is_idempotent(),
             may_switch: false,
+            is_grpc: false,
         }
     }
 }

@@ -84,7 +84,7 @@ async fn forward(
     let (admitted, settings) = policy::admit(&gate, settings, target, address, framing)?;
     drop(snapshot);
     let (upstream, settings) = (&gate.upstream, &settings);
-    let request = Request {
+    let mut request = Request {
         worker,
         client,
         gate: &gate,
@@ -98,6 +98,7 @@ async fn forward(
             && http2_endpoint::is_grpc(parts)
             && Box::pin(worker.pools.offers_http2(&gate, settings)).await
     {
+        request.facts.is_grpc = http2_endpoint::is_grpc(parts);
         // Boxed, so that the usual stream's task stays small.
         return Box::pin(async {
             let (method, fields) = (parts.method.clone(), fields(&parts.headers));

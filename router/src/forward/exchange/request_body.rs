@@ -4,6 +4,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
 
+use super::body_limit::BodyLimit;
 use crate::forward::failure::Failure;
 use crate::forward::peer::{Peer, Piece, Request, Trailers};
 use crate::worker::MOST_BYTES;
@@ -18,7 +19,7 @@ pub(super) struct RequestBody {
     trailers: Option<Trailers>,
     /// Bytes that the client has sent.
     pub(super) bytes: u64,
-    limit: u64,
+    limit: BodyLimit,
 }
 
 impl RequestBody {
@@ -29,7 +30,7 @@ impl RequestBody {
             is_complete: request.facts.framing.is_bodyless(),
             trailers: None,
             bytes: 0,
-            limit: request.settings.body_limit(),
+            limit: BodyLimit::new(request.settings.body_limit(), request.facts.is_grpc),
         }
     }
 
@@ -58,7 +59,7 @@ impl RequestBody {
     /// Continues without a limit after a protocol switch.
     pub(super) fn switch(&mut self) {
         self.is_complete = false;
-        self.limit = u64::MAX;
+        self.limit = BodyLimit::Total(u64::MAX);
     }
 
     #[inline]
@@ -81,7 +82,7 @@ impl RequestBody {
         let piece = ready!(client.poll_piece(room, cx))?;
         let payload = piece.payload();
         self.bytes += payload.len() as u64;
-        if self.bytes > self.limit {
+        if !self.limit.allows(payload) {
             return Poll::Ready(Err(Failure::BODY_TOO_LARGE));
         }
         match &mut self.copy {
