@@ -10,6 +10,7 @@ mod http2;
 mod pool;
 mod presence;
 mod read_ahead;
+mod receive_buffer;
 mod rest;
 mod stream;
 mod upload;

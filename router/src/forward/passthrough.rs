@@ -127,7 +127,11 @@ async fn forward(
     worker.metrics.passthrough_open.increment();
     log.responded(RELAYED);
     log.transferred(worker, hello_bytes, 0);
-    let count = |up, down| log.transferred(worker, up, down);
+    let count = |up, down, tcp: &_| {
+        log.transferred(worker, up, down);
+        let account = &admitted.gate().account;
+        lease.receive_buffer.received(down as usize, tcp, account);
+    };
     let ended = relay(
         &client.tcp,
         endpoint,

@@ -18,6 +18,8 @@ pub(crate) enum Shared {
     Requests,
     /// Bytes of HTTP/2 flow-control windows beyond their initial size.
     UploadCredit,
+    /// Bytes that distant endpoints may send ahead beyond the usual.
+    DownloadCredit,
     /// Bytes of access log records that are not written yet.
     AccessLog,
     /// Measured bytes that wait for slow receivers.
@@ -28,7 +30,7 @@ pub(crate) enum Shared {
     Blocked,
 }
 
-type Amounts = [Cell<usize>; 6];
+type Amounts = [Cell<usize>; 7];
 
 /// The accounts of one worker.
 #[derive(Default)]
@@ -131,6 +133,14 @@ impl Account {
     pub(crate) fn has_memory(&self) -> bool {
         let (own, starting) = (self.holds(Shared::Buffers), self.holds(Shared::Starting));
         self.memory.get().admits(own, starting) || self.is_alone()
+    }
+
+    /// Whether its share has room for so much more download credit. All credit together fits into the buffer memory.
+    pub(crate) fn has_download_credit(&self, bytes: usize) -> bool {
+        let used = self.all[Shared::DownloadCredit as usize].get() + bytes;
+        let capacity = self.memory.get().capacity;
+        is_within_share(self.holds(Shared::DownloadCredit), used, capacity)
+            && self.pressure() == Pressure::None
     }
 
     pub(crate) fn count_drop(&self, what: Dropped) {

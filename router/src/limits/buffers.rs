@@ -14,7 +14,7 @@ use crate::tcp_info::TcpInfo;
 const UNSENT_BYTES: u32 = 128 << 10;
 
 /// The receive buffer for an endpoint; the kernel doubles it for its overhead.
-const RECEIVE_BYTES: usize = 128 << 10;
+pub(crate) const RECEIVE_BYTES: usize = 128 << 10;
 
 /// Both bounds while memory is short. A window below one segment stalls the sender, and loopback's segments have 64 KiB.
 const SHRUNK_UNSENT_BYTES: u32 = 16 << 10;
@@ -42,6 +42,23 @@ sockopt_impl!(
     libc::TCP_WINDOW_CLAMP,
     usize
 );
+
+sockopt_impl!(
+    /// Which of a socket's buffers the kernel does not resize. Since Linux 5.15.
+    BufferLock,
+    SetOnly,
+    libc::SOL_SOCKET,
+    libc::SO_BUF_LOCK,
+    usize
+);
+
+/// Turns the automatic sizing of the receive buffer on again, or off at its present size. SO_RCVBUF cannot exceed
+/// `net.core.rmem_max`, which is 208 KiB on many hosts.
+pub(crate) fn let_kernel_grow(socket: &impl AsFd, may_grow: bool) -> nix::Result<()> {
+    const SOCK_RCVBUF_LOCK: usize = 2;
+    let locks = if may_grow { 0 } else { SOCK_RCVBUF_LOCK };
+    setsockopt(socket, BufferLock, &locks)
+}
 
 /// Lets the peer send less ahead. Unlike a smaller buffer, this drops nothing that is in flight.
 pub(crate) fn shrink_window(socket: &impl AsFd) {

@@ -24,7 +24,7 @@ pub(crate) enum Pressure {
 /// The buffer memory of one worker, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MemoryShare {
-    capacity: usize,
+    pub(super) capacity: usize,
     /// What any one tenant may hold.
     share: usize,
 }

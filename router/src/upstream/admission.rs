@@ -301,6 +301,13 @@ impl Admitted {
     }
 }
 
+impl Permit {
+    /// Whether a configured limit counts it.
+    pub(super) fn is_limited(&self) -> bool {
+        self.taken.contains(&true)
+    }
+}
+
 impl Descriptor {
     /// Whether the connection may stay open while it is idle: only while the tenant is well within
     /// its share, since one worker cannot use the idle connections of another.

@@ -7,6 +7,7 @@
 mod connection;
 #[cfg(test)]
 mod tests;
+mod window;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -26,6 +27,9 @@ use connection::{Connection, Opened};
 /// Connections of one worker to one endpoint. 128 with 100 streams each (Kubernetes' API server)
 /// are 12,800 watches; an endpoint that allows one stream still answers 128 requests at once.
 const MOST_CONNECTIONS: usize = 128;
+
+/// How many of them may have wide windows, and so few streams.
+const MOST_WIDE: usize = 8;
 
 /// Streams that an endpoint is taken to allow until it has said so: the least that RFC 9113, section
 /// 6.5.2 recommends.
@@ -105,7 +109,11 @@ impl Http2Pool {
                 // One may not be enough for all who wait.
                 self.call_next(timers.now());
                 let (permit, descriptor) = (gate.connection()?, gate.descriptor(settings)?);
-                let opened = connection::open(endpoint, descriptor, settings, timers).await?;
+                let open = self.connections.borrow().len() + self.connecting.get();
+                let may_be_wide = open <= MOST_WIDE && !permit.is_limited();
+                let account = may_be_wide.then_some(&gate.account);
+                let opened =
+                    connection::open(endpoint, descriptor, account, settings, timers).await?;
                 return Ok((self.add(opened, permit, timers), false));
             }
             let waited = tokio::time::timeout_at(deadline, self.line.wait()).await;

@@ -24,6 +24,7 @@ use super::blame::Blame;
 use super::connect::{ConnectError, Wanted, connect};
 use super::endpoint::{Endpoint, Upstream};
 use super::http2::{Http2Pool, Place};
+use super::receive_buffer::ReceiveBuffer;
 use super::rest::Rest;
 use super::stream::Stream;
 use crate::limits::{Account, Accounts, Budget, Limit};
@@ -65,6 +66,7 @@ pub(crate) struct EndpointState {
 
 struct Idle {
     stream: Stream,
+    receive_buffer: ReceiveBuffer,
     descriptor: Descriptor,
     /// When it is closed, on the worker's coarse clock.
     expires: u64,
@@ -75,6 +77,7 @@ pub(crate) struct Lease {
     pub(crate) endpoint: Rc<EndpointState>,
     /// The connection; taken by whoever hands it back or keeps it.
     pub(crate) stream: Stream,
+    pub(crate) receive_buffer: ReceiveBuffer,
     /// Whether the connection had carried a request before.
     pub(crate) reused: bool,
     descriptor: Descriptor,
@@ -163,6 +166,7 @@ impl Pools {
                 return Ok(Lease {
                     endpoint: state,
                     stream: idle.stream,
+                    receive_buffer: idle.receive_buffer,
                     reused: true,
                     descriptor: idle.descriptor,
                     _permit: permit,
@@ -178,6 +182,7 @@ impl Pools {
                     return Ok(Lease {
                         endpoint: state,
                         stream,
+                        receive_buffer: ReceiveBuffer::default(),
                         reused: false,
                         descriptor,
                         _permit: permit,
@@ -259,6 +264,7 @@ impl Pools {
         if idle.len() < settings.limits.idle_per_endpoint && lease.descriptor.may_idle() {
             idle.push(Idle {
                 stream: lease.stream,
+                receive_buffer: lease.receive_buffer,
                 descriptor: lease.descriptor,
                 expires: self.timers.later(settings.timeouts.upstream_idle),
             });

@@ -34,7 +34,11 @@ impl Http1Endpoint<'_> {
         stream.limit_read_ahead(room);
         Poll::Ready(match ready!(self.reader.poll_read(stream, room, cx)) {
             Ok(0) => Ok(false),
-            Ok(_) => {
+            Ok(bytes) => {
+                let account = &self.request.gate.account;
+                self.lease
+                    .receive_buffer
+                    .received(bytes, stream.tcp(), account);
                 self.reached = Reached::Response;
                 Ok(true)
             }

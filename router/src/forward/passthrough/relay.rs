@@ -42,14 +42,14 @@ thread_local! {
 }
 
 /// Relays until both directions have ended, a side resets, or nothing moves for too long. `reply` is what the endpoint has
-/// sent so far. `count` is given the bytes from the client and from the endpoint as they move.
+/// sent so far. `count` is given the bytes from the client and from the endpoint as they move, and the endpoint's socket.
 pub(super) async fn relay(
     socket: &ClientSocket,
     endpoint: &mut TcpStream,
     reply: Vec<u8>,
     transfer: &mut Transfer<'_>,
     timeouts: &Timeouts,
-    mut count: impl FnMut(u64, u64),
+    mut count: impl FnMut(u64, u64, &TcpStream),
 ) -> Result<(), Failure> {
     let (mut up, mut down) = (Direction::new(Vec::new()), Direction::new(reply));
     let ended = poll_fn(|cx| {
@@ -65,6 +65,7 @@ pub(super) async fn relay(
                 count(
                     std::mem::take(&mut up.bytes),
                     std::mem::take(&mut down.bytes),
+                    endpoint,
                 );
             }
             if steps.iter().any(|it| matches!(it, Poll::Ready(Err(_)))) || (up.ended && down.ended)

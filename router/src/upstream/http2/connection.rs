@@ -14,17 +14,17 @@ use h2::client::{Builder, Connection as Driver, ResponseFuture, SendRequest};
 use http::Request;
 
 use super::Line;
+use super::window::Window;
+use crate::limits::Account;
 use crate::settings::Settings;
 use crate::timers::{Timer, Timers};
 use crate::upstream::admission::{Descriptor, Permit};
 use crate::upstream::connect::{ConnectError, Wanted, connect};
 use crate::upstream::endpoint::Endpoint;
+use crate::upstream::receive_buffer::round_trip;
 use crate::upstream::stream::Stream;
 
-/// Bytes of an answer that may wait here for a client that does not take them. At 1 ms to the
-/// endpoint a stream still carries 256 MB/s.
-const STREAM_WINDOW: u32 = 256 * 1024;
-/// Likewise on all streams together: the largest there is, and more than all streams can use up.
+/// The window of all streams together: the largest there is, and more than they can use up.
 /// Clients that read slowly must not hold up the others.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 /// What tiny frames may cost h2 beyond their bytes while nobody takes them. By itself h2 would
@@ -41,6 +41,7 @@ pub(super) struct Opened {
     requests: SendRequest<Bytes>,
     driver: Driver<Stream, Bytes>,
     keepalive: Keepalive,
+    window: Window,
     descriptor: Descriptor,
     idle: Duration,
 }
@@ -52,6 +53,7 @@ pub(super) struct Connection {
     /// Streams that the endpoint allows at once.
     allowed: Cell<usize>,
     used: Cell<usize>,
+    window: Window,
     /// Held while it carries requests.
     permit: Cell<Option<Permit>>,
     /// Shared with its task: the socket lives as long as either.
@@ -83,6 +85,7 @@ pub(crate) struct Place {
 struct Keepalive {
     timer: Timer,
     every: Duration,
+    window: u32,
 }
 
 /// Connects, and waits for the endpoint's SETTINGS, which are the first thing it says (RFC 9113,
@@ -90,16 +93,18 @@ struct Keepalive {
 pub(super) async fn open(
     endpoint: &Endpoint,
     descriptor: Descriptor,
+    account: Option<&Rc<Account>>,
     settings: &Settings,
     timers: &Rc<Timers>,
 ) -> Result<Opened, ConnectError> {
     let patience = settings.timeouts.connect;
     let opening = async {
         let stream = connect(endpoint, Wanted::Http2, patience).await?;
+        let window = Window::new(round_trip(stream.tcp()), account);
         let failed = |error| ConnectError::Tcp(io::Error::other(error));
         let (requests, mut driver) = Builder::new()
             .enable_push(false)
-            .initial_window_size(STREAM_WINDOW)
+            .initial_window_size(window.bytes)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .data_frame_budget(FRAME_BUDGET)
             .max_header_list_size(u32::try_from(settings.limits.head_bytes).unwrap_or(u32::MAX))
@@ -110,7 +115,7 @@ pub(super) async fn open(
             .handshake(stream)
             .await
             .map_err(failed)?;
-        let keepalive = Keepalive::new(settings, timers);
+        let keepalive = Keepalive::new(window.bytes, settings, timers);
         poll_fn(|cx| {
             let polled = Pin::new(&mut driver).poll(cx);
             if driver.max_concurrent_send_streams() > 0 {
@@ -128,6 +133,7 @@ pub(super) async fn open(
             requests,
             driver,
             keepalive,
+            window,
             descriptor,
             idle: settings.timeouts.upstream_idle,
         })
@@ -146,6 +152,7 @@ impl Opened {
             requests: RefCell::new(self.requests),
             allowed: Cell::new(self.driver.max_concurrent_send_streams()),
             used: Cell::new(0),
+            window: self.window,
             permit: Cell::new(None),
             descriptor: Rc::clone(&descriptor),
             over: Cell::new(false),
@@ -206,7 +213,7 @@ impl Connection {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        !self.over.get() && self.used.get() < self.allowed.get()
+        !self.over.get() && self.used.get() < self.allowed.get().min(self.window.streams)
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -299,14 +306,18 @@ impl Drop for Place {
 }
 
 impl Keepalive {
-    fn new(settings: &Settings, timers: &Rc<Timers>) -> Self {
+    fn new(window: u32, settings: &Settings, timers: &Rc<Timers>) -> Self {
         let every = settings
             .timeouts
             .upstream_idle
             .max(settings.timeouts.connect);
         let timer = timers.timer();
         timer.set(every);
-        Self { timer, every }
+        Self {
+            timer,
+            every,
+            window,
+        }
     }
 
     /// Ready if the last probe is still unacknowledged when the next is due. If the endpoint's host is
@@ -318,7 +329,7 @@ impl Keepalive {
         cx: &mut Context<'_>,
     ) -> Poll<()> {
         while self.timer.poll_expired(cx).is_ready() {
-            if busy && driver.set_initial_window_size(STREAM_WINDOW).is_err() {
+            if busy && driver.set_initial_window_size(self.window).is_err() {
                 return Poll::Ready(());
             }
             self.timer.set(self.every);

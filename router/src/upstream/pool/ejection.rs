@@ -130,6 +130,7 @@ impl Pools {
                         let expires = timers.later(upstream_idle);
                         state.idle.borrow_mut().push(Idle {
                             stream,
+                            receive_buffer: Default::default(),
                             descriptor,
                             expires,
                         });
