@@ -19,7 +19,7 @@ pub(crate) use admission::{Admitted, Gate};
 pub(crate) use blame::HostId;
 pub use endpoint::{Endpoint, Named, Retired, Upstream};
 pub(crate) use pool::{
-    Active, EndpointState, Http2Lease, Lease, NoEndpoint, Pools, Tried, Verdict,
+    Active, EndpointState, Http2Lease, Lease, NoEndpoint, Pools, Reuse, Tried, Verdict,
 };
 pub(crate) use presence::{is_gone, patience};
 pub(crate) use stream::Stream;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use super::failure::Failure;
 use super::respond::Answer;
 use crate::settings::Settings;
-use crate::upstream::{EndpointState, Gate, Http2Lease, Lease, NoEndpoint, Pools, Tried};
+use crate::upstream::{EndpointState, Gate, Http2Lease, Lease, NoEndpoint, Pools, Reuse, Tried};
 
 /// How often a request is sent anew because an endpoint did not look at it. Each time may meet a
 /// connection that ends after few requests, and costs the endpoint next to nothing.
@@ -35,6 +35,10 @@ pub(crate) enum Reached {
 }
 
 impl Attempts {
+    pub(crate) fn is_first(&self) -> bool {
+        !self.again && self.unread == 0
+    }
+
     /// A connection for the next attempt. The second one never rides on a pooled connection, and
     /// goes to another endpoint if there is one.
     pub(crate) async fn lease(
@@ -42,12 +46,11 @@ impl Attempts {
         pools: &Pools,
         gate: &Rc<Gate>,
         settings: &Settings,
+        reuse: Reuse,
     ) -> Result<Lease, Answer> {
+        let reuse = if self.is_first() { reuse } else { Reuse::Never };
         loop {
-            match pools
-                .http1(gate, settings, &mut self.tried, self.again)
-                .await
-            {
+            match pools.http1(gate, settings, &mut self.tried, reuse).await {
                 Ok(lease) => return Ok(lease),
                 Err(error) => self.all_tried(&error)?,
             }

@@ -183,8 +183,7 @@ impl<'a, C: Downstream> Exchange<'a, C> {
         }
         let is_of_stream = matches!(reached, Reached::Refused | Reached::Reset);
         self.report(endpoint, Some(failure), is_of_stream);
-        let is_repeatable =
-            reached != Reached::Response && facts.framing.is_bodyless() && facts.is_idempotent;
+        let is_repeatable = reached != Reached::Response && facts.is_repeatable;
         let again = attempts.again(&worker.pools, settings, state, failure, is_repeatable);
         if again {
             endpoint.distrust_pool();

@@ -24,7 +24,7 @@ use crate::observe::metrics::ClientProtocol;
 use crate::proxy_protocol::{self, Addresses};
 use crate::route::RouteTarget;
 use crate::timers::Timer;
-use crate::upstream::{Admitted, Stream};
+use crate::upstream::{Admitted, Reuse, Stream};
 use crate::worker::{ClientSocket, Worker};
 
 /// Fatal alerts, each a record of its own (RFC 8446, section 6).
@@ -102,7 +102,9 @@ async fn forward(
     let mut attempts = Attempts::default();
     let (mut lease, reply) = loop {
         // Boxed: an open connection does not need the room.
-        let mut lease = Box::pin(attempts.lease(&worker.pools, admitted.gate(), settings)).await?;
+        let mut lease =
+            Box::pin(attempts.lease(&worker.pools, admitted.gate(), settings, Reuse::Never))
+                .await?;
         log.attempted(worker, lease.address(), false);
         timer.set(settings.timeouts().handshake);
         let reply = open(&mut lease.stream, &opening, &timer).await;

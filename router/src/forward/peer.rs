@@ -36,8 +36,8 @@ pub(super) struct Request<'a> {
 pub(super) struct Facts {
     pub(super) framing: Framing,
     pub(super) kind: RequestKind,
-    /// RFC 9110, section 9.2.2.
-    pub(super) is_idempotent: bool,
+    /// It has no body and is idempotent (RFC 9110, section 9.2.2).
+    pub(super) is_repeatable: bool,
     /// An upgrade is forwarded, so 101 is a valid response.
     pub(super) may_switch: bool,
     /// A gRPC call, with HTTP/2 on both sides.
@@ -166,7 +166,7 @@ impl Facts {
                 Method::HEAD => RequestKind::Head,
                 _ => RequestKind::Other,
             },
-            is_idempotent: method.is_idempotent(),
+            is_repeatable: method.is_idempotent() && framing.is_bodyless(),
             may_switch: false,
             is_grpc: false,
         }

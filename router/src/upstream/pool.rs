@@ -33,6 +33,18 @@ use crate::settings::Settings;
 use crate::timers::Timers;
 pub(crate) use ejection::Verdict;
 
+/// Milliseconds for which a connection counts as recently used. The ingress promises to keep it for twice as long.
+const RECENT: u64 = 1_000;
+
+/// Which pooled connections an attempt may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reuse {
+    Any,
+    /// For a request that cannot be repeated: the endpoint may be closing an older one just now.
+    Recent,
+    Never,
+}
+
 /// All endpoints of one worker.
 pub(crate) struct Pools {
     timers: Rc<Timers>,
@@ -68,7 +80,8 @@ struct Idle {
     stream: Stream,
     receive_buffer: ReceiveBuffer,
     descriptor: Descriptor,
-    /// When it is closed, on the worker's coarse clock.
+    /// When it was last used and when it is closed, on the worker's coarse clock.
+    since: u64,
     expires: u64,
 }
 
@@ -145,14 +158,13 @@ impl Pools {
     }
 
     /// A connection of HTTP/1.1 to the best endpoint that `tried` does not name.
-    /// Endpoints that cannot be connected to are passed over and rest. `fresh` asks for a
-    /// connection that has carried nothing yet.
+    /// Endpoints that cannot be connected to are passed over and rest.
     pub(crate) async fn http1(
         &self,
         gate: &Rc<Gate>,
         settings: &Settings,
         tried: &mut Tried,
-        fresh: bool,
+        reuse: Reuse,
     ) -> Result<Lease, NoEndpoint> {
         let upstream = &gate.upstream;
         let permit = gate.connection()?;
@@ -162,7 +174,7 @@ impl Pools {
                 return Err(NoEndpoint { last });
             };
             let active = state.active();
-            if !fresh && let Some(idle) = state.take_idle() {
+            if let Some(idle) = state.take_idle(reuse, self.timers.now()) {
                 return Ok(Lease {
                     endpoint: state,
                     stream: idle.stream,
@@ -266,6 +278,7 @@ impl Pools {
                 stream: lease.stream,
                 receive_buffer: lease.receive_buffer,
                 descriptor: lease.descriptor,
+                since: self.timers.now(),
                 expires: self.timers.later(settings.timeouts.upstream_idle),
             });
         }
@@ -428,9 +441,14 @@ impl EndpointState {
         self.http2.close();
     }
 
-    fn take_idle(&self) -> Option<Idle> {
+    fn take_idle(&self, reuse: Reuse, now: u64) -> Option<Idle> {
+        let suits = |idle: &mut Idle| match reuse {
+            Reuse::Any => true,
+            Reuse::Recent => now - idle.since <= RECENT,
+            Reuse::Never => false,
+        };
         loop {
-            let mut idle = self.idle.borrow_mut().pop()?;
+            let mut idle = self.idle.borrow_mut().pop_if(suits)?;
             if is_quiet(&mut idle.stream) {
                 return Some(idle);
             }

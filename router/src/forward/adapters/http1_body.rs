@@ -41,7 +41,8 @@ pub(super) struct Writer<'a> {
     payload: Bytes,
     delimiter: Delimiter,
     has_ended: bool,
-    is_flushed: bool,
+    /// All that it was given has been written without an error.
+    pub(super) is_flushed: bool,
 }
 
 impl<'a> Reader<'a> {

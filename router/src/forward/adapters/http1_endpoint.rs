@@ -15,7 +15,12 @@ use crate::http1::body::BodyDecoder;
 use crate::http1::head::Framing;
 use crate::http1::response::parse_response;
 use crate::limits::buffers;
-use crate::upstream::{Active, Lease};
+use crate::tcp_info::TcpInfo;
+use crate::upstream::{Active, Lease, Reuse};
+
+/// Milliseconds from a response's head to its end, beyond which the connection is not pooled. If NGINX has reloaded
+/// meanwhile, its old worker would send the next request to pods that are gone.
+const LONGEST_RESPONSE: u64 = 1_500;
 
 pub(in crate::forward) struct Http1Endpoint<'a> {
     request: &'a Request<'a>,
@@ -23,6 +28,10 @@ pub(in crate::forward) struct Http1Endpoint<'a> {
     reader: Reader<'a>,
     writer: Writer<'a>,
     reached: Reached,
+    /// What the endpoint's host had acknowledged before a request that cannot be repeated.
+    acknowledged: Option<u64>,
+    /// When the final head arrived, on the worker's coarse clock.
+    responded_at: u64,
     is_reusable: bool,
 }
 
@@ -33,7 +42,18 @@ impl Http1Endpoint<'_> {
         let stream = &mut self.lease.stream;
         stream.limit_read_ahead(room);
         Poll::Ready(match ready!(self.reader.poll_read(stream, room, cx)) {
-            Ok(0) => Ok(false),
+            Ok(0) => {
+                // A FIN acknowledges all that its sender has received, so the endpoint closed before the request arrived.
+                // A reset proves nothing, and a failed write may have consumed one.
+                let is_orderly = self.reached == Reached::Unknown && self.writer.is_flushed;
+                if is_orderly
+                    && self.acknowledged.is_some()
+                    && self.acknowledged == acknowledged_bytes(&self.lease)
+                {
+                    self.reached = Reached::Nothing;
+                }
+                Ok(false)
+            }
             Ok(bytes) => {
                 let account = &self.request.gate.account;
                 self.lease
@@ -97,9 +117,16 @@ impl<'a> Endpoint<'a> for Http1Endpoint<'a> {
         attempts: &mut Attempts,
     ) -> Result<Self, Answer> {
         let (pools, buffers) = (&request.worker.pools, &request.worker.buffers);
+        let reuse = if request.facts.is_repeatable {
+            Reuse::Any
+        } else {
+            Reuse::Recent
+        };
         let lease = attempts
-            .lease(pools, request.gate, request.settings)
+            .lease(pools, request.gate, request.settings, reuse)
             .await?;
+        let needs_proof = lease.reused && !request.facts.is_repeatable;
+        let acknowledged = needs_proof.then(|| acknowledged_bytes(&lease)).flatten();
         let mut writer = Writer::new(buffers);
         writer.outbox().extend_from_slice(head);
         if request.facts.framing == Framing::Chunked {
@@ -111,6 +138,8 @@ impl<'a> Endpoint<'a> for Http1Endpoint<'a> {
             reader: Reader::new(buffers, BytesMut::new(), BodyDecoder::until_close()),
             writer,
             reached: Reached::Unknown,
+            acknowledged,
+            responded_at: 0,
             is_reusable: true,
         })
     }
@@ -146,6 +175,7 @@ impl<'a> Endpoint<'a> for Http1Endpoint<'a> {
                 self.writer.begin_body(Delimiter::Shutdown);
             } else if status >= 200 {
                 self.is_reusable &= head.persistent;
+                self.responded_at = self.request.timer.now();
                 self.reader.decoder = BodyDecoder::response(head.framing);
             }
             deliver(Head::Http1(&head)).map_err(|Closed| Failure::ClientGone)?;
@@ -183,9 +213,14 @@ impl<'a> Endpoint<'a> for Http1Endpoint<'a> {
     fn release(mut self) {
         let is_clean = self.writer.is_complete() && self.reader.inbox.is_empty();
         self.reader.release();
-        if self.is_reusable && is_clean {
+        let is_current = self.request.timer.now() - self.responded_at <= LONGEST_RESPONSE;
+        if self.is_reusable && is_clean && is_current {
             let pools = &self.request.worker.pools;
             pools.put(self.lease, self.request.settings);
         }
     }
+}
+
+fn acknowledged_bytes(lease: &Lease) -> Option<u64> {
+    Some(TcpInfo::of(lease.stream.tcp())?.bytes_acked)
 }

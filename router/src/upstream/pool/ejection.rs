@@ -132,6 +132,7 @@ impl Pools {
                             stream,
                             receive_buffer: Default::default(),
                             descriptor,
+                            since: timers.now(),
                             expires,
                         });
                     }

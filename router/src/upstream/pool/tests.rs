@@ -78,7 +78,9 @@ impl Scene {
     async fn lease(&self, upstream: &Arc<Upstream>) -> Lease {
         let mut tried = Tried::default();
         let gate = self.pools.gate(upstream);
-        let lease = self.pools.http1(&gate, &self.settings, &mut tried, false);
+        let lease = self
+            .pools
+            .http1(&gate, &self.settings, &mut tried, Reuse::Any);
         lease.await.expect("a listener")
     }
 
