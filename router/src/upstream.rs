@@ -19,7 +19,8 @@ pub(crate) use admission::{Admitted, Gate};
 pub(crate) use blame::HostId;
 pub use endpoint::{Endpoint, Named, Retired, Upstream};
 pub(crate) use pool::{
-    Active, EndpointState, Http2Lease, Lease, NoEndpoint, Pools, Reuse, Tried, Verdict,
+    Active, EndpointState, Http2Lease, Lease, NoEndpoint, Pools, PrivateSlot, Reuse, Tried,
+    Verdict, authenticates_connection,
 };
 pub(crate) use presence::{is_gone, patience};
 pub(crate) use stream::Stream;

@@ -35,7 +35,7 @@ pub(crate) enum Reached {
 }
 
 impl Attempts {
-    pub(crate) fn is_first(&self) -> bool {
+    fn is_first(&self) -> bool {
         !self.again && self.unread == 0
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::http1::rewrite::Forwarding;
 use crate::observe::access_log::Tls;
 use crate::tls::CertEntry;
+use crate::upstream::PrivateSlot;
 use crate::worker::ClientSocket;
 
 /// A client whose TLS handshake is done.
@@ -21,6 +22,8 @@ pub(crate) struct Client {
     pub(crate) trusted: bool,
     /// What the access log tells of its TLS session.
     pub(crate) tls: Tls,
+    /// The endpoint connection that it has logged in on.
+    pub(crate) private: PrivateSlot,
 }
 
 impl Client {

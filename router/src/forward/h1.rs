@@ -289,7 +289,7 @@ impl<C: AsyncBufRead + AsyncWrite + Unpin> Connection<C> {
         let plan = Plan {
             facts: Facts {
                 may_switch: upgrade.is_some(),
-                ..Facts::new(&method, request.framing)
+                ..Facts::new(&method, request.all_fields(), request.framing, address)
             },
             version: request.version,
             persistent: request.persistent,

@@ -1,5 +1,6 @@
 //! What the exchange needs from a client and from an endpoint, whichever protocol they speak.
 
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::http1::head::Framing;
 use crate::http1::response::{RequestKind, ResponseFraming, ResponseHead};
 use crate::http1::rewrite;
 use crate::timers::Timer;
-use crate::upstream::{Active, Gate};
+use crate::upstream::{Active, Gate, authenticates_connection};
 use crate::worker::Worker;
 
 /// An admitted request.
@@ -42,6 +43,9 @@ pub(super) struct Facts {
     pub(super) may_switch: bool,
     /// A gRPC call, with HTTP/2 on both sides.
     pub(super) is_grpc: bool,
+    pub(super) authenticates_connection: bool,
+    /// The client's address, also behind a CDN.
+    pub(super) address: IpAddr,
 }
 
 /// One side of an exchange. It is the source of one body and the receiver of the other.
@@ -159,7 +163,12 @@ pub(super) struct Closed;
 
 impl Facts {
     #[inline]
-    pub(super) fn new(method: &Method, framing: Framing) -> Self {
+    pub(super) fn new<'a>(
+        method: &Method,
+        fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        framing: Framing,
+        address: IpAddr,
+    ) -> Self {
         Self {
             framing,
             kind: match *method {
@@ -169,6 +178,8 @@ impl Facts {
             is_repeatable: method.is_idempotent() && framing.is_bodyless(),
             may_switch: false,
             is_grpc: false,
+            authenticates_connection: authenticates_connection(fields),
+            address,
         }
     }
 }

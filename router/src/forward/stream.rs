@@ -90,7 +90,7 @@ async fn forward(
         gate: &gate,
         settings,
         timer: &worker.timers.timer(),
-        facts: Facts::new(&parts.method, framing),
+        facts: Facts::new(&parts.method, fields(&parts.headers), framing, address),
     };
     let forwarding = client.forwarding(address, authority.text);
     if upstream.protocol == UpstreamProtocol::Http2

@@ -91,6 +91,7 @@ async fn establish(
         certificate: accepted.certificate,
         trusted: worker.snapshot().settings.trusts(peer.ip()),
         tls,
+        private: Default::default(),
     };
     let stream = Batched::new(accepted.stream);
     Some(if accepted.http2 {

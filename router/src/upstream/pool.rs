@@ -5,6 +5,7 @@
 //! 75 s), which is what makes a request on a dying connection rare.
 
 mod ejection;
+mod private;
 #[cfg(test)]
 mod tests;
 
@@ -32,6 +33,7 @@ use crate::observe::metrics::{Connect, Shard};
 use crate::settings::Settings;
 use crate::timers::Timers;
 pub(crate) use ejection::Verdict;
+pub(crate) use private::{PrivateSlot, authenticates_connection};
 
 /// Milliseconds for which a connection counts as recently used. The ingress promises to keep it for twice as long.
 const RECENT: u64 = 1_000;
@@ -175,15 +177,7 @@ impl Pools {
             };
             let active = state.active();
             if let Some(idle) = state.take_idle(reuse, self.timers.now()) {
-                return Ok(Lease {
-                    endpoint: state,
-                    stream: idle.stream,
-                    receive_buffer: idle.receive_buffer,
-                    reused: true,
-                    descriptor: idle.descriptor,
-                    _permit: permit,
-                    active,
-                });
+                return Ok(idle.lease(active, permit));
             }
             let descriptor = gate.descriptor(settings)?;
             // Boxed: rare beside reuse, and a handshake's state is large in every request's future.
@@ -272,15 +266,21 @@ impl Pools {
 
     /// Keeps a connection whose last exchange ended cleanly.
     pub(crate) fn put(&self, lease: Lease, settings: &Settings) {
-        let mut idle = lease.endpoint.idle.borrow_mut();
+        let endpoint = Rc::clone(&lease.endpoint);
+        let mut idle = endpoint.idle.borrow_mut();
         if idle.len() < settings.limits.idle_per_endpoint && lease.descriptor.may_idle() {
-            idle.push(Idle {
-                stream: lease.stream,
-                receive_buffer: lease.receive_buffer,
-                descriptor: lease.descriptor,
-                since: self.timers.now(),
-                expires: self.timers.later(settings.timeouts.upstream_idle),
-            });
+            idle.push(self.idle(lease, settings));
+        }
+    }
+
+    #[inline]
+    fn idle(&self, lease: Lease, settings: &Settings) -> Idle {
+        Idle {
+            stream: lease.stream,
+            receive_buffer: lease.receive_buffer,
+            descriptor: lease.descriptor,
+            since: self.timers.now(),
+            expires: self.timers.later(settings.timeouts.upstream_idle),
         }
     }
 
@@ -452,6 +452,21 @@ impl EndpointState {
             if is_quiet(&mut idle.stream) {
                 return Some(idle);
             }
+        }
+    }
+}
+
+impl Idle {
+    #[inline]
+    fn lease(self, active: Active, permit: Permit) -> Lease {
+        Lease {
+            endpoint: Rc::clone(&active.state),
+            stream: self.stream,
+            receive_buffer: self.receive_buffer,
+            reused: true,
+            descriptor: self.descriptor,
+            _permit: permit,
+            active,
         }
     }
 }

@@ -33,6 +33,8 @@ pub(in crate::forward) struct Http1Endpoint<'a> {
     /// When the final head arrived, on the worker's coarse clock.
     responded_at: u64,
     is_reusable: bool,
+    /// The client has logged in on the connection.
+    is_private: bool,
 }
 
 impl Http1Endpoint<'_> {
@@ -122,9 +124,17 @@ impl<'a> Endpoint<'a> for Http1Endpoint<'a> {
         } else {
             Reuse::Recent
         };
-        let lease = attempts
-            .lease(pools, request.gate, request.settings, reuse)
-            .await?;
+        let (lease, is_private) = 'lease: {
+            if let Some(lease) =
+                pools.take_private(&request.client.private, request.facts.address, request.gate)
+            {
+                break 'lease (lease, true);
+            }
+            let lease = attempts
+                .lease(pools, request.gate, request.settings, reuse)
+                .await?;
+            (lease, request.facts.authenticates_connection)
+        };
         let needs_proof = lease.reused && !request.facts.is_repeatable;
         let acknowledged = needs_proof.then(|| acknowledged_bytes(&lease)).flatten();
         let mut writer = Writer::new(buffers);
@@ -141,6 +151,7 @@ impl<'a> Endpoint<'a> for Http1Endpoint<'a> {
             acknowledged,
             responded_at: 0,
             is_reusable: true,
+            is_private,
         })
     }
 
@@ -213,10 +224,15 @@ impl<'a> Endpoint<'a> for Http1Endpoint<'a> {
     fn release(mut self) {
         let is_clean = self.writer.is_complete() && self.reader.inbox.is_empty();
         self.reader.release();
-        let is_current = self.request.timer.now() - self.responded_at <= LONGEST_RESPONSE;
-        if self.is_reusable && is_clean && is_current {
-            let pools = &self.request.worker.pools;
-            pools.put(self.lease, self.request.settings);
+        if !(self.is_reusable && is_clean) {
+            return;
+        }
+        let (request, pools) = (self.request, &self.request.worker.pools);
+        if self.is_private {
+            let (slot, owner) = (&request.client.private, request.facts.address);
+            pools.put_private(slot, owner, self.lease, request.settings);
+        } else if request.timer.now() - self.responded_at <= LONGEST_RESPONSE {
+            pools.put(self.lease, request.settings);
         }
     }
 }
