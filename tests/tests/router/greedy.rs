@@ -25,7 +25,11 @@ pub(crate) const SQUATTERS: [(&str, Client); 5] = [
     ("partial head", |edge| {
         send(edge, "small", "GET / HTTP/1.1\r\n")
     }),
-    ("partial handshake", |edge| hello(edge, "small")),
+    ("partial handshake", |edge| {
+        let mut client = hello(edge, "small")?;
+        client.take(1)?;
+        Ok(client)
+    }),
     ("lingering", |edge| {
         send(
             edge,
@@ -139,7 +143,6 @@ fn hello(edge: &Edge, name: &str) -> Result<Connection> {
         .write_tls(&mut hello)?;
     let mut client = Connection::plain(edge.https[0])?;
     client.send(hello)?;
-    client.take(1)?;
     Ok(client)
 }
 

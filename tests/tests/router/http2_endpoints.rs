@@ -11,6 +11,7 @@ use harness::clients::http1::TlsClient;
 use harness::clients::http2::{self, H2Connection};
 use harness::edge::{Edge, HOST, Upstream, route_file};
 use harness::servers::backend::{Backend, Conversation};
+use harness::servers::http2::Http2Backend;
 use harness::servers::nginx::{Ingress, LARGE, Nginx, pattern};
 use harness::tool::Tool;
 use harness::{folder, wait};
@@ -394,4 +395,40 @@ fn nobody_is_told_to_go_on_when_there_is_no_endpoint() {
     let head = format!("PUT / HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 5\r\n");
     let answer = client.exchange(format!("{head}Expect: 100-continue\r\n\r\n"));
     assert_eq!(answer.unwrap().status, 503);
+}
+
+#[test]
+fn max_body_size_limits_each_message_of_a_grpc_call() {
+    let edge = Edge::with_backend("grpc-limit", 9001).unwrap();
+    let routes = format!(
+        "tenant: acme\nupstreams: {{api: {{endpoints: ['{}'], protocol: http2}}}}\nroutes: [{{host: {HOST}, upstream: api, max_body_size: 1KiB}}]\n",
+        edge.port(9001)
+    );
+    edge.routes("acme", &routes).unwrap();
+    let _backend =
+        Http2Backend::start(edge.port(9001), 10, |mut request, mut respond| async move {
+            while request.body_mut().data().await.transpose()?.is_some() {}
+            respond.send_response(http::Response::new(()), true)?;
+            Ok(())
+        })
+        .unwrap();
+    let _router = edge.start().unwrap();
+    http2::run(async {
+        let tls = TlsClient::new(&edge.ca, &["h2"]);
+        let mut client = H2Connection::open(&tls, edge.https[0], HOST).await?;
+        for (kind, length, status) in [
+            ("application/grpc", 1024_u32, 200),
+            ("application/grpc", 1025, 413),
+            ("text/plain", 500, 413),
+        ] {
+            let request =
+                http::Request::post(format!("https://{HOST}/")).header("content-type", kind);
+            let (response, mut body) = client.requests.send_request(request.body(())?, false)?;
+            let message = [&[0][..], &length.to_be_bytes(), &vec![0; length as usize]].concat();
+            body.send_data(message.repeat(10).into(), true)?;
+            assert_eq!(response.await?.status(), status, "{kind} {length}");
+        }
+        Ok(())
+    })
+    .unwrap();
 }

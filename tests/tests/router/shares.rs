@@ -5,7 +5,7 @@ use harness::servers::backend::Backend;
 use harness::tool::Tool;
 use harness::wait;
 
-use crate::greedy::{NEIGHBOUR, SQUATTERS, STALLERS, dropped, edge, request};
+use crate::greedy::{Client, NEIGHBOUR, SQUATTERS, STALLERS, dropped, edge, request};
 use crate::tenant_limits::get;
 
 #[test]
@@ -24,19 +24,42 @@ fn connections_in_any_state_leave_room_for_a_neighbour() {
 
 #[test]
 fn stalled_transfers_of_any_kind_are_cut_to_fit_and_a_neighbours_is_not() {
-    let (edge, _backends) = edge("buffer_memory: 8MiB");
-    for (kind, open) in STALLERS {
+    let check = |kind, open: Client| {
+        let (edge, _backends) = edge("buffer_memory: 8MiB");
         let router = edge.start().unwrap();
         let mut download = request(&edge, "download", "").unwrap();
-        let _held = Vec::from_iter((0..20).map(|_| open(&edge).unwrap()));
+        let _held = Vec::from_iter((0..40).map(|_| open(&edge).unwrap()));
+        assert_eq!(get(&edge, NEIGHBOUR).status, 200, "{kind}");
         wait::until_true(kind, || {
             router.metric(&dropped("greedy", "transfer")).unwrap() >= 5
                 && (1..=8 << 20).contains(&router.metric("router_buffered_bytes ").unwrap())
-                && router.metric("router_requests_open ").unwrap() <= 16
         })
         .unwrap();
+        router
+            .wait_for_log(&["access", "greedy", "tenant-buffer-share"])
+            .unwrap();
         download.take(4 << 20).expect(kind);
-    }
+    };
+    // Side by side, because a transfer counts as stalled only after ten seconds.
+    std::thread::scope(|scope| {
+        for (kind, open) in STALLERS {
+            scope.spawn(move || check(kind, open));
+        }
+    });
+}
+
+#[test]
+fn a_request_that_finds_no_memory_in_time_is_refused() {
+    let (mut edge, _backends) = edge("");
+    // A tunnel does not time out with `body_idle`.
+    edge.more = "limits: {buffer_memory: 8MiB}\ntimeouts: {body_idle: 1s}\n".into();
+    let router = edge.start().unwrap();
+    let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\n";
+    let _held = Vec::from_iter((0..60).map(|_| request(&edge, "tunnel", upgrade).unwrap()));
+    router
+        .wait_for_log(&["\"status\":503", "tenant-buffer-share"])
+        .unwrap();
+    assert!(router.metric("router_tenant_limited_total{").unwrap() > 0);
 }
 
 #[test]

@@ -1,0 +1,101 @@
+//! Endpoints at the end of a long line.
+
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use harness::edge::{Edge, HOST};
+use harness::hosts::line::{Line, Shape};
+use harness::hosts::namespace::Namespace;
+use harness::servers::backend::{Backend, OK};
+use harness::servers::http2::Http2Backend;
+use harness::tool::Tool;
+
+use crate::tenant_limits::{get, send};
+
+/// Runs `test` beside a router whose endpoint, with this protocol, is in a distant namespace.
+fn far(
+    round_trip: Duration,
+    protocol: &str,
+    test: impl FnOnce(&Edge, &Namespace, SocketAddr) + Send,
+) {
+    let [near, far] = [(); 2].map(|()| Namespace::new().unwrap());
+    let endpoint = SocketAddr::from(([192, 0, 2, 2], 80));
+    let ends = [(&near, [192, 0, 2, 1].into()), (&far, endpoint.ip())];
+    let _line = Line::between(ends, Shape::new(1_000_000, round_trip)).unwrap();
+    near.run(|| {
+        let mut edge = Edge::with_backend("far-endpoint", 9001).unwrap();
+        edge.more = "timeouts: {connect: 30s}\n".into();
+        let routes = format!(
+            "tenant: acme\nupstreams: {{far: {{endpoints: ['{endpoint}'], protocol: {protocol}}}}}\nroutes: [{{host: {HOST}, upstream: far}}]\n"
+        );
+        edge.routes("acme", &routes).unwrap();
+        let _router = edge.start().unwrap();
+        test(&edge, &far, endpoint);
+    });
+}
+
+#[test]
+fn the_receive_buffer_grows_while_the_client_keeps_up() {
+    far(
+        Duration::from_millis(100),
+        "http1",
+        |edge, far, endpoint| {
+            let _backend = Backend::start_in(far, endpoint, |it| {
+                it.request()?;
+                it.send("HTTP/1.1 200 OK\r\n\r\n")?;
+                it.send(vec![0; 8 << 20])?;
+                it.until_closed()
+            })
+            .unwrap();
+            let mut client = send(edge, HOST, "/");
+            client.take(8 << 20).unwrap();
+            let socket = Tool::new("ss")
+                .args(["-tnm", "dst", &endpoint.to_string()])
+                .succeed()
+                .unwrap();
+            let size = socket.split(',').find_map(|it| it.strip_prefix("rb"));
+            assert!(
+                size.unwrap().parse::<usize>().unwrap() > 512 << 10,
+                "{socket}"
+            );
+        },
+    );
+}
+
+#[test]
+fn an_http2_endpoint_gets_a_wide_window() {
+    far(Duration::from_millis(30), "http2", |edge, far, endpoint| {
+        let start = || {
+            Http2Backend::start(endpoint, 100, |_, mut respond| async move {
+                let mut body = respond.send_response(http::Response::new(()), false)?;
+                body.reserve_capacity(1 << 20);
+                while body.capacity() < 100_000 {
+                    poll_fn(|cx| body.poll_capacity(cx)).await.unwrap()?;
+                }
+                Ok(body.send_data(body.capacity().to_string().into(), true)?)
+            })
+        };
+        let _backend = far.run(start).unwrap();
+        assert!(get(edge, HOST).text().parse::<usize>().unwrap() > 256 << 10);
+    });
+}
+
+#[test]
+fn a_post_that_crosses_the_endpoints_close_is_sent_again() {
+    far(Duration::from_secs(2), "http1", |edge, far, endpoint| {
+        let backend = Backend::start_in(far, endpoint, |it| {
+            it.request()?;
+            it.send(OK)?;
+            // Its keep-alive timeout.
+            std::thread::sleep(Duration::from_millis(300));
+            Ok(())
+        })
+        .unwrap();
+        let mut client = send(edge, HOST, "/");
+        client.response("GET").unwrap();
+        let post = format!("POST / HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 5\r\n\r\norder");
+        assert_eq!(client.exchange(post).unwrap().status, 200);
+        assert_eq!(backend.count("\r\n\r\norder"), 1);
+    });
+}
