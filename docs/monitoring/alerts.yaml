@@ -27,7 +27,12 @@ groups:
       - alert: RouterOutOfBufferMemory
         expr: rate(router_tenant_dropped_total{kind="transfer"}[5m]) > 0
         labels: {severity: warning}
-        annotations: {summary: "The router ends slow transfers of {{ $labels.tenant }}. Limit that tenant, or raise limits.buffer_memory."}
+        annotations: {summary: "The router ends stalled transfers of {{ $labels.tenant }}. Limit that tenant, or raise limits.buffer_memory."}
+      - alert: RouterTenantSlowed
+        expr: rate(router_tenant_slowed_total[5m]) > 0
+        for: 10m
+        labels: {severity: info}
+        annotations: {summary: "The router slows requests of {{ $labels.tenant }} ({{ $labels.limit }}). Raise that limit, or add routers."}
       - alert: RouterTenantLimited
         expr: rate(router_tenant_limited_total[5m]) > 0
         for: 10m
