@@ -12,7 +12,7 @@ PARTS_STABLE='etcd-server etcd-client containerd runc containernetworking-plugin
 # Debian 14 before and after its release, with the versions that the tests passed with. All but runc run on Debian 12. The
 # archive keeps only the latest version of a package, so another one is used too, and named whenever tests run.
 PARTS_NEWER='etcd-server=3.5.30 etcd-client=3.5.30 kubectl=1.36.4 containerd=2.1.9 runc=1.3.6 containernetworking-plugins=1.9.1'
-# Debian 13: an NGINX with HTTP/1.1 and HTTP/2 on one plain port, as in F5's image, and its libraries. They go into `nginx`.
+# Debian 14: an NGINX with `keepalive_min_timeout` (1.27.4), as in F5's image, and its libraries. They go into `nginx`.
 PARTS_NGINX='nginx libnginx-mod-stream libc6 libssl3t64 libpcre2-8-0 zlib1g libzstd1 libcrypt1'
 # Before 3.5.20 a promoted learner is not stored as a voter; Debian 13 has 3.5.16.
 PARTS_NEWER_ETCD=3.5.30
@@ -55,7 +55,7 @@ build_parts() {
 # In an empty folder. A list of sources and a state of its own: the machine's stay as they are, and do not matter.
 unpack_parts() {
     mkdir -p apt/lists/partial apt/cache && : >apt/status || return
-    for suite in bookworm trixie forky; do
+    for suite in bookworm forky; do
         echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] ${GATEHOUSE_MIRROR:-http://deb.debian.org/debian} $suite main"
     done >apt/sources || return
     set -- -q -o "Dir::Etc::SourceList=$PWD/apt/sources" -o Dir::Etc::SourceParts=/dev/null -o Dir::Etc::PreferencesParts=/dev/null \
@@ -67,7 +67,7 @@ unpack_parts() {
     # shellcheck disable=SC2086
     unpack_suite newer forky $PARTS_NEWER -- "$@" || return
     # shellcheck disable=SC2086
-    unpack_suite nginx trixie $PARTS_NGINX -- "$@" || return
+    unpack_suite nginx forky $PARTS_NGINX -- "$@" || return
     rm -rf apt
     for program in 'etcd --version' 'etcdctl version' 'kubectl version --client' 'containerd --version'; do
         # shellcheck disable=SC2086 # a command and its arguments

@@ -127,7 +127,7 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
             }
         }
     }
-    let mut text = head(&settings.http);
+    let mut text = head(&settings);
     for (name, endpoints) in &upstreams {
         if !endpoints.is_empty() {
             let _ = write!(text, "upstream {name} {{ {} ", settings.upstream);
@@ -194,12 +194,11 @@ pub(crate) fn write(flags: &Flags, template: Option<&str>, cluster: &Cluster) ->
     text
 }
 
-fn head(http: &str) -> String {
+fn head(Settings { main, http, .. }: &Settings) -> String {
     format!(
         "load_module /usr/lib/nginx/modules/ngx_stream_module.so;\n\
          daemon off; pid {PID}; error_log stderr warn; worker_processes 1;\n\
-         worker_shutdown_timeout 240s;\n\
-         events {{ worker_connections 1024; }}\n\
+         {main}\n\
          http {{ access_log /dev/stdout; server_tokens off;\n\
          client_body_temp_path /tmp/body; proxy_temp_path /tmp/proxy; fastcgi_temp_path /tmp/fastcgi;\n\
          uwsgi_temp_path /tmp/uwsgi; scgi_temp_path /tmp/scgi;\n\

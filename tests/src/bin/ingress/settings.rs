@@ -4,6 +4,8 @@ use serde_json::Value;
 
 /// The parts of the configuration that do not depend on Ingress objects.
 pub(crate) struct Settings {
+    /// For the main context.
+    pub(crate) main: String,
     /// For the `http` block.
     pub(crate) http: String,
     /// For the `stream` block.
@@ -63,6 +65,10 @@ impl Settings {
         }
         let keepalive = data["keepalive"].as_str();
         Self {
+            main: workers(
+                get("worker-connections", "1024"),
+                get("worker-shutdown-timeout", "0"),
+            ),
             http,
             stream: format!("{}\nmap_hash_max_size 2048;", get("stream-snippets", "")),
             host: get("server-snippets", "").to_owned(),
@@ -128,8 +134,8 @@ impl Settings {
         };
         http += &format!(
             "proxy_buffers 4 {}; underscores_in_headers {}; proxy_next_upstream_tries 3;\n\
-             map $http_upgrade $upgrade {{ default upgrade; '' ''; }}\n\
-             proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $upgrade;\n\
+             map $http_upgrade $connection_upgrade {{ default upgrade; '' ''; }}\n\
+             proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $connection_upgrade;\n\
              proxy_set_header Host $http_host; proxy_set_header X-Forwarded-Host {host};\n\
              proxy_set_header X-Forwarded-Proto {scheme}; proxy_set_header X-Forwarded-Port {port};\n\
              proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Real-IP $remote_addr;\n{}\n",
@@ -138,6 +144,10 @@ impl Settings {
             get("http-snippet", ""),
         );
         Self {
+            main: workers(
+                get("max-worker-connections", "16384"),
+                get("worker-shutdown-timeout", "240s"),
+            ),
             http,
             stream: get("stream-snippet", "").to_owned(),
             host: get("server-snippet", "").to_owned(),
@@ -157,6 +167,12 @@ fn directives(data: &Value, unit: &str, rows: &[(&str, &str, &str)]) -> String {
         )
     };
     rows.iter().map(line).collect()
+}
+
+fn workers(connections: &str, shutdown_timeout: &str) -> String {
+    format!(
+        "worker_shutdown_timeout {shutdown_timeout}; events {{ worker_connections {connections}; }}"
+    )
 }
 
 fn real_ip(header: &str, sources: &str, recursive: &str) -> String {
