@@ -22,12 +22,12 @@ const PAUSE: &str = "trap 'exit 0' TERM INT; while :; do sleep 86400 & wait $!; 
 
 /// Answers with the name of its pod. Process 1 has no signal handlers by default, and a pod whose process 1 ignores SIGTERM
 /// costs every drain its 30 seconds of grace. `/cgi-bin/scheme` tells how the client came, as the application hears it.
-/// `/cgi-bin/forwarded` lists all `X-` headers.
+/// `/cgi-bin/forwarded` lists `Connection` and all `X-` headers.
 const SERVE: &str = "#!/bin/sh
 trap 'exit 0' TERM INT
 mkdir -p /www/cgi-bin
 printf '#!/bin/sh\nprintf \"Content-Type: text/plain\\r\\n\\r\\n$HTTP_X_FORWARDED_PROTO\"' >/www/cgi-bin/scheme
-printf '#!/bin/sh\nprintf \"Content-Type: text/plain\\r\\n\\r\\n\"; env | grep ^HTTP_X_' >/www/cgi-bin/forwarded
+printf '#!/bin/sh\nprintf \"Content-Type: text/plain\\r\\n\\r\\n\"; env | grep -e ^HTTP_X_ -e ^HTTP_CONNECTION' >/www/cgi-bin/forwarded
 chmod 755 /www/cgi-bin/scheme /www/cgi-bin/forwarded
 hostname >/www/index.html
 echo ok >/www/healthz

@@ -120,6 +120,21 @@ fn forwarded_headers_count_from_routers_only(site: &Site, person: &Person) {
     }
 }
 
+fn only_connections_with_a_login_are_closed(person: &Person) {
+    let url = format!("{}cgi-bin/forwarded", shop(CLUSTER));
+    for (scheme, closes) in [("NTLM", true), ("negotiate", true), ("Bearer", false)] {
+        let header = format!("Authorization: {scheme} dGVzdA==");
+        let seen = person
+            .curl(&["--http1.1", "--header", &header, &url])
+            .unwrap();
+        assert_eq!(
+            seen.contains("CONNECTION=close"),
+            closes,
+            "{scheme}: {seen}"
+        );
+    }
+}
+
 fn status_notices_a_lost_certificate_and_apply_replaces_it(site: &Site) {
     for path in ["tls/ingress.pem", ""] {
         on_w1(site, &format!("rm -r /var/lib/gatehouse-ingress/{path}"));
@@ -196,6 +211,7 @@ fn only_routers_reach_the_ingress_and_no_change_loses_a_request() {
     checks.run(|| each_side_verifies_the_other(&site));
     checks.run(|| the_ingress_certificate_is_no_identity_at_the_api_server(&site));
     checks.run(|| forwarded_headers_count_from_routers_only(&site, &person));
+    checks.run(|| only_connections_with_a_login_are_closed(&person));
     checks.run(|| status_notices_a_lost_certificate_and_apply_replaces_it(&site));
 
     site.edit_cluster("ingress: ingress-nginx", "ingress: f5")
@@ -208,6 +224,7 @@ fn only_routers_reach_the_ingress_and_no_change_loses_a_request() {
     );
     checks.run(|| each_side_verifies_the_other(&site));
     checks.run(|| forwarded_headers_count_from_routers_only(&site, &person));
+    checks.run(|| only_connections_with_a_login_are_closed(&person));
     checks.run(|| rotations_lose_no_request(&site, &person));
     checks.run(|| a_backup_from_before_the_switch_does_not_downgrade(&site, &person));
 

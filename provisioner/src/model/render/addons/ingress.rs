@@ -50,6 +50,17 @@ const IDLE_SECONDS: u32 = 3600;
 const CONNECT_SECONDS: u32 = 2;
 /// The first minor release of Kubernetes in which DaemonSets have `maxSurge` by default.
 const WITH_SURGE: u16 = 22;
+/// Defines the `Connection` header of requests to pods. NTLM and Negotiate authenticate the connection (RFC 4559, section 6),
+/// so one that carried them must not return to the pool, where the next client would inherit the login.
+const CONNECTION_HEADER: &str = "\
+map $http_upgrade:$http_authorization $gatehouse_connection {
+: '';
+~*^:(NTLM|Negotiate) close;
+~^: '';
+~*:(NTLM|Negotiate) 'upgrade, close';
+default upgrade;
+}
+";
 
 pub(super) const INGRESS_NGINX: Addon = Addon {
     name: ingress_nginx::NAME,

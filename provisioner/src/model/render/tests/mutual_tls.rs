@@ -74,6 +74,24 @@ fn the_operators_keys_cannot_drop_the_listener_or_the_trust_in_it() {
 }
 
 #[test]
+fn keepalive_min_timeout_is_set_once_and_only_where_nginx_has_it() {
+    let own = "ingress_config: {f5: {http-snippets: 'keepalive_min_timeout 5s;'}}";
+    for (version, more, expected) in [("4.0.0", "", 0), ("4.0.1", "", 1), ("5.5.4", own, 1)] {
+        let mut cluster = cluster(Stage::Enforced, more);
+        cluster
+            .stack
+            .versions
+            .insert("images/ingress-f5.tar".into(), version.into());
+        let count = |config: Value| config.to_string().matches("keepalive_min_timeout").count();
+        assert_eq!(
+            objects(&cluster, "ConfigMap").map(count),
+            [0, expected],
+            "{version}"
+        );
+    }
+}
+
+#[test]
 fn mutual_tls_cannot_be_required_together_with_passthrough() {
     let text = format!("{SINGLE}edge: {{mutual_tls: true, apps: {{passthrough: true}}}}\n");
     let error = ClusterSpec::parse(&text, Path::new("/cluster.yaml"))

@@ -101,6 +101,7 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         // The key `http2` covers only servers with `tls:`.
         snippets += "http2 on;\n";
     }
+    snippets += keepalive_across_reloads(spec, stack);
     if stack.linkerd {
         // Linkerd's proxy accepts every connection and reports a dead pod by status. An application may send the same
         // statuses, so they must not mark its pods as failed.
@@ -109,6 +110,23 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
     }
     defaults[SNIPPETS] = snippets.into();
     super::config(defaults, &spec.ingress_config.f5)
+}
+
+/// The controller reloads NGINX whenever pods change. By default, the old workers then close idle connections at once, and lose
+/// the requests that are already on their way. The time is short because these workers still send requests to the old pods.
+fn keepalive_across_reloads(spec: &ClusterSpec, stack: &Stack) -> &'static str {
+    // 4.0.1 is the first release with NGINX 1.27.4. No release of ingress-nginx has it.
+    let version = stack.version(stack::ingress::image(IngressController::F5));
+    let is_supported = version.is_none_or(|it| it >= stack::at(4, 0, 1));
+    // NGINX rejects a duplicate.
+    let mut overrides = spec.ingress_config.f5.iter();
+    let is_set =
+        overrides.any(|(key, value)| key == SNIPPETS && value.contains("keepalive_min_timeout"));
+    if is_supported && !is_set {
+        "keepalive_min_timeout 2s;\n"
+    } else {
+        ""
+    }
 }
 
 /// What it has to see of the whole cluster.

@@ -4,8 +4,8 @@ use config::cluster::{ClusterSpec, IngressController};
 use serde_json::{Value, json};
 
 use super::{
-    CLASS, CONNECT_SECONDS, HEAD_SIZE, IDLE_SECONDS, class, daemon_set, field, forwarded,
-    mutual_tls, objects,
+    CLASS, CONNECT_SECONDS, CONNECTION_HEADER, HEAD_SIZE, IDLE_SECONDS, class, daemon_set, field,
+    forwarded, mutual_tls, objects,
 };
 use crate::model::render::manifest::{Manifest, rule};
 use crate::model::render::registrar::api_name;
@@ -59,14 +59,17 @@ fn config(spec: &ClusterSpec, stack: &Stack) -> Value {
         // By default a reload closes WebSockets after four minutes.
         "worker-shutdown-timeout": format!("{IDLE_SECONDS}s"),
     });
-    let mut snippet = "proxy_socket_keepalive on;\n".to_owned();
+    let mut snippet = format!("proxy_socket_keepalive on;\n{CONNECTION_HEADER}");
+    // Its template takes the `Connection` header from this variable.
+    let mut server_snippet = "set $connection_upgrade $gatehouse_connection;\n".to_owned();
     // With passthrough, no router removes the headers that a client sends.
     if !stack.mutual_tls.stage.is_passthrough(spec) {
         defaults["use-forwarded-headers"] = "true".into();
         defaults[TRUSTED] = forwarded::sources(spec).join(",").into();
-        defaults["server-snippet"] = forwarded::SERVER_SNIPPET.into();
+        server_snippet += forwarded::SERVER_SNIPPET;
         snippet += &forwarded::http_snippet(spec);
     }
+    defaults["server-snippet"] = server_snippet.into();
     defaults[SNIPPET] = snippet.into();
     let version = stack.version(stack::ingress::image(IngressController::IngressNginx));
     if version.is_some_and(|it| (stack::at(1, 13, 0)..stack::at(1, 13, 3)).contains(&it)) {

@@ -1,6 +1,8 @@
 //! Changes to the template from which F5's controller generates NGINX's configuration. No ConfigMap key enables WebSockets for
 //! all Ingresses, passes the router's forwarded headers on or restricts an Ingress by address, so the image's own template is patched.
 
+use super::super::CONNECTION_HEADER;
+
 /// The template's name, in the root directory of the image and in the ConfigMap that holds the patched copy.
 pub const FILE: &str = "nginx.ingress.tmpl";
 
@@ -55,7 +57,6 @@ const GRPC_PATCHES: [[&str; 2]; 2] = [
 
 /// Defines the variables that the patches use. `$gatehouse_untrusted` is 0 for requests from routers.
 const VARIABLES: &str = "\
-map $http_upgrade $gatehouse_connection { default upgrade; '' ''; }
 map $gatehouse_untrusted$http_x_forwarded_for $gatehouse_forwarded_for { default $remote_addr; ~^0. $http_x_forwarded_for; }
 map $http_x_forwarded_port $gatehouse_forwarded_port { default $http_x_forwarded_port; '' $server_port; }
 map $http_host $gatehouse_host { default $http_host; '' $host; }
@@ -63,18 +64,18 @@ map $http_host $gatehouse_host { default $http_host; '' $host; }
 
 /// The same where requests come from clients directly, whose forwarded headers are untrusted.
 const PASSTHROUGH_VARIABLES: &str = "\
-map $http_upgrade $gatehouse_connection { default upgrade; '' ''; }
 map $remote_addr $gatehouse_forwarded_for { default $remote_addr; }
 map $server_port $gatehouse_forwarded_port { default $server_port; }
 map $http_host $gatehouse_host { default $http_host; '' $host; }
 ";
 
 /// The definitions for a cluster whose applications use TLS passthrough, or do not.
-pub(super) fn variables(passthrough: bool) -> &'static str {
-    match passthrough {
+pub(super) fn variables(passthrough: bool) -> String {
+    let forwarded = match passthrough {
         true => PASSTHROUGH_VARIABLES,
         false => VARIABLES,
-    }
+    };
+    format!("{CONNECTION_HEADER}{forwarded}")
 }
 
 /// Changes whenever the patches do.
@@ -120,7 +121,10 @@ mod tests {
             .split([' ', ';'])
             .filter(|it| it.starts_with("$gatehouse"));
         for variable in used {
-            assert!(VARIABLES.contains(&format!("{variable} {{")), "{variable}");
+            assert!(
+                variables(false).contains(&format!("{variable} {{")),
+                "{variable}"
+            );
         }
     }
 }
