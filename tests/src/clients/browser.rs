@@ -1,6 +1,6 @@
 //! Headless Chromium with one tab, driven through the DevTools protocol.
 
-use std::net::TcpStream;
+use std::net::{IpAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::{self, Message, WebSocket};
 
 use crate::folder::Folder;
+use crate::hosts::namespace::Namespace;
 use crate::process::Process;
 use crate::wait;
 
@@ -30,9 +31,29 @@ impl Browser {
     /// # Errors
     /// If it does not start.
     pub fn start(width: u32, height: u32) -> Result<Self> {
+        let no_names = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*";
+        Self::launch(None, &[no_names], width, height)
+    }
+
+    /// Starts it in a namespace. It resolves only `name`, and accepts any certificate.
+    ///
+    /// # Errors
+    /// If it does not start.
+    pub fn visiting(namespace: &Namespace, name: &str, address: IpAddr) -> Result<Self> {
+        let names = format!("--host-resolver-rules=MAP {name} {address}, MAP * ~NOTFOUND");
+        let flags = [&names, "--ignore-certificate-errors"];
+        namespace.run(|| Self::launch(Some(namespace), &flags, 800, 600))
+    }
+
+    fn launch(
+        namespace: Option<&Namespace>,
+        flags: &[&str],
+        width: u32,
+        height: u32,
+    ) -> Result<Self> {
         let profile = Folder::new("chromium")?;
         let mut command = Command::new("chromium");
-        // Tests run as root, where Chromium does not start with its sandbox. It resolves no name.
+        // Tests run as root, where Chromium does not start with its sandbox.
         command
             .args([
                 "--headless",
@@ -42,11 +63,11 @@ impl Browser {
                 "--hide-scrollbars",
             ])
             .args(["--disable-background-networking", "--no-proxy-server"])
-            .arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*")
+            .args(flags)
             .arg("--remote-debugging-port=0")
             .arg(format!("--user-data-dir={}", profile.path().display()))
             .envs([("HOME", profile.path()), ("TMPDIR", profile.path())]);
-        let process = Process::start("chromium", command, None, profile.path())?;
+        let process = Process::start("chromium", command, namespace, profile.path())?;
         let (port, path) = wait::until("Chromium to listen", 4 * wait::PATIENCE, || {
             let text = std::fs::read_to_string(profile.path().join("DevToolsActivePort")).ok()?;
             let (port, path) = text.split_once('\n')?;

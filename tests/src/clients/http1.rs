@@ -46,8 +46,18 @@ impl TlsClient {
     /// Never: the provider supports its own default versions.
     #[must_use]
     pub fn new(ca: &Ca, alpn: &[&str]) -> Self {
-        let builder = trusting(ca);
+        let builder = trusting(ca.der().clone());
         Self::with(builder.with_no_client_auth(), alpn)
+    }
+
+    /// As [`TlsClient::new`], with the CA in a PEM file.
+    ///
+    /// # Errors
+    /// If the file has no certificate.
+    #[expect(clippy::disallowed_methods, reason = "it was made by this harness")]
+    pub fn with_ca_file(ca: &std::path::Path, alpn: &[&str]) -> Result<Self> {
+        let builder = trusting(CertificateDer::from_pem_file(ca)?);
+        Ok(Self::with(builder.with_no_client_auth(), alpn))
     }
 
     /// As [`TlsClient::new`], with a certificate that says who we are.
@@ -60,7 +70,7 @@ impl TlsClient {
             .collect::<Result<_, _>>()
             .context("our certificate")?;
         let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).context("our key")?;
-        let builder = trusting(ca);
+        let builder = trusting(ca.der().clone());
         Ok(Self::with(builder.with_client_auth_cert(chain, key)?, alpn))
     }
 
@@ -495,11 +505,9 @@ impl Write for Transport {
     }
 }
 
-fn trusting(ca: &Ca) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+fn trusting(ca: CertificateDer<'_>) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     let mut roots = RootCertStore::empty();
-    roots
-        .add(ca.der().clone())
-        .expect("our own authority is a certificate");
+    roots.add(ca).expect("our own authority is a certificate");
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

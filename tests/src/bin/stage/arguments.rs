@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use anyhow::{Result, bail, ensure};
 use harness::cluster::provisioned::ClusterPlan;
 
-use crate::{edge, platform};
+use crate::edge;
+
+const PLATFORM_HOSTS: [&str; 4] = ["edge-1", "edge-2", "edge-3", "host-1"];
 
 const USAGE: &str = "usage: stage MASTERS WORKERS [SPARE...] | stage bundle";
 const PLAYGROUND_USAGE: &str = "usage: ./x playground [--bundle BUNDLE] [--platform [SPARE...] | --tutorial | MASTERS WORKERS [SPARE...]]";
@@ -137,7 +139,7 @@ impl Layout {
     /// `m1`, `m2`, ..., `w1`, `w2`, ..., then the spares. The tutorial's have the names that `provisioner init` gives them.
     pub(crate) fn hosts(&self) -> Vec<String> {
         if self.mode == Mode::Platform {
-            return [&platform::HOSTS.map(str::to_owned)[..], &self.spares].concat();
+            return [&PLATFORM_HOSTS.map(str::to_owned)[..], &self.spares].concat();
         }
         if self.mode == Mode::Manual {
             let hosts = [edge::NAME, "master-1", "worker-1", "worker-2"];

@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use harness::cluster::bundle;
+use harness::cluster::provisioned::on_demand::platform;
 use harness::cluster::provisioned::{Site, ZONE};
 use harness::process::Process;
 use harness::{interrupt, program, wait};
 
-use crate::{orders, platform};
+use crate::orders;
 
 /// Tells `playground` where the socket is.
 const SOCKET: &str = "PLAYGROUND_SOCKET";

@@ -99,7 +99,9 @@ pub fn ask(service: &str, ca: &str) -> String {
     .to_string()
 }
 
-fn deployment(
+/// A Deployment with this pod spec, and a Service of the same name with this port.
+#[must_use]
+pub fn deployment(
     name: &str,
     replicas: u32,
     pod: serde_json::Value,

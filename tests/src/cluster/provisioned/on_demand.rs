@@ -1,6 +1,7 @@
 //! A site whose clusters are ordered: `provisioner serve` on the operator's machine, with the hosts in `provisioner pool`.
 
 mod libvirt;
+pub mod platform;
 mod pool;
 mod tenant;
 
@@ -157,6 +158,7 @@ maintenance: {{{maintenance}}}
     pub fn tenant(&self, name: &'static str) -> Tenant {
         Tenant {
             name,
+            broker: format!("{BROKER}:{PORT}"),
             namespace: self.site.stranger.namespace.clone(),
             home: self.site.fleet.home().to_owned(),
         }

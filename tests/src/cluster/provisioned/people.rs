@@ -1,5 +1,6 @@
 //! People who use a cluster from outside: kubectl and curl, which find the router under the cluster's public names.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -75,7 +76,23 @@ impl Site {
         release: Release,
         machine: &Host,
     ) -> Result<Person> {
-        let router = self.fleet.routers[0].host.v4;
+        let router = (
+            self.fleet.routers[0].host.v4,
+            self.fleet.home().join("ca.pem"),
+        );
+        self.holder_through(router, label, kubeconfig, clusters, release, machine)
+    }
+
+    /// The same with another router's address and CA.
+    pub(super) fn holder_through(
+        &self,
+        (router, ca): (IpAddr, PathBuf),
+        label: &str,
+        kubeconfig: PathBuf,
+        clusters: &[&str],
+        release: Release,
+        machine: &Host,
+    ) -> Result<Person> {
         let hosts = self.home.join(format!("{label}.hosts"));
         let names = |cluster| {
             ["api", "shop-apps", "blog-apps"].map(|name| format!("{name}-{cluster}.{ZONE}"))
@@ -88,7 +105,7 @@ impl Site {
         Ok(Person {
             namespace: machine.namespace.clone(),
             home: self.home.clone(),
-            ca: self.fleet.home().join("ca.pem"),
+            ca,
             kubectl: Parts::get()?.file(release, "/usr/bin/kubectl")?,
             kubeconfig,
             hosts,
@@ -97,6 +114,11 @@ impl Site {
 }
 
 impl Person {
+    /// Continues on another machine.
+    pub fn move_to(&mut self, machine: &Host) {
+        self.namespace = machine.namespace.clone();
+    }
+
     fn line(&self, program: &str, arguments: &[&str]) -> Vec<String> {
         let hosts = self.hosts.to_string_lossy();
         let before = [

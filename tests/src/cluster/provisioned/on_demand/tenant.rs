@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{BROKER, PORT};
 use crate::folder;
 use crate::hosts::namespace::Namespace;
 use crate::tool::Tool;
@@ -18,6 +17,8 @@ const SERVICE: &str = "gatehouse-kubernetes";
 pub struct Tenant {
     /// The name of the account and of its tenant.
     pub name: &'static str,
+    /// `HOST:PORT` of the API.
+    pub(super) broker: String,
     pub(super) namespace: Namespace,
     pub(super) home: PathBuf,
 }
@@ -44,20 +45,26 @@ pub struct Response {
 impl Tenant {
     /// Writes its files for curl, and returns its password.
     pub(super) fn enrol(&self, broker: IpAddr) -> Result<String> {
-        let (name, password) = (self.name, format!("test-password-of-{}", self.name));
-        let login = format!("machine {BROKER} login {name} password {password}\n");
+        let password = format!("test-password-of-{}", self.name);
+        self.configure(broker, &password, "ca.pem")?;
+        Ok(password)
+    }
+
+    /// Writes its files for curl.
+    pub(super) fn configure(&self, address: IpAddr, password: &str, ca: &str) -> Result<()> {
+        let Self { name, broker, .. } = self;
+        let login = format!("default login {name} password {password}\n");
         folder::write_secret(&self.home.join(format!("{name}.netrc")), login)?;
         let config = format!(
             r#"netrc-file = {name}.netrc
 header = "X-Broker-API-Version: 2.17"
-cacert = ca.pem
-resolve = {BROKER}:{PORT}:{broker}
+cacert = {ca}
+resolve = {broker}:{address}
 no-progress-meter
 write-out = " %{{http_code}}\n"
 "#
         );
-        folder::write(&self.curlrc(), config)?;
-        Ok(password)
+        folder::write(&self.curlrc(), config)
     }
 
     /// The file with the options of all its requests.
@@ -74,7 +81,7 @@ write-out = " %{{http_code}}\n"
             curl = curl.args(["-X", request.method]);
         }
         let Request { path, query, .. } = request;
-        curl = curl.args([format!("https://{BROKER}:{PORT}/v2/{path}{query}")]);
+        curl = curl.args([format!("https://{}/v2/{path}{query}", self.broker)]);
         if let Some(body) = &request.body {
             curl = curl.args(["--json", &body.to_string()]);
         }

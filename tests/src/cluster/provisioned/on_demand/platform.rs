@@ -1,0 +1,178 @@
+//! A site whose router and broker `provisioner platform` installs.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+
+use super::{Request, Response, TENANTS, Tenant};
+use crate::cluster::parts::Release;
+use crate::cluster::provisioned::{PATIENCE, Person, Site, ZONE};
+use crate::hosts::namespace::Host;
+use crate::servers::pebble::Pebble;
+use crate::{cluster, folder, wait};
+
+/// The CA of the certificates that Pebble issues, in the operator's directory.
+pub const ROOT: &str = "pebble-root.pem";
+
+/// The name of the edge host.
+pub const EDGE: &str = "edge-1";
+
+const PLAN: &str = "single";
+
+/// One edge host, and a pool of hosts for single-node clusters.
+#[derive(Debug)]
+pub struct Platform {
+    _ca: Pebble,
+    /// The content of `platform.yaml`.
+    spec: Value,
+    /// The hosts and the operator's machine.
+    pub site: Site,
+}
+
+impl Platform {
+    /// Boots the hosts and installs the platform, with this `router` section and the accounts `acme` and `globex`.
+    ///
+    /// # Errors
+    /// If a part does not start.
+    pub fn start(label: &str, pool: &[&str], bundle: &Path, router: Value) -> Result<Self> {
+        let mut site = Site::start(label, &[&[EDGE], pool].concat(), bundle)?;
+        site.fleet.routers.clear();
+        let ca = start_ca(&site)?;
+        let host = |name: &&str| json!({"name": name, "address": site.host(name).host().v4});
+        let spec = json!({
+            "zone": ZONE,
+            "edge": [host(&EDGE)],
+            "accounts": TENANTS.map(|it| json!({"name": it, "tenant": it})),
+            "acme": {
+                "directory": format!("https://{}:14000/dir", site.stranger.v4),
+                "ca": "pebble-server.pem",
+                "dns": {"command": ["./dns-hook"]},
+            },
+            "router": router,
+            "broker": {"router_ca": ROOT},
+            "catalog": {
+                "releases": [{"kubernetes": site.version("kubelet")?, "bundle": bundle}],
+                "plans": [{"name": PLAN, "description": "One host", "topology": "single"}],
+            },
+            "pool": {"hosts": Vec::from_iter(pool.iter().map(host))},
+        });
+        let platform = Self {
+            _ca: ca,
+            spec,
+            site,
+        };
+        platform.apply()?;
+        Ok(platform)
+    }
+
+    /// Sets a field of `platform.yaml`, such as `router.timeouts.connect`, and applies the file.
+    ///
+    /// # Errors
+    /// If `platform apply` fails.
+    pub fn set(&mut self, field: &str, value: impl Into<Value>) -> Result<()> {
+        *field
+            .split('.')
+            .fold(&mut self.spec, |it, key| &mut it[key]) = value.into();
+        self.apply()
+    }
+
+    fn apply(&self) -> Result<()> {
+        self.site
+            .write("platform.yaml", &format!("{:#}", self.spec))?;
+        self.site
+            .provision(&["platform", "apply", "--yes"], 0)
+            .map(drop)
+    }
+
+    /// Orders a cluster and binds to it, from `machine`. Returns the cluster's name and the holder of its kubeconfig.
+    ///
+    /// # Errors
+    /// If the order or the binding fails.
+    pub fn order(
+        &self,
+        account: &'static str,
+        instance: &str,
+        machine: &Host,
+    ) -> Result<(String, Person)> {
+        let site = &self.site;
+        let (router, ca) = (site.host(EDGE).host().v4, site.home.join(ROOT));
+        let tenant = Tenant {
+            name: account,
+            broker: format!("broker.{ZONE}:443"),
+            namespace: machine.namespace.clone(),
+            home: site.home.clone(),
+        };
+        let password = site
+            .provision(&["platform", "password", account], 0)?
+            .stdout;
+        tenant.configure(router, password.trim(), ROOT)?;
+        cluster::wait::until_ok("the broker", || {
+            tenant.send(&Request::get("catalog"))?.with_status(200)
+        })?;
+        let name = complete(&tenant, &Request::order(instance, PLAN, None))?.cluster()?;
+        let binding = format!("{instance}/service_bindings/{instance}-owner");
+        complete(&tenant, &Request::bind(&binding, PLAN))?;
+        let binding = tenant.send(&Request::fetch(&binding))?;
+        let file = site.home.join(format!("{instance}.kubeconfig"));
+        folder::write_secret(&file, binding.text("/credentials/kubeconfig")?)?;
+        let owner = site.holder_through(
+            (router, ca),
+            instance,
+            file,
+            &[&name],
+            Release::Newer,
+            machine,
+        )?;
+        Ok((name, owner))
+    }
+}
+
+/// Sends a request, and returns its response when the operation has succeeded.
+fn complete(tenant: &Tenant, request: &Request) -> Result<Response> {
+    let response = tenant.send(request)?;
+    if response.status == 201 {
+        return Ok(response);
+    }
+    let accepted = response.with_status(202)?;
+    let poll = request.last_operation(&accepted)?;
+    let last = wait::until(&request.path, PATIENCE, || {
+        std::thread::sleep(4 * super::POLL);
+        match tenant.send(&poll) {
+            Ok(response) if response.body["state"] == "in progress" => None,
+            result => Some(result),
+        }
+    })??;
+    ensure!(
+        last.body["state"] == "succeeded",
+        "{}: {}",
+        request.path,
+        last.body
+    );
+    Ok(accepted)
+}
+
+/// Starts what `provisioner platform` needs from outside: an ACME CA, and a DNS provider with its hook.
+///
+/// # Errors
+/// If Pebble does not start.
+pub fn start_ca(site: &Site) -> Result<Pebble> {
+    let pebble = Pebble::start_on(
+        &site.stranger,
+        &json!({"certificateValidityPeriod": 90 * 86_400}),
+    )?;
+    fs::copy(pebble.file("ca.pem"), site.home.join("pebble-server.pem"))?;
+    fs::copy(pebble.file("root.pem"), site.home.join(ROOT))?;
+    let hook = format!(
+        r#"#!/bin/sh
+case $1 in present) action=set-txt ;; cleanup) action=clear-txt ;; esac
+exec curl -fsS --data "{{\"host\": \"$2\", \"value\": \"$3\"}}" "{}"
+"#,
+        pebble.dns_url("/$action")
+    );
+    site.write("dns-hook", &hook)?;
+    fs::set_permissions(site.home.join("dns-hook"), Permissions::from_mode(0o755))?;
+    Ok(pebble)
+}
