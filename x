@@ -73,10 +73,11 @@ Tests and checks:
                       ./x test router tls::
                       ./x test guard --repeat 10 friends::     --repeat works in every tier
 
-  test long [NAME... | --changed REV] [--list]
+  test long [NAME... | --changed REV] [--list] [--release]
                   Run scenarios that take minutes each: cluster life cycle, floods, registrar storms, packages and
                   third-party checkers. --changed selects the scenarios whose paths (tests/tests/long/scenarios.txt)
                   differ from REV, including uncommitted changes. --list only prints the selected names.
+                  --release tests the release build of the four binaries.
 
   test drills [NAME...] [--list]
                   Run every cluster operation on up to six hosts while provisioners, etcd leaders, hosts, links and

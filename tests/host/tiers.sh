@@ -12,7 +12,7 @@ PLAYGROUND='dnsmasq-base:dnsmasq pebble:pebble jq:jq'
 tier() {
     [ "${1-}" != fresh ] || { shift; fresh "$@"; return; }
     [ "${1-}" != osb ] || { shift; osb "$@"; return; }
-    which='' names='' repeat='' since='' list=''
+    which='' names='' repeat='' since='' list='' optimized=''
     while [ $# -gt 0 ]; do
         case $1 in
             --repeat | --changed) [ -n "${2-}" ] || wrong "test: $1 needs a value" ;;
@@ -23,6 +23,7 @@ tier() {
                 repeat=--stress-count=$2 && shift ;;
             --changed) since=$2 && shift ;;
             --list) list=yes ;;
+            --release) optimized=yes ;;
             --help | -h) help && exit ;;
             -*) wrong "test: unknown option $1" ;;
             *[!A-Za-z0-9_:]*) wrong "test: '$1' is not part of a test's name; filters are plain text" ;;
@@ -31,6 +32,7 @@ tier() {
         shift
     done
     [ -z "$since" ] || [ "$which$names" = long ] || wrong 'test: --changed works only with the long tier, without names'
+    [ -z "$optimized" ] || [ "$which" = long ] || wrong 'test: --release works only with the long tier'
     case $which in
         long) long_tier ;;
         drills) drills_tier ;;
@@ -117,6 +119,7 @@ long_tier() {
             changes) all="$all $CLUSTER kubernetes-previous" ;;
             volumes) all="$all $CLUSTER seaweedfs" ;;
             database) all="$all $CLUSTER kubernetes-previous postgres" ;;
+            day) all="$all $CLUSTER postgres pebble:pebble chromium:chromium" ;;
             self_service) all="$all $CLUSTER pebble:pebble glewlwyd" ;;
             broker_volumes) all="$all $CLUSTER postgres seaweedfs" ;;
             takeover) all="$all $CLUSTER first-release" ;;
@@ -146,6 +149,7 @@ long_tier() {
         esac
     done
     prepare "rustfmt nextest $all" --bins --examples --test long
+    [ -z "$optimized" ] || use_release_build
     # These two are no modules of the binary `long`.
     tests=$(printf '%s\n' $names | grep -vx -e bpf -e benches) || :
     [ -z "$tests" ] || run_tests "$(modules long $tests)" --no-fail-fast --test long
@@ -193,12 +197,16 @@ drills_tier() {
     done
     prepare "rustfmt nextest $all" --bins --examples --test long --test drills
     # Their times are those of what people get.
-    stage 'build for release' build_shipped
-    programs=$target/release
+    use_release_build
     [ "$names" = "$known" ] || { run_tests "$(modules drills $names)" --no-fail-fast --test drills; return; }
     collect_results
     run_tests "$(modules long changes) + $(modules drills $names)" --no-fail-fast --test long --test drills
     stage page provisioner_page
+}
+
+use_release_build() {
+    stage 'build for release' build_shipped
+    programs=$target/release
 }
 
 # Checks $names against $known; without names, all are chosen. Prints them and exits if --list was given.

@@ -13,6 +13,7 @@ mod certificates;
 mod changes;
 mod checkov;
 mod database;
+mod day;
 mod docker;
 mod etcd;
 mod fleet_page;

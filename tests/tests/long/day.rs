@@ -1,0 +1,171 @@
+//! An ordinary day: clients on slow, distant and lossy lines use two tenants' clusters while the platform changes. No request
+//! may fail, and the access log must agree with the clients. Needs root.
+
+mod owners;
+mod score;
+mod shop;
+mod visitor;
+mod web;
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use harness::checks::Checks;
+use harness::cluster::bundle::Bundle;
+use harness::cluster::provisioned::database::Database;
+use harness::cluster::provisioned::on_demand::platform::{EDGE, Platform};
+use harness::hosts::line::{Line, Shape};
+use harness::hosts::namespace::Host;
+use serde_json::{Value, json};
+
+use self::shop::Shop;
+use self::visitor::{Client, Visitors};
+
+type Operation = fn(&mut Day) -> Result<()>;
+
+/// What happens, in this order. Each starts when every client has made progress since the one before.
+#[rustfmt::skip]
+const OPERATIONS: &[(&str, Operation)] = &[
+    ("acme deploys", |day| day.shops[ACME].deploy()),
+    ("globex deploys", |day| day.shops[GLOBEX].deploy()),
+    ("a setting reloads", |day| day.set("router.limits.head_fields", 120, Router::Stays)),
+    ("a setting needs a new process", |day| day.set("router.timeouts.client_keepalive", "40s", Router::IsReplaced)),
+    ("acme deploys again", |day| day.shops[ACME].deploy()),
+    ("the drain timeout passes", Day::outlast_drain),
+];
+
+/// Who uses which tenant, from where.
+const CLIENTS: &[Client] = &[
+    Client::new("chromium", ACME, DSL, web::browse),
+    Client::new("crowd", ACME, CITY, web::crowd),
+    Client::new("post", ACME, OFFICE, web::post).times(8),
+    Client::new("mobile-post", GLOBEX, MOBILE, web::post),
+    Client::new("upload", ACME, MOBILE, web::upload),
+    Client::new("download", ACME, OVERSEAS, web::download),
+    Client::new("mobile-download", GLOBEX, MOBILE, web::download_h2),
+    Client::new("events", GLOBEX, OVERSEAS, web::events).times(3),
+    Client::new("login", GLOBEX, OFFICE, web::log_in),
+    Client::new("websocket", ACME, MOBILE, web::websocket),
+    Client::new("grpc-stream", ACME, OVERSEAS, web::grpc_stream),
+    Client::new("grpc-call", ACME, OFFICE, web::grpc_call),
+    Client::new("kubectl-watch", ACME, OFFICE, owners::watch),
+    Client::new("kubectl-exec", GLOBEX, OFFICE, owners::exec),
+    Client::new("postgres", GLOBEX, OFFICE, owners::write_rows),
+];
+
+const ACME: usize = 0;
+const GLOBEX: usize = 1;
+const POOL: [&str; 2] = ["host-1", "host-2"];
+
+const DSL: Shape = Shape::new(8_000, Duration::from_millis(30));
+/// A DSL line's rate for each visitor in the crowd.
+const CITY: Shape = Shape::new(web::CROWD as u64 * DSL.kbit_per_second, DSL.round_trip);
+const OFFICE: Shape = Shape::new(50_000, Duration::from_millis(20)).lossy(0.001, 1);
+const MOBILE: Shape = Shape::new(2_000, Duration::from_millis(80)).lossy(0.02, 2);
+const OVERSEAS: Shape = Shape::new(10_000, Duration::from_millis(200));
+
+#[test]
+fn no_visitor_loses_a_request() {
+    let bundle = Bundle::current().unwrap();
+    let mut day = Day::start(&bundle).unwrap();
+    let mut checks = Checks::default();
+    let earlier = day.access_log().unwrap().len();
+    let visitors = Visitors::start(&mut day, CLIENTS).unwrap();
+    visitors.wait_for_progress().unwrap();
+    for (name, operation) in OPERATIONS {
+        eprintln!("{:.0?}: {name}", day.started.elapsed());
+        visitors.announce(name);
+        checks.run(|| operation(&mut day).expect(name));
+        visitors.wait_for_progress().unwrap();
+    }
+    let scores = visitors.finish();
+    checks.run(|| score::nothing_failed(&scores));
+    checks.run(|| score::log_agrees(&scores, || day.access_log().unwrap().split_off(earlier)));
+    day.database
+        .committed
+        .extend(scores.into_iter().flat_map(|it| it.rows));
+    day.database.check("the day").unwrap();
+}
+
+/// What operations act on.
+struct Day {
+    shops: Vec<Shop>,
+    database: Database,
+    lines: Vec<Line>,
+    platform: Platform,
+    started: Instant,
+    setting_changed: Instant,
+}
+
+/// What a changed setting does to the router's process.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Router {
+    Stays,
+    IsReplaced,
+}
+
+impl Day {
+    fn start(bundle: &Bundle) -> Result<Self> {
+        let started = Instant::now();
+        // The default of a 4 GiB host. Test hosts share this machine's kernel, and see all its memory.
+        let router = json!({"limits": {"buffer_memory": "512MiB"}});
+        let mut platform = Platform::start("day", &POOL, bundle.folder(), router)?;
+        eprintln!("{:.0?}: the tenants order", started.elapsed());
+        let office = platform.site.fleet.network.host("office")?;
+        let lines = vec![Line::to(&office, OFFICE)?];
+        let shops = Shop::open_all(&platform, &["acme", "globex"], &office)?;
+        platform.site.load_postgres(&POOL)?;
+        Ok(Self {
+            database: Database::install(shops[GLOBEX].owner.clone())?,
+            shops,
+            lines,
+            platform,
+            started,
+            setting_changed: started,
+        })
+    }
+
+    /// A new host behind its own line.
+    fn connect(&mut self, name: &str, shape: Shape) -> Result<Host> {
+        let host = self.platform.site.fleet.network.host(name)?;
+        self.lines.push(Line::to(&host, shape)?);
+        Ok(host)
+    }
+
+    fn set(&mut self, field: &str, value: impl Into<Value>, expected: Router) -> Result<()> {
+        const PID: &str = "systemctl show -P MainPID gatehouse-router";
+        let before = self.on_edge(PID)?;
+        self.platform.set(field, value)?;
+        self.setting_changed = Instant::now();
+        let found = if self.on_edge(PID)? == before {
+            Router::Stays
+        } else {
+            Router::IsReplaced
+        };
+        ensure!(
+            found == expected,
+            "router: {found:?}, expected {expected:?}"
+        );
+        Ok(())
+    }
+
+    /// A replaced router must keep its streams for longer than a stopping one, whose `timeouts.drain` is 30 s.
+    fn outlast_drain(&mut self) -> Result<()> {
+        thread::sleep(Duration::from_secs(35).saturating_sub(self.setting_changed.elapsed()));
+        Ok(())
+    }
+
+    fn access_log(&self) -> Result<Vec<Value>> {
+        let journal = self.on_edge("journalctl --unit gatehouse-router --output cat")?;
+        let lines = journal.lines().flat_map(serde_json::from_str::<Value>);
+        Ok(lines.filter(|it| it["target"] == "access").collect())
+    }
+
+    fn on_edge(&self, script: &str) -> Result<String> {
+        self.platform
+            .site
+            .host(EDGE)
+            .succeed(&["sh", "-ec", script])
+    }
+}
