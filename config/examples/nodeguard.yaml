@@ -3,7 +3,7 @@
 # otherwise.
 cluster: acme-7           # required
 node: worker-1            # required
-role: worker              # required: master, worker or single; determines the isolated ports
+role: worker              # required: master, worker, single or edge; determines the isolated ports
 addresses:                # required: the addresses at which other nodes reach this node
   - 10.0.7.21
   - fd00:7::21
@@ -49,6 +49,9 @@ inbound:
       ports: [8080, 30000-30100]
       protocol: tcp
       from: [192.0.2.0/24]
+      to: [203.0.113.80]  # default: this node's addresses
+      track: true         # false bypasses connection tracking and NAT
+    - {protocol: icmp, from: [10.0.0.9]}
   internal_devices: [cni0, docker0, flannel*, veth*]   # every other device is an uplink
   confirm_within: 60s     # default: changes need no confirmation
 

@@ -5,6 +5,8 @@ mod expose;
 mod fields;
 mod inbound;
 mod peers;
+mod protocol;
+mod role;
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -12,15 +14,20 @@ use std::path::{Path, PathBuf};
 
 pub use agree::agree;
 pub use expose::{Expose, PortRange};
-pub use inbound::{DevicePattern, Inbound, InboundMode, SshAccess, Tunnel};
+pub(crate) use inbound::device_pattern;
+pub use inbound::{DevicePattern, INTERNAL_DEVICES, Inbound, InboundMode, SshAccess, Tunnel};
 pub(crate) use peers::ReadRouter;
 pub use peers::{Node, PeerFile, Router};
+pub use protocol::IpProtocol;
+pub use role::Role;
 
 use crate::error::ConfigErrors;
 use crate::net::IpRange;
 use crate::reader;
 use crate::reader::kinds::FilePath;
-use crate::roles::Role;
+
+/// How full a connection tracking table must be for the `status` commands to report it.
+pub const CONNTRACK_WARNING_PERCENT: u64 = 80;
 
 /// Everything in `nodeguard.yaml`. Relative paths are resolved against the file's folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,7 +129,7 @@ pub enum Protocol {
 }
 
 /// The cluster's pods and what they may reach.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pods {
     /// The cluster's pod networks; pods of nobody else are let in.
     pub ranges: Vec<IpRange>,

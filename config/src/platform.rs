@@ -203,7 +203,7 @@ impl Mapping for PlatformSpec {
             "plan": "single",
             "version": "1.34.0",
             "masters": [{"name": "master", "address": "192.0.2.1"}],
-            // A node guard requires both networks. These are reserved for benchmarks (RFC 2544).
+            // A node guard without the edge role requires both networks. These are reserved for benchmarks (RFC 2544).
             "networks": {"pods": "198.18.0.0/20", "services": "198.18.16.0/24"},
             "dns": dns,
             "routers": routers,
@@ -218,6 +218,7 @@ impl Mapping for PlatformSpec {
                 .map_err(|it| f.refuse("zone", it))
                 .ok()?
         };
+        Firewall::check(f, &edge);
         Some(Self {
             edge,
             acme: acme?,

@@ -1,6 +1,6 @@
 //! The port table of the node guard: the one place where these eleven ports stand.
 
-use crate::roles::Role;
+use crate::guard::Role;
 
 /// A port that only the cluster's own nodes and the routers may reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,11 +72,16 @@ pub const WORKER: [IsolatedPort; 4] = [
     entry(INGRESS_HTTPS, "ingress-https", "ingress NodePort, HTTPS"),
 ];
 
+/// The isolated ports of an edge host: those of etcd.
+pub const EDGE: [IsolatedPort; 2] = [MASTER[0], MASTER[1]];
+
 /// The ports of a role, masters' before workers'.
-pub fn of(role: Role) -> impl Iterator<Item = &'static IsolatedPort> {
+pub fn of(role: impl Into<Role>) -> impl Iterator<Item = &'static IsolatedPort> {
+    let role = role.into();
     let masters = if role.is_master() { &MASTER[..] } else { &[] };
     let workers = if role.is_worker() { &WORKER[..] } else { &[] };
-    masters.iter().chain(workers)
+    let edge = if role == Role::Edge { &EDGE[..] } else { &[] };
+    masters.iter().chain(workers).chain(edge)
 }
 
 const fn entry(port: u16, name: &'static str, listener: &'static str) -> IsolatedPort {

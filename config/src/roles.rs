@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use crate::reader::kinds::{Choice, choice};
-
 /// What a node of a cluster runs.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
@@ -49,14 +47,4 @@ impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
-}
-
-/// A field that holds a role.
-#[must_use]
-pub fn role() -> Choice<Role> {
-    choice(&[
-        ("master", Role::Master),
-        ("worker", Role::Worker),
-        ("single", Role::Single),
-    ])
 }

@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use config::guard::IpProtocol;
+
 use crate::nft::counts::Counts;
-use crate::protocol::IpProtocol;
 use crate::ruleset::Datum;
 use crate::status::AuditedStatus;
 

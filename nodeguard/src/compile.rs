@@ -13,7 +13,7 @@
 //! port is asked two cheap questions.
 //!
 //! A connection's state alone admits no peer, so a peer that is removed is cut with its next packet. State says that a packet
-//! answers somebody here, or that this very ruleset has accepted its flow before (`inbound/cache`).
+//! answers somebody here.
 
 mod inbound;
 mod sets;
@@ -21,11 +21,13 @@ mod sets;
 use config::guard::Protocol;
 use config::net::IpRange;
 
-pub use inbound::{AUDIT_COUNTER, DENIALS, pinned};
+pub use inbound::{AUDIT_COUNTER, DENIALS, Untracked, pinned};
 pub use sets::TOLD_SETS;
 
 use crate::policy::Policy;
-use crate::ruleset::{Base, Chain, Field, Hook, Kind, Match, Remembrance, Rule, Ruleset, Verdict};
+use crate::ruleset::{
+    Base, Chain, Field, Hook, Kind, Match, NOTRACK, Remembrance, Rule, Ruleset, Verdict,
+};
 use crate::surroundings::Surroundings;
 
 /// Before `raw` (-300), connection tracking (-200) and kube-proxy's DNAT (-100); before defragmentation (-400), too, which is
@@ -57,26 +59,22 @@ pub fn compile(policy: &Policy, around: &Surroundings) -> Ruleset {
         sets.extend(inbound::sets(policy, it, around));
         counters.extend(inbound::counters());
     }
-    let mut ruleset = Ruleset {
+    Ruleset {
         counters,
         sets,
         chains: chains(policy, around),
-    };
-    if policy.inbound.is_some() {
-        inbound::cache::add(&mut ruleset, policy, around);
     }
-    ruleset
 }
 
-/// Whether a change of routes alone can explain this line of a drift report.
+/// Whether a change of routes or other surroundings can explain this line of a drift report.
 #[must_use]
 pub fn depends_on_routes(drift: &str) -> bool {
-    drift.starts_with("set ways") || drift.starts_with("rule cache") && drift.ends_with(": changed")
+    drift.starts_with("set ways") || drift.contains(NOTRACK) && !drift.starts_with("chain")
 }
 
 fn chains(policy: &Policy, around: &Surroundings) -> Vec<Chain> {
     let has_services = policy.role.is_worker();
-    let is_tracked = has_services || policy.inbound.is_some();
+    let is_tracked = policy.tracks_connections();
     let mut chains = drops();
     chains.extend(has_two_paths(policy).then(inbound::known_node));
     chains.extend([
@@ -113,22 +111,27 @@ fn chains(policy: &Policy, around: &Surroundings) -> Vec<Chain> {
                 },
             ],
         ),
-        chain("isolated", None, isolated(has_services)),
+        chain("isolated", None, isolated(is_tracked)),
     ]);
+    // Two comparisons spare most packets the lookup.
+    let numbers = || policy.ports.iter().map(|it| it.port);
+    let bounds = numbers()
+        .min()
+        .zip(numbers().max())
+        .filter(|_| policy.inbound.is_some());
+    let mut is_isolated =
+        Vec::from_iter(bounds.map(|(first, last)| Match::PortBetween(first, last)));
+    is_isolated.push(is_numbered());
     let mut prerouting = vec![
-        rule("isolated-port", [is_numbered()], goto("isolated")),
+        rule("isolated-port", is_isolated.clone(), goto("isolated")),
         rule("to-loopback", [is_to_loopback()], goto("loopback-address")),
     ];
     let mut forward = Vec::new();
     if let Some(it) = &policy.inbound {
-        chains.extend(inbound::chains(policy, it, prerouting));
-        (prerouting, forward) = (inbound::prerouting(it), inbound::forward(it));
+        chains.extend(inbound::chains(policy, it, around, prerouting));
+        (prerouting, forward) = (inbound::prerouting(policy, it), inbound::forward(it));
     }
-    forward.push(rule(
-        "forward-isolated-port",
-        [is_numbered()],
-        goto("towards"),
-    ));
+    forward.push(rule("forward-isolated-port", is_isolated, goto("towards")));
     chains.extend([
         chain(
             "prerouting",
@@ -150,6 +153,9 @@ fn chains(policy: &Policy, around: &Surroundings) -> Vec<Chain> {
         ),
         chain("forward", filter(Hook::Forward, FIRST), forward),
     ]);
+    if !policy.checks_delivery() {
+        chains.retain(|it| !["input", "own", "delivered"].contains(&it.name));
+    }
     if around.has_ipvs {
         chains.extend(redirected());
     }
@@ -157,7 +163,7 @@ fn chains(policy: &Policy, around: &Surroundings) -> Vec<Chain> {
 }
 
 /// What comes to the number of an isolated port.
-fn isolated(has_services: bool) -> Vec<Rule> {
+fn isolated(is_tracked: bool) -> Vec<Rule> {
     let mut rules = Vec::from(by_ways(["way-v4", "way-v6"]));
     rules.extend([
         rule(
@@ -171,9 +177,9 @@ fn isolated(has_services: bool) -> Vec<Rule> {
             goto("loopback-address"),
         ),
     ]);
-    // A masquerade may choose any port from 1024 up, and the answer comes to it. Where nothing is masqueraded, a node's own
-    // connections begin at ports that are not isolated.
-    if has_services {
+    // A masquerade may choose any port from 1024 up, and the answer comes to it. So may a host with a wide ephemeral
+    // port range.
+    if is_tracked {
         rules.push(rule("answer", [Match::Answer], Verdict::Accept));
     }
     rules.push(rule("isolated-other", [], goto("towards")));
@@ -572,7 +578,7 @@ fn port_in(set: &'static str) -> Match {
 mod tests {
     use std::collections::HashSet;
 
-    use config::roles::Role;
+    use config::guard::Role;
 
     use super::*;
 

@@ -36,6 +36,8 @@ pub struct Devices {
     pub addressed: BTreeSet<u32>,
     /// The IPv4 broadcast addresses of their networks.
     pub broadcasts: BTreeSet<IpAddr>,
+    /// The parent of each macvlan and ipvlan device.
+    pub parents: BTreeMap<u32, u32>,
 }
 
 /// A device.
@@ -121,13 +123,20 @@ impl Devices {
             make: Make::Card,
             card: None,
         };
+        let is_parent_elsewhere = link
+            .attributes
+            .iter()
+            .any(|it| matches!(it, LinkAttribute::LinkNetNsId(_)));
+        let (mut parent, mut shares_segment) = (None, false);
         for attribute in link.attributes {
             match attribute {
+                LinkAttribute::Link(index) if !is_parent_elsewhere => parent = Some(index),
                 LinkAttribute::IfName(name) => device.name = name,
                 LinkAttribute::Address(address) => device.card = address.try_into().ok(),
                 LinkAttribute::LinkInfo(infos) => infos.iter().for_each(|info| match info {
                     LinkInfo::Kind(InfoKind::Bridge) => device.nature = Nature::Bridge,
                     LinkInfo::PortKind(InfoPortKind::Bridge) => device.nature = Nature::BridgePort,
+                    LinkInfo::Kind(InfoKind::MacVlan | InfoKind::IpVlan) => shares_segment = true,
                     LinkInfo::Kind(InfoKind::Veth) => device.make = Make::Veth,
                     LinkInfo::Kind(InfoKind::Bond) => device.make = Make::Bond,
                     LinkInfo::Kind(InfoKind::Other(kind)) if kind == "team" => {
@@ -140,6 +149,9 @@ impl Devices {
         }
         if link.header.link_layer_type != LinkLayerType::Ether {
             device.nature = Nature::NotEthernet;
+        }
+        if shares_segment && let Some(parent) = parent {
+            self.parents.insert(link.header.index, parent);
         }
         self.links.insert(link.header.index, device);
     }

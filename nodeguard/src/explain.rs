@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
+use config::guard::IpProtocol;
 use serde::Serialize;
 
 use crate::network_policy::Ruling;
 use crate::policy::Policy;
 use crate::policy::inbound::Link;
-use crate::protocol::IpProtocol;
 use crate::verdict::{Packet, Pass, Reason, Stage, Verdict, Way, judge};
 
 /// A question about a packet.
@@ -210,7 +210,7 @@ pub fn because(verdict: &Verdict) -> String {
         }
 Verdict::Pass(Pass::InternalDevice) => "pass: the device is not an uplink".to_owned(),
 Verdict::Pass(Pass::RoutedPod) => "pass: the source is a pod that is routed through a node".to_owned(),
-Verdict::Pass(Pass::IcmpError) => "pass: ICMP error about an accepted connection".to_owned(),
+Verdict::Pass(Pass::IcmpError) => "pass: ICMP error that may concern an accepted connection".to_owned(),
 Verdict::Pass(Pass::NetworkControl) => "pass: neighbour discovery, MLD, IGMP or DHCP".to_owned(),
 Verdict::Pass(Pass::Exposed(name)) => format!("pass: `{name}` opens this port to this source"),
 Verdict::Pass(Pass::Gateway) => "pass: routed for a range in `gateway_for`".to_owned(),
@@ -242,7 +242,7 @@ Verdict::Drop(Reason::Egress) => "drop: the destination is link-local or in `pod
 mod tests {
     use super::*;
     use crate::policy::Node;
-    use config::roles::Role;
+    use config::guard::Role;
 
     #[test]
     fn an_answer_names_the_hook_and_the_reason() {

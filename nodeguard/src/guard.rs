@@ -22,7 +22,7 @@ use daemon::files::Ignored;
 use self::flows::keeping_connections;
 use crate::audit::Audit;
 use crate::bpf::Tables;
-use crate::compile::{compile, depends_on_routes};
+use crate::compile::{Untracked, compile, depends_on_routes};
 use crate::deadline::Deadline;
 use crate::devices::Devices;
 use crate::drops::{Drops, Plane};
@@ -36,7 +36,7 @@ use crate::safeguard::objections;
 use crate::state::Store;
 use crate::surroundings::Surroundings;
 use events::EventLog;
-use fast::FastPlane;
+use fast::{FastPlane, internal_devices};
 
 /// A node's guard.
 pub struct Guard {
@@ -202,7 +202,10 @@ impl Guard {
             tracing::info!("adopted the intact nftables table of the previous daemon");
         } else {
             let starts_tracking = self.policy.inbound.is_some();
-            keeping_connections(starts_tracking, || self.nft.replace(&self.ruleset))?;
+            let untracked = Untracked::of(&self.policy, &self.around);
+            keeping_connections(starts_tracking, &untracked, || {
+                self.nft.replace(&self.ruleset)
+            })?;
         }
         // Without a policy of its own, this daemon does not know what it should be. Routes change by themselves.
         if let (Some(Integrity::Drifted { what }), Origin::Stored, false) =
@@ -283,11 +286,16 @@ impl Guard {
         if policy == self.policy && self.origin == Origin::Files && self.broken.is_none() {
             return Ok(());
         }
+        // BPF watches outgoing datagrams only where replies are recognised.
+        let was_tracking = self.policy.tracks_connections();
         self.apply(policy).map_err(|error| {
             let reason = format!("nftables rejected the policy: {error}");
             self.broken = Some(reason.clone());
             Refused(vec![reason])
         })?;
+        if self.policy.tracks_connections() != was_tracking {
+            self.fast.attach(&self.devices);
+        }
         self.origin = Origin::Files;
         self.save();
         Ok(())
@@ -310,8 +318,9 @@ impl Guard {
                 tracing::warn!(field, "the change takes effect after a restart");
             }
         }
-        let fast_differs =
-            (config.bpf, &config.interfaces) != (self.config.bpf, &self.config.interfaces);
+        let fast_differs = (config.bpf, &config.interfaces)
+            != (self.config.bpf, &self.config.interfaces)
+            || internal_devices(&config) != internal_devices(&self.config);
         self.config = config;
         // Whatever was missing may be there by now.
         if fast_differs || self.fast.is_missing() {
@@ -328,9 +337,12 @@ impl Guard {
         let tables = Tables::on(&policy, &self.devices);
         self.count_drops();
         self.fast.loosen(&tables);
-        let starts_tracking = policy.inbound.is_some() && self.policy.inbound.is_none();
+        let untracked = Untracked::of(&policy, &self.around);
+        let starts_tracking = policy.inbound.is_some()
+            && (self.policy.inbound.is_none()
+                || untracked.has_other_ports(&Untracked::of(&self.policy, &self.around)));
         let update = || self.nft.update(&self.ruleset, &ruleset);
-        let done = match keeping_connections(starts_tracking, update) {
+        let done = match keeping_connections(starts_tracking, &untracked, update) {
             Ok(done) => done,
             Err(error) => {
                 // Back to what nftables still has.
@@ -446,15 +458,18 @@ impl Guard {
             *self.followed.entry("device".to_owned()).or_default() += changes as u64;
         }
         self.devices = devices;
-        self.look_around();
+        self.look_around(self.around.is_conntrack_full);
         // Before attaching mends in passing what is to be told of.
         self.mend_bpf();
         self.fast.attach(&self.devices);
     }
 
     /// Takes in what the rules have from the node itself: routes above all.
-    fn look_around(&mut self) {
-        let around = Surroundings::look(&self.devices);
+    fn look_around(&mut self, is_conntrack_full: bool) {
+        let around = Surroundings {
+            is_conntrack_full,
+            ..Surroundings::look(&self.devices)
+        };
         if around == self.around {
             return;
         }
@@ -464,7 +479,11 @@ impl Guard {
             return;
         }
         self.count_drops();
-        match self.nft.update(&self.ruleset, &ruleset) {
+        let untracked = Untracked::of(&self.policy, &around);
+        let starts_tracking = !is_conntrack_full
+            && untracked.has_other_ports(&Untracked::of(&self.policy, &self.around));
+        let update = || self.nft.update(&self.ruleset, &ruleset);
+        match keeping_connections(starts_tracking, &untracked, update) {
             Ok(done) => {
                 tracing::debug!(?done, "rules updated for the node's routes and devices");
                 if done == Done::Replaced {

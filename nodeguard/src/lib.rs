@@ -5,8 +5,7 @@
 
 #![deny(unsafe_code)]
 
-pub mod protocol;
-
+pub mod conntrack_usage;
 pub mod deadline;
 pub mod decision;
 pub mod devices;

@@ -123,7 +123,7 @@ impl Loaded {
             cluster: config.cluster.clone(),
             node: config.node.clone(),
             role: config.role,
-            ports: role_ports().chain(extra_ports(config)).collect(),
+            ports: role_ports(config.role).chain(extra_ports(config)).collect(),
             nodes: nodes.map(named).collect(),
             routers: routers
                 .chain(&config.routers)

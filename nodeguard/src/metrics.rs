@@ -173,6 +173,16 @@ pub fn render(numbers: &Numbers<'_>) -> String {
         );
         page.sample(&[("origin", &policy.origin)], 1);
     }
+    page.gauge(
+        "nodeguard_conntrack_entries",
+        "Entries in the kernel's connection tracking table.",
+        status.conntrack.entries,
+    );
+    page.gauge(
+        "nodeguard_conntrack_entries_limit",
+        "Size of that table. When it is full, new tracked connections are dropped.",
+        status.conntrack.limit,
+    );
     inbound(&mut page, status.inbound.as_ref());
     page.finish()
 }

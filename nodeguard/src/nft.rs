@@ -18,6 +18,7 @@ pub mod json;
 mod message;
 mod monitor;
 mod netlink;
+pub mod other_firewall;
 mod picture;
 pub mod pod_table;
 mod reply;

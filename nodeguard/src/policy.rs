@@ -9,10 +9,9 @@ pub mod inbound;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use config::guard::{Protocol, Tunnel};
+use config::guard::{Protocol, Role, Tunnel};
 use config::net::IpRange;
 use config::ports;
-use config::roles::Role;
 use serde::{Deserialize, Serialize};
 
 use access::{Access, Trial};
@@ -110,6 +109,7 @@ impl Policy {
     /// itself. Without a known role, that of both.
     #[must_use]
     pub fn shut(cluster: &str, node: &str, role: Option<Role>) -> Self {
+        let role = role.unwrap_or(Role::Single);
         let vxlan = GuardedPort {
             port: ports::FLANNEL_VXLAN,
             protocol: Some(Protocol::Udp),
@@ -119,8 +119,10 @@ impl Policy {
         Self {
             cluster: cluster.to_owned(),
             node: node.to_owned(),
-            role: role.unwrap_or(Role::Single),
-            ports: role_ports().chain([vxlan]).collect(),
+            role,
+            ports: role_ports(role)
+                .chain((role != Role::Edge).then_some(vxlan))
+                .collect(),
             nodes: BTreeMap::new(),
             routers: BTreeMap::new(),
             pods: Vec::new(),
@@ -174,6 +176,29 @@ impl Policy {
         own.any(|it| it.port == port && it.protocols().any(|its| its == protocol))
     }
 
+    /// Whether the rules use connection tracking, and so can recognise replies.
+    #[must_use]
+    pub fn tracks_connections(&self) -> bool {
+        self.role.is_worker() || self.inbound.is_some()
+    }
+
+    /// Whether packets for this host are checked again after DNAT. On an edge host only root redirects packets, and the check's
+    /// NAT hooks would slow every one.
+    #[must_use]
+    pub fn checks_delivery(&self) -> bool {
+        self.role != Role::Edge || self.inbound.is_none()
+    }
+
+    /// The isolated UDP ports that carry VXLAN: flannel's default, and those whose name says so.
+    pub fn vxlan_ports(&self) -> impl Iterator<Item = u16> {
+        let udp = self
+            .ports
+            .iter()
+            .filter(|it| it.protocols().any(|its| its == Protocol::Udp));
+        udp.filter(|it| it.port == ports::FLANNEL_VXLAN || it.name.contains("vxlan"))
+            .map(|it| it.port)
+    }
+
     /// The tunnel between nodes.
     #[must_use]
     pub fn tunnel(&self) -> Option<&Tunnel> {
@@ -199,7 +224,8 @@ impl Policy {
         let this = self.nodes.get(&self.node);
         let floating = self.virtual_addresses.values();
         let floating = floating.filter(|it| {
-            it.role.is_master() && self.role.is_master()
+            it.role == self.role
+                || it.role.is_master() && self.role.is_master()
                 || it.role.is_worker() && self.role.is_worker()
         });
         this.into_iter()
@@ -219,12 +245,12 @@ impl Policy {
             format!("; default deny is in {} mode{trial}", it.access.mode)
         });
         format!(
-            "{} and {} of {} may reach the isolated ports of {}, a {}{inbound}",
+            "{} and {} of {} may reach the isolated ports of {}, {}{inbound}",
             counted(self.nodes.len(), "node"),
             counted(self.routers.len(), "router"),
             self.cluster,
             self.node,
-            self.role,
+            self.role.noun(),
         )
     }
 
@@ -268,17 +294,23 @@ pub(crate) fn counted(count: usize, one: &str) -> String {
     }
 }
 
-/// The ports of both roles.
-pub(crate) fn role_ports() -> impl Iterator<Item = GuardedPort> {
-    let of = |table: &'static [ports::IsolatedPort], on| {
+/// The ports of a host with this role and of its peers.
+pub(crate) fn role_ports(role: Role) -> impl Iterator<Item = GuardedPort> {
+    let tables: &[(&[ports::IsolatedPort], _, _)] = match role {
+        Role::Edge => &[(&ports::EDGE, Some(Protocol::Tcp), Owner::Nodes)],
+        _ => &[
+            (&ports::MASTER, None, Owner::Masters),
+            (&ports::WORKER, None, Owner::Workers),
+        ],
+    };
+    tables.iter().flat_map(|&(table, protocol, on)| {
         table.iter().map(move |entry| GuardedPort {
             port: entry.port,
-            protocol: None,
+            protocol,
             name: entry.name.to_owned(),
             on,
         })
-    };
-    of(&ports::MASTER, Owner::Masters).chain(of(&ports::WORKER, Owner::Workers))
+    })
 }
 
 #[cfg(test)]

@@ -124,6 +124,13 @@ impl Routes {
         self.devices.entry(range).or_default().extend(devices);
     }
 
+    /// Lets `alias` count for every route of `device`.
+    pub fn add_alias(&mut self, device: u32, alias: u32) {
+        for devices in self.devices.values_mut().filter(|it| it.contains(&device)) {
+            devices.insert(alias);
+        }
+    }
+
     /// Every device by which an answer to this address may leave.
     pub fn ways_to(&self, address: IpAddr) -> impl Iterator<Item = u32> + '_ {
         let found = self.longest(address, u8::MAX);

@@ -6,13 +6,14 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use config::guard::{DevicePattern, PortRange, Protocol};
+use config::guard::{DevicePattern, IpProtocol, Protocol};
 use config::net::IpRange;
-
-use crate::protocol::IpProtocol;
 
 /// Name of the guard's table, of family inet.
 pub const TABLE: &str = "nodeguard";
+
+/// What the names of chains, rules and sets begin with that only exempt packets from connection tracking.
+pub const NOTRACK: &str = "notrack";
 
 /// Everything in the guard's table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,8 +103,8 @@ pub enum Element {
     Value(Vec<Datum>),
     /// A range of addresses.
     Range(IpRange),
-    /// A range of addresses with a range of ports.
-    RangeAndPorts(IpRange, PortRange),
+    /// The first and the last value for each part of the key.
+    Spans(Vec<[Datum; 2]>),
     /// Device names.
     Devices(DevicePattern),
 }
@@ -306,42 +307,22 @@ pub enum Match {
     DestinationIsForeign,
     /// `ct state related`.
     Related,
-    /// `ct state established`.
-    Established,
-    /// `ct direction original`.
-    Original,
-    /// `ct label == LABEL`.
-    Labelled(Label),
-}
-
-/// A conntrack label with one bit in each group of four of [`Label::MASK`]. Rules can only add bits to a flow's label, and the
-/// union of two different labels equals no label.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Label(u64);
-
-impl Label {
-    /// The bits that the guard uses. The lower half is left to other programs.
-    pub const MASK: u128 = u128::MAX << 64;
-
-    /// The label for the lower 32 bits of a number.
-    #[must_use]
-    pub fn new(number: u64) -> Self {
-        Self(number & 0xffff_ffff)
-    }
-
-    /// The positions of its bits, ascending.
-    pub fn bits(self) -> impl Iterator<Item = u64> {
-        (0..16).map(move |group| 64 + 4 * group + ((self.0 >> (2 * group)) & 3))
-    }
-
-    /// As the kernel stores it.
-    #[must_use]
-    pub fn bytes(self) -> [u8; 16] {
-        self.bits()
-            .map(|it| 1_u128 << it)
-            .sum::<u128>()
-            .to_ne_bytes()
-    }
+    /// `ct state untracked`. Other programs can cause it too, so it admits nothing by itself.
+    Untracked,
+    /// `th dport FIRST-LAST`.
+    PortBetween(u16, u16),
+    /// `oif lo`.
+    ToLoopbackDevice,
+    /// `tcp flags & (rst | ack) != 0`: a segment that cannot open a connection.
+    AckOrReset,
+    /// `socket wildcard 0` or `1`: it is for a socket of this host that is bound to one address, or to any.
+    SocketIsWildcard(bool),
+    /// `socket transparent 0`: it is for a socket of this host, even one that is only waiting to expire.
+    HasSocket,
+    /// `@th,64,32 0x8000000`: a UDP payload that begins like VXLAN's (RFC 7348, section 5).
+    VxlanHeader,
+    /// `icmp type destination-unreachable`.
+    IcmpUnreachable,
 }
 
 /// A field of a packet.
@@ -362,6 +343,12 @@ pub enum Field {
     /// `th dport`: bytes 2 and 3 of the transport header, where TCP, UDP and SCTP alike keep it.
     /// Matches no later fragment.
     DestinationPort,
+    /// `th sport`.
+    SourcePort,
+    /// `ip protocol`; the packet must be IPv4.
+    ProtocolV4,
+    /// `ip6 nexthdr`; the packet must be IPv6.
+    NextHeader,
     /// `iif`: the device that it came in by.
     Device,
     /// `ether daddr`: whom the frame was for.
@@ -381,35 +368,23 @@ pub enum Verdict {
     Drop,
     /// Another chain decides, for good.
     Goto(&'static str),
-    /// `ct label set LABEL accept`.
-    Label(Label),
+    /// `notrack accept`.
+    Untrack,
     /// `dnat ip to ip daddr`: no later chain changes the connection's destination. A packet of the other family goes on.
     Pin(Family),
 }
 
-impl Rule {
-    /// Whether it reads or sets a [`Label`].
-    #[must_use]
-    pub fn uses_label(&self) -> bool {
-        matches!(self.verdict, Some(Verdict::Label(_)))
-            || self
-                .matches
-                .iter()
-                .any(|it| matches!(it, Match::Labelled(_)))
-    }
-}
-
 impl Ruleset {
-    /// The part that needs neither NAT nor conntrack labels of the kernel.
+    /// The part that needs neither NAT nor socket lookups of the kernel.
     #[must_use]
     pub fn filters_only(&self) -> Self {
         let mut part = self.clone();
         part.chains
             .retain(|it| it.base.is_none_or(|base| base.kind == Kind::Filter));
         for chain in &mut part.chains {
-            chain
-                .rules
-                .retain(|it| !it.uses_label() && !matches!(it.verdict, Some(Verdict::Pin(_))));
+            chain.rules.retain(|it| {
+                !it.name.starts_with(NOTRACK) && !matches!(it.verdict, Some(Verdict::Pin(_)))
+            });
         }
         part
     }

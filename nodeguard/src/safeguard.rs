@@ -5,6 +5,8 @@
 
 use std::net::IpAddr;
 
+use config::guard::Role;
+
 use crate::policy::Policy;
 
 /// Why a policy looks like a mistake.
@@ -64,7 +66,7 @@ pub fn objections(policy: &Policy, own: &[IpAddr], before: Option<&Policy>) -> V
                 objections.extend(missing.map(|it| Objection::WithoutOwnAddress { address: *it }));
             }
         }
-        if !policy.nodes.values().any(|node| node.role.is_master()) {
+        if policy.role != Role::Edge && !policy.nodes.values().any(|node| node.role.is_master()) {
             objections.push(Objection::WithoutMaster);
         }
     }
@@ -83,7 +85,6 @@ pub fn objections(policy: &Policy, own: &[IpAddr], before: Option<&Policy>) -> V
 mod tests {
     use super::*;
     use crate::policy::Node;
-    use config::roles::Role;
 
     fn address(last: u8) -> IpAddr {
         IpAddr::from([10, 0, 0, last])

@@ -91,50 +91,51 @@ async fn run(guard: Guard) -> anyhow::Result<()> {
         let failure = page.update(&guard).await.err();
         lock(&guard).set_page_problem(failure.map(|it| format!("{it:#}")));
         tokio::select! {
-            _ = terminate.recv() => break,
-            _ = interrupt.recv() => break,
-            _ = looks.tick() => {
-                let mut guard = lock(&guard);
-                guard.roll_back_if_due();
-                guard.mend_nftables();
-                guard.sweep_flows();
-                guard.mend_bpf();
-                guard.log_events();
-            }
-            _ = device_looks.tick() => {
-                let mut guard = lock(&guard);
-                guard.refresh_devices();
-                guard.collect_audit();
-            }
-            ready = ruleset_changes.readable_mut() => {
-                let mut ready = ready?;
-                ready.get_inner_mut().drain()?;
-                ready.clear_ready();
-                lock(&guard).mend_nftables();
-                tokio::time::sleep(GATHER).await;
-            }
-            ready = device_changes.readable() => {
-                let mut ready = ready?;
-                ready.get_inner().drain();
-                ready.clear_ready();
-                lock(&guard).refresh_devices();
-                tokio::time::sleep(GATHER).await;
-            }
-            _ = watcher.changed() => {
-                let mut guard = lock(&guard);
-                // What came of it is in the log and in the status.
-                let _ = guard.reload(false);
-                watcher.loaded(guard.sources());
-            }
-            Some((question, reply)) = questions.recv() => {
-                let mut guard = lock(&guard);
-                // Whoever asked may have gone away.
-                let _ = reply.send(answer(&mut guard, question));
-                if question != Question::Status {
-                    watcher.loaded(guard.sources());
+                    _ = terminate.recv() => break,
+                    _ = interrupt.recv() => break,
+                    _ = looks.tick() => {
+                        let mut guard = lock(&guard);
+                        guard.roll_back_if_due();
+                        guard.mend_nftables();
+                        guard.watch_conntrack();
+        guard.sweep_flows();
+                        guard.mend_bpf();
+                        guard.log_events();
+                    }
+                    _ = device_looks.tick() => {
+                        let mut guard = lock(&guard);
+                        guard.refresh_devices();
+                        guard.collect_audit();
+                    }
+                    ready = ruleset_changes.readable_mut() => {
+                        let mut ready = ready?;
+                        ready.get_inner_mut().drain()?;
+                        ready.clear_ready();
+                        lock(&guard).mend_nftables();
+                        tokio::time::sleep(GATHER).await;
+                    }
+                    ready = device_changes.readable() => {
+                        let mut ready = ready?;
+                        ready.get_inner().drain();
+                        ready.clear_ready();
+                        lock(&guard).refresh_devices();
+                        tokio::time::sleep(GATHER).await;
+                    }
+                    _ = watcher.changed() => {
+                        let mut guard = lock(&guard);
+                        // What came of it is in the log and in the status.
+                        let _ = guard.reload(false);
+                        watcher.loaded(guard.sources());
+                    }
+                    Some((question, reply)) = questions.recv() => {
+                        let mut guard = lock(&guard);
+                        // Whoever asked may have gone away.
+                        let _ = reply.send(answer(&mut guard, question));
+                        if question != Question::Status {
+                            watcher.loaded(guard.sources());
+                        }
+                    }
                 }
-            }
-        }
     }
     notify(STOPPING);
     // Removes the socket while this daemon still holds the directory.

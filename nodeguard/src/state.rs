@@ -21,7 +21,10 @@ use crate::policy::{GuardedPort, Owner, Policy};
 const FILE: &str = "policy.json";
 
 /// Counts up when what is stored changes its meaning. A newer one than ours is not understood.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
+
+/// The format of a policy with `inbound`, but without `to` in `expose`, which older programs would ignore.
+const INBOUND_FORMAT: u32 = 2;
 
 /// The format of a policy without `inbound`, which older programs enforce in full.
 const FIRST_FORMAT: u32 = 1;
@@ -143,7 +146,11 @@ impl Store {
     pub fn save(&self, policy: &Policy) -> Result<(), StateError> {
         let path = self.folder.join(FILE);
         let stored = Stored {
-            format: policy.inbound.as_ref().map_or(FIRST_FORMAT, |_| FORMAT),
+            format: match &policy.inbound {
+                None => FIRST_FORMAT,
+                Some(it) if it.expose.iter().all(|entry| entry.to.is_empty()) => INBOUND_FORMAT,
+                Some(_) => FORMAT,
+            },
             policy: policy.clone(),
         };
         let save = || -> io::Result<()> {

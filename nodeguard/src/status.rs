@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use config::guard::InboundMode;
 use serde::{Deserialize, Serialize};
 
+use crate::conntrack_usage::ConntrackUsage;
 use crate::policy::access::Trial;
 use crate::policy::counted;
 use crate::policy::inbound::Inbound;
@@ -44,6 +45,9 @@ pub struct Status {
     /// Default deny, if it is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inbound: Option<InboundStatus>,
+    /// The connection tracking table.
+    #[serde(default)]
+    pub conntrack: ConntrackUsage,
 }
 
 /// The state of default deny.
@@ -302,6 +306,10 @@ impl Status {
             ""
         };
         writeln!(out, "nftables  {enforcing}{owned}")?;
+        let ConntrackUsage { entries, limit } = self.conntrack;
+        if limit > 0 {
+            writeln!(out, "conntrack {entries} of {limit} entries")?;
+        }
         let problem = self.bpf.problem.as_deref().unwrap_or("disabled");
         let loaded = if self.bpf.loaded { "loaded" } else { problem };
         writeln!(out, "bpf       {loaded}")?;

@@ -8,13 +8,12 @@ mod inbound;
 use std::fmt;
 use std::net::IpAddr;
 
-use config::guard::Protocol;
+use config::guard::{IpProtocol, Protocol};
 use config::net::IpRange;
 use serde::{Deserialize, Serialize};
 
 use crate::policy::inbound::{Link, within};
 use crate::policy::{Owner, Policy};
-use crate::protocol::IpProtocol;
 
 /// What the decision is made from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +94,7 @@ pub enum Pass {
     InternalDevice,
     /// From a pod of another node, without encapsulation.
     RoutedPod,
-    /// An ICMP error about an accepted connection.
+    /// An ICMP error about an accepted connection, or possibly about an untracked one.
     IcmpError,
     /// Neighbour discovery, multicast group management or DHCP.
     NetworkControl,
@@ -219,10 +218,11 @@ fn judge_port(policy: &Policy, packet: &Packet, stage: Stage) -> Verdict {
     };
     // Only where connections are tracked anyway does anybody know.
     let is_passed_on = matches!(stage, Stage::Forwarding | Stage::ChangedForwarding);
-    let skips_replies =
-        policy.role.is_worker() || policy.inbound.is_some() && stage != Stage::Arrival;
-    if packet.way.is_answer && !is_passed_on && skips_replies {
+    if packet.way.is_answer && !is_passed_on && policy.tracks_connections() {
         return Verdict::Pass(Pass::Answer);
+    }
+    if stage == Stage::ChangedDelivery && !policy.checks_delivery() {
+        return Verdict::Pass(Pass::NotIsolatedThere);
     }
     let covered = |role| owners.iter().any(|owner: &Owner| owner.covers(role));
     let is_listed = policy
@@ -322,7 +322,7 @@ fn pod_or(policy: &Policy, packet: &Packet, otherwise: Reason) -> Verdict {
 pub(crate) mod tests {
     use super::*;
     use crate::policy::Node;
-    use config::roles::Role;
+    use config::guard::Role;
 
     const HERE: Way = Way {
         by_loopback: false,

@@ -147,7 +147,7 @@ fn samples(policy: &Policy) -> BTreeMap<u16, String> {
     for entry in inbound
         .openings()
         .iter()
-        .filter(|it| it.protocol == Protocol::Tcp)
+        .filter(|it| it.protocol == Protocol::Tcp.into())
     {
         let name = entry.name.as_deref().unwrap_or("expose");
         samples.extend(entry.ports.iter().map(|it| (it.first, name.to_owned())));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
 
-use config::guard::Protocol;
+use config::guard::{Protocol, Role};
 use config::ports;
 
 use crate::devices::Devices;
@@ -13,7 +13,7 @@ use crate::policy::Policy;
 use crate::policy::inbound::{Inbound, Link, within};
 use crate::ruleset::TABLE;
 use crate::sockets;
-use crate::surroundings::Surroundings;
+use crate::surroundings::{OtherFirewall, Surroundings};
 
 /// Files that nftables' own service loads.
 const SAVED: [&str; 2] = ["/etc/nftables.conf", "/etc/sysconfig/nftables.conf"];
@@ -47,6 +47,8 @@ pub struct Scene {
     pub saved: Option<&'static str>,
     /// Ports that the node's own connections begin at.
     pub own_connections: Option<(u16, u16)>,
+    /// Another default-deny firewall.
+    pub other_firewall: OtherFirewall,
 }
 
 impl Scene {
@@ -58,18 +60,13 @@ impl Scene {
             let mut lines = text.lines().map(str::trim_start);
             lines.any(|line| line.starts_with(&format!("table inet {TABLE} ")))
         };
-        let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range");
-        let range = range.unwrap_or_default();
-        let mut range = range.split_whitespace().map(str::parse);
         Self {
             devices: devices.clone(),
             has_ipvs: around.has_ipvs,
             listeners: listeners(),
             saved: SAVED.into_iter().find(holds_table),
-            own_connections: match (range.next(), range.next()) {
-                (Some(Ok(first)), Some(Ok(last))) => Some((first, last)),
-                _ => None,
-            },
+            own_connections: around.ephemeral_ports.map(|it| (it.first, it.last)),
+            other_firewall: around.other_firewall.clone(),
         }
     }
 }
@@ -106,7 +103,7 @@ pub fn warnings(policy: &Policy, scene: &Scene) -> Vec<String> {
              delete `table inet {TABLE}` from it"
         ));
     }
-    if !policy.role.is_worker()
+    if !policy.tracks_connections()
         && let Some((first, last)) = scene.own_connections
     {
         let isolated: BTreeSet<u16> = policy.isolated().keys().map(|(_, port)| *port).collect();
@@ -148,6 +145,14 @@ fn default_deny(policy: &Policy, inbound: &Inbound, scene: &Scene) -> Vec<String
                 .to_owned(),
         );
     }
+    if let OtherFirewall::Present(place) = &scene.other_firewall
+        && (policy.role == Role::Edge || inbound.expose.iter().any(|it| it.track == Some(false)))
+    {
+        warnings.push(format!(
+            "another firewall ({place}) may need connection tracking, so all connections are tracked and can fill the table: \
+             disable that firewall"
+));
+    }
     if policy.pending().is_some() {
         warnings.push(
             "a change to `inbound` will be rolled back: to keep it, run `nodeguard confirm` over a \
@@ -176,6 +181,8 @@ fn addresses(policy: &Policy, scene: &Scene) -> Vec<String> {
         let is_of_pods = policy.pods.iter().any(|range| range.contains(*address));
         if listed.contains(address)
             || is_of_pods
+// Public and virtual addresses are normal there.
+|| policy.role == Role::Edge
             || is_local(*address)
             || device.name == "kube-ipvs0"
         {
@@ -225,10 +232,10 @@ fn uncovered(policy: &Policy, scene: &Scene) -> Vec<String> {
         .filter(|(protocol, port, _)| is_open(*protocol, *port))
         .map(|(protocol, port, listener)| {
             format!(
-                "{listener} ({protocol} {port}) is open to any source, because this node is a \
+                "{listener} ({protocol} {port}) is open to any source, because this node is \
                  {}: add the port to `extra_ports`, or set `role: single` if the node is both \
                  master and worker",
-                policy.role
+                policy.role.noun()
             )
         })
         .collect()
@@ -257,7 +264,6 @@ mod tests {
     use super::*;
     use crate::devices::{Device, Make, Nature};
     use crate::policy::Node;
-    use config::roles::Role;
 
     /// A master with one address and one device.
     fn node() -> (Policy, Scene) {

@@ -7,7 +7,7 @@ mod cases;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use config::guard::Protocol;
+use config::guard::{IpProtocol, Protocol};
 use ebpf_common::decide::Action;
 use ebpf_common::inbound::decide;
 use ebpf_common::packet::Flow;
@@ -16,11 +16,11 @@ use nodeguard::bpf::Tables;
 use nodeguard::compile::{AUDIT_COUNTER, DENIALS, compile};
 use nodeguard::devices::{Device, Devices, Make, Nature};
 use nodeguard::policy::Policy;
-use nodeguard::protocol::IpProtocol;
 use nodeguard::ruleset::{
-    Datum, Element, Family, Field, Hook, Kind, Match, Rule, Ruleset, Verdict as RuleVerdict,
+    Datum, Element, Family, Field, Hook, Kind, Match, NOTRACK, Rule, Ruleset,
+    Verdict as RuleVerdict,
 };
-use nodeguard::surroundings::Surroundings;
+use nodeguard::surroundings::{OtherFirewall, Surroundings};
 use nodeguard::verdict::{Packet, Pass, Reason, Stage, Verdict, judge};
 
 use cases::{ADDRESSES, Case, DEVICES, ROUTES, Random, bpf_must_drop};
@@ -46,6 +46,8 @@ fn index(device: &str) -> u32 {
 fn around() -> Surroundings {
     let mut around = Surroundings {
         indices: DEVICES.map(|it| (it.to_owned(), index(it))).into(),
+        addresses: devices().addresses,
+        other_firewall: OtherFirewall::Absent,
         ..Surroundings::default()
     };
     for (range, device, gateway) in ROUTES {
@@ -83,12 +85,15 @@ fn run(ruleset: &Ruleset, case: &Case, stage: Stage) -> (bool, Vec<&'static str>
     };
     let mut counted = Vec::new();
     let is_base = |chain: &&nodeguard::ruleset::Chain| chain.base.is_some_and(|it| it.hook == hook);
-    let mut chain = ruleset
+    let first = ruleset
         .chains
         .iter()
         .filter(is_base)
-        .min_by_key(|it| it.base.map(|base| base.priority))
-        .unwrap();
+        .filter(|it| !it.name.starts_with(NOTRACK))
+        .min_by_key(|it| it.base.map(|base| base.priority));
+    let Some(mut chain) = first else {
+        return (true, counted);
+    };
     // An answer is never the first packet of a connection.
     let asks_once = chain.base.is_some_and(|it| it.kind == Kind::Nat);
     if asks_once && case.packet.way.is_answer {
@@ -103,7 +108,7 @@ fn run(ruleset: &Ruleset, case: &Case, stage: Stage) -> (bool, Vec<&'static str>
         counted.extend(rule.counter);
         match rule.verdict {
             None => {}
-            Some(RuleVerdict::Accept | RuleVerdict::Label(_) | RuleVerdict::Pin(_)) => {
+            Some(RuleVerdict::Accept | RuleVerdict::Untrack | RuleVerdict::Pin(_)) => {
                 return (true, counted);
             }
             Some(RuleVerdict::Drop) => return (false, counted),
@@ -134,9 +139,17 @@ fn matches(
             matches!(stage, Stage::ChangedDelivery | Stage::ChangedForwarding)
         }
         Match::Answer => packet.way.is_answer,
-        Match::Original => !packet.way.is_answer,
-        Match::Established => !packet.way.is_related,
-        Match::Labelled(_) => false,
+        // Any program can exempt a packet from tracking, which must not change its verdict.
+        Match::Untracked => !packet.way.is_answer && !packet.way.is_related,
+        Match::PortBetween(first, last) => (*first..=*last).contains(&packet.port),
+        Match::AckOrReset => packet.way.is_answer,
+        Match::IcmpUnreachable => {
+            packet.source.is_ipv4() && (packet.protocol, packet.port) == (IpProtocol::ICMP, 3)
+        }
+        Match::ToLoopbackDevice
+        | Match::SocketIsWildcard(_)
+        | Match::HasSocket
+        | Match::VxlanHeader => unreachable!("only in `notrack` chains"),
         Match::Related => packet.way.is_related,
         Match::Is(field, value) => datum(*field, case) == Some(*value),
         Match::IsNot(field, value) => datum(*field, case) != Some(*value),
@@ -155,9 +168,10 @@ fn matches(
                 .any(|element| match (element, data.as_deref()) {
                     (Element::Value(value), Some(data)) => value == data,
                     (Element::Range(range), Some([it])) => range.contains(it.address().unwrap()),
-                    (Element::RangeAndPorts(range, ports), Some([it, Datum::Port(port)])) => {
-                        range.contains(it.address().unwrap()) && ports.contains(*port)
-                    }
+                    (Element::Spans(spans), Some(data)) => spans
+                        .iter()
+                        .zip(data)
+                        .all(|([first, last], it)| (first..=last).contains(&it)),
                     (Element::Devices(pattern), _) => pattern.matches(case.device),
                     _ => false,
                 });
@@ -187,12 +201,14 @@ fn datum(field: Field, case: &Case) -> Option<Datum> {
         Field::Family if packet.source.is_ipv4() => Some(Datum::Family(Family::V4)),
         Field::Family => Some(Datum::Family(Family::V6)),
         Field::Protocol => Some(packet.protocol.into()),
+        Field::ProtocolV4 => v4(packet.source).map(|_| packet.protocol.into()),
+        Field::NextHeader => v6(packet.source).map(|_| packet.protocol.into()),
         Field::DestinationPort => Some(Datum::Port(packet.port)),
         Field::Device => Some(Datum::Device(index(case.device))),
         Field::IcmpV6Type if packet.protocol == IpProtocol::ICMPV6 && packet.source.is_ipv6() => {
             Some(Datum::IcmpV6Type(packet.port.try_into().unwrap()))
         }
-        Field::IcmpV6Type | Field::DeviceName | Field::FrameDestination => None,
+        Field::SourcePort | Field::IcmpV6Type | Field::DeviceName | Field::FrameDestination => None,
     }
 }
 
@@ -300,8 +316,15 @@ fn without_any_one_rule_of_default_deny_a_verdict_differs() {
             &around,
         );
         let is_new = |it: &&Rule| basic.rules().all(|(_, old)| old.name != it.name);
-        // The cache and the hosts' ports are tested on the kernel.
-        let others = ["-way-", "cache", "host-port", "master-port", "pin-"];
+        // Replies and the hosts' ports are tested on the kernel.
+        let others = [
+            "-way-",
+            "untracked",
+            "answer",
+            "host-port",
+            "master-port",
+            "pin-",
+        ];
         let is_judging = |it: &&Rule| {
             it.remembers.is_none() && !others.iter().any(|part| it.name.contains(part))
         };

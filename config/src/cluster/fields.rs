@@ -310,7 +310,7 @@ impl Mapping for ClusterSpec {
         }
         let ssh = ssh?;
         let host = |read: ReadHost| read.with(&ssh);
-        Some(Self {
+        let spec = Self {
             name: name?.value,
             plan: plan?,
             version: version?,
@@ -347,7 +347,18 @@ impl Mapping for ClusterSpec {
             allow_cgroup_v1: allow_cgroup_v1?,
             bundle: bundle?,
             registry: registry?,
-        })
+        };
+        Firewall::check(f, &spec);
+        if !spec.firewall.extra_addresses.is_empty() && spec.networks.wireguard != Some(false) {
+            let reason =
+                InvalidValue::new("`extra_addresses` requires `networks.wireguard: false`");
+            f.refuse(
+                "firewall",
+                reason
+                    .help("to keep WireGuard, list those addresses in `from` of `expose` entries"),
+            );
+        }
+        Some(spec)
     }
 }
 

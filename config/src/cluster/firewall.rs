@@ -1,12 +1,16 @@
 //! The `firewall` and `monitoring` sections of `cluster.yaml`: what may enter a cluster, and where its pods may not go.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
 use serde_json::json;
 
-use crate::error::InvalidValue;
-use crate::guard::{Expose, InboundMode};
+use super::ClusterSpec;
+use crate::error::{InvalidValue, quoted};
+use crate::guard::{DevicePattern, Expose, InboundMode, device_pattern};
 use crate::net::IpRange;
-use crate::net::kinds::ip_range;
-use crate::reader::kinds::{list, mapping};
+use crate::net::kinds::{ip_address, ip_range};
+use crate::reader::kinds::{list, mapping, named};
 use crate::reader::{Fields, Mapping};
 
 /// The longest list of addresses. The node guard's own limit leaves room for the name servers.
@@ -21,6 +25,10 @@ pub struct Firewall {
     pub ssh_from: Option<Vec<IpRange>>,
     /// Other ports that are open on every host.
     pub expose: Vec<Expose>,
+    /// Devices that are not uplinks, besides the node guard's defaults.
+    pub internal_devices: Vec<DevicePattern>,
+    /// Further addresses at which hosts trust each other, by host name.
+    pub extra_addresses: BTreeMap<String, Vec<IpAddr>>,
     /// Where pods may not connect to.
     pub pods: PodEgress,
 }
@@ -48,6 +56,51 @@ impl Monitoring {
     pub const REGISTRAR_PORT: u16 = 9181;
 }
 
+impl Firewall {
+    /// Rejects settings that contradict the hosts or networks of `spec`.
+    pub(crate) fn check(f: &mut Fields<'_>, spec: &ClusterSpec) {
+        let closed = [spec.networks.pods, spec.networks.services];
+        for reason in spec
+            .firewall
+            .expose
+            .iter()
+            .filter_map(|it| it.conflict(&closed))
+        {
+            f.refuse("firewall", reason);
+        }
+        let mut refuse = |what: String, help: &str| {
+            f.refuse(
+                "firewall",
+                InvalidValue::new(format!("`extra_addresses` {what}")).help(help),
+            );
+        };
+        let mut taken = BTreeSet::from_iter(spec.hosts().map(|(_, host)| host.address));
+        for (name, addresses) in &spec.firewall.extra_addresses {
+            if spec.hosts().all(|(_, host)| host.name != *name) {
+                refuse(
+                    format!("names the unknown host {}", quoted(name)),
+                    "correct or remove the entry",
+                );
+            }
+            for &address in addresses {
+                let is_special =
+                    address.is_loopback() || address.is_unspecified() || address.is_multicast();
+                if is_special || closed.iter().any(|it| it.contains(address)) {
+                    refuse(
+                        format!("has {address}, which cannot be a host's address"),
+                        "remove it",
+                    );
+                } else if !taken.insert(address) {
+                    refuse(
+                        format!("has {address}, which is listed already"),
+                        "give each address to one host",
+                    );
+                }
+            }
+        }
+    }
+}
+
 impl Mapping for Firewall {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let mode = f.optional(
@@ -64,10 +117,23 @@ impl Mapping for Firewall {
         );
         let expose = f.defaulted(
             "expose",
-            "Ports to open on every host, such as NodePorts, hostPorts and exporters.",
-            // The node guard takes 64, and the registrar's metrics need one.
+            "Ports and protocols to open on every host, such as NodePorts, hostPorts, exporters and ping.",
+            // Node guards up to 0.2 take 64, and the registrar's metrics need one.
             list(mapping()).of_length(0..=63),
             json!([]),
+        );
+        let internal_devices = f.defaulted(
+            "internal_devices",
+            "Further devices that default deny does not apply to, such as `br-*` of Docker Compose or `virbr0`.",
+            list(device_pattern()).of_length(0..=60),
+            json!([]),
+        );
+        let extra_addresses = f.defaulted(
+            "extra_addresses",
+            "Further addresses of hosts, by host name, such as those of a second network card. The other hosts accept all \
+             traffic from them. A cluster needs `networks.wireguard: false`.",
+            named("^[a-z0-9-]+$", |_| Ok(()), list(ip_address()).of_length(1..=16)),
+            json!({}),
         );
         let pods = f.defaulted(
             "pods",
@@ -79,6 +145,8 @@ impl Mapping for Firewall {
             mode: mode?,
             ssh_from: ssh_from?,
             expose: expose?,
+            internal_devices: internal_devices?,
+            extra_addresses: extra_addresses?.into_iter().collect(),
             pods: pods?,
         })
     }
@@ -150,6 +218,23 @@ mod tests {
             (
                 "{pods: {deny: [10.0.0.0/16], allow: [10.0.0.0/8]}}",
                 "open all of 10.0.0.0/16",
+            ),
+            (
+                "{expose: [{ports: [80], from: [10.0.0.9], to: [10.96.0.1]}]}",
+                "overlaps 10.96.0.0/16",
+            ),
+            ("{extra_addresses: {nobody: [192.0.2.9]}}", "unknown host"),
+            (
+                "{extra_addresses: {nobody: [192.0.2.9]}}",
+                "`networks.wireguard: false`",
+            ),
+            (
+                "{extra_addresses: {nobody: [192.0.2.9, 192.0.2.9]}}",
+                "listed already",
+            ),
+            (
+                "{extra_addresses: {nobody: [10.244.0.1]}}",
+                "cannot be a host's",
             ),
             ("{pods: {allow: [0.0.0.0/0]}}", "open all of 169.254.0.0/16"),
             (

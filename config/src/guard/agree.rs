@@ -72,8 +72,9 @@ impl<'a> Check<'a> {
         }
         if node.name == self.config.node && node.role != self.config.role {
             let message = format!(
-                "this node is a {} here but a {} in its own configuration",
-                node.role, self.config.role
+                "this node is {} here but {} in its own configuration",
+                node.role.noun(),
+                self.config.role.noun()
             );
             self.refuse(file, node.position, "nodes", message);
         }

@@ -1,32 +1,40 @@
-//! An entry of an `expose` list: ports that are open to listed sources.
+//! An entry of an `expose` list: ports or a protocol that are open to listed sources.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::Protocol;
-use super::fields::protocol;
+use super::{IpProtocol, Protocol, Role};
 use crate::error::{InvalidValue, quoted};
 use crate::net::IpRange;
 use crate::net::kinds::{ip_range, label};
 use crate::ports;
-use crate::reader::kinds::{TextOrNumber, list, placed, text, values};
+use crate::reader::kinds::{Boolean, TextOrNumber, list, placed, text, values};
 use crate::reader::{Fields, Mapping};
-use crate::roles::Role;
 
-/// Ports of a node's own addresses that some sources may reach. Serializes as it is written.
+/// IPv6 extension headers (RFC 8200, section 4), behind which any protocol may follow.
+const EXTENSION_HEADERS: [u8; 4] = [0, 43, 44, 60];
+
+/// Traffic that some sources may send to a node. Serializes as it is written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expose {
     /// Shown by `nodeguard explain`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Destination ports, before DNAT.
+    /// Destination ports, before DNAT. Empty for a protocol without ports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<PortRange>,
-    /// Their protocol.
-    pub protocol: Protocol,
+    /// The protocol.
+    pub protocol: IpProtocol,
     /// The allowed sources.
     pub from: Vec<IpRange>,
+    /// Destinations, before DNAT. Empty: the node's own addresses and, for a protocol without ports, multicast.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub to: Vec<IpRange>,
+    /// Whether connections are tracked. `None`: it depends on the role.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub track: Option<bool>,
 }
 
 /// A port or an inclusive range of ports.
@@ -50,7 +58,37 @@ impl Expose {
     /// Whether the entry lists this port.
     #[must_use]
     pub fn covers(&self, protocol: Protocol, port: u16) -> bool {
-        self.protocol == protocol && self.ports.iter().any(|it| it.contains(port))
+        self.protocol == protocol.into() && self.ports.iter().any(|it| it.contains(port))
+    }
+
+    /// Whether its ports can bypass connection tracking.
+    #[must_use]
+    pub fn can_be_untracked(&self) -> bool {
+        self.to.is_empty()
+            && matches!(
+                self.protocol.transport(),
+                Some(Protocol::Tcp | Protocol::Udp)
+            )
+    }
+
+    /// Whether it has only what node guards up to 0.2 understand.
+    #[must_use]
+    pub fn is_basic(&self) -> bool {
+        !self.ports.is_empty() && self.to.is_empty() && self.track.is_none()
+    }
+
+    /// The error if a destination overlaps one of a cluster's pod and Service ranges.
+    pub(crate) fn conflict(&self, closed: &[IpRange]) -> Option<InvalidValue> {
+        let range = closed
+            .iter()
+            .find(|range| self.to.iter().any(|it| it.overlaps(range)))?;
+        let message = format!(
+            "`to` of an `expose` entry overlaps {range}, which is closed from outside the cluster"
+        );
+        Some(
+            InvalidValue::new(message)
+                .help("list only addresses outside the pod and Service ranges"),
+        )
     }
 }
 
@@ -123,28 +161,83 @@ impl Mapping for Expose {
             number: |port| PortRange::parse(&port.to_string()),
             range: (1, 65_535),
         };
-        let ranges = f.required(
+        let protocol = f.defaulted(
+            "protocol",
+            "`tcp`, `udp`, `sctp`, `icmp` (with ICMPv6), `vrrp`, `esp`, `ah`, `gre`, or an IP protocol number.",
+            TextOrNumber {
+                text: text("a protocol", None, parse_protocol),
+                number: |number| parse_protocol(&number.to_string()),
+                range: (1, 255),
+            },
+            json!("tcp"),
+        );
+        let has_ports = protocol.is_some_and(|it| it.transport().is_some());
+        let ranges = f.required_if(has_ports,
             "ports",
-            "Ports or port ranges, such as `30000-30100`. Isolated ports are not allowed.",
+            "Ports or port ranges, such as `30000-30100`. Required for TCP, UDP and SCTP. Isolated ports are not allowed.",
             list(placed(range)).of_length(1..=64),
         );
-        let protocol = f.defaulted("protocol", "The protocol.", protocol(), json!("tcp"));
         let from = f.required(
             "from",
             "Allowed source addresses or CIDR ranges. For any source, list `0.0.0.0/0` and `::/0`.",
             list(ip_range()).of_length(1..=64),
         );
-        for item in ranges.iter().flatten() {
+        let to = f.optional(
+            "to",
+            "Destination addresses or CIDR ranges before DNAT, such as a load balancer's. Default: the host's own addresses and, \
+             for a protocol without ports, multicast.",
+            list(ip_range()).of_length(1..=16),
+        );
+        let track = f.optional(
+            "track",
+            "With `false`, these TCP or UDP ports bypass connection tracking, so NAT cannot apply to them. Default: `true`, \
+             except in a nodeguard.yaml with `role: edge`.",
+            Boolean,
+        );
+        for item in ranges.iter().flatten().flatten() {
             for isolated in ports::of(Role::Single).filter(|it| item.value.contains(it.port)) {
                 f.refuse_item(item, is_isolated(isolated.port, isolated.name));
             }
         }
-        Some(Self {
+        let entry = Self {
             name: name?,
-            ports: values(ranges?),
+            ports: values(ranges?.unwrap_or_default()),
             protocol: protocol?,
             from: from?,
-        })
+            to: to?.unwrap_or_default(),
+            track: track?,
+        };
+        if !has_ports && !entry.ports.is_empty() {
+            let reason = InvalidValue::new(format!("protocol {} has no ports", entry.protocol));
+            f.refuse("ports", reason.help("remove this field"));
+        }
+        if entry.track == Some(false) && !entry.can_be_untracked() {
+            let reason =
+                InvalidValue::new("only TCP and UDP entries without `to` can be untracked");
+            f.refuse("track", reason.help("remove this field"));
+        }
+        for to in &entry.to {
+            if entry
+                .from
+                .iter()
+                .all(|it| it.base().is_ipv4() != to.base().is_ipv4())
+            {
+                let reason = InvalidValue::new(format!("no source has the IP version of {to}"));
+                f.refuse("to", reason.help("add one to `from`"));
+            }
+        }
+        Some(entry)
+    }
+}
+
+fn parse_protocol(text: &str) -> Result<IpProtocol, InvalidValue> {
+    let invalid = InvalidValue::new(format!("{} is not a protocol", quoted(text)));
+    match text.parse::<IpProtocol>() {
+        Ok(it) if EXTENSION_HEADERS.contains(&it.0) => {
+            Err(invalid.help("it is an IPv6 extension header: list the protocol that follows it"))
+        }
+        Ok(it) => Ok(it),
+        Err(expected) => Err(invalid.help(expected)),
     }
 }
 

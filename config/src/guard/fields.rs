@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::peers::ReadRouter;
-use super::{BpfMode, ExtraPort, GuardConfig, Interface, PodNetwork, Pods, Protocol};
+use super::{BpfMode, ExtraPort, GuardConfig, Interface, PodNetwork, Pods, Protocol, Role};
 use crate::error::{InvalidValue, quoted};
 use crate::net::kinds::{ip_address, ip_range, label, port, socket_address};
 use crate::ports::{API_SERVER, FLANNEL_VXLAN};
@@ -12,7 +12,6 @@ use crate::reader::kinds::{
     values,
 };
 use crate::reader::{Fields, Mapping};
-use crate::roles::role;
 
 impl Mapping for GuardConfig {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
@@ -24,8 +23,8 @@ impl Mapping for GuardConfig {
         );
         let role = f.required(
             "role",
-            "This node's role, which determines its isolated ports.",
-            role(),
+            "This node's role, which determines its isolated ports. `edge` is for a router's host.",
+            Role::kind(),
         );
         let addresses = f.required(
             "addresses",
@@ -34,7 +33,7 @@ impl Mapping for GuardConfig {
         );
         let interfaces = f.defaulted(
             "interfaces",
-            "Devices to attach the BPF plane to. Default: all. nftables always covers every \
+            "Devices to attach the BPF plane to. Default: all, except `inbound.internal_devices`. nftables always covers every \
              device.",
             list(mapping::<ReadInterface>()).of_length(0..=256),
             json!([]),
@@ -53,7 +52,7 @@ impl Mapping for GuardConfig {
         );
         let network = f.defaulted(
             "network",
-            "The pod network plugin. With `flannel`, UDP 8472 is also isolated.",
+            "The pod network plugin. With `flannel`, UDP 8472 is also isolated, except on an edge host.",
             choice(&[
                 ("flannel", PodNetwork::Flannel),
                 ("other", PodNetwork::Other),
@@ -67,16 +66,16 @@ impl Mapping for GuardConfig {
             list(placed(mapping::<ExtraPort>())),
             json!([]),
         );
-        let pods = f.required(
+        let pods = f.required_if(role != Some(Role::Edge),
             "pods",
-            "The cluster's pod networks and the isolated ports that pods may reach.",
+            "The cluster's pod networks and the isolated ports that pods may reach. Required, except on an edge host.",
             mapping(),
         );
-        let bpf = f.defaulted(
+        let bpf = f.inherited(
             "bpf",
-            "How the BPF plane is attached. nftables enforces in every mode.",
+            "How the BPF plane is attached. nftables enforces in every mode. On an edge host, the default is `off`.",
             bpf_mode(),
-            json!("tcx"),
+            &json!("tcx"),
         );
         let reverse_path = f.defaulted(
             "reverse_path",
@@ -193,9 +192,15 @@ impl Mapping for GuardConfig {
         let listed = extra_ports.iter().any(|extra| {
             extra.port == vxlan.port && matches!(extra.protocol, None | Some(Protocol::Udp))
         });
-        if network == PodNetwork::Flannel && !listed {
+        if network == PodNetwork::Flannel && !listed && role != Some(Role::Edge) {
             extra_ports.push(vxlan);
         }
+        // BPF would add to the cost of every visitor's packet, and cannot drop a flood of the public ports.
+        let default_bpf = if role == Some(Role::Edge) {
+            BpfMode::Off
+        } else {
+            BpfMode::Tcx
+        };
         let config = Self {
             cluster: cluster?,
             node: node?,
@@ -206,8 +211,8 @@ impl Mapping for GuardConfig {
             routers: routers?.into_iter().map(Into::into).collect(),
             network,
             extra_ports,
-            pods: pods?,
-            bpf: bpf?,
+            pods: pods?.unwrap_or_default(),
+            bpf: bpf?.unwrap_or(default_bpf),
             reverse_path: reverse_path?,
             gateway_for: values(gateway_for?),
             inbound: inbound?,
@@ -335,7 +340,7 @@ impl Mapping for Pods {
     }
 }
 
-pub(super) fn protocol() -> Choice<Protocol> {
+fn protocol() -> Choice<Protocol> {
     choice(&[
         ("tcp", Protocol::Tcp),
         ("udp", Protocol::Udp),

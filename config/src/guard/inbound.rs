@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::expose::is_isolated;
 use super::fields::device;
-use super::{Expose, GuardConfig, Protocol};
+use super::{Expose, GuardConfig, Protocol, Role};
 use crate::error::{InvalidValue, quoted};
 use crate::net::IpRange;
 use crate::net::kinds::{duration, ip_range, port};
@@ -16,13 +16,16 @@ use crate::ports;
 use crate::reader::kinds::{Boolean, Choice, Text, choice, list, mapping, text};
 use crate::reader::{Fields, Mapping};
 
+/// The default of `internal_devices`.
+pub const INTERNAL_DEVICES: [&str; 4] = ["cni0", "docker0", "flannel*", "veth*"];
+
 /// What may arrive on an uplink, besides the cluster's nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inbound {
     /// Whether the rest is dropped or reported.
     pub mode: InboundMode,
-    /// The cluster's Service ranges.
-    pub services: Vec<IpRange>,
+    /// The cluster's Service ranges. Only an edge host may leave them out.
+    pub services: Option<Vec<IpRange>>,
     /// TCP ports that routers may reach; the role's share of [`ports::ROUTED`] when absent.
     pub router_ports: Option<Vec<u16>>,
     /// SSH access.
@@ -123,9 +126,9 @@ impl Mapping for Inbound {
             InboundMode::kind(),
             json!("enforce"),
         );
-        let services = f.required(
+        let services = f.optional(
             "services",
-            "The cluster's Service CIDRs.",
+            "The cluster's Service CIDRs. Required, except on an edge host.",
             list(ip_range()).of_length(0..=16),
         );
         let router_ports = f.optional(
@@ -137,8 +140,8 @@ impl Mapping for Inbound {
         let ssh = f.defaulted("ssh", "SSH access.", mapping(), json!({}));
         let expose = f.defaulted(
             "expose",
-            "Other open ports of this node, including NodePorts and hostPorts.",
-            list(mapping()).of_length(0..=64),
+            "Other open ports and protocols of this node, including NodePorts and hostPorts.",
+            list(mapping()).of_length(0..=128),
             json!([]),
         );
         let internal_devices = f.defaulted(
@@ -146,7 +149,7 @@ impl Mapping for Inbound {
             "Devices of pods and of the pod network; a final `*` matches any suffix. Every other \
              device is an uplink.",
             list(device_pattern()).of_length(0..=64),
-            json!(["cni0", "docker0", "flannel*", "veth*"]),
+            json!(INTERNAL_DEVICES),
         );
         let confirm_within = f.optional(
             "confirm_within",
@@ -221,7 +224,13 @@ pub(super) fn check(f: &mut Fields<'_>, config: &GuardConfig) {
         }
         // An entry's own reader has checked the roles' ports.
         let is_extra = ports::of(config.role).all(|it| it.port != port);
-        let exposes = |it: &Expose| is_extra && has(it.protocol) && it.covers(it.protocol, port);
+        let exposes = |it: &Expose| {
+            is_extra
+                && it
+                    .protocol
+                    .transport()
+                    .is_some_and(|its| has(its) && it.covers(its, port))
+        };
         if let Some(it) = &config.inbound
             && (has(Protocol::Tcp) && it.ssh.ports.contains(&port) || it.expose.iter().any(exposes))
         {
@@ -246,7 +255,16 @@ pub(super) fn check(f: &mut Fields<'_>, config: &GuardConfig) {
         }
         return;
     };
-    for range in &inbound.services {
+    if inbound.services.is_none() && config.role != Role::Edge {
+        let reason = InvalidValue::new("missing field `services`");
+        f.refuse("inbound", reason.help("list the cluster's Service CIDRs"));
+    }
+    let services = || inbound.services.iter().flatten();
+    let closed = Vec::from_iter(services().chain(&config.pods.ranges).copied());
+    for reason in inbound.expose.iter().filter_map(|it| it.conflict(&closed)) {
+        f.refuse("inbound", reason);
+    }
+    for range in services() {
         if let Some(own) = config.addresses.iter().find(|it| range.contains(**it)) {
             let message = format!("the Service range {range} contains this node's address {own}");
             let help = "correct `services`: these ranges are closed, even for SSH";
@@ -268,7 +286,7 @@ fn port_numbers(ports: Vec<u64>) -> Vec<u16> {
     ports.into_iter().flat_map(u16::try_from).collect()
 }
 
-fn device_pattern() -> Text<DevicePattern> {
+pub(crate) fn device_pattern() -> Text<DevicePattern> {
     text(
         "a device name",
         Some("^[A-Za-z0-9_.-]{1,15}\\*?$"),

@@ -5,13 +5,13 @@ use std::path::Path;
 
 use serde_json::json;
 
+use super::Role;
 use crate::document::Position;
 use crate::error::{ConfigErrors, InvalidValue};
 use crate::net::IpRange;
 use crate::net::kinds::{ip_address, ip_range, label};
 use crate::reader::kinds::{Placed, list, mapping, placed, refuse_twice, values};
 use crate::reader::{self, Fields, Mapping};
-use crate::roles::{Role, role};
 
 /// Everything in one peer file. The provisioner writes `peers.d/cluster.yaml`; people may add
 /// others beside it.
@@ -140,7 +140,7 @@ impl From<ReadNode> for Node {
 impl Mapping for ReadNode {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let name = f.required("name", "The peer's name.", placed(label()));
-        let role = f.required("role", "The node's role.", role());
+        let role = f.required("role", "The node's role.", Role::kind());
         let addresses = f.required(
             "addresses",
             "The node's IP addresses, at least one. Ranges are not allowed.",

@@ -142,10 +142,16 @@ impl Plane {
     pub fn attach(&mut self, devices: &[Device]) -> Result<Vec<Attachment>, BpfError> {
         // Whoever unmounted it has taken our pins, not our links.
         self.pins.restore()?;
+        let has_udp_ports = self
+            .maps
+            .image
+            .slots
+            .values()
+            .any(|it| it.0 == config::guard::Protocol::Udp);
         let programs = Programs {
             tcx: (descriptor(&self.bpf, TCX)?, self.numbers.tcx),
             xdp: (descriptor(&self.bpf, XDP)?, self.numbers.xdp),
-            out: match self.maps.image.has_answers {
+            out: match self.maps.image.has_answers && has_udp_ports {
                 true => Some((descriptor(&self.bpf, OUT)?, self.numbers.out)),
                 false => None,
             },

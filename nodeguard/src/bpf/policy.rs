@@ -76,7 +76,7 @@ impl Tables {
             destinations,
             hosts,
             ranges,
-            has_answers: policy.role.is_worker(),
+            has_answers: policy.tracks_connections(),
             inbound: DefaultDeny::default(),
         }
     }

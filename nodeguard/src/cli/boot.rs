@@ -31,9 +31,9 @@ pub(super) fn boot(args: &BootArgs) -> anyhow::Result<u8> {
             }
             output::print(&match origin {
                 Origin::Shut => format!(
-                    "no policy: all isolated ports of a {} are blocked, except for the node \
+                    "no policy: all isolated ports of {} are blocked, except for the node \
                      itself\n",
-                    policy.role
+                    policy.role.noun()
                 ),
                 _ => format!("enforcing the last good policy: {}\n", policy.summary()),
             })?;

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use anyhow::Context as _;
 use clap::Args;
 use config::error::InvalidValue;
+use config::guard::IpProtocol;
 use config::net::parse_ip_address;
 use daemon::output;
 
@@ -17,7 +18,6 @@ use crate::network_policy::controller::Directory;
 use crate::network_policy::{Connection, Snapshot, judge};
 use crate::policy::Policy;
 use crate::policy::inbound::{Link, within};
-use crate::protocol::IpProtocol;
 use crate::routes::Routes;
 
 #[derive(Debug, Args)]

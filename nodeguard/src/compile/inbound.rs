@@ -3,20 +3,23 @@
 //! They run right after connection tracking has looked a packet up. A dropped packet's entry is never confirmed, so
 //! a flood adds nothing to the table. Fragments have been reassembled by then.
 
-pub(super) mod cache;
+mod expose;
 mod host_ports;
 mod sets;
+mod untracked;
 
-use config::guard::{Expose, Protocol, Tunnel};
+use config::guard::{IpProtocol, Protocol, Role, Tunnel};
+use config::pod_network::BRIDGE;
 
 pub use host_ports::pinned;
 pub(super) use sets::sets;
+pub use untracked::Untracked;
 
 use super::{by_ways, chain, goto, in_set, is_numbered, is_to_loopback, port_in, rule};
 use crate::policy::Policy;
-use crate::policy::inbound::{DHCP_PORT, DHCPV6_PORT, Inbound, link_local};
-use crate::protocol::IpProtocol;
+use crate::policy::inbound::{DHCP_PORT, DHCPV6_PORT, Inbound, Link, link_local};
 use crate::ruleset::{Chain, Datum, Family, Field, Match, Remembrance, Rule, Verdict};
+use crate::surroundings::Surroundings;
 use crate::verdict::Reason;
 
 /// The names of a rule for IPv4 and IPv6.
@@ -28,7 +31,7 @@ macro_rules! rules {
 macro_rules! pair {
     ($($part:literal)+) => { [concat!($($part,)+ "4"), concat!($($part,)+ "6")] };
 }
-use pair;
+use {pair, rules};
 
 macro_rules! denial {
     ($reason:expr, $name:literal) => {
@@ -81,20 +84,10 @@ pub(super) fn counters() -> impl Iterator<Item = &'static str> {
 }
 
 /// The base chain of `prerouting`. The `way` rules are fast paths: later rules would admit the same packets.
-pub(super) fn prerouting(inbound: &Inbound) -> Vec<Rule> {
-    let mut rules = Vec::from(by_ways(rules!("node-way")).map(|it| Rule {
-        verdict: Some(cache::ACCEPT),
-        ..it
-    }));
-    // Only a required tunnel makes the source of a reply matter.
-    if inbound.required_tunnel().is_none() {
-        rules.push(rule("any-reply", [Match::Answer], cache::ADMIT));
-    }
-    rules.extend([
-        rule("from-loopback", [Match::LoopbackDevice], Verdict::Accept),
-        rule("from-internal", [is_internal()], ADMIT),
-    ]);
-    let by_port = both(rules!("port-way"), cache::ACCEPT, |it| {
+pub(super) fn prerouting(policy: &Policy, inbound: &Inbound) -> Vec<Rule> {
+    let has_ipv6 = policy.own_addresses().any(|it| it.is_ipv6());
+    let used = |rules: [Rule; 2]| rules.into_iter().take(1 + usize::from(has_ipv6));
+    let by_port = |it: usize| {
         let key = [
             SOURCE[it],
             DESTINATION[it],
@@ -102,14 +95,38 @@ pub(super) fn prerouting(inbound: &Inbound) -> Vec<Rule> {
             Field::Protocol,
             Field::DestinationPort,
         ];
-        vec![in_set(key, pair!("ways_ports")[it])]
-    });
-    rules.extend(by_port);
-    let names = [rules!("tcp-way"), rules!("udp-way"), rules!("sctp-way")];
-    // SSH alone is not worth a lookup for every packet that is dropped.
-    rules.extend(open(names, &inbound.expose, cache::ADMIT, |it, listed| {
-        [in_set([DESTINATION[it]], pair!("exposed_at")[it]), listed]
-    }));
+        in_set(key, pair!("ways_ports")[it])
+    };
+    let mut rules = Vec::new();
+    if policy.role == Role::Edge {
+        rules.extend(untracked::edge_rules());
+    }
+    // Most of a worker's packets are those of its pods, inside or outside a tunnel.
+    if policy.role.is_worker() {
+        for (name, device) in [("pod-way-bridge", BRIDGE), ("pod-way-vxlan", "flannel.1")] {
+            if inbound.link(device) == Link::Internal {
+                rules.push(rule(name, [Match::DeviceNamed(device.to_owned())], ADMIT));
+            }
+        }
+        rules.extend(used(both(rules!("tunnel-way"), Verdict::Accept, |it| {
+            vec![Match::Untracked, by_port(it)]
+        })));
+    }
+    rules.extend(used(by_ways(rules!("node-way"))));
+    // Only a required tunnel makes the source of a reply matter.
+    if inbound.required_tunnel().is_none() {
+        rules.push(rule("any-reply", [Match::Answer], ADMIT));
+    }
+    rules.extend(used(both(rules!("port-way"), Verdict::Accept, |it| {
+        vec![by_port(it)]
+    })));
+    rules.push(rule(
+        "from-loopback",
+        [Match::LoopbackDevice],
+        Verdict::Accept,
+    ));
+    rules.extend(expose::fast_rules(inbound));
+    rules.push(rule("from-internal", [is_internal()], ADMIT));
     rules.push(rule("from-uplink", [], goto("uplink")));
     rules
 }
@@ -126,7 +143,12 @@ pub(super) fn forward(inbound: &Inbound) -> Vec<Rule> {
 }
 
 /// The chains behind both. `admitted` is what `prerouting` holds without default deny.
-pub(super) fn chains(policy: &Policy, inbound: &Inbound, admitted: Vec<Rule>) -> Vec<Chain> {
+pub(super) fn chains(
+    policy: &Policy,
+    inbound: &Inbound,
+    around: &Surroundings,
+    admitted: Vec<Rule>,
+) -> Vec<Chain> {
     let mut checked = Vec::new();
     if policy.reverse_path {
         checked.push(rule(
@@ -157,6 +179,7 @@ pub(super) fn chains(policy: &Policy, inbound: &Inbound, admitted: Vec<Rule>) ->
     if policy.role.is_worker() {
         all.extend(host_ports::chains());
     }
+    all.extend(Untracked::of(policy, around).chains(policy));
     all
 }
 
@@ -177,7 +200,7 @@ fn uplink(inbound: &Inbound) -> Vec<Rule> {
     let mut rules = Vec::from(from(rules!("uplink-node"), pair!("nodes"), goto("node")));
     if inbound.required_tunnel().is_some() {
         rules.extend(from(rules!("uplink-pod"), pair!("pods"), goto("public")));
-        rules.push(rule("reply", [Match::Answer], cache::ADMIT));
+        rules.push(rule("reply", [Match::Answer], ADMIT));
     } else {
         rules.extend(from(
             rules!("routed-pod"),
@@ -239,12 +262,15 @@ fn public(policy: &Policy, inbound: &Inbound) -> Vec<Rule> {
         pair!("cluster"),
         deny(Reason::ClusterRange),
     ));
-    let names = [rules!("open-tcp"), rules!("open-udp"), rules!("open-sctp")];
-    rules.extend(open(names, &inbound.openings(), ADMIT, |_, listed| {
-        [listed, Local]
-    }));
+    rules.extend(expose::open_rules(inbound));
     let [_, link_local6] = link_local().map(Match::DestinationIn);
     rules.extend([
+        rule("unreachable-v4", [Match::IcmpUnreachable, Local], ADMIT),
+        rule(
+            "unreachable-v6",
+            [in_set([Field::IcmpV6Type], "unreachable_types"), Local],
+            ADMIT,
+        ),
         rule("discovery", [is_discovery(), OnLink], ADMIT),
         rule("igmp", [is_family(0), is(IpProtocol::IGMP), OnLink], ADMIT),
         rule(
@@ -296,25 +322,6 @@ fn public(policy: &Policy, inbound: &Inbound) -> Vec<Rule> {
         ),
         rule("unlisted", [], unless_auditing(inbound, Reason::Unlisted)),
     ]);
-    rules
-}
-
-/// Admits listed sources to open ports, for the protocols of `entries`. `matches` adds a check of the destination.
-fn open(
-    names: [Pair; 3],
-    entries: &[Expose],
-    verdict: Verdict,
-    matches: impl Fn(usize, Match) -> [Match; 2],
-) -> Vec<Rule> {
-    let mut rules = Vec::new();
-    for (names, (protocol, sets)) in names.into_iter().zip(sets::OPEN) {
-        if entries.iter().any(|it| it.protocol == protocol) {
-            rules.extend(both(names, verdict, |it| {
-                let listed = in_set([SOURCE[it], Field::DestinationPort], sets[it]);
-                [&[is(protocol)][..], &matches(it, listed)].concat()
-            }));
-        }
-    }
     rules
 }
 

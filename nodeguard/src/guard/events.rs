@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use config::guard::IpProtocol;
 use ebpf_common::event::Event;
 
 use crate::bpf;
 use crate::compile::{COUNTED_SETS, DENIALS, TOLD_SETS};
 use crate::policy::Policy;
-use crate::protocol::IpProtocol;
 use crate::ruleset::Datum;
 use crate::verdict::Reason;
 

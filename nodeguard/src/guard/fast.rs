@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use config::guard::{BpfMode, GuardConfig, Interface};
+use config::guard::{BpfMode, DevicePattern, GuardConfig, Interface};
 use config::net::IpRange;
 
 use crate::bpf::{self, Attachment, BpfError, Counters, Mode, Plane, Refusal, State, Tables};
@@ -26,6 +26,7 @@ pub(super) struct FastPlane {
     pins: PathBuf,
     mode: BpfMode,
     interfaces: Vec<Interface>,
+    internal: Vec<DevicePattern>,
     loaded: Loaded,
     /// What the last update said, if it failed.
     not_updated: Option<String>,
@@ -51,6 +52,7 @@ impl FastPlane {
             pins: config.runtime.join("bpf"),
             mode: BpfMode::Off,
             interfaces: Vec::new(),
+            internal: Vec::new(),
             loaded: Loaded::NotWanted,
             not_updated: None,
             not_attached: None,
@@ -66,6 +68,7 @@ impl FastPlane {
     pub(super) fn configure(&mut self, config: &GuardConfig) {
         self.mode = config.bpf;
         self.interfaces.clone_from(&config.interfaces);
+        self.internal = internal_devices(config).to_vec();
         self.pods.clone_from(&config.pods.ranges);
         let modes = self.interfaces.iter().map(|it| it.bpf.unwrap_or(self.mode));
         let is_wanted = if self.interfaces.is_empty() {
@@ -214,6 +217,7 @@ impl FastPlane {
         let named = self.interfaces.iter().find(|it| it.name == name);
         match (named, self.interfaces.is_empty()) {
             (Some(it), _) => it.bpf.unwrap_or(self.mode),
+            (None, true) if self.internal.iter().any(|it| it.matches(name)) => BpfMode::Off,
             (None, true) => self.mode,
             (None, false) => BpfMode::Off,
         }
@@ -313,6 +317,14 @@ impl FastPlane {
         }
         all
     }
+}
+
+/// They get no BPF unless `interfaces` names them: it would only add to the cost of the pods' own traffic.
+pub(super) fn internal_devices(config: &GuardConfig) -> &[DevicePattern] {
+    config
+        .inbound
+        .as_ref()
+        .map_or(&[], |it| &it.internal_devices)
 }
 
 /// Whether the kernel knows a device no more.

@@ -2,23 +2,52 @@
 
 use std::cell::LazyCell;
 
+use config::guard::Protocol;
+
 use super::Guard;
-use crate::compile::pinned;
+use crate::compile::{Untracked, pinned};
+use crate::conntrack_usage::ConntrackUsage;
 use crate::nft::conntrack::{self, Fault, Flow};
 use crate::sockets;
 
 impl Guard {
-    /// After a change, subjects existing flows to the new rules and lets them use the cache again.
+    /// Lets SSH bypass the table while it is full.
+    pub fn watch_conntrack(&mut self) {
+        let usage = ConntrackUsage::read();
+        let was_full = self.around.is_conntrack_full;
+        // Without a limit, nothing could be read.
+        if usage.limit > 0 && usage.is_full(was_full) != was_full {
+            match was_full {
+                true => tracing::info!(
+                    usage.entries,
+                    usage.limit,
+                    "the connection tracking table has room again"
+                ),
+                false => tracing::warn!(
+                    usage.entries,
+                    usage.limit,
+                    "the connection tracking table is almost full"
+                ),
+            }
+            self.look_around(!was_full);
+        }
+    }
+
+    /// After a change, subjects existing flows to the new rules.
     pub fn sweep_flows(&mut self) {
         let Some(inbound) = &self.policy.inbound else {
             self.sweep_problem = None;
             return;
         };
         let is_pinned = pinned(&self.policy, inbound);
+        let untracked = Untracked::of(&self.policy, &self.around);
         let incoming = LazyCell::new(sockets::incoming);
         let fault = |flow: Flow| {
             if flow.is_redirected {
                 return is_pinned(flow.protocol, flow.server).then_some(Fault::Redirected);
+            }
+            if untracked.covers(flow.protocol, [flow.client, flow.server]) {
+                return Some(Fault::Untracked);
             }
             // An entry was flushed or expired, and the server sent the next packet. The client's packets then pass as replies.
             (flow.is_midstream && incoming.contains(&(flow.server, flow.client)))
@@ -35,9 +64,18 @@ impl Guard {
 }
 
 /// Makes a change to nftables that may start connection tracking, without losing open connections.
-pub(super) fn keeping_connections<T>(starts_tracking: bool, change: impl FnOnce() -> T) -> T {
+pub(super) fn keeping_connections<T>(
+    starts_tracking: bool,
+    untracked: &Untracked,
+    change: impl FnOnce() -> T,
+) -> T {
     let track = || {
-        if starts_tracking && let Err(error) = conntrack::track(&sockets::connections()) {
+        if !starts_tracking {
+            return;
+        }
+        let mut connections = sockets::connections();
+        connections.retain(|&ends| !untracked.covers(Protocol::Tcp, ends.into()));
+        if let Err(error) = conntrack::track(&connections) {
             tracing::warn!(%error, "cannot track existing connections: outgoing ones may stall");
         }
     };

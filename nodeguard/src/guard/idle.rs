@@ -6,6 +6,7 @@ use config::guard::{GuardConfig, InboundMode};
 
 use crate::audit::Audit;
 use crate::compile::{AUDIT_COUNTER, compile, depends_on_routes};
+use crate::conntrack_usage::ConntrackUsage;
 use crate::deadline::Deadline;
 use crate::devices::Devices;
 use crate::load::extra_ports;
@@ -160,6 +161,8 @@ pub fn status_without_daemon(config: Option<&GuardConfig>) -> Result<Status, Nft
     ];
     problems.extend(damage.map(|error| format!("cannot read the last good policy: {error}")));
     problems.extend(what.into_iter().map(|what| format!("nftables: {what}")));
+    let conntrack = ConntrackUsage::read();
+    problems.extend(conntrack.problem());
     let mut audit = Audit::default();
     let drops = if enforcing {
         let counts = nft.counts(&ruleset)?;
@@ -202,5 +205,6 @@ pub fn status_without_daemon(config: Option<&GuardConfig>) -> Result<Status, Nft
         },
         drops: drop_statuses(&policy, &drops),
         inbound: inbound_status(&policy, &audit),
+        conntrack,
     })
 }

@@ -5,6 +5,7 @@ use daemon::timestamp::unix_seconds;
 use crate::audit::Audit;
 use crate::bpf::Counters;
 use crate::compile::{AUDIT_COUNTER, COUNTED_SETS, DENIALS, LOOPBACK_COUNTER};
+use crate::conntrack_usage::ConntrackUsage;
 use crate::drops::{Key, Plane};
 use crate::explain::{Context, Question, explain};
 use crate::metrics::{Numbers, render};
@@ -34,7 +35,9 @@ impl Guard {
             enforcing: self.broken.is_none(),
             owned: self.nft.is_exclusive(),
         };
-        let problems = self.problems(&bpf);
+        let conntrack = ConntrackUsage::read();
+        let mut problems = self.problems(&bpf);
+        problems.extend(conntrack.problem());
         let health = match (nftables.enforcing, problems.is_empty()) {
             (false, _) => Health::Open,
             (true, false) => Health::Degraded,
@@ -70,6 +73,7 @@ impl Guard {
             bpf,
             drops: drop_statuses(&self.policy, &drops),
             inbound: inbound_status(&self.policy, &self.audit),
+            conntrack,
         }
     }
 

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
+use config::guard::IpProtocol;
 use config::net::IpRange;
 
 use super::uapi::family;
-use crate::protocol::IpProtocol;
 use crate::ruleset::{Datum, Element, Family, KeyPart, Set};
 
 /// An element as the kernel has it. A range is two of them: its first key, and the first key that
@@ -66,10 +66,15 @@ pub(super) fn wire(element: &Element, interval: bool) -> impl Iterator<Item = Wi
             (key, end)
         }
         Element::Range(range) => range_keys(range),
-        Element::RangeAndPorts(range, ports) => {
-            let (lowest, highest) = bounds(range);
-            last = Some(value_key(&[highest, Datum::Port(ports.last)]));
-            (value_key(&[lowest, Datum::Port(ports.first)]), None)
+        Element::Spans(spans) => {
+            let [lowest, highest] =
+                [0, 1].map(|end| value_key(&Vec::from_iter(spans.iter().map(|it| it[end]))));
+            if spans.len() == 1 {
+                (lowest, after(&highest))
+            } else {
+                last = Some(highest);
+                (lowest, None)
+            }
         }
         Element::Devices(pattern) => {
             let stem = pattern
@@ -136,21 +141,6 @@ pub(super) fn name_key(name: &[u8]) -> Vec<u8> {
     let mut key = name.to_vec();
     key.resize(part_len(KeyPart::DeviceName), 0);
     key
-}
-
-/// The first and the last address of a range.
-fn bounds(range: &IpRange) -> (Datum, Datum) {
-    let prefix = u32::from(range.prefix());
-    match range.base() {
-        IpAddr::V4(base) => {
-            let last = base.to_bits() | u32::MAX.unbounded_shr(prefix);
-            (Datum::V4(base), Datum::V4(last.into()))
-        }
-        IpAddr::V6(base) => {
-            let last = base.to_bits() | u128::MAX.unbounded_shr(prefix);
-            (Datum::V6(base), Datum::V6(last.into()))
-        }
-    }
 }
 
 pub(super) fn value_key(data: &[Datum]) -> Vec<u8> {

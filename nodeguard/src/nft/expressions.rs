@@ -3,16 +3,22 @@
 
 use std::net::IpAddr;
 
+use config::guard::{IpProtocol, Protocol};
 use config::net::IpRange;
 
 use super::attributes::Writer;
 use super::elements::{name_key, value_key};
 use super::uapi::{element, expression as nft, family, object};
-use crate::protocol::IpProtocol;
+use crate::policy::inbound::ICMP_UNREACHABLE;
 use crate::ruleset::{Family, Field, Match, Rule, Verdict};
 
 /// The first register, of 16 bytes (`NFT_REG_1`). Register 0 holds the verdict.
 pub(super) const FIRST: u32 = 1;
+
+/// The bits of [`Match::AckOrReset`].
+pub(super) const ACK_OR_RESET: u8 = 0x14;
+/// The first word of a VXLAN header.
+pub(super) const VXLAN_FLAGS: u32 = 0x0800_0000;
 
 /// Writes the expressions of a rule as items of a list.
 pub(super) fn write(writer: &mut Writer, rule: &Rule) {
@@ -96,9 +102,36 @@ impl<'a> Program<'a> {
                 self.look_up(set);
             }
             Match::Answer => self.ct_is(nft::CT_DIRECTION, &[nft::CT_REPLY]),
-            Match::Original => self.ct_is(nft::CT_DIRECTION, &[nft::CT_ORIGINAL]),
-            Match::Labelled(label) => self.ct_is(nft::CT_LABELS, &label.bytes()),
-            Match::Established => self.ct_bit(nft::CT_STATE, nft::CT_ESTABLISHED),
+            Match::Untracked => self.ct_bit(nft::CT_STATE, nft::CT_UNTRACKED),
+            Match::PortBetween(first, last) => {
+                self.load_all(&[Field::DestinationPort]);
+                self.compare(nft::CMP_GTE, &first.to_be_bytes());
+                self.compare(nft::CMP_LTE, &last.to_be_bytes());
+            }
+            Match::ToLoopbackDevice => {
+                self.meta(nft::META_OIF, FIRST);
+                self.equals(&1_u32.to_ne_bytes());
+            }
+            Match::AckOrReset => {
+                self.meta(nft::META_L4PROTO, FIRST);
+                self.equals(&[Protocol::Tcp.number()]);
+                self.transport(13, 1);
+                self.mask(&[ACK_OR_RESET]);
+                self.differs(&[0]);
+            }
+            Match::SocketIsWildcard(it) => self.socket_is(nft::SOCKET_WILDCARD, *it),
+            Match::HasSocket => self.socket_is(nft::SOCKET_TRANSPARENT, false),
+            Match::VxlanHeader => {
+                self.transport(8, 4);
+                self.equals(&VXLAN_FLAGS.to_be_bytes());
+            }
+            Match::IcmpUnreachable => {
+                self.require(family::IPV4);
+                self.meta(nft::META_L4PROTO, FIRST);
+                self.equals(&[IpProtocol::ICMP.0]);
+                self.transport(0, 1);
+                self.equals(&[ICMP_UNREACHABLE]);
+            }
             Match::Is(field, value) => {
                 self.load_all(&[*field]);
                 self.equals(&value_key(&[*value]));
@@ -290,8 +323,8 @@ impl<'a> Program<'a> {
             Verdict::Accept => nft::ACCEPT,
             Verdict::Drop => nft::DROP,
             Verdict::Goto(_) => nft::GOTO,
-            Verdict::Label(label) => {
-                self.set_label(&label.bytes());
+            Verdict::Untrack => {
+                self.push("notrack", |_| {});
                 nft::ACCEPT
             }
             Verdict::Pin(Family::V4) => return self.dnat_to(Field::DestinationV4, family::IPV4),
@@ -310,15 +343,24 @@ impl<'a> Program<'a> {
         });
     }
 
-    fn set_label(&mut self, label: &[u8]) {
-        self.push("immediate", |data| {
-            data.number(nft::IMMEDIATE_DREG, FIRST);
-            data.nest(nft::IMMEDIATE_DATA, |inner| inner.raw(nft::VALUE, label));
+    fn socket_is(&mut self, key: u32, value: bool) {
+        self.push("socket", |data| {
+            data.number(nft::SOCKET_KEY, key);
+            data.number(nft::SOCKET_DREG, FIRST);
         });
-        self.push("ct", |data| {
-            data.number(nft::CT_SREG, FIRST);
-            data.number(nft::CT_KEY, nft::CT_LABELS);
-        });
+        self.equals(&[value.into()]);
+    }
+
+    fn transport(&mut self, offset: u32, len: u8) {
+        let source = Source::Header(nft::TRANSPORT_HEADER, offset);
+        self.load(
+            &Place {
+                source,
+                len,
+                family: None,
+            },
+            FIRST,
+        );
     }
 
     fn dnat_to(&mut self, address: Field, family: u8) {
@@ -360,6 +402,9 @@ fn place(field: Field) -> Place {
         Field::Family => (Source::Meta(nft::META_NFPROTO), 1, None),
         Field::Protocol => (Source::Meta(nft::META_L4PROTO), 1, None),
         Field::DestinationPort => (Source::Header(nft::TRANSPORT_HEADER, 2), 2, None),
+        Field::SourcePort => (Source::Header(nft::TRANSPORT_HEADER, 0), 2, None),
+        Field::ProtocolV4 => (network(9), 1, Some(family::IPV4)),
+        Field::NextHeader => (network(6), 1, Some(family::IPV6)),
         Field::DeviceName => (Source::Meta(nft::META_IIFNAME), 16, None),
         Field::IcmpV6Type => (
             Source::Header(nft::TRANSPORT_HEADER, 0),

@@ -9,7 +9,7 @@ use super::message::Batch;
 use super::netlink;
 use super::seen::{SeenChain, SeenRule};
 use super::uapi::{NESTED, chain, flag, message, rule};
-use crate::ruleset::{Ruleset, TABLE};
+use crate::ruleset::{NOTRACK, Ruleset, TABLE};
 
 /// What the name of a copy ends with.
 const SUFFIX: &str = "-before";
@@ -84,7 +84,12 @@ fn wanted<'a>(chains: &'a [SeenChain], new: &Ruleset) -> Vec<Forerunner<'a>> {
     };
     let forerunner = |of: &'a SeenChain| {
         let (hook, priority) = of.hook?;
-        let bases = new.chains.iter().filter_map(|it| it.base);
+        // A copy ahead of a `notrack` chain would run before connection tracking, and drop replies.
+        let alike = new
+            .chains
+            .iter()
+            .filter(|it| it.name.starts_with(NOTRACK) == of.name.starts_with(NOTRACK));
+        let bases = alike.filter_map(|it| it.base);
         let overtaking = bases
             .map(netlink::hook_numbers)
             .filter(|(at, new)| *at == hook && *new <= priority);
@@ -114,7 +119,7 @@ mod tests {
     use crate::compile::compile;
     use crate::policy::Policy;
     use crate::surroundings::Surroundings;
-    use config::roles::Role;
+    use config::guard::Role;
 
     fn seen(name: &str, kind: &str, hook: Option<(u32, i32)>) -> SeenChain {
         SeenChain {

@@ -11,7 +11,8 @@ use std::net::IpAddr;
 use config::net::IpRange;
 use nftables::expr::{
     BinaryOperation, CT, CTDir, Expression, Fib, FibFlag, FibResult, Meta, MetaKey,
-    NamedExpression, Payload, PayloadField, Prefix, Range,
+    NamedExpression, Payload, PayloadBase, PayloadField, PayloadRaw, Prefix, Range, Socket,
+    SocketAttr,
 };
 use nftables::helper::get_current_ruleset_raw;
 use nftables::schema;
@@ -23,11 +24,12 @@ use nftables::types::{NfChainPolicy, NfChainType, NfFamily, NfHook};
 use serde_json::{Value, json};
 
 use super::NftError;
+use super::expressions::{ACK_OR_RESET, VXLAN_FLAGS};
 use super::netlink::comment_text;
 use super::text;
 use crate::ruleset::{
-    Chain, Datum, Element, Family, Field, Hook, KeyPart, Kind, Label, Match, Rule, Ruleset, Set,
-    TABLE, Verdict,
+    Chain, Datum, Element, Family, Field, Hook, KeyPart, Kind, Match, Rule, Ruleset, Set, TABLE,
+    Verdict,
 };
 
 /// The ruleset as what `nft -j -f -` takes; it replaces the table that is there.
@@ -60,6 +62,13 @@ pub fn json(ruleset: &Ruleset) -> Value {
             if let Some(set) = ruleset.set(name) {
                 complete(object, set);
             }
+        }
+        // The crate writes this statement as a string, which `nft` rejects.
+        let rules = objects
+            .iter_mut()
+            .filter_map(|it| it.pointer_mut("/rule/expr")?.as_array_mut());
+        for statement in rules.flatten().filter(|it| **it == "notrack") {
+            *statement = json!({"notrack": null});
         }
     }
     value
@@ -162,10 +171,14 @@ fn element(element: &Element) -> Expression<'static> {
     match element {
         Element::Value(data) => concatenated(data.iter().map(|it| datum(*it)).collect()),
         Element::Range(range) => range_expression(range),
-        Element::RangeAndPorts(range, ports) => {
-            let ends = [ports.first, ports.last].map(|it| datum(Datum::Port(it)));
-            let ports = Expression::Range(Box::new(Range { range: ends }));
-            concatenated(vec![range_expression(range), ports])
+        Element::Spans(spans) => {
+            let span = |ends: &[Datum; 2]| match ends[0] == ends[1] {
+                true => datum(ends[0]),
+                false => Expression::Range(Box::new(Range {
+                    range: ends.map(datum),
+                })),
+            };
+            concatenated(spans.iter().map(span).collect())
         }
         Element::Devices(pattern) => Expression::String(pattern.as_str().to_owned().into()),
     }
@@ -241,14 +254,13 @@ fn rule(chain: &'static str, rule: &Rule) -> NfListObject<'static> {
             set: format!("@{}", it.set).into(),
         })
     }));
-    if let Some(Verdict::Label(it)) = rule.verdict {
-        let (key, value) = (ct("label", None), label(it));
-        statements.push(Statement::Mangle(stmt::Mangle { key, value }));
+    if rule.verdict == Some(Verdict::Untrack) {
+        statements.push(Statement::Notrack);
     }
     statements.extend(rule.verdict.map(|verdict| match verdict {
         Verdict::Pin(Family::V4) => dnat_to(Field::DestinationV4, stmt::NATFamily::IP),
         Verdict::Pin(Family::V6) => dnat_to(Field::DestinationV6, stmt::NATFamily::IP6),
-        Verdict::Accept | Verdict::Label(_) => Statement::Accept(Some(Accept {})),
+        Verdict::Accept | Verdict::Untrack => Statement::Accept(Some(Accept {})),
         Verdict::Drop => Statement::Drop(Some(Drop {})),
         Verdict::Goto(chain) => Statement::Goto(JumpTarget {
             target: chain.into(),
@@ -304,9 +316,43 @@ fn condition(condition: &Match) -> Vec<Statement<'static>> {
             Expression::String("unicast".into()),
         ),
         Match::Related => return vec![matches(ct("state", None), Operator::IN, "related")],
-        Match::Established => return vec![matches(ct("state", None), Operator::IN, "established")],
-        Match::Original => (ct("direction", None), Expression::String("original".into())),
-        Match::Labelled(it) => (ct("label", None), label(*it)),
+        Match::Untracked => return vec![matches(ct("state", None), Operator::IN, "untracked")],
+        Match::PortBetween(first, last) => (
+            field(Field::DestinationPort),
+            element(&Element::Spans(vec![[*first, *last].map(Datum::Port)])),
+        ),
+        Match::ToLoopbackDevice => (meta(MetaKey::Oif), Expression::String("lo".into())),
+        Match::AckOrReset => {
+            let bits = BinaryOperation::AND(
+                payload("tcp", "flags"),
+                Expression::Number(ACK_OR_RESET.into()),
+            );
+            return vec![matches(
+                Expression::BinaryOperation(Box::new(bits)),
+                Operator::NEQ,
+                "0",
+            )];
+        }
+        Match::SocketIsWildcard(it) => (
+            socket(SocketAttr::Wildcard),
+            Expression::Number((*it).into()),
+        ),
+        Match::HasSocket => (socket(SocketAttr::Transparent), Expression::Number(0)),
+        Match::VxlanHeader => {
+            let word = Payload::PayloadRaw(PayloadRaw {
+                base: PayloadBase::TH,
+                offset: 64,
+                len: 32,
+            });
+            (
+                Expression::Named(NamedExpression::Payload(word)),
+                Expression::Number(VXLAN_FLAGS),
+            )
+        }
+        Match::IcmpUnreachable => (
+            payload("icmp", "type"),
+            Expression::String("destination-unreachable".into()),
+        ),
         Match::Answer => (ct("direction", None), Expression::String("reply".into())),
         Match::SourceIsLocal => (
             fib(FibResult::Type, &[FibFlag::Saddr]),
@@ -349,14 +395,10 @@ fn dnat_to(address: Field, family: stmt::NATFamily) -> Statement<'static> {
     }))
 }
 
-/// Nested, because `nft` 1.0.6 takes only two operands.
-fn label(label: Label) -> Expression<'static> {
-    let bits = label
-        .bits()
-        .map(|it| Expression::String(it.to_string().into()));
-    let or =
-        |left, right| Expression::BinaryOperation(Box::new(BinaryOperation::OR(vec![left, right])));
-    bits.reduce(or).expect("a label has bits")
+fn socket(key: SocketAttr) -> Expression<'static> {
+    Expression::Named(NamedExpression::Socket(Socket {
+        key: Cow::Owned(key),
+    }))
 }
 
 /// What connection tracking knows of a packet.
@@ -377,6 +419,9 @@ fn field(field: Field) -> Expression<'static> {
         Field::Family => meta(MetaKey::Nfproto),
         Field::Protocol => meta(MetaKey::L4proto),
         Field::DestinationPort => payload("th", "dport"),
+        Field::SourcePort => payload("th", "sport"),
+        Field::ProtocolV4 => payload("ip", "protocol"),
+        Field::NextHeader => payload("ip6", "nexthdr"),
         Field::DeviceName => meta(MetaKey::Iifname),
         Field::IcmpV6Type => payload("icmpv6", "type"),
         Field::Device => meta(MetaKey::Iif),

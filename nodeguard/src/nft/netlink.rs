@@ -5,7 +5,7 @@ use super::elements::{self, WireElement};
 use super::expressions;
 use super::message::Batch;
 use super::uapi::{chain, element, expression, flag, message, object, rule, set, table};
-use crate::ruleset::{Base, Chain, Hook, KeyPart, Kind, Rule, Ruleset, Set, TABLE};
+use crate::ruleset::{Base, Chain, Hook, KeyPart, Kind, NOTRACK, Rule, Ruleset, Set, TABLE};
 
 /// The length of an attribute has 16 bits, and all elements of a message are one attribute.
 const MESSAGE_BYTES: usize = 60_000;
@@ -87,7 +87,7 @@ pub(super) fn intrusion() -> Batch {
     batch
 }
 
-/// What turns one ruleset into another when just elements of sets and labels differ.
+/// What turns one ruleset into another when just elements of sets and `notrack` rules differ.
 #[derive(Debug)]
 pub(super) struct Difference {
     pub(super) batch: Batch,
@@ -95,7 +95,7 @@ pub(super) struct Difference {
     pub(super) removed: usize,
 }
 
-/// `None` if more than elements and labels differ.
+/// `None` if more than elements and `notrack` rules differ.
 pub(super) fn difference(from: &Ruleset, to: &Ruleset) -> Option<Difference> {
     let same_shape = |(old, new): (&Set, &Set)| {
         let shape = |set: &Set| {
@@ -111,9 +111,8 @@ pub(super) fn difference(from: &Ruleset, to: &Ruleset) -> Option<Difference> {
     };
     let pairs = || from.sets.iter().zip(&to.sets);
     let same_rules = |(old, new): (&Chain, &Chain)| {
-        let [old_rules, new_rules] =
-            [old, new].map(|it| it.rules.iter().filter(|rule| !rule.uses_label()));
-        (old.name, old.base) == (new.name, new.base) && old_rules.eq(new_rules)
+        (old.name, old.base) == (new.name, new.base)
+            && (old.name.starts_with(NOTRACK) || old.rules == new.rules)
     };
     let chains = || from.chains.iter().zip(&to.chains);
     if from.counters != to.counters

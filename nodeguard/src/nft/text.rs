@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use config::guard::Protocol;
 use config::net::IpRange;
 
+use super::expressions::VXLAN_FLAGS;
 use super::netlink::{comment_text, kind};
 use crate::ruleset::{
-    Chain, Datum, Element, Family, Field, Hook, KeyPart, Label, Match, Rule, Ruleset, Set, TABLE,
-    Verdict,
+    Chain, Datum, Element, Family, Field, Hook, KeyPart, Match, Rule, Ruleset, Set, TABLE, Verdict,
 };
 
 /// What `nft -f` takes: the same table as [`super::Nft::replace`] makes, except that it belongs to
@@ -118,9 +118,14 @@ impl Display for RuleText<'_> {
                 Match::DeviceNamed(name) => write!(f, "iifname \"{name}\" ")?,
                 Match::DestinationIsForeign => f.write_str("fib daddr type unicast ")?,
                 Match::Related => f.write_str("ct state related ")?,
-                Match::Established => f.write_str("ct state established ")?,
-                Match::Original => f.write_str("ct direction original ")?,
-                Match::Labelled(it) => write!(f, "ct label == {} ", label(*it))?,
+                Match::Untracked => f.write_str("ct state untracked ")?,
+                Match::PortBetween(first, last) => write!(f, "th dport {first}-{last} ")?,
+                Match::ToLoopbackDevice => f.write_str("oif \"lo\" ")?,
+                Match::AckOrReset => f.write_str("tcp flags & (rst | ack) != 0 ")?,
+                Match::SocketIsWildcard(it) => write!(f, "socket wildcard {} ", u8::from(*it))?,
+                Match::HasSocket => f.write_str("socket transparent 0 ")?,
+                Match::VxlanHeader => write!(f, "@th,64,32 {VXLAN_FLAGS:#x} ")?,
+                Match::IcmpUnreachable => f.write_str("icmp type destination-unreachable ")?,
                 Match::Answer => f.write_str("ct direction reply ")?,
                 Match::Forwarded => f.write_str("oif != 0 ")?,
                 Match::DestinationChanged => f.write_str("ct status dnat ")?,
@@ -139,17 +144,13 @@ impl Display for RuleText<'_> {
             Some(Verdict::Accept) => f.write_str("accept ")?,
             Some(Verdict::Drop) => f.write_str("drop ")?,
             Some(Verdict::Goto(chain)) => write!(f, "goto {chain} ")?,
-            Some(Verdict::Label(it)) => write!(f, "ct label set {} accept ", label(it))?,
+            Some(Verdict::Untrack) => f.write_str("notrack accept ")?,
             Some(Verdict::Pin(Family::V4)) => f.write_str("dnat ip to ip daddr ")?,
             Some(Verdict::Pin(Family::V6)) => f.write_str("dnat ip6 to ip6 daddr ")?,
             None => {}
         }
         write!(f, "comment \"{}\"", comment_text(self.0.name))
     }
-}
-
-fn label(label: Label) -> String {
-    Vec::from_iter(label.bits().map(|it| it.to_string())).join(" | ")
 }
 
 fn dotted(parts: impl Iterator<Item = &'static str>) -> String {
@@ -207,6 +208,9 @@ fn field_text(field: Field) -> &'static str {
         Field::Family => "meta nfproto",
         Field::Protocol => "meta l4proto",
         Field::DestinationPort => "th dport",
+        Field::SourcePort => "th sport",
+        Field::ProtocolV4 => "ip protocol",
+        Field::NextHeader => "ip6 nexthdr",
         Field::Device => "iif",
         Field::FrameDestination => "ether daddr",
         Field::DeviceName => "iifname",
@@ -221,7 +225,13 @@ fn element(element: &Element) -> String {
             parts.join(" . ")
         }
         Element::Range(range) => range_text(range),
-        Element::RangeAndPorts(range, ports) => format!("{range} . {ports}"),
+        Element::Spans(spans) => {
+            let span = |[first, last]: &[Datum; 2]| match first == last {
+                true => datum_text(*first),
+                false => format!("{}-{}", datum_text(*first), datum_text(*last)),
+            };
+            Vec::from_iter(spans.iter().map(span)).join(" . ")
+        }
         Element::Devices(pattern) => format!("\"{}\"", pattern.as_str()),
     }
 }

@@ -238,12 +238,14 @@ pub(super) mod expression {
     /// `NF_CT_STATE_BIT(IP_CT_RELATED)`.
     pub(crate) const CT_RELATED: u32 = 4;
     pub(crate) const CT_ESTABLISHED: u32 = 2;
-    pub(crate) const CT_ORIGINAL: u8 = 0;
-    pub(crate) const CT_SREG: u16 = 4;
-    pub(crate) const CT_LABELS: u32 = 13;
+    pub(crate) const CT_UNTRACKED: u32 = 64;
     pub(crate) const CT_PROTO_DST: u32 = 12;
     /// `IPS_DST_NAT` of `nf_conntrack_common.h`.
     pub(crate) const CT_DST_NAT: u32 = 1 << 5;
+    pub(crate) const SOCKET_KEY: u16 = 1;
+    pub(crate) const SOCKET_DREG: u16 = 2;
+    pub(crate) const SOCKET_TRANSPARENT: u32 = 0;
+    pub(crate) const SOCKET_WILDCARD: u32 = 2;
     pub(crate) const NAT_TYPE: u16 = 1;
     pub(crate) const NAT_FAMILY: u16 = 2;
     pub(crate) const NAT_ADDR_MIN: u16 = 3;
@@ -288,8 +290,6 @@ pub(super) mod conntrack {
     /// `IPCTNL_MSG_CT_DELETE`.
     pub(crate) const DELETE: u16 = SUBSYSTEM << 8 | 2;
     pub(crate) const ZONE: u16 = 18;
-    pub(crate) const LABELS: u16 = 22;
-    pub(crate) const LABELS_MASK: u16 = 23;
     pub(crate) const TUPLE_ORIG: u16 = 1;
     pub(crate) const TUPLE_REPLY: u16 = 2;
     pub(crate) const STATUS: u16 = 3;

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use config::cluster::Monitoring;
-use config::guard::{DevicePattern, Expose, GuardConfig, InboundMode, PortRange, Protocol, Tunnel};
+use config::guard::{
+    DevicePattern, Expose, GuardConfig, InboundMode, IpProtocol, PortRange, Protocol, Tunnel,
+};
 use config::net::IpRange;
 use config::ports;
 use serde::{Deserialize, Serialize};
@@ -13,6 +15,10 @@ use super::access::{Access, Trial};
 
 /// ICMPv6 types of MLD (RFC 2710, RFC 3810) and of neighbour discovery (RFC 4861), except redirects.
 pub const DISCOVERY_TYPES: [u8; 8] = [130, 131, 132, 133, 134, 135, 136, 143];
+/// ICMP's type for an unreachable destination, which includes "fragmentation needed".
+pub const ICMP_UNREACHABLE: u8 = 3;
+/// ICMPv6's types for the same: "destination unreachable" and "packet too big".
+pub const ICMPV6_UNREACHABLE: [u8; 2] = [1, 2];
 /// The DHCP client's port.
 pub const DHCP_PORT: u16 = 68;
 /// The DHCPv6 client's port.
@@ -88,7 +94,7 @@ impl Inbound {
                 ssh: inbound.ssh,
             },
             trial: None,
-            services: inbound.services,
+            services: inbound.services.unwrap_or_default(),
             router_ports: inbound.router_ports.unwrap_or_else(|| routed.collect()),
             expose: inbound.expose.into_iter().chain(metrics).collect(),
             metrics_ports,
@@ -138,8 +144,10 @@ pub fn tcp(name: &str, ports: &[u16], from: &[IpRange]) -> Expose {
     Expose {
         name: Some(name.to_owned()),
         ports: ports.iter().copied().map(PortRange::single).collect(),
-        protocol: Protocol::Tcp,
+        protocol: Protocol::Tcp.into(),
         from: from.to_vec(),
+        to: Vec::new(),
+        track: None,
     }
 }
 
@@ -148,7 +156,7 @@ pub fn tcp(name: &str, ports: &[u16], from: &[IpRange]) -> Expose {
 pub fn segments(entries: &[Expose], protocol: Protocol) -> Vec<(PortRange, Vec<IpRange>)> {
     let ranges = entries
         .iter()
-        .filter(|it| it.protocol == protocol)
+        .filter(|it| it.protocol == protocol.into())
         .flat_map(|it| &it.ports);
     let starts = ranges.flat_map(|it| [Some(it.first), it.last.checked_add(1)]);
     let starts: BTreeSet<u16> = starts.flatten().collect();
@@ -159,6 +167,16 @@ pub fn segments(entries: &[Expose], protocol: Protocol) -> Vec<(PortRange, Vec<I
         (!from.is_empty()).then_some((PortRange { first, last }, from))
     };
     starts.iter().zip(lasts).filter_map(segment).collect()
+}
+
+/// The protocol that an entry means for a source: `icmp` and `icmpv6` both stand for that of its IP version.
+#[must_use]
+pub fn protocol_for(entry: &Expose, source: IpAddr) -> IpProtocol {
+    match source {
+        IpAddr::V4(_) if entry.protocol.is_icmp() => IpProtocol::ICMP,
+        IpAddr::V6(_) if entry.protocol.is_icmp() => IpProtocol::ICMPV6,
+        _ => entry.protocol,
+    }
 }
 
 /// The link-local ranges of IPv4 and IPv6.

@@ -1,13 +1,13 @@
 //! The reference verdict of default deny. A packet that passes here is still checked for isolated ports.
 
-use config::guard::{Expose, Protocol};
+use config::guard::{Expose, IpProtocol, Protocol};
 
 use super::{Packet, Pass, Reason, Verdict};
 use crate::policy::Policy;
 use crate::policy::inbound::{
-    DHCP_PORT, DHCPV6_PORT, DISCOVERY_TYPES, DNS_PORT, Inbound, Link, link_local, within,
+    DHCP_PORT, DHCPV6_PORT, DISCOVERY_TYPES, DNS_PORT, ICMP_UNREACHABLE, ICMPV6_UNREACHABLE,
+    Inbound, Link, link_local, protocol_for, within,
 };
-use crate::protocol::IpProtocol;
 
 /// Judges a packet as it arrives, before DNAT.
 pub(super) fn arrival(policy: &Policy, inbound: &Inbound, packet: &Packet) -> Verdict {
@@ -47,10 +47,19 @@ pub(super) fn arrival(policy: &Policy, inbound: &Inbound, packet: &Packet) -> Ve
     if (way.is_here || way.is_to_group) && is_network_control(packet) {
         return Verdict::Pass(Pass::NetworkControl);
     }
+    // Path MTU discovery of untracked traffic. The kernel checks the quoted packet against its sockets.
+    if way.is_here && is_unreachable(packet) {
+        return Verdict::Pass(Pass::IcmpError);
+    }
     let transport = packet.protocol.transport();
     let admits = |entry: &Expose| {
-        way.is_here
-            && transport.is_some_and(|it| entry.covers(it, packet.port))
+        let is_destination = match entry.to.is_empty() {
+            true => way.is_here || way.is_to_group && transport.is_none(),
+            false => within(&entry.to, destination),
+        };
+        is_destination
+            && protocol_for(entry, source) == packet.protocol
+            && transport.is_none_or(|it| entry.covers(it, packet.port))
             && within(&entry.from, source)
     };
     if let Some(entry) = inbound.openings().into_iter().find(admits) {
@@ -110,6 +119,15 @@ fn is_network_control(packet: &Packet) -> bool {
     } else {
         is_discovery(packet)
             || packet.is_to(Protocol::Udp, DHCPV6_PORT) && within(&link_local(), packet.destination)
+    }
+}
+
+fn is_unreachable(packet: &Packet) -> bool {
+    if packet.destination.is_ipv4() {
+        packet.protocol == IpProtocol::ICMP && packet.port == u16::from(ICMP_UNREACHABLE)
+    } else {
+        packet.protocol == IpProtocol::ICMPV6
+            && ICMPV6_UNREACHABLE.map(u16::from).contains(&packet.port)
     }
 }
 

@@ -2,12 +2,11 @@
 
 use std::net::IpAddr;
 
-use config::guard::{GuardConfig, PeerFile, Protocol};
+use config::guard::{GuardConfig, IpProtocol, PeerFile, Protocol};
 use config::net::IpRange;
 use nodeguard::load::Loaded;
 use nodeguard::policy::Policy;
 use nodeguard::policy::inbound::{Link, within};
-use nodeguard::protocol::IpProtocol;
 use nodeguard::verdict::{Packet, Reason, Stage, Verdict, Way, judge};
 
 /// The node's devices: two uplinks, two internal ones and the tunnel.
@@ -120,7 +119,7 @@ impl Random {
             "cluster: acme\nnode: this\nrole: {}\naddresses: [10.0.0.11, 'fd00::11']\n\
              extra_ports: [{{name: exporter, port: 9100, protocol: tcp}}]\nreverse_path: {}\n\
              gateway_for: [{}]\npods:\n  ranges: [10.244.0.0/16, 'fd44::/16']\n",
-            self.pick(&["master", "worker", "single"]),
+            self.pick(&["master", "worker", "single", "edge"]),
             !self.one_in(4),
             self.pick(&["", "", "192.0.2.128/25, 10.0.0.12, '2001:db8:1::/64'"]),
         );
@@ -155,6 +154,23 @@ impl Random {
                 self.ranges()
             );
         }
+        for protocol in ["tcp", "tcp", "udp", "sctp", "icmp", "vrrp", "89"] {
+            let ports = if ["tcp", "udp", "sctp"].contains(&protocol) {
+                self.pick(&["ports: [53], ", "ports: [53-443], "])
+            } else {
+                ""
+            };
+            let to = self.pick(&[
+                "",
+                "to: [10.0.0.0/24, 'fd00::/64'], ",
+                "to: [10.0.0.11, 198.51.100.0/29, 'fd00::11', '2001:db8::/32'], ",
+                "to: [198.0.0.0/8, 224.0.0.0/3, '2001:db8:2::8/125', 'ff00::/8'], ",
+            ]);
+            text += &format!(
+                "    - {{{ports}{to}protocol: {protocol}, from: {}}}\n",
+                self.ranges()
+            );
+        }
         text
     }
 
@@ -162,9 +178,12 @@ impl Random {
     fn service(&mut self, policy: &Policy) -> (IpProtocol, u16) {
         let (any_protocol, any_port) = (self.next() as u8, self.next() as u16);
         let protocol =
-            IpProtocol(self.pick(&[6, 6, 6, 6, 17, 17, 17, 132, 1, 2, 58, any_protocol]));
+            IpProtocol(self.pick(&[6, 6, 6, 6, 17, 17, 17, 132, 1, 2, 58, 89, 112, any_protocol]));
         if protocol.is_icmp() {
-            return (protocol, self.pick(&[any_port % 256, 128 + any_port % 17]));
+            return (
+                protocol,
+                self.pick(&[any_port % 256, any_port % 5, 128 + any_port % 17]),
+            );
         }
         let isolated: Vec<u16> = policy.ports.iter().map(|it| it.port).collect();
         let mut open = vec![22];
@@ -275,10 +294,17 @@ pub(crate) fn bpf_must_drop(policy: &Policy, packet: &Packet) -> bool {
         inbound: None,
         ..policy.clone()
     };
-    let is_isolated = matches!(
-        judge(&basic, packet, Stage::Arrival),
-        Verdict::Drop(Reason::Stranger | Reason::Pod | Reason::Loopback)
-    );
+    // It does not compare the destinations of `expose`.
+    let mut entries = policy.inbound.iter().flat_map(|it| &it.expose);
+    let is_open_elsewhere = packet.protocol.transport().is_some_and(|protocol| {
+        entries.any(|it| !it.to.is_empty() && it.covers(protocol, packet.port))
+    });
+    let may_be_reply = way.is_answer && policy.tracks_connections();
+    let is_isolated = !may_be_reply
+        && matches!(
+            judge(&basic, packet, Stage::Arrival),
+            Verdict::Drop(Reason::Stranger | Reason::Pod | Reason::Loopback)
+        );
     let opens = !way.is_answer
         && matches!(
             packet.protocol.transport(),
@@ -287,6 +313,8 @@ pub(crate) fn bpf_must_drop(policy: &Policy, packet: &Packet) -> bool {
     let is_outsider =
         policy.node_at(packet.source).is_none() && !within(&policy.pods, packet.source);
     let is_denied = reason == Reason::ClusterRange
-        || way.is_here && matches!(reason, Reason::Unlisted | Reason::Stranger);
+        || way.is_here
+            && !is_open_elsewhere
+            && matches!(reason, Reason::Unlisted | Reason::Stranger);
     is_isolated && !way.is_to_group || opens && is_outsider && is_denied && way.link == Link::Uplink
 }

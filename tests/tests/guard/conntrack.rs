@@ -13,7 +13,7 @@ use harness::wait;
 
 use crate::site::{Site, assert_carries, behind, connect, reaches};
 
-fn conntrack(site: &Site, arguments: &str) -> String {
+pub(crate) fn conntrack(site: &Site, arguments: &str) -> String {
     let tool = Tool::new("conntrack").args(arguments.split(' '));
     tool.namespace(Some(&site.node.namespace))
         .succeed()
@@ -21,7 +21,7 @@ fn conntrack(site: &Site, arguments: &str) -> String {
 }
 
 #[track_caller]
-fn assert_cut_off(mut client: &TcpStream, mut server: &TcpStream) {
+pub(crate) fn assert_cut_off(mut client: &TcpStream, mut server: &TcpStream) {
     server
         .set_read_timeout(Some(Duration::from_secs(1)))
         .unwrap();

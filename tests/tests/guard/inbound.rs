@@ -224,42 +224,6 @@ fn no_dnat_takes_over_a_port_of_the_host() {
 }
 
 #[test]
-fn an_open_connection_returns_to_the_cache_after_a_change() {
-    let mut site = Site::new("worker");
-    site.apply("", "");
-    let node = site.node.clone();
-    let (client, server, _listener) = connect(&site.peer, &node, (node.v4, 80));
-    for port in [22, 23] {
-        site.apply(&format!("ssh: {{ports: [{port}]}}"), "");
-        let rules = nft(
-            &node.namespace,
-            &["list", "chain", "inet", "nodeguard", "prerouting"],
-        )
-        .stdout;
-        let label = rules
-            .split("ct label")
-            .nth(1)
-            .and_then(|it| it.split("iif").next())
-            .unwrap()
-            .trim_start_matches([' ', '=']);
-        let table = format!("witness{port}");
-        script(
-            &node.namespace,
-            &format!(
-                "table inet {table} {{ chain c {{ type filter hook input priority 0; ct label == {label} counter; }}; }}"
-            ),
-        );
-        wait::until_true("the current label", || {
-            assert_carries(&client, &server);
-            !nft(&node.namespace, &["list", "table", "inet", &table])
-                .stdout
-                .contains("packets 0")
-        })
-        .unwrap();
-    }
-}
-
-#[test]
 fn pods_reach_no_closed_destination_directly_or_through_a_service() {
     let mut site = Site::new("worker");
     let [pod, _remote] = with_pods(&site);
@@ -478,6 +442,16 @@ fn contradictory_settings_are_rejected() {
             "port 31380 (ingress-http) is isolated",
         ),
         (expose("ports: [8472], protocol: udp"), "port 8472"),
+        (expose("protocol: udp"), "missing field `ports`"),
+        (expose("ports: [80], protocol: vrrp"), "vrrp has no ports"),
+        (expose("protocol: 60"), "extension header"),
+        (expose("protocol: ping"), "not a protocol"),
+        (expose("protocol: esp, track: false"), "can be untracked"),
+        (
+            expose("ports: [80], to: [10.244.0.9]"),
+            "overlaps 10.244.0.0/16",
+        ),
+        (expose("ports: [80], to: ['fd00::1']"), "IP version"),
         (expose("ports: [90-80]"), "not a port or port range"),
         (inbound("expose: [{ports: [80]}]"), "missing field `from`"),
         (inbound("ssh: {ports: [10250]}"), "port 10250"),
@@ -505,4 +479,55 @@ fn contradictory_settings_are_rejected() {
         let reasons = site.guard.reload(true).unwrap().unwrap_err().join("\n");
         assert!(reasons.contains(says), "{says}: {reasons}");
     }
+}
+
+#[test]
+fn an_address_that_only_dnat_knows_can_be_exposed() {
+    let mut site = Site::new("worker");
+    let _pod = behind(&site.node, "cni0", "10.244.1");
+    script(
+        &site.node.namespace,
+        "table ip lb { chain c { type nat hook prerouting priority -100; ip daddr 203.0.113.0/24 dnat to 10.244.1.2; }; }",
+    );
+    for host in [&site.operator, &site.neighbour] {
+        ip(&host.namespace, "route add 203.0.113.0/24 via 10.77.0.1");
+    }
+    site.apply(
+        "expose: [{ports: [80], from: [10.77.0.4], to: [203.0.113.8]}]",
+        "",
+    );
+    assert!(reaches(&site.operator.namespace, "203.0.113.8:80"));
+    assert!(!reaches(&site.operator.namespace, "203.0.113.9:80"));
+    assert!(!reaches(&site.neighbour.namespace, "203.0.113.8:80"));
+    assert!(!site.admits(&site.operator, 80));
+}
+
+#[test]
+fn peers_reach_a_macvlan_of_a_bridge() {
+    let mut site = Site::new("worker");
+    site.apply("", "");
+    let node = &site.node.namespace;
+    ip(
+        node,
+        "link add br0 up type bridge; link set eth0 master br0; address flush dev eth0; \
+         link add mv0 link br0 up type macvlan mode bridge; address add 10.77.0.1/24 dev mv0",
+    );
+    node.run(|| std::fs::write("/proc/sys/net/bridge/bridge-nf-call-iptables", "1"))
+        .unwrap();
+    wait::until_true("the peer and the router", || {
+        site.admits(&site.peer, 10250) && site.admits(&site.router, 31390)
+    })
+    .unwrap();
+    assert!(!site.admits(&site.neighbour, 10250));
+}
+
+#[test]
+fn a_master_gets_replies_on_an_isolated_port() {
+    let mut site = Site::new("master");
+    site.apply("", "");
+    let node = &site.node.namespace;
+    node.run(|| std::fs::write("/proc/sys/net/ipv4/ip_local_port_range", "10257 10257"))
+        .unwrap();
+    assert!(reaches(node, "10.77.0.5:80"));
+    assert!(!site.admits(&site.neighbour, 10257));
 }

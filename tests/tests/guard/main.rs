@@ -23,3 +23,4 @@ mod rollback;
 mod site;
 mod tc;
 mod tells;
+mod untracked;

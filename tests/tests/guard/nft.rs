@@ -4,7 +4,7 @@ use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use config::roles::Role;
+use config::guard::{PortRange, Role};
 use harness::guard::nftables::{drifted, exclusive, nft, open, script, with_nodes};
 use harness::hosts::namespace::Namespace;
 use harness::tool::Tool;
@@ -14,7 +14,7 @@ use nodeguard::nft::drift::Integrity;
 use nodeguard::nft::{Done, Monitor, NftError, Ownership, json, sample, text};
 use nodeguard::policy::{Node, Policy};
 use nodeguard::ruleset::{Kind, Match, Ruleset};
-use nodeguard::surroundings::Surroundings;
+use nodeguard::surroundings::{OtherFirewall, Surroundings};
 
 /// What `nft list table` says, with elements of sets in order: the kernel's is the order of a hash.
 fn listed(namespace: &Namespace) -> String {
@@ -68,9 +68,17 @@ fn three_views_make_the_same_table() {
 
 #[test]
 fn three_views_make_the_same_table_of_generated_policies() {
-    for seed in 0..8 {
+    for seed in 0..12 {
         let policy = crate::cases::policy(&crate::cases::Random(seed).config());
-        let mut around = Surroundings::default();
+        let mut around = Surroundings {
+            addresses: policy.own_addresses().collect(),
+            ephemeral_ports: Some(PortRange {
+                first: 1024,
+                last: 65535,
+            }),
+            other_firewall: OtherFirewall::Absent,
+            ..Surroundings::default()
+        };
         for all in ["0.0.0.0/0", "::/0"] {
             around.routes.add(all.parse().unwrap(), [1]);
         }

@@ -3,24 +3,17 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use config::guard::{DevicePattern, Protocol};
+use config::guard::{DevicePattern, IpProtocol, Protocol};
 use config::net::IpRange;
 
-use super::super::sets::{MOST_WAYS, TOLD, address_sets, datum, outermost, port_set, range_sets};
-use super::{DENIALS, Pair, pair};
+use super::super::sets::{MOST_WAYS, TOLD, address_sets, datum, port_set, range_sets};
+use super::{DENIALS, Untracked, expose, pair};
 use crate::policy::Policy;
-use crate::policy::inbound::{DISCOVERY_TYPES, DNS_PORT, Inbound, segments, within};
-use crate::protocol::IpProtocol;
+use crate::policy::inbound::{
+    DISCOVERY_TYPES, DNS_PORT, ICMPV6_UNREACHABLE, Inbound, link_local, within,
+};
 use crate::ruleset::{Datum, Element, KeyPart, Memory, Set};
 use crate::surroundings::Surroundings;
-
-/// The sets of open ports. Each protocol has its own, because `nft` 1.0.6 makes an invalid rule of
-/// `meta l4proto` in a concatenation of ranges.
-pub(super) const OPEN: [(Protocol, Pair); 3] = [
-    (Protocol::Tcp, pair!("open_tcp")),
-    (Protocol::Udp, pair!("open_udp")),
-    (Protocol::Sctp, pair!("open_sctp")),
-];
 
 /// An idle entry outlives several of the daemon's readings, and a port scan soon makes room again.
 const AUDITED: Memory = Memory {
@@ -28,7 +21,7 @@ const AUDITED: Memory = Memory {
     most: 4096,
 };
 
-const ADDRESS: [KeyPart; 2] = [KeyPart::V4, KeyPart::V6];
+pub(super) const ADDRESS: [KeyPart; 2] = [KeyPart::V4, KeyPart::V6];
 
 pub(in super::super) fn sets(
     policy: &Policy,
@@ -54,6 +47,11 @@ pub(in super::super) fn sets(
         protocols("icmp_protocols", &[IpProtocol::ICMP, IpProtocol::ICMPV6]),
         protocols("with_ports", &Protocol::ALL.map(Into::into)),
         Set::of("discovery_types", &[KeyPart::IcmpV6Type], discovery),
+        Set::of(
+            "unreachable_types",
+            &[KeyPart::IcmpV6Type],
+            ICMPV6_UNREACHABLE.map(|it| vec![Datum::IcmpV6Type(it)]),
+        ),
     ];
     let cluster = [&policy.pods[..], &inbound.services].concat();
     for (names, ranges) in [
@@ -65,18 +63,15 @@ pub(in super::super) fn sets(
     ] {
         sets.extend(range_sets(names, ranges));
     }
-    sets.extend(
-        OPEN.into_iter()
-            .flat_map(|(protocol, names)| open(inbound, protocol, names)),
-    );
-    // Without virtual addresses, which another node may hold.
-    let own = (policy.nodes.get(&policy.node).into_iter())
-        .flat_map(|it| it.addresses.iter().copied())
-        .filter(|it| !it.is_loopback() && !within(&cluster, *it));
+    sets.extend(expose::sets(inbound));
+    // Link-local addresses come and go with the pods.
+    let mut own = Vec::from_iter(around.addresses.iter().copied());
+    own.retain(|it| !it.is_loopback() && !within(&cluster, *it) && !within(&link_local(), *it));
     sets.extend(address_sets(
-        pair!("exposed_at"),
-        own.map(IpRange::single).collect(),
+        pair!("ways_local"),
+        own.iter().copied().map(IpRange::single).collect(),
     ));
+    sets.extend(Untracked::of(policy, around).sets(policy, inbound, &own));
     sets.extend(port_ways(policy, inbound, around));
     for (it, address) in ADDRESS.into_iter().enumerate() {
         let key = [address, address, KeyPart::Protocol, KeyPart::Port];
@@ -112,24 +107,7 @@ fn internal_devices(patterns: &[DevicePattern]) -> Set {
     )
 }
 
-fn open(inbound: &Inbound, protocol: Protocol, names: Pair) -> [Set; 2] {
-    let mut elements = [BTreeSet::new(), BTreeSet::new()];
-    for (ports, sources) in segments(&inbound.openings(), protocol) {
-        for range in outermost(&sources) {
-            elements[usize::from(range.base().is_ipv6())]
-                .insert(Element::RangeAndPorts(range, ports));
-        }
-    }
-    [0, 1].map(|it| {
-        intervals(
-            names[it],
-            &[ADDRESS[it], KeyPart::Port],
-            std::mem::take(&mut elements[it]),
-        )
-    })
-}
-
-fn intervals(name: &'static str, key: &[KeyPart], elements: BTreeSet<Element>) -> Set {
+pub(super) fn intervals(name: &'static str, key: &[KeyPart], elements: BTreeSet<Element>) -> Set {
     Set {
         interval: true,
         elements: elements.into_iter().collect(),
@@ -137,7 +115,7 @@ fn intervals(name: &'static str, key: &[KeyPart], elements: BTreeSet<Element>) -
     }
 }
 
-/// The fast path of peers that may reach only some ports: routers, and nodes outside a required tunnel.
+/// The fast path of peers that may reach only some ports: routers, and the tunnels of nodes.
 fn port_ways(policy: &Policy, inbound: &Inbound, around: &Surroundings) -> [Set; 2] {
     let nodes: BTreeSet<IpAddr> = policy.node_addresses().collect();
     let routers = policy
@@ -154,13 +132,19 @@ fn port_ways(policy: &Policy, inbound: &Inbound, around: &Surroundings) -> [Set;
                 .map(|port| (router, Protocol::Tcp, *port)),
         );
     }
-    if let Some(tunnel) = inbound.required_tunnel() {
-        allowed.extend(nodes.iter().map(|node| (*node, Protocol::Udp, tunnel.port)));
+    let tunnel = inbound.tunnel.as_ref();
+    for port in policy.vxlan_ports().chain(tunnel.map(|it| it.port)) {
+        allowed.extend(nodes.iter().map(|node| (*node, Protocol::Udp, port)));
     }
     let own: Vec<IpAddr> = policy.own_addresses().collect();
     let mut ways = [Vec::new(), Vec::new()];
     for (peer, protocol, port) in allowed.into_iter().filter(|it| !own.contains(&it.0)) {
-        for device in around.routes.ways_to(peer) {
+        let carrier = tunnel.filter(|it| protocol == Protocol::Udp && port != it.port);
+        let direct = around
+            .routes
+            .ways_to(peer)
+            .filter(|_| carrier.is_none_or(|it| !it.required));
+        for device in direct.chain(carrier.and_then(|it| around.indices.get(&it.device).copied())) {
             for own in own.iter().filter(|own| own.is_ipv4() == peer.is_ipv4()) {
                 let way = vec![
                     datum(peer),

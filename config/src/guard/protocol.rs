@@ -3,11 +3,13 @@
 use std::fmt;
 use std::str::FromStr;
 
-use config::guard::Protocol;
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::Protocol;
 
 /// An IANA protocol number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+#[serde(try_from = "String")]
 pub struct IpProtocol(pub u8);
 
 const NAMES: [(u8, &str); 10] = [
@@ -60,6 +62,14 @@ impl FromStr for IpProtocol {
             let names = NAMES.map(|(_, name)| name).join(", ");
             format!("expected a number from 0 to 255, or one of {names}")
         })
+    }
+}
+
+impl TryFrom<String> for IpProtocol {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
     }
 }
 
