@@ -161,6 +161,10 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations: {summary: "The node guard of {{ $labels.instance }} is degraded. Run `nodeguard status`."}
+      - alert: NodeGuardConntrackFilling
+        expr: nodeguard_conntrack_entries / nodeguard_conntrack_entries_limit >= 0.8 and nodeguard_conntrack_entries_limit > 0
+        labels: {severity: critical}
+        annotations: {summary: "The connection tracking table of {{ $labels.instance }} is almost full. A full table drops new connections. Run `nodeguard status`."}
       - alert: NodeGuardRolledBack
         expr: nodeguard_inbound_confirmation{state="rolled-back"} == 1
         labels: {severity: warning}

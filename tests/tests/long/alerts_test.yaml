@@ -58,12 +58,17 @@ tests:
       - {series: 'nodeguard_inbound_mode{instance="recent", mode="audit"}', values: "0x700 1x800"}
       - {series: 'nodeguard_inbound_mode{instance="enforcing", mode="audit"}', values: "1x1490 0x10"}
       - {series: 'nodeguard_inbound_confirmation{instance="locked-out", state="rolled-back"}', values: "1x1500"}
+      - {series: 'nodeguard_conntrack_entries{instance="filling"}', values: "80x1500"}
+      - {series: 'nodeguard_conntrack_entries_limit{instance="filling"}', values: "100x1500"}
+      - {series: 'nodeguard_conntrack_entries{instance="busy"}', values: "79x1500"}
+      - {series: 'nodeguard_conntrack_entries_limit{instance="busy"}', values: "100x1500"}
       - {series: 'nodeguard_health{instance="open", health="open"}', values: "1x1500"}
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 25h
         exp_samples:
           - {labels: '{alertname="NodeGuardDown", instance="guard"}', value: 1}
+          - {labels: '{alertname="NodeGuardConntrackFilling", instance="filling"}', value: 1}
           - {labels: '{alertname="RegistrarDown", instance="registrar"}', value: 1}
           - {labels: '{alertname="NodeGuardAuditing", instance="rebooted"}', value: 1}
           - {labels: '{alertname="NodeGuardRolledBack", instance="locked-out"}', value: 1}
