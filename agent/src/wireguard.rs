@@ -3,6 +3,7 @@
 //! Nodes keep their addresses, and a routing rule sends their traffic through the device. It follows its files, and repairs what
 //! others remove: systemd-networkd deletes foreign rules whenever it restarts. The kernel's tunnels outlive it.
 
+mod arp;
 mod device;
 mod kernel;
 mod routing;
@@ -37,12 +38,22 @@ pub(crate) fn run() -> Result<()> {
     let device = open()?;
     let (mut is_new, mut reported) = (true, None);
     let mut is_bypassed = false;
+    let (mut uplinks, mut stage) = (Vec::new(), files.settings.stage);
     loop {
         let handshakes = device.handshakes().context("read the WireGuard device")?;
         // First, so that the device is up when it gets its peers and greets them at once.
         if monitor.has_changes() || is_new {
-            routing::apply(&files.settings)?;
+            uplinks = routing::apply(&files.settings)?;
             is_bypassed = routing::is_bypassed(&files.settings);
+        }
+        // The kernel does not announce changes of this setting.
+        for uplink in &uplinks {
+            arp::replace_filter(Path::new(arp::SETTINGS), uplink)
+                .with_context(|| format!("set arp_filter of {uplink}"))?;
+        }
+        if stage != files.settings.stage {
+            stage = files.settings.stage;
+            routing::forget_neighbours(&files.settings);
         }
         let configuration =
             Configuration::new(&private_key, &files.settings, &files.keys, &handshakes);

@@ -50,8 +50,8 @@ pub(super) fn block_plain_traffic(settings: &Settings) -> Result<()> {
     add_rule()
 }
 
-/// Changes only what differs, because every change wakes the [`Monitor`].
-pub(super) fn apply(settings: &Settings) -> Result<()> {
+/// Changes only what differs, because every change wakes the [`Monitor`]. Returns the names of the uplinks.
+pub(super) fn apply(settings: &Settings) -> Result<Vec<String>> {
     let links: Vec<Link> =
         serde_json::from_str(&ip("-json address")?).context("list the devices")?;
     let (own, others): (Vec<_>, Vec<_>) = links.iter().partition(|it| it.ifname == DEVICE);
@@ -75,7 +75,17 @@ pub(super) fn apply(settings: &Settings) -> Result<()> {
     for change in route_changes(settings, &routes) {
         ip(&format!("route {change} table {TABLE}"))?;
     }
-    add_rule()
+    add_rule()?;
+    Ok(uplinks.iter().map(|it| it.ifname.clone()).collect())
+}
+
+/// Makes the host resolve its peers again, so that a stage that breaks ARP fails while it is being verified.
+pub(super) fn forget_neighbours(settings: &Settings) {
+    for address in routed(settings) {
+        if let Err(error) = ip(&format!("neighbour flush to {address}")) {
+            tracing::warn!(%error, %address, "cannot flush a neighbour entry");
+        }
+    }
 }
 
 /// `ip rule add` puts a rule without a priority before all others. Moving ahead of it could break its owner.
