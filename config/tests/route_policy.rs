@@ -17,6 +17,7 @@ fn every_option(number: u8) -> Value {
     json!({
         "allow": ["192.0.2.0/24", address], "deny": [address],
         "client_requests_per_second": number, "client_connections": number, "client_ipv6_prefix": 32 + number,
+        "client_request_burst": number,
         "hsts": time, "request_headers": rules, "response_headers": rules, "max_body_size": format!("{number}KiB"),
         "response_head_timeout": time, "response_idle_timeout": time,
         "body_idle_timeout": time, "upgraded_idle_timeout": time,
@@ -155,4 +156,13 @@ fn invalid_cdns_and_error_pages_are_rejected() {
         let error = RouterConfig::parse(&text, Path::new("router.yaml")).unwrap_err();
         assert!(error.to_string().contains(says), "{error}");
     }
+}
+
+#[test]
+fn a_burst_needs_a_rate() {
+    let error = RoutePolicy::from_json(&json!({"client_request_burst": 9})).unwrap_err();
+    assert!(
+        error.to_string().contains("without a request rate"),
+        "{error}"
+    );
 }

@@ -107,6 +107,13 @@ impl Mapping for RoutePolicy {
             let help = "set `client_requests_per_second` or `client_connections`";
             f.refuse("client_ipv6_prefix", reason.help(help));
         }
+        if options.client_request_burst.is_some() && options.client_requests_per_second.is_none() {
+            let reason = InvalidValue::new("has no effect without a request rate");
+            f.refuse(
+                "client_request_burst",
+                reason.help("set `client_requests_per_second`"),
+            );
+        }
         Some(options.into())
     }
 }

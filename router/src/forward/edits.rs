@@ -40,7 +40,7 @@ impl Edits {
 
     /// Changes the HTTP/1 message that the router has written into `out` from `start` on.
     pub(crate) fn apply_to_head(&self, message: Message, out: &mut BytesMut, start: usize) {
-        let changes = self.of(message);
+        let mut changes = self.of(message);
         if changes.removed().next().is_none() {
             return;
         }
@@ -55,6 +55,8 @@ impl Edits {
             let name = line.split(|it| *it == b':').next().unwrap_or_default();
             if !changes.removes(name) {
                 out.extend_from_slice(line);
+            } else if name.eq_ignore_ascii_case(HSTS.as_bytes()) {
+                changes.keep_hsts_directives(&line[name.len() + 1..]);
             }
         }
         for (name, value) in changes.added() {
@@ -65,7 +67,10 @@ impl Edits {
 
     /// Changes the fields of an HTTP/2 message.
     pub(crate) fn apply_to_map(&self, message: Message, map: &mut HeaderMap) {
-        let changes = self.of(message);
+        let mut changes = self.of(message);
+        for value in map.get_all(HSTS) {
+            changes.keep_hsts_directives(value.as_bytes());
+        }
         let removed = map.keys().filter(|it| changes.removes(it.as_ref()));
         for name in removed.cloned().collect::<Vec<_>>() {
             map.remove(name);
@@ -88,7 +93,7 @@ impl Edits {
                 Message::Response | Message::Switch => self.policy.response_headers.as_ref(),
                 Message::Error => None,
             },
-            // Never `includeSubDomains`: names below the host may belong to other tenants.
+            // The router adds no `includeSubDomains`: names below the host may belong to other tenants.
             hsts: hsts.map(|it| format!("max-age={}", it.as_secs())),
         }
     }
@@ -102,6 +107,27 @@ struct Changes<'a> {
 }
 
 impl Changes<'_> {
+    /// Carries over the directives of the endpoint's own header, unless a rule removes that header.
+    fn keep_hsts_directives(&mut self, value: &[u8]) {
+        let Some(hsts) = &mut self.hsts else {
+            return;
+        };
+        if self
+            .rules
+            .is_some_and(|rules| rules.removed().any(|it| it == HSTS))
+        {
+            return;
+        }
+        for directive in ["includeSubDomains", "preload"] {
+            let mut sent = value.split(|it| *it == b';').map(<[u8]>::trim_ascii);
+            if sent.any(|it| it.eq_ignore_ascii_case(directive.as_bytes()))
+                && !hsts.contains(directive)
+            {
+                hsts.extend(["; ", directive]);
+            }
+        }
+    }
+
     fn added(&self) -> impl Iterator<Item = (&str, &str)> {
         let ids = self.ids.into_iter().flat_map(Ids::added);
         let rules = self.rules.into_iter().flat_map(HeaderRules::added);
@@ -132,6 +158,32 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn hsts_keeps_the_directives_of_the_endpoint() {
+        for (sent, removed, expected) in [
+            ("max-age=5", "server", "max-age=60"),
+            (
+                "PRELOAD;max-age=5; includesubdomains",
+                "server",
+                "max-age=60; includeSubDomains; preload",
+            ),
+            ("max-age=5; includeSubDomains", HSTS, "max-age=60"),
+        ] {
+            let options = json!({"hsts": "1m", "response_headers": {"remove": [removed]}});
+            let edits = Edits {
+                ids: None,
+                policy: RoutePolicy::from_json(&options).unwrap(),
+            };
+            let text = |value| format!("HTTP/1.1 200 OK\r\n{HSTS}: {value}\r\n\r\n");
+            let (mut head, mut map) = (BytesMut::from(&*text(sent)), HeaderMap::new());
+            map.field(HSTS.as_bytes(), sent.as_bytes());
+            edits.apply_to_head(Message::Response, &mut head, 0);
+            edits.apply_to_map(Message::Response, &mut map);
+            assert_eq!(head, text(expected));
+            assert_eq!(map[HSTS], expected);
+        }
+    }
 
     proptest! {
         #[test]

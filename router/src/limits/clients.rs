@@ -11,7 +11,11 @@ use config::net::IpRange;
 use config::route::{HostMatch, RouteOptions};
 use hashbrown::HashMap;
 
-use super::usage::Rate;
+const SECOND: u64 = 1_000_000_000;
+/// A browser requests all parts of a page at once, so the default burst is this many seconds of the rate.
+const BURST_SECONDS: u64 = 20;
+/// Requests that suffice for a large page.
+const PAGE_REQUESTS: u64 = 500;
 
 /// Clients of one tenant whose request rate is remembered.
 const MAX_CLIENTS: usize = 8192;
@@ -49,7 +53,8 @@ struct Table {
 struct Shard {
     /// Never evicted: it has at most one entry per request in flight.
     open: HashMap<u64, u64>,
-    rates: HashMap<u64, Rate>,
+    /// Each client's token bucket, as the time at which it is full again.
+    rates: HashMap<u64, u64>,
     /// The size at which `rates` is pruned next.
     prune_at: usize,
 }
@@ -81,12 +86,14 @@ impl Clients {
         if connections.is_some_and(|limit| shard.open.get(&key).is_some_and(|it| *it >= limit)) {
             return Err(ClientLimit::Connections);
         }
-        if let Some(rate) = rate
-            && !shard
-                .rate(key, now)
-                .take(u32::try_from(rate).unwrap_or(u32::MAX), now)
-        {
-            return Err(ClientLimit::Rate);
+        if let Some(rate) = rate {
+            let burst = options.client_request_burst.unwrap_or(default_burst(rate));
+            let (full_at, interval) = (shard.rate(key, now), SECOND / rate);
+            let next = now.max(*full_at) + interval;
+            if next > now + burst * interval {
+                return Err(ClientLimit::Rate);
+            }
+            *full_at = next;
         }
         Ok(connections.map(|_| {
             *shard.open.entry(key).or_default() += 1;
@@ -98,6 +105,10 @@ impl Clients {
     }
 }
 
+fn default_burst(rate: u64) -> u64 {
+    (rate * BURST_SECONDS).min(PAGE_REQUESTS).max(rate)
+}
+
 impl Table {
     fn shard(&self, key: u64) -> MutexGuard<'_, Shard> {
         let shard = &self.shards[key as usize % SHARDS];
@@ -106,7 +117,7 @@ impl Table {
 }
 
 impl Shard {
-    fn rate(&mut self, key: u64, now: u64) -> &Rate {
+    fn rate(&mut self, key: u64, now: u64) -> &mut u64 {
         if self.rates.len() >= self.prune_at && !self.rates.contains_key(&key) {
             self.prune(now);
         }
@@ -116,16 +127,15 @@ impl Shard {
     /// Drops the buckets that have refilled. If that frees too little, the fuller half goes too: a flood of new
     /// addresses then neither locks out new clients nor resets the busiest ones.
     fn prune(&mut self, now: u64) {
-        self.rates.retain(|_, rate| rate.full_at() > now);
+        self.rates.retain(|_, full_at| *full_at > now);
         if self.rates.len() > SHARD_CLIENTS * 3 / 4 {
             let mut order: Vec<_> = self
                 .rates
                 .iter()
-                .map(|(key, rate)| (rate.full_at(), *key))
+                .map(|(key, full_at)| (*full_at, *key))
                 .collect();
             let median = *order.select_nth_unstable(self.rates.len() / 2).1;
-            self.rates
-                .retain(|key, rate| (rate.full_at(), *key) > median);
+            self.rates.retain(|key, full_at| (*full_at, *key) > median);
         }
         self.prune_at = (2 * self.rates.len()).clamp(SMALL, SHARD_CLIENTS);
         self.rates.shrink_to(self.prune_at);
@@ -156,6 +166,7 @@ mod tests {
     const fn limits(rate: Option<u64>, connections: Option<u64>) -> RouteOptions {
         let mut options = RouteOptions::NONE;
         options.client_requests_per_second = rate;
+        options.client_request_burst = rate;
         options.client_connections = connections;
         options
     }
@@ -200,6 +211,28 @@ mod tests {
         );
         assert!(!admits(0, 2));
         assert!(admits(0, 500_000_000));
+    }
+
+    #[test]
+    fn a_burst_passes_at_once_and_refills_at_the_rate() {
+        for (rate, burst, expected) in [
+            (1, None, 20),
+            (50, None, 500),
+            (800, None, 800),
+            (50, Some(60), 60),
+        ] {
+            let (clients, route, mut options) =
+                (Clients::default(), route(), limits(Some(rate), None));
+            options.client_request_burst = burst;
+            let admitted = |now| {
+                let admits = |_: &u32| clients.admit(&route, &options, address(1), now).is_ok();
+                (0..1000).filter(admits).count() as u64
+            };
+            assert_eq!(
+                [0, SECOND, 99 * SECOND].map(admitted),
+                [expected, rate, expected]
+            );
+        }
     }
 
     #[test]

@@ -197,7 +197,10 @@ fn only_a_trusted_cdn_can_name_the_client() {
 
 #[test]
 fn each_client_has_one_rate_over_all_workers() {
-    let site = Site::start(CDN, "client_requests_per_second: 1");
+    let site = Site::start(
+        CDN,
+        "client_requests_per_second: 1, client_request_burst: 1",
+    );
     for (network, path) in PATHS.into_iter().enumerate() {
         let (started, mut served, mut limited) = (Instant::now(), 0_u64, 0_u64);
         wait::until_true("eight rejections", || {

@@ -75,8 +75,12 @@ options! {
     deny: AddressList {
         read: Addresses, write: AddressList::written, merge: AddressList::union, passthrough: true
     }
-    /// Requests per second from one client address, with a burst of the same size. Over the limit: 429.
+    /// Requests per second from one client address, after a burst. Over the limit: 429.
     client_requests_per_second: u64 {
+        read: limit(), write: identity, merge: lowest, passthrough: true
+    }
+    /// Requests that one client address may send at once. Default: 20 times the rate, up to 500, and at least the rate.
+    client_request_burst: u64 {
         read: limit(), write: identity, merge: lowest, passthrough: true
     }
     /// Requests in flight, WebSockets and passthrough connections from one client address. Over the limit: 429.

@@ -19,6 +19,9 @@ pub(super) struct PolicyArgs {
     /// Limit the requests per second from one client address
     #[arg(long, value_name = "COUNT")]
     client_requests_per_second: Option<u64>,
+    /// Requests that one client address may send at once [default: 20 times the rate, up to 500]
+    #[arg(long, value_name = "COUNT")]
+    client_request_burst: Option<u64>,
     /// Limit the requests in flight and passthrough connections from one client address
     #[arg(long, value_name = "COUNT")]
     client_connections: Option<u64>,
