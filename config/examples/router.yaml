@@ -55,6 +55,7 @@ timeouts:
   slow_start: 10s
   drain_delay: 0          # with a virtual IP or health-checked DNS: 5s, or as long as failover takes
   drain: 30s
+  upgrade_drain: 24h
 
 limits:
   head_bytes: 32KiB

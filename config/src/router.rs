@@ -197,6 +197,8 @@ pub struct Timeouts {
     pub drain_delay: Duration,
     /// How long a drain may take. 30 s.
     pub drain: Duration,
+    /// How long the old process keeps busy connections after a binary upgrade. `drain` if that is set, or else 24 h.
+    pub upgrade_drain: Duration,
 }
 
 /// `limits:`, how large things may be.

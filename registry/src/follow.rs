@@ -132,7 +132,7 @@ impl<P: Publish> Follower<P> {
         let (keeper, registry) = (self.keeper.clone(), Arc::clone(&self.registry));
         let keeping = async {
             if let Some(keeper) = keeper {
-                keeper.run(&registry).await;
+                registry.until_replaced(keeper.run(&registry)).await;
             }
         };
         tokio::join!(keeping, self.follow());

@@ -30,6 +30,7 @@ pub struct RouteRegistry {
     /// When the store was in reach last; for one that never was, when this began.
     lost_at: Mutex<Instant>,
     listed: AtomicBool,
+    replaced: watch::Sender<bool>,
     knows_routes: watch::Sender<bool>,
 }
 
@@ -46,6 +47,7 @@ impl RouteRegistry {
             reachable: watch::channel(false).0,
             lost_at: Mutex::new(Instant::now()),
             listed: AtomicBool::new(false),
+            replaced: watch::channel(false).0,
             knows_routes: watch::channel(false).0,
         }
     }
@@ -113,6 +115,20 @@ impl RouteRegistry {
             }
         };
         tokio::time::timeout(patience, both).await.unwrap_or(false)
+    }
+
+    /// Leaves the state directory to the process that has replaced this one.
+    pub fn set_replaced(&self) {
+        self.replaced.send_replace(true);
+    }
+
+    /// Runs a task that writes to the state directory, until [`RouteRegistry::set_replaced`] is called.
+    pub async fn until_replaced(&self, task: impl Future<Output = ()>) {
+        let mut replaced = self.replaced.subscribe();
+        tokio::select! {
+            () = task => {}
+            _ = replaced.wait_for(|it| *it) => {}
+        }
     }
 
     /// The view has changed, or caught up.

@@ -45,9 +45,10 @@ use admin_page::AdminPage;
 use ending::Ending;
 use listeners::Listeners;
 use registry_api::RegistryApi;
-use upgrade::{Predecessor, Upgrader};
+use upgrade::{Predecessor, StartFiles, Upgrader};
 pub use upgrade::{
-    RequestError, UpgradeStage, Upgraded, launch_successor, request_renewal, request_upgrade,
+    RequestError, UpgradeStage, Upgraded, launch_successor, request_reload_or_upgrade,
+    request_renewal, request_upgrade,
 };
 
 /// Serves until told to stop. False if the configuration is refused, which it tells, or if the router ended because it
@@ -110,6 +111,7 @@ fn serve(
     for warning in skipped {
         tracing::warn!("{warning}");
     }
+    let start_files = StartFiles::of(config);
     let access_log = logs.access_output();
     if let Some(file) = &config.access_log_file {
         let opened = access_log.write_to(file);
@@ -186,11 +188,17 @@ fn serve(
         ends,
         failed: Arc::clone(&failed),
         replaced: Arc::default(),
+        routes: admin.routes.clone(),
         renewals: acme.as_ref().map(acme::Orders::renewals),
         upgrader: Upgrader {
             control: Arc::clone(&control),
             listeners,
             registry: api.clone(),
+            start_files,
+            draining: predecessor
+                .as_ref()
+                .map(|it| it.draining.clone())
+                .unwrap_or_default(),
         },
         predecessor,
         metrics,
@@ -264,10 +272,10 @@ fn control_thread(
         }
         drop(tokio::spawn(drop_superseded(Arc::clone(&control))));
         drop(tokio::spawn(look_for_uncovered(Arc::clone(&control))));
-        drop(tokio::spawn(refresh_names(
+        active.spawn(refresh_names(
             Arc::clone(&control),
             Arc::clone(&admin.metrics),
-        )));
+        ));
         drop(tokio::spawn(checking));
         if let Some(readiness) = readiness {
             let (admin, listeners) = (admin.clone(), Arc::clone(&ending.upgrader.listeners));

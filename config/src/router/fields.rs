@@ -441,11 +441,17 @@ impl Mapping for Timeouts {
                 .or_zero(),
             json!(0),
         );
-        let drain = f.defaulted(
+        let drain = f.inherited(
             "drain",
             "Timeout for draining connections during a graceful shutdown.",
             duration().usually(SECOND, DAY),
-            json!("30s"),
+            &json!("30s"),
+        );
+        let upgrade_drain = f.optional(
+            "upgrade_drain",
+            "How long the old process keeps serving WebSockets, streams and downloads after a \
+             binary upgrade. Default: `drain` if that is set, otherwise 24h.",
+            duration().usually(SECOND, 7 * DAY),
         );
 
         if upstream_idle.is_some_and(|idle| idle >= INGRESS_CLOSES_AFTER) {
@@ -469,7 +475,8 @@ impl Mapping for Timeouts {
             endpoint_rest: ejection?.unwrap_or(endpoint_rest?),
             slow_start: slow_start?,
             drain_delay: drain_delay?,
-            drain: drain?,
+            drain: drain?.unwrap_or(30 * SECOND),
+            upgrade_drain: upgrade_drain?.or(drain?).unwrap_or(DAY),
         })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -63,11 +64,18 @@ pub(super) async fn run(context: Arc<Context>, server: Server) {
         planned: None,
         until: 0,
     };
-    tokio::join!(
-        follow(&context, server, &sender),
-        manager.run(),
-        maintain(&context)
-    );
+    let until_replaced = async {
+        manager.run().await;
+        // A router that is stopping still answers challenges. A replaced one must leave the cache to its successor.
+        if context.control.is_draining() {
+            pending::<()>().await;
+        }
+    };
+    tokio::select! {
+        () = until_replaced => pending().await,
+        never = follow(&context, server, &sender) => match never {},
+        never = maintain(&context) => match never {},
+    }
 }
 
 impl Manager {

@@ -4,7 +4,7 @@ use clap::Args;
 use daemon::output;
 
 use super::OK;
-use crate::start::{RequestError, Upgraded, request_upgrade};
+use crate::start::{RequestError, Upgraded, request_reload_or_upgrade, request_upgrade};
 
 /// No running router supports an upgrade. The Debian package then restarts the service.
 const NOT_FOUND: u8 = 3;
@@ -14,11 +14,23 @@ pub(super) struct UpgradeArgs {
     /// The router's process ID; required only if several routers are running
     #[arg(long)]
     pid: Option<u32>,
+    /// Only reload if the binary is unchanged and no changed setting needs a new process
+    #[arg(long)]
+    if_needed: bool,
 }
 
 pub(super) fn upgrade(args: &UpgradeArgs) -> anyhow::Result<u8> {
-    match request_upgrade(args.pid) {
-        Ok(Upgraded { pid, version }) => {
+    let result = if args.if_needed {
+        request_reload_or_upgrade(args.pid)
+    } else {
+        request_upgrade(args.pid).map(Some)
+    };
+    match result {
+        Ok(None) => {
+            output::print("reloaded: no upgrade is needed\n")?;
+            Ok(OK)
+        }
+        Ok(Some(Upgraded { pid, version })) => {
             output::print(&format!(
                 "upgraded: process {pid} runs version {version}; the old process is draining\n"
             ))?;

@@ -3,16 +3,18 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use config::router::Timeouts;
 use daemon::notify::{READY, STOPPING, notify};
 use nix::sys::signal::{Signal::SIGTERM, kill};
 use nix::unistd::Pid;
+use registry::shared::RouteRegistry;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::upgrade::{Predecessor, Requests, Upgraded, Upgrader};
+use super::upgrade::{Predecessor, Requests, Upgraded, Upgrader, try_reload};
 use super::vital::Ends;
 use super::watchdog::{Heartbeat, report_liveness};
 use super::workers::Drain;
@@ -31,6 +33,7 @@ pub(super) struct Ending {
     pub(super) failed: Arc<AtomicBool>,
     /// Whether a new process has taken its place.
     pub(super) replaced: Arc<AtomicBool>,
+    pub(super) routes: Option<Arc<RouteRegistry>>,
     pub(super) renewals: Option<Renewals>,
     pub(super) upgrader: Upgrader,
     pub(super) predecessor: Option<Arc<Predecessor>>,
@@ -67,9 +70,12 @@ impl Ending {
         active.spawn(report_liveness(self.heartbeats.clone()));
         let replaced = self.serve(&mut signals, requests, active).await;
         if replaced {
+            // Counted from the upgrade: systemd restarts a crashed successor only after this process has exited.
+            let deadline = Instant::now() + self.timeouts().drain;
             signals.next().await;
-            self.workers
-                .send_modify(|drain| *drain = drain.map(|it| Drain::until(it.deadline)));
+            self.workers.send_modify(|drain| {
+                *drain = drain.map(|it| Drain::until(it.deadline.min(deadline)))
+            });
             signals.next().await;
         } else {
             tokio::select! {
@@ -98,13 +104,20 @@ impl Ending {
                     return false;
                 }
             };
+            if request.prefers_reload && self.reload().await {
+                request.reply(&Ok(None::<Upgraded>)).await;
+                continue;
+            }
             let (result, stopping) = self.upgrade(signals).await;
             if let Ok(upgraded) = &result {
                 // Before the reply, so that the next `router upgrade` finds only the new process.
                 drop(requests);
                 self.replaced.store(true, Relaxed);
                 active.shutdown().await;
-                self.drain(Drain::after_upgrade);
+                if let Some(routes) = &self.routes {
+                    routes.set_replaced();
+                }
+                self.drain(Drain::after_upgrade(&self.timeouts()));
                 if stopping {
                     let _ = kill(Pid::from_raw(upgraded.pid.cast_signed()), SIGTERM);
                 }
@@ -116,6 +129,22 @@ impl Ending {
                 return false;
             }
         }
+    }
+
+    /// Whether a reload has applied every change.
+    async fn reload(&self) -> bool {
+        let Upgrader {
+            control,
+            start_files,
+            ..
+        } = self.upgrader.clone();
+        let reloading = tokio::task::spawn_blocking(move || try_reload(&control, &start_files));
+        let reloaded = reloading.await.unwrap_or(false);
+        if reloaded {
+            self.metrics.upgrade_failed.set(0);
+            notify("STATUS=");
+        }
+        reloaded
     }
 
     /// One attempt, and whether a signal to stop came during it.
@@ -152,7 +181,7 @@ impl Ending {
     /// Reports that the router is not ready, and drains after the delay. Never returns.
     async fn stop(&self) {
         let control = &self.upgrader.control;
-        let delay = control.published().load().settings.timeouts.drain_delay;
+        let delay = self.timeouts().drain_delay;
         notify(STOPPING);
         control.begin_drain();
         if !delay.is_zero() {
@@ -162,22 +191,19 @@ impl Ending {
             );
             tokio::time::sleep(delay).await;
         }
-        self.drain(|timeout| Drain::until(Instant::now() + timeout));
+        self.drain(Drain::until(Instant::now() + self.timeouts().drain));
         std::future::pending().await
     }
 
-    /// `schedule` gets `timeouts.drain`.
-    fn drain(&self, schedule: impl FnOnce(Duration) -> Drain) {
-        let timeout = self
-            .upgrader
-            .control
-            .published()
-            .load()
-            .settings
-            .timeouts
-            .drain;
-        tracing::info!(deadline_s = timeout.as_secs_f64(), "draining");
-        self.order(schedule(timeout));
+    fn timeouts(&self) -> Timeouts {
+        let snapshot = self.upgrader.control.published().load();
+        snapshot.settings.timeouts.clone()
+    }
+
+    fn drain(&self, drain: Drain) {
+        let timeout = drain.deadline.saturating_duration_since(Instant::now());
+        tracing::info!(deadline_s = timeout.as_secs_f64().ceil(), "draining");
+        self.order(drain);
     }
 
     /// Closes all connections.
@@ -189,7 +215,8 @@ impl Ending {
         self.upgrader.listeners.close();
         self.workers.send_replace(Some(drain));
         if let Some(registry) = &self.upgrader.registry {
-            registry.drain(drain.deadline.saturating_duration_since(Instant::now()));
+            let left = drain.deadline.saturating_duration_since(Instant::now());
+            registry.drain(left.min(self.timeouts().drain));
         }
     }
 }

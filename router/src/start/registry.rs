@@ -218,7 +218,7 @@ async fn run(
         upkeep,
         beside,
         sweep(&registry),
-        registry.client_cas.keep_saved(&config.state),
+        registry.until_replaced(registry.client_cas.keep_saved(&config.state)),
         client_ca::keep_stored(&registry),
         follower.run()
     );

@@ -19,7 +19,9 @@
 //! store again and keeps serving. `requests` is how an operator starts an upgrade.
 
 mod channel;
+mod draining;
 mod predecessor;
+mod reload;
 mod requests;
 mod successor;
 mod usage;
@@ -28,8 +30,11 @@ use std::collections::{BTreeSet, HashSet};
 use std::path::Path;
 
 pub(super) use predecessor::Upgrader;
+pub(super) use reload::{StartFiles, try_reload};
 pub(super) use requests::Requests;
-pub use requests::{RequestError, Upgraded, request_renewal, request_upgrade};
+pub use requests::{
+    RequestError, Upgraded, request_reload_or_upgrade, request_renewal, request_upgrade,
+};
 pub use successor::launch_successor;
 pub(super) use successor::{Predecessor, wait_for_routes};
 

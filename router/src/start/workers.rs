@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use config::router::RouterConfig;
+use config::router::{RouterConfig, Timeouts};
 use thiserror::Error;
 use tokio::net::TcpListener;
 use tokio::runtime::LocalRuntime;
@@ -60,12 +60,12 @@ impl Drain {
     /// A new process has the listeners. Closing an idle connection races with the client's next request, so clients get
     /// time to send one; its response tells them to reconnect. The minimum lets health checks that were just accepted
     /// finish, and systemd learn of the new main process before this one exits.
-    pub(super) fn after_upgrade(timeout: Duration) -> Self {
+    pub(super) fn after_upgrade(timeouts: &Timeouts) -> Self {
         let now = Instant::now();
         Self {
-            idle: now + timeout / 2,
+            idle: now + timeouts.drain / 2,
             earliest: now + Duration::from_secs(1),
-            deadline: now + timeout,
+            deadline: now + timeouts.upgrade_drain,
         }
     }
 }

@@ -177,6 +177,68 @@ fn the_old_process_serves_idle_connections_and_exits_at_the_drain_deadline() {
     assert!(edge.connect(HOST).is_err());
 }
 
+#[test]
+fn websockets_outlast_the_drain_timeout_in_the_eight_newest_old_processes() {
+    let (mut edge, _backend, _echo) = edge("upgrade-long");
+    edge.more = "timeouts: {drain: 1s, upgrade_drain: 1h}\n".into();
+    let mut router = Upgradable::start(&edge).unwrap();
+    let mut old = Vec::new();
+    for _ in 0..9 {
+        old.push((router.pid(), open_websocket(&edge)));
+        router.upgrade().unwrap();
+    }
+    wait::until_true("the oldest to exit", || !is_running(old[0].0)).unwrap();
+    // One that has exited makes room.
+    let (newest, websocket) = old.pop().unwrap();
+    websocket.close().unwrap();
+    wait::until_true("the newest to exit", || !is_running(newest)).unwrap();
+    let idle = router.pid();
+    router.upgrade().unwrap();
+    wait::until_true("the idle one to exit", || !is_running(idle)).unwrap();
+    for (_, websocket) in &mut old[1..] {
+        websocket.echo("open").unwrap();
+    }
+}
+
+#[test]
+fn if_needed_upgrades_only_for_what_a_reload_cannot_apply() {
+    let upgrade = || tool(&["upgrade", "--if-needed"]).unwrap().run().unwrap();
+    let (mut edge, _backend, _echo) = edge("upgrade-if-needed");
+    let mut router = Upgradable::start(&edge).unwrap();
+    let mut websocket = open_websocket(&edge);
+    install_script(router.binary(), "#!/bin/sh\nexit 7\n");
+    assert!(upgrade().stderr.contains("exit status: 7"));
+    router.install().unwrap();
+    folder::write(&edge.configuration(), edge.settings() + "unknown: 1\n").unwrap();
+    assert!(upgrade().stderr.contains("unknown"));
+
+    edge.more = "limits: {max_body_size: 1KiB}\n".into();
+    edge.write_settings().unwrap();
+    assert!(upgrade().stdout.starts_with("reloaded"));
+    let large = format!("POST / HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 2000\r\n\r\n");
+    assert_eq!(
+        edge.connect(HOST).unwrap().exchange(large).unwrap().status,
+        413
+    );
+    assert_eq!(
+        router
+            .first
+            .metric("router_binary_upgrade_failed ")
+            .unwrap(),
+        0
+    );
+
+    edge.workers += 1;
+    edge.write_settings().unwrap();
+    assert!(upgrade().stdout.starts_with("upgraded"));
+    router.adopt().unwrap();
+    router
+        .first
+        .wait_for_log(&["draining", "\"deadline_s\":86"])
+        .unwrap();
+    websocket.echo("open").unwrap();
+}
+
 fn install_script(binary: &Path, script: &str) {
     let _ = std::fs::remove_file(binary);
     std::fs::write(binary, script).unwrap();

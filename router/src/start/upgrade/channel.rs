@@ -16,6 +16,8 @@ use rustix::net::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::draining::Draining;
+
 /// Longest message, in bytes.
 const MAX_LINE: usize = 16 << 20;
 /// How long the peer may leave a write blocked.
@@ -36,6 +38,8 @@ pub(super) enum Message {
     Offer {
         /// The route files and certificate chains that the old process serves.
         served: BTreeSet<String>,
+        #[serde(default)]
+        draining: Draining,
     },
     Prepared,
     Released {

@@ -16,6 +16,8 @@ use nix::unistd::Pid;
 use super::super::listeners::Listeners;
 use super::super::registry_api::RegistryApi;
 use super::channel::{Channel, Message};
+use super::draining::Draining;
+use super::reload::StartFiles;
 use super::usage::Outgoing;
 use super::{Upgraded, command, served_files};
 use crate::control::Control;
@@ -33,6 +35,8 @@ pub(in crate::start) struct Upgrader {
     pub(in crate::start) control: Arc<Control>,
     pub(in crate::start) listeners: Arc<Listeners>,
     pub(in crate::start) registry: Option<Arc<RegistryApi>>,
+    pub(in crate::start) start_files: StartFiles,
+    pub(in crate::start) draining: Draining,
 }
 
 /// One attempt.
@@ -69,8 +73,10 @@ impl Upgrader {
 
     fn hand_over(&self, attempt: &mut Attempt<'_>) -> anyhow::Result<Upgraded> {
         let (pid, version) = attempt.greet()?;
+        let (draining, surplus) = self.draining.with_this_process();
         let offer = Message::Offer {
             served: served_files(&self.control),
+            draining,
         };
         let channel = &mut attempt.channel;
         channel
@@ -90,6 +96,7 @@ impl Upgrader {
         // It is the main process now, whether or not it reads this.
         let _ = attempt.channel.send(&Message::Done);
         outgoing.report(&attempt.channel);
+        surplus.stop();
         Ok(Upgraded { pid, version })
     }
 }

@@ -22,6 +22,7 @@ use crate::acme::Renewals;
 
 const PREFIX: &str = "gatehouse-router/";
 const REQUEST: &[u8; 8] = b"upgrade\n";
+const RELOAD_OR_UPGRADE: &[u8] = b"reload-or-upgrade\n";
 /// Followed by a name and a newline.
 const RENEW: &str = "renew ";
 /// Longest request, in bytes.
@@ -72,6 +73,22 @@ pub enum RequestError {
 /// See [`RequestError`].
 pub fn request_upgrade(pid: Option<u32>) -> Result<Upgraded, RequestError> {
     send(pid, REQUEST)?.map_err(RequestError::Failed)
+}
+
+/// As [`request_upgrade`], unless a reload applies every change; then the result is `None`.
+///
+/// # Errors
+/// See [`RequestError`].
+pub fn request_reload_or_upgrade(pid: Option<u32>) -> Result<Option<Upgraded>, RequestError> {
+    match send(pid, RELOAD_OR_UPGRADE) {
+        // An older version closes the connection after a request that it does not know.
+        Err(RequestError::NoResult { pid, source })
+            if source.kind() == io::ErrorKind::UnexpectedEof =>
+        {
+            request_upgrade(Some(pid)).map(Some)
+        }
+        result => result?.map_err(RequestError::Failed),
+    }
 }
 
 /// Asks the same router to renew a certificate, and returns the result of [`Renewals::request`].
@@ -136,7 +153,11 @@ pub(in crate::start) struct Requests {
 }
 
 /// One request.
-pub(in crate::start) struct Request(Option<UnixStream>);
+#[derive(Default)]
+pub(in crate::start) struct Request {
+    client: Option<UnixStream>,
+    pub(in crate::start) prefers_reload: bool,
+}
 
 impl Requests {
     pub(in crate::start) fn listen(renewals: Option<Renewals>) -> io::Result<Self> {
@@ -167,18 +188,22 @@ impl Requests {
                 let Ok(Ok(request)) = timeout(CLIENT_TIMEOUT, request).await else {
                     continue;
                 };
-                if request == REQUEST {
-                    return client;
+                let accepted = Request {
+                    client: Some(client),
+                    prefers_reload: request == RELOAD_OR_UPGRADE,
+                };
+                if request == REQUEST || accepted.prefers_reload {
+                    return accepted;
                 }
                 if let Some(name) = String::from_utf8_lossy(&request).strip_prefix(RENEW) {
                     let name = name.trim_end().to_owned();
-                    tokio::spawn(renew(renewals.clone(), name, Request(Some(client))));
+                    tokio::spawn(renew(renewals.clone(), name, accepted));
                 }
             }
         };
         tokio::select! {
-            _ = signal.recv() => Request(None),
-            client = command => Request(Some(client)),
+            _ = signal.recv() => Request::default(),
+            request = command => request,
         }
     }
 }
@@ -193,7 +218,7 @@ async fn renew(renewals: Option<Renewals>, name: String, request: Request) {
 
 impl Request {
     pub(in crate::start) async fn reply(self, result: &Result<impl Serialize, String>) {
-        if let (Some(mut client), Ok(text)) = (self.0, serde_json::to_vec(result)) {
+        if let (Some(mut client), Ok(text)) = (self.client, serde_json::to_vec(result)) {
             // The result is also in the log.
             let _ = timeout(CLIENT_TIMEOUT, client.write_all(&text)).await;
         }

@@ -15,6 +15,7 @@ use registry::shared::RouteRegistry;
 
 use super::super::listeners::Listeners;
 use super::channel::{Channel, Message, Used};
+use super::draining::Draining;
 use super::usage::Inherited;
 use super::{command, served_files};
 use crate::control::{Control, Outcome};
@@ -57,6 +58,7 @@ pub(in crate::start) fn wait_for_routes(registry: &RouteRegistry) -> anyhow::Res
 pub(in crate::start) struct Predecessor {
     channel: Mutex<Channel>,
     served: BTreeSet<String>,
+    pub(in crate::start) draining: Draining,
     usage: OnceLock<Vec<Used>>,
     inherited: Mutex<Inherited>,
 }
@@ -71,7 +73,7 @@ impl Predecessor {
             version: env!("CARGO_PKG_VERSION").to_owned(),
         })?;
         let sockets = channel.receive_sockets()?;
-        let Message::Offer { served } = channel.receive()? else {
+        let Message::Offer { served, draining } = channel.receive()? else {
             bail!("unexpected message");
         };
         let channel = Mutex::new(channel);
@@ -79,6 +81,7 @@ impl Predecessor {
             Self {
                 channel,
                 served,
+                draining,
                 usage: OnceLock::new(),
                 inherited: Mutex::default(),
             },

@@ -15,7 +15,7 @@ use crate::model::render::{at, authority, empty, item, live, unit, unit_file, ya
 const OPERATORS: &str = "/etc/gatehouse/secrets/operators.tokens";
 const ACME_KEY: &str = "/etc/gatehouse/secrets/acme.key";
 
-/// A running router gets a new binary or configuration by a binary upgrade, which closes no listener and fails safely.
+/// A running router reloads its files. Where that is not enough it gets a binary upgrade, which closes no listener and fails safely.
 pub(super) fn component(platform: &Platform, host: &Host) -> Component {
     let record = &platform.record;
     let mut token = record.operator_token.split('_').skip(1);
@@ -44,7 +44,8 @@ pub(super) fn component(platform: &Platform, host: &Host) -> Component {
         ),
     ];
     files.extend(platform.uploads("router", ROUTER_USER));
-    let upgrade = r#"! systemctl is-active --quiet "$0" || "$1" upgrade --pid "$(systemctl show --value --property=MainPID "$0")""#;
+    // The binary comes from the bundle, and may be too old for the flag.
+    let upgrade = r#"! systemctl is-active --quiet "$0" || "$1" upgrade $("$1" upgrade --help | grep -om1 -e --if-needed) --pid "$(systemctl show --value --property=MainPID "$0")""#;
     Component {
         files,
         prunes: Some("/etc/gatehouse/files/router"),
