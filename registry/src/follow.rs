@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use super::keys::{CLIENT_CA, STORE_ID, parse_store_id};
 use super::last_known::{Keeper, LastKnown};
 use super::record::{Limits, TicketSecrets};
-use super::route::{RegistryRoute, RouteChange};
+use super::route::{ExclusiveZones, RegistryRoute, RouteChange};
 use super::shared::RouteRegistry;
 use super::store::{Batch, Committed, Listing, Range, Revision, StoreError};
 use super::store_id::{self, Foreign};
@@ -52,6 +52,8 @@ pub trait Publish: Send + 'static {
     fn tickets(&mut self, secrets: Option<&TicketSecrets>, fresh: bool);
     /// The traffic limits of a tenant have changed; these are all of them.
     fn limits(&mut self, _: &BTreeMap<Arc<str>, Limits>) {}
+    /// The zones of these tenants have changed.
+    fn zones(&mut self, _: ExclusiveZones) {}
     /// The store can be reached or not.
     fn reachable(&mut self, reachable: bool);
     /// Everything up to this revision was taken in.
@@ -335,7 +337,19 @@ impl<P: Publish> Follower<P> {
             let limits = self.registry.view().limits().clone();
             self.publish.limits(&limits);
         }
-        if (changes.tickets || changes.limits || changes.store_id || !changes.hosts.is_empty())
+        if !changes.zones.is_empty() {
+            let mut zones = ExclusiveZones::new();
+            for tenant in &changes.zones {
+                let view = self.registry.view();
+                let exclusive = view.zones_of(tenant).filter(|(_, it)| !it.record.shared);
+                zones.insert(
+                    Arc::clone(tenant),
+                    exclusive.map(|it| it.0.clone()).collect(),
+                );
+            }
+            self.publish.zones(zones);
+        }
+        if changes != Changes::default()
             && let Some(keeper) = &self.keeper
         {
             keeper.changed();

@@ -181,6 +181,9 @@ fn write(folder: &Path, registry: &RouteRegistry) -> io::Result<()> {
             None => break,
         }
     }
+    let zones = registry.view().kept_zones();
+    head.records += zones.len();
+    write_records(&mut out, &zones)?;
     let limits = registry.view().kept_limits();
     head.records += limits.len();
     write_records(&mut out, &limits)?;

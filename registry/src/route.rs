@@ -1,5 +1,6 @@
 //! Routes of the registry as the control plane takes them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -36,6 +37,9 @@ pub struct RegistryEndpoint {
     /// Its share of requests, at least 1.
     pub weight: u16,
 }
+
+/// The patterns of the zones that are not shared, by tenant.
+pub type ExclusiveZones = BTreeMap<Arc<str>, BTreeSet<HostMatch>>;
 
 /// What the registry says.
 #[derive(Clone, Debug)]

@@ -85,6 +85,8 @@ pub struct ZoneEntry {
 pub struct Changes {
     /// Rules whose routes may have changed.
     pub hosts: BTreeSet<HostKey>,
+    /// Tenants whose zones may have changed.
+    pub zones: BTreeSet<Arc<str>>,
     /// Whether the ticket secrets, or their being fresh, changed.
     pub tickets: bool,
     /// Whether the limits of a tenant changed.
@@ -357,6 +359,20 @@ impl View {
     }
 
     /// See [`View::kept_routes`].
+    pub fn kept_zones(&self) -> Vec<KeyValue> {
+        let record = |(tenant, pattern, zone): (&str, &HostMatch, &ZoneEntry)| KeyValue {
+            key: keys::zone(tenant, pattern),
+            value: serde_json::to_vec(&zone.record)
+                .expect("a zone is JSON")
+                .into(),
+            created: zone.modified,
+            modified: zone.modified,
+            lease: None,
+        };
+        self.zones_after(None, None).map(record).collect()
+    }
+
+    /// See [`View::kept_routes`].
     pub fn kept_limits(&self) -> Vec<KeyValue> {
         let record = |(tenant, limits): (&Arc<str>, &Limits)| KeyValue {
             key: keys::limits(tenant),
@@ -405,6 +421,7 @@ impl View {
                 let (tenant, modified) = (self.name(tenant), entry.modified);
                 let zone = ZoneEntry { record, modified };
                 self.rezoned.insert(Arc::clone(&tenant));
+                changes.zones.insert(Arc::clone(&tenant));
                 self.zones.entry(tenant).or_default().insert(pattern, zone);
             }),
             Some(Key::Limits(tenant)) => parse(&entry).map(|limits| {
@@ -530,6 +547,7 @@ impl View {
                     }
                 }
                 let tenant = self.name(tenant);
+                changes.zones.insert(Arc::clone(&tenant));
                 self.rezoned.insert(tenant);
             }
             Some(Key::Limits(tenant)) => changes.limits |= self.limits.remove(tenant).is_some(),

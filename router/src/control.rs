@@ -25,6 +25,7 @@ mod standing;
 mod superseded;
 #[cfg(test)]
 pub(crate) mod tests;
+mod unavailable;
 mod uncovered;
 pub mod watch;
 

@@ -325,8 +325,12 @@ impl Explanation {
             client,
             allowed: list.contains(client),
         });
-        self.upstream = checked.is_ok().then(|| upstream(target));
-        checked
+        checked?;
+        if target.is_unavailable() {
+            return Err(Answer::new(503, "upstream-no-endpoint"));
+        }
+        self.upstream = Some(upstream(target));
+        Ok(())
     }
 }
 
@@ -359,6 +363,7 @@ fn why_refused(answer: Answer, host: &str) -> String {
              connection with that name as SNI"
         ),
         404 => format!("no rule matches {host}"),
+        503 => format!("{host} is in a tenant's zone, but no healthy instance announces it"),
         _ => format!("{host} is not a valid host name"),
     }
 }

@@ -6,10 +6,10 @@
 
 use std::sync::Arc;
 
-use config::route::HostMatch;
+use config::route::{HostMatch, zone_covers};
 
 use crate::host::Host;
-use crate::route::RouteTable;
+use crate::route::{RouteTable, RouteTarget};
 use crate::settings::Settings;
 use crate::tls::{AutomaticCertificates, CertEntry, CertificateStore, Challenges};
 
@@ -20,6 +20,8 @@ pub struct Snapshot {
     pub generation: u64,
     /// Host rules to upstreams.
     pub routes: RouteTable,
+    /// Rules without endpoints, for the names in tenants' zones that have no route.
+    pub unavailable: RouteTable,
     /// Server certificates from files, by SNI.
     pub certificates: Arc<CertificateStore>,
     /// Server certificates from ACME, by SNI.
@@ -31,6 +33,22 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// The rule that handles a host. A tenant's name does not fall back to another tenant's shared wildcard.
+    #[inline]
+    pub fn route(&self, host: &Host) -> Option<&Arc<RouteTarget>> {
+        let Some(route) = self.routes.lookup(host) else {
+            return self.unavailable.lookup_at_any_depth(host);
+        };
+        if route.shared
+            && let Some(owned) = self.unavailable.lookup(host)
+            && owned.upstream.tenant != route.upstream.tenant
+            && !zone_covers(&owned.host, &route.host)
+        {
+            return Some(owned);
+        }
+        Some(route)
+    }
+
     /// The certificates for a server name: from a file, or else from ACME, or else the default.
     /// `None` rejects the handshake.
     pub fn select(&self, sni: Option<&str>) -> Option<Arc<CertEntry>> {

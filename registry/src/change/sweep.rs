@@ -65,7 +65,7 @@ pub(crate) async fn sweep_tenants(
 }
 
 /// Tenants to look after. None while only routes are known that were written down before this
-/// process began: zones are not written down.
+/// process began: the zones may have changed since.
 pub(crate) fn rezoned(registry: &RouteRegistry) -> BTreeSet<Arc<str>> {
     if registry.is_ready() {
         registry.view().take_rezoned()

@@ -45,6 +45,9 @@ impl View {
     fn replace(&mut self, mut fresh: Self, changes: &mut Changes) -> Self {
         changes.tickets =
             (&fresh.tickets, fresh.tickets_fresh) != (&self.tickets, self.tickets_fresh);
+        let tenants = self.zones.keys().chain(fresh.zones.keys());
+        let rezoned = tenants.filter(|it| self.zones.get(*it) != fresh.zones.get(*it));
+        changes.zones = rezoned.cloned().collect();
         changes.limits = fresh.limits != self.limits;
         changes.store_id = fresh.store_id != self.store_id;
         fresh.listed = self.listed + 1;

@@ -178,7 +178,8 @@ fn survey(
             zones.any(|(pattern, _)| zone_covers(pattern, host))
         })
     };
-    let mut wanted = wanted(&snapshot, &context.config, now, in_zone);
+    let is_expected = |rule: &_| context.control.expects_route(rule, now);
+    let mut wanted = wanted(&snapshot, &context.config, now, in_zone, is_expected);
     let status = |it| status::of(it, rules, known, &snapshot.automatic, now);
     let names = wanted.iter().map(status).collect();
     wanted.extend(abandoned(&wanted, &known.records));

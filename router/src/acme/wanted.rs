@@ -44,6 +44,8 @@ impl Wanted {
 /// `acme.dns.names` and the exact names of routes, sorted, except those that a certificate file or
 /// one of `acme.dns.names` covers. `in_zone` tells whether a tenant's zones contain a name.
 ///
+/// An unavailable name keeps its certificate renewed if its route `is_expected` back, but gets no first one.
+///
 /// A tenant's wildcard route orders nothing: its certificate would cover other tenants' names, and
 /// ordering per server name would let any client cause orders.
 pub(super) fn wanted(
@@ -51,6 +53,7 @@ pub(super) fn wanted(
     config: &AcmeConfig,
     now: u64,
     mut in_zone: impl FnMut(&str, &HostMatch) -> bool,
+    is_expected: impl Fn(&RouteTarget) -> bool,
 ) -> Vec<Wanted> {
     let files = &snapshot.certificates;
     let listed = config.dns_names().iter().filter(|it| !files.covers_all(it));
@@ -66,7 +69,13 @@ pub(super) fn wanted(
             && !config.dns_covers(&target.host)
             && (target.origin != Origin::Registry || in_zone(&target.upstream.tenant, &target.host))
     };
-    let routed = snapshot.routes.iter().filter(needs_one).map(|it| Wanted {
+    let unavailable = snapshot.unavailable.iter().filter(|it| {
+        snapshot.routes.get(&it.host).is_none()
+            && served(snapshot, &it.host, now).is_some()
+            && is_expected(it)
+    });
+    let rules = snapshot.routes.iter().chain(unavailable);
+    let routed = rules.filter(needs_one).map(|it| Wanted {
         name: it.host.to_string(),
         tenant: Arc::clone(&it.upstream.tenant),
         served: served(snapshot, &it.host, now),

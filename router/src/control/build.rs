@@ -175,6 +175,7 @@ pub(super) fn first(
     let snapshot = Arc::new(Snapshot {
         generation: 1,
         routes: merged.table,
+        unavailable: RouteTable::default(),
         certificates: merged.certificates,
         automatic: Arc::default(),
         challenges: Arc::default(),

@@ -241,20 +241,12 @@ impl Interner {
             self.use_endpoint(endpoint);
         }
         let value = Arc::new(Upstream {
-            id: self.next_id(),
-            tenant: Arc::clone(tenant),
-            owner: self.tenants.tenant(tenant),
             limits,
-            usage: OnceLock::new(),
-            failures: 0.into(),
-            name: Arc::clone(name),
-            protocol,
             endpoints,
             weights,
             named: named.map(Box::new),
             check: check.cloned(),
-            unhealthy: OnceLock::new(),
-            retired: Retired::default(),
+            ..self.empty_upstream(tenant, Arc::clone(name), protocol)
         });
         let made = Arc::clone(&value);
         let hasher = &self.hasher;
@@ -263,6 +255,39 @@ impl Interner {
                 hash_upstream(hasher, &value.tenant, &value.name, &value.endpoints)
             });
         made
+    }
+
+    /// An upstream for a name that has no route. Its uses are not counted: the caller retires it.
+    pub(super) fn without_endpoints(
+        &mut self,
+        tenant: &Arc<str>,
+        protocol: UpstreamProtocol,
+    ) -> Arc<Upstream> {
+        Arc::new(self.empty_upstream(tenant, "registry".into(), protocol))
+    }
+
+    fn empty_upstream(
+        &mut self,
+        tenant: &Arc<str>,
+        name: Arc<str>,
+        protocol: UpstreamProtocol,
+    ) -> Upstream {
+        Upstream {
+            id: self.next_id(),
+            tenant: Arc::clone(tenant),
+            owner: self.tenants.tenant(tenant),
+            limits: TrafficLimits::default(),
+            usage: OnceLock::new(),
+            failures: 0.into(),
+            name,
+            protocol,
+            endpoints: Vec::new(),
+            weights: None,
+            named: None,
+            check: None,
+            unhealthy: OnceLock::new(),
+            retired: Retired::default(),
+        }
     }
 
     /// Counts one more use of an upstream that has one.

@@ -2,6 +2,7 @@
 
 mod automatic;
 mod endpoints;
+mod zones;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use config::ConfigErrors;
 use config::limits::TenantLimits;
 use config::route::HostMatch;
 use config::router::RouterConfig;
+use daemon::timestamp::unix_seconds;
 use registry::change::FileNames;
 use registry::client_cas::ClientCas;
 use registry::route::RegistryUpdate;
@@ -32,6 +34,7 @@ use super::registry::{Edit, EditOutcome, LeftOut, RegistryRules};
 use super::resolver::Addresses;
 use super::standing::Before;
 use super::superseded::Superseded;
+use super::unavailable::Unavailable;
 use super::uncovered::{self, Uncovered};
 use crate::observe::metrics::{Metrics, RegistrySize};
 use crate::snapshot::Snapshot;
@@ -75,6 +78,7 @@ struct State {
     snapshot: Arc<Snapshot>,
     files: Arc<FileRules>,
     registry: RegistryRules,
+    unavailable: Unavailable,
     interner: Interner,
 }
 
@@ -190,6 +194,7 @@ impl Control {
                 snapshot: built.snapshot,
                 files,
                 registry: RegistryRules::default(),
+                unavailable: Unavailable::default(),
                 interner: built.interner,
             }),
             superseded: Mutex::default(),
@@ -314,6 +319,7 @@ impl Control {
             snapshot,
             files,
             registry,
+            unavailable,
             interner,
         } = &mut *state;
         let mut edit = Edit {
@@ -326,10 +332,14 @@ impl Control {
         let Edit {
             table, mut outcome, ..
         } = edit;
+        for route in &outcome.withdrawn {
+            unavailable.withdraw(route, unix_seconds(SystemTime::now()), interner);
+        }
         if outcome.changed {
             let snapshot = Snapshot {
                 generation: snapshot.generation + 1,
                 routes: table,
+                unavailable: unavailable.table.clone(),
                 ..Snapshot::clone(snapshot)
             };
             self.publish(&mut state, snapshot);
@@ -476,6 +486,7 @@ impl Control {
             files,
             registry,
             interner,
+            ..
         } = &mut *state;
         let mut before = Before::Running(files);
         let merged = build::merge(read, snapshot.routes.clone(), files, &mut before, interner);
@@ -513,6 +524,7 @@ impl Control {
             let snapshot = Snapshot {
                 generation: snapshot.generation + 1,
                 routes: table,
+                unavailable: snapshot.unavailable.clone(),
                 automatic: snapshot.automatic.after_reload(&certificates),
                 challenges: Arc::clone(&snapshot.challenges),
                 certificates,

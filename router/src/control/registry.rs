@@ -89,6 +89,8 @@ pub(super) struct EditOutcome {
     pub(super) changes: u64,
     /// To be released when the new table is in force.
     pub(super) released: Vec<Arc<Upstream>>,
+    /// Active routes that have lost their last endpoint.
+    pub(super) withdrawn: Vec<Arc<RouteTarget>>,
     /// What is newly left out, or for another reason than before.
     pub(super) left_out: Vec<LeftOut>,
     /// Routes that were left out and are in force now.
@@ -219,7 +221,8 @@ impl RegistryRules {
             .or_else(|| kept.and_then(|it| it.target.clone()));
         let (endpoints, unusable) = edit.endpoints(route);
         if endpoints.is_empty() {
-            if in_force.is_some() {
+            if let Some(route) = in_force {
+                edit.outcome.withdrawn.push(route);
                 edit.remove(host);
                 self.in_force -= 1;
             }
@@ -264,7 +267,8 @@ impl RegistryRules {
     fn gone(&mut self, host: &HostMatch, edit: &mut Edit<'_>) {
         self.partial.remove(host);
         let in_force = edit.in_force(host);
-        if in_force.is_some() {
+        if let Some(route) = &in_force {
+            edit.outcome.withdrawn.push(Arc::clone(route));
             edit.remove(host);
             self.in_force -= 1;
         }

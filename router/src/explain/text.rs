@@ -68,6 +68,18 @@ impl Explanation {
             writeln!(f, "{label:<13}{:<32} {result}", candidate.host)?;
             label = "";
         }
+        if let Some(rule) = &self.rule
+            && !self
+                .candidates
+                .iter()
+                .any(|it| it.host == rule.host && it.tenant.is_some())
+        {
+            writeln!(
+                f,
+                "{:<13}tenant {}, for {}",
+                "owner", rule.tenant, rule.host
+            )?;
+        }
         Ok(())
     }
 }

@@ -22,7 +22,7 @@ pub(crate) fn decide<'s>(
         // RFC 9110, section 15.5.20: clients may try again on another connection.
         return Err(Answer::new(421, "host-not-covered-by-certificate"));
     }
-    match snapshot.routes.lookup(&host) {
+    match snapshot.route(&host) {
         None => Err(Answer::new(404, "unknown-host")),
         // The connection was made for another name under the same wildcard certificate, or before the route changed.
         Some(target) if target.upstream.protocol.is_passthrough() => {
@@ -37,6 +37,6 @@ pub(crate) fn passthrough_route<'s>(
     snapshot: &'s Snapshot,
     sni: &str,
 ) -> Option<&'s Arc<RouteTarget>> {
-    let target = snapshot.routes.lookup(&Host::parse(sni).ok()?)?;
+    let target = snapshot.route(&Host::parse(sni).ok()?)?;
     target.upstream.protocol.is_passthrough().then_some(target)
 }

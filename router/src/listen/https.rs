@@ -45,7 +45,7 @@ async fn establish(
     let hello = step(Hello::read(&mut tcp), peer, &timer, &worker).await?;
     let passthrough = hello.with_server_name(|name| {
         let snapshot = worker.snapshot();
-        let target = snapshot.routes.lookup(&Host::parse(name).ok()?)?;
+        let target = snapshot.route(&Host::parse(name).ok()?)?;
         tcp.charge_to(&worker.pools.gate(&target.upstream).account);
         let is_passthrough = target.upstream.protocol.is_passthrough();
         is_passthrough.then(|| (Arc::clone(target), name.into()))

@@ -46,6 +46,11 @@ pub struct RouteTarget {
 }
 
 impl RouteTarget {
+    /// Whether it stands in for a route that its tenant does not announce.
+    pub fn is_unavailable(&self) -> bool {
+        self.origin == Origin::Registry && self.upstream.endpoints.is_empty()
+    }
+
     /// Whether the router terminates TLS for its names.
     pub fn needs_certificate(&self) -> bool {
         !self.upstream.protocol.is_passthrough()
@@ -112,6 +117,18 @@ impl RouteTable {
                 let hash = self.hash_suffix(parent_hash, &label[at..]);
                 self.suffixes.find(hash, is(&name[at..]))
             })
+    }
+
+    /// As [`RouteTable::lookup`], but a star may stand for several labels, as it does in a zone.
+    pub fn lookup_at_any_depth(&self, host: &Host) -> Option<&Arc<RouteTarget>> {
+        if self.is_empty() || host.is_literal() {
+            return None;
+        }
+        self.lookup(host).or_else(|| {
+            let (_, parent) = host.as_str().split_once('.')?;
+            let mut starts = parent.match_indices(['-', '.']);
+            starts.find_map(|(at, _)| self.get_suffix(&parent[at..]))
+        })
     }
 
     /// The rule that is written like this, if there is one.

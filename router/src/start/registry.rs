@@ -29,7 +29,7 @@ use registry::follow::{Follower, Publish};
 use registry::last_known::LastKnown;
 use registry::left_behind;
 use registry::record::{Limits, TicketSecrets};
-use registry::route::RegistryUpdate;
+use registry::route::{ExclusiveZones, RegistryUpdate};
 use registry::server::{self, ApiOptions, ApiServer, ApiStartError};
 use registry::shared::RouteRegistry;
 use registry::store::{Revision, Store, StoreError};
@@ -187,8 +187,9 @@ async fn run(
         RegistryStore::Etcd(_) => Some(LastKnown::new(&config.state)),
     };
     let upkept = Arc::clone(&metrics.registry);
+    control.load_withdrawn(&config.state);
     let publish = IntoControl {
-        control,
+        control: Arc::clone(&control),
         feed,
         metrics,
     };
@@ -219,6 +220,7 @@ async fn run(
         beside,
         sweep(&registry),
         registry.until_replaced(registry.client_cas.keep_saved(&config.state)),
+        registry.until_replaced(control.keep_withdrawn_saved(&config.state)),
         client_ca::keep_stored(&registry),
         follower.run()
     );
@@ -251,6 +253,10 @@ struct IntoControl {
 impl Publish for IntoControl {
     fn routes(&mut self, update: RegistryUpdate) {
         self.control.apply_registry(update);
+    }
+
+    fn zones(&mut self, zones: ExclusiveZones) {
+        self.control.apply_zones(zones);
     }
 
     fn tickets(&mut self, secrets: Option<&TicketSecrets>, fresh: bool) {

@@ -17,4 +17,5 @@ mod single_router;
 mod stolen;
 mod store_suite;
 mod tickets;
+mod unavailable;
 mod units;

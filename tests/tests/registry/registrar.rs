@@ -166,7 +166,7 @@ impl Scene {
             "the route to go"
         };
         wait::until_true(what, || self.is_announced() == announced).unwrap();
-        let expected = if announced { 200 } else { 404 };
+        let expected = if announced { 200 } else { 503 };
         wait::until_true("the router to follow", || self.status() == expected).unwrap();
     }
 }
@@ -179,7 +179,7 @@ fn a_route_comes_with_health_and_goes_without_and_with_sigterm() {
     let mut registrar = scene.start();
     // Its web server is not there yet.
     wait::until_true("the first check", || registrar.log().contains("unhealthy")).unwrap();
-    assert_eq!(scene.status(), 404);
+    assert_eq!(scene.status(), 503);
     let backend = Backend::answering(web, OK).unwrap();
     scene.wait_until_announced(true);
     let instances = scene.json(&["instance", "list"]);
@@ -214,7 +214,7 @@ fn a_killed_registrar_is_outlived_by_its_time_to_live_and_no_longer() {
     let since = Instant::now();
     registrar.crash();
     let watch = Stopwatch::start();
-    wait::until_true("the route to go", || scene.status() == 404).unwrap();
+    wait::until_true("the route to go", || scene.status() == 503).unwrap();
     let took = since.elapsed();
     // Renewed every second, to live for five; and one for the registry.
     assert!(

@@ -210,7 +210,7 @@ fn get(fixture: &Fixture<'_>, router: &Router, host: &str, path: &str) -> Result
             "the router has no route for the name, or the controller ignores the Ingress; check the workers' gatehouse-registrar and the default IngressClass"
         }
         502..=504 => {
-            "the router does not reach the ingress controller, or the controller does not reach the pod"
+            "no worker announces the name, the router does not reach the ingress controller, or the controller does not reach the pod"
         }
         _ => "check the ingress controller's log",
     };

@@ -42,7 +42,7 @@ pub(crate) fn leases(stage: &Stage, report: &mut Report) -> Result<()> {
             &[&["registry", "token", "create"], &token[..]].concat(),
         )?;
     }
-    not_found(stage, report)
+    unavailable(stage, report)
 }
 
 /// Registrars start: the routes are there.
@@ -152,15 +152,15 @@ fn all_are_withdrawn(stage: &mut Stage, report: &mut Report) -> Result<()> {
         report.command(&format!("kill -TERM {}", registrar.pid()));
         registrar.signal(Signal::SIGTERM);
     }
-    wait::until_true("the withdrawn host to be unknown", || {
-        stage.status(PLAIN.host).is_ok_and(|it| it == 404)
+    wait::until_true("the withdrawn host to be unavailable", || {
+        stage.status(PLAIN.host).is_ok_and(|it| it == 503)
     })?;
     report.holds(&format!("withdrawn after {}", seconds(since)));
     for name in PLAIN.workers {
         let status = stage.worker(name)?.registrar()?.wait(wait::PATIENCE)?;
         ensure!(status.success(), "the registrar of {name} failed: {status}");
     }
-    not_found(stage, report)?;
+    unavailable(stage, report)?;
     let took = start_registrars(stage, report, PLAIN)?;
     report.holds(&format!("{}: first response after {took}", PLAIN.host));
     wait_for(stage, PLAIN, &PLAIN.workers)?;
@@ -288,13 +288,13 @@ fn none_failed(tally: &Tally) -> Result<()> {
     Ok(())
 }
 
-fn not_found(stage: &Stage, report: &mut Report) -> Result<()> {
+fn unavailable(stage: &Stage, report: &mut Report) -> Result<()> {
     let url = format!("https://{}/hello", stage.authority("https", PLAIN.host));
     let status = ["-o", "/dev/null", "-w", r"%{http_code}\n", &url];
     let shown = curl(stage, report, &status)?;
     ensure!(
-        shown.trim() == "404",
-        "expected 404 for a host that is not announced"
+        shown.trim() == "503",
+        "expected 503 for a host that is not announced"
     );
     Ok(())
 }
