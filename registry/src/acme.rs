@@ -73,6 +73,18 @@ pub struct Name {
     /// Whether the operator has asked for a renewal.
     #[serde(default, skip_serializing_if = "is_default")]
     pub requested: bool,
+    /// Retries after a change of its DNS records.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub dns_retries: DnsRetries,
+}
+
+/// Bounds how often changed DNS records end a name's backoff.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DnsRetries {
+    /// Each retry takes a token.
+    pub budget: Bucket,
+    /// Digests of the records that caused the latest ones, oldest first.
+    pub digests: Vec<String>,
 }
 
 /// One of the configured CAs.
@@ -126,8 +138,11 @@ pub struct Delay {
 }
 
 /// Attempts to remove a DNS-01 record.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cleanup {
+    /// The record's name, if a CNAME delegates the challenge to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alias: Option<String>,
     /// How many have failed.
     pub failures: u32,
     /// When the next one is due.

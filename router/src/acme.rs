@@ -16,6 +16,8 @@ mod check;
 mod cleanup;
 mod client;
 mod context;
+mod delegation;
+mod dns_watch;
 mod error;
 mod fault;
 mod files;

@@ -34,5 +34,6 @@ pub use build::Refused;
 pub use files::{FileConflict, FileRule};
 pub use publish::{Control, Outcome, RegistryStatus, ReloadReport, Status};
 pub use refresh::refresh_names;
+pub(crate) use resolver::Resolver;
 pub use superseded::drop_superseded;
 pub use uncovered::{Names, Uncovered, look_for_uncovered};

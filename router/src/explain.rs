@@ -371,7 +371,7 @@ fn why_refused(answer: Answer, host: &str) -> String {
 fn redirected(snapshot: &Snapshot, request: &RequestHead<'_, '_>) -> Outcome {
     let challenges = &snapshot.challenges;
     if challenges
-        .for_request(request.method, request.host.name, request.path)
+        .for_request(request.method, request.path)
         .is_some()
     {
         return Outcome::AcmeChallenge;

@@ -49,7 +49,7 @@ pub(super) async fn remove(
             continue;
         }
         let result = match &context.config.dns {
-            Some(dns) => hook::run(dns, "cleanup", name, &value).await,
+            Some(dns) => hook::run(dns, "cleanup", name, cleanup.alias.as_deref(), &value).await,
             None => Err(AcmeError::Other("`acme.dns` is not configured".to_owned())),
         };
         if let Err(error) = &result {
@@ -61,7 +61,7 @@ pub(super) async fn remove(
         let store = |it: &mut Name| {
             match is_done {
                 true => it.txt_records.remove(&value),
-                false => it.txt_records.insert(value.clone(), cleanup),
+                false => it.txt_records.insert(value.clone(), cleanup.clone()),
             };
         };
         context.edit(wanted, store).await?;

@@ -12,7 +12,7 @@ use registry::store::{Embedded, Store, StoreError};
 
 use super::files::CaConfig;
 use super::wanted::Wanted;
-use crate::control::Control;
+use crate::control::{Control, Resolver};
 use crate::observe::metrics::Metrics;
 
 /// How long a change is kept in memory while the store is unreachable.
@@ -141,6 +141,11 @@ impl Context {
             vec![Change::Name(&wanted.name, record)]
         };
         self.update(wanted, decide).await
+    }
+
+    /// A resolver with an empty cache.
+    pub(super) fn resolver(&self) -> Resolver {
+        Resolver::new(&self.control.published().load().settings.name_servers)
     }
 
     /// Whether other routers may share the store.

@@ -5,14 +5,16 @@ use config::router::AcmeDns;
 use super::error::AcmeError;
 use crate::script;
 
-/// Runs the hook with `present` or `cleanup`, for the TXT record of a name or wildcard.
+/// Runs the hook with `present` or `cleanup`, for the TXT record of a name or wildcard, or for its alias.
 pub(super) async fn run(
     dns: &AcmeDns,
     action: &str,
     name: &str,
+    alias: Option<&str>,
     value: &str,
 ) -> Result<(), AcmeError> {
-    let record = format!("_acme-challenge.{}.", name.trim_start_matches("*."));
+    let own = format!("_acme-challenge.{}.", name.trim_start_matches("*."));
+    let record = alias.map_or(own, str::to_owned);
     let mut command = dns.command.clone();
     command.extend([action.to_owned(), record, value.to_owned()]);
     let problem = match tokio::time::timeout(dns.timeout, script::run(&command)).await {

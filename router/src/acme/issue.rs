@@ -22,7 +22,7 @@ use super::order::{self, Request, Solver};
 use super::outcome::Claim;
 use super::schedule::{Rules, failures};
 use super::wanted::Wanted;
-use super::{account, cleanup, hook, renewal_info, timing};
+use super::{account, cleanup, delegation, hook, renewal_info, timing};
 use crate::tls::AutomaticCertificates;
 
 /// Attempts to take a lock while other orders change the same budgets.
@@ -42,6 +42,8 @@ struct Attempt<'a> {
     record: Name,
     /// Whether the CA has accepted the order.
     has_order: bool,
+    /// See [`delegation::alias`].
+    alias: Option<String>,
 }
 
 /// Orders a certificate if the store still says that one is due at this CA, and returns whether it
@@ -61,6 +63,7 @@ pub(super) async fn issue(
     let Some(account) = account::open(context, context.ca(ca), &accounts, client).await? else {
         return Ok(false);
     };
+    let alias = delegation::alias(context, wanted).await;
     let Some((lock, claim, record)) = claim(rules, &ledger, wanted, ca).await? else {
         return Ok(false);
     };
@@ -71,6 +74,7 @@ pub(super) async fn issue(
         claim,
         record,
         has_order: false,
+        alias,
     };
     let work = async {
         let result = attempt.run(client, &account).await;
@@ -114,11 +118,20 @@ async fn claim<'a>(
     Ok(None)
 }
 
-fn request<'a>(context: &Context, wanted: &'a Wanted, ca: Ca, record: &Name) -> Request<'a> {
+fn request<'a>(
+    context: &Context,
+    wanted: &'a Wanted,
+    ca: Ca,
+    record: &Name,
+    is_delegated: bool,
+) -> Request<'a> {
     let mut challenges = match wanted.is_operators() {
         true => vec![ChallengeKind::Dns01],
         false => context.config.challenges.clone(),
     };
+    if is_delegated {
+        challenges.insert(0, ChallengeKind::Dns01);
+    }
     let first = failures(record) as usize % challenges.len();
     challenges.rotate_left(first);
     let previous = record.certificate.as_ref();
@@ -168,7 +181,7 @@ fn certificate(
 impl Attempt<'_> {
     async fn run(&mut self, client: &Client, account: &Account) -> Result<Certificate, AcmeError> {
         let (context, wanted, ca) = (self.context, self.claim.wanted, self.claim.ca);
-        let request = request(context, wanted, ca, &self.record);
+        let request = request(context, wanted, ca, &self.record, self.alias.is_some());
         let (mut order, key) = match self.resumable(account) {
             Some((url, key)) => {
                 tracing::info!(name = wanted.name, "resuming an ACME order");
@@ -287,16 +300,28 @@ impl Solver for Attempt<'_> {
         let dns = dns.expect("the parser rejects dns-01 without a hook");
         let wanted = self.claim.wanted;
         let add = |it: &mut Name| {
-            it.txt_records.insert(value.clone(), Cleanup::default());
+            let cleanup = Cleanup {
+                alias: self.alias.clone(),
+                ..Cleanup::default()
+            };
+            it.txt_records.insert(value.clone(), cleanup);
         };
-        if self.record.txt_records.contains_key(&value) {
+        if let Some(earlier) = self.record.txt_records.get(&value) {
             // An interrupted attempt may or may not have added it, and a hook may reject a duplicate.
-            let _ = hook::run(dns, "cleanup", &wanted.name, &value).await;
+            let _ = hook::run(
+                dns,
+                "cleanup",
+                &wanted.name,
+                earlier.alias.as_deref(),
+                &value,
+            )
+            .await;
         }
         // Stored first: a hook that fails or is killed may have added the record all the same.
         add(&mut self.record);
         self.context.edit(wanted, add).await?;
-        let presented = hook::run(dns, "present", &wanted.name, &value).await;
+        let presented =
+            hook::run(dns, "present", &wanted.name, self.alias.as_deref(), &value).await;
         presented.map_err(|error| error.blame(Fault::Name))
     }
 }

@@ -23,7 +23,7 @@ use super::outcome::note_outage;
 use super::schedule::{Job, Plan, Rules};
 use super::serve::Server;
 use super::wanted::{Wanted, abandoned, wanted};
-use super::{account, status};
+use super::{account, dns_watch, status};
 use crate::observe::acme::{AcmeStatus, NameStatus};
 
 /// The least time between two plans. A plan over very many routes rests 20 times as long as it took.
@@ -74,6 +74,7 @@ pub(super) async fn run(context: Arc<Context>, server: Server) {
     tokio::select! {
         () = until_replaced => pending().await,
         never = follow(&context, server, &sender) => match never {},
+        never = dns_watch::run(&context, sender.subscribe()) => match never {},
         never = maintain(&context) => match never {},
     }
 }

@@ -9,6 +9,7 @@ use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{LookupIpStrategy, NameServerConfig, ResolverConfig};
 use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::proto::rr::RecordType;
 use tokio::task::JoinSet;
 
 /// The last good addresses of each name, sorted; none if it has never resolved.
@@ -29,7 +30,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Resolvers for A and for AAAA records, or why there are none.
 #[derive(Clone)]
-pub(super) struct Resolver(Result<[TokioResolver; 2], NetError>);
+pub(crate) struct Resolver(Result<[TokioResolver; 2], NetError>);
 
 /// A successful lookup.
 pub(super) struct Found {
@@ -40,7 +41,7 @@ pub(super) struct Found {
 
 impl Resolver {
     /// Queries `name_servers`, or else those in `/etc/resolv.conf`. Reads that file and `/etc/hosts` now.
-    pub(super) fn new(name_servers: &[SocketAddr]) -> Self {
+    pub(crate) fn new(name_servers: &[SocketAddr]) -> Self {
         let build = |strategy| {
             let mut builder = match name_servers {
                 [] => TokioResolver::builder_tokio()?,
@@ -58,6 +59,23 @@ impl Resolver {
             build(LookupIpStrategy::Ipv4Only)
                 .and_then(|v4| Ok([v4, build(LookupIpStrategy::Ipv6Only)?])),
         )
+    }
+
+    /// The records of one type, in lower case and sorted; `None` if the query fails.
+    pub(crate) async fn records(&self, name: &str, kind: RecordType) -> Option<Vec<String>> {
+        let [resolver, _] = self.0.as_ref().ok()?;
+        let lookup = match resolver.lookup(format!("{name}."), kind).await {
+            Ok(lookup) => lookup,
+            Err(error) => return error.is_no_records_found().then(Vec::new),
+        };
+        let answers = lookup
+            .answers()
+            .iter()
+            .filter(|it| it.record_type() == kind);
+        let mut records =
+            Vec::from_iter(answers.map(|it| it.data.to_string().to_ascii_lowercase()));
+        records.sort_unstable();
+        Some(records)
     }
 
     /// Resolves a name; an error says why it has no address.

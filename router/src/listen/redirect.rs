@@ -178,7 +178,7 @@ impl Redirect {
                 || !request.framing.is_bodyless()
                 || self.worker.is_draining();
             let (host, path, output) = (request.host.name, request.path, &mut self.output);
-            let status = match snapshot.challenges.for_request(request.method, host, path) {
+            let status = match snapshot.challenges.for_request(request.method, path) {
                 Some(body) => {
                     write_challenge(body, &date, close, output);
                     200

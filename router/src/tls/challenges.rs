@@ -10,8 +10,6 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::server::{ClientHello, NoServerSessionStorage};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
-use crate::host::Host;
-
 /// RFC 8555, section 8.3.
 const HTTP_PATH: &str = "/.well-known/acme-challenge/";
 /// RFC 8737, section 6.2.
@@ -66,11 +64,12 @@ impl Challenges {
         active.is_some_and(|active| **active == *key_authorization)
     }
 
-    /// The response body, if a plain HTTP request validates an active challenge.
-    pub fn for_request(&self, method: &str, host: &str, path: &str) -> Option<&str> {
+    /// The response body, if a plain HTTP request validates an active challenge. The host does not matter: a domain's
+    /// old server may redirect the CA to any name of the routers.
+    pub fn for_request(&self, method: &str, path: &str) -> Option<&str> {
         let token = path.strip_prefix(HTTP_PATH).filter(|_| method == "GET")?;
-        let key_authorization = self.http.get(Host::parse(host).ok()?.as_str())?;
-        (key_authorization.split_once('.')?.0 == token).then_some(key_authorization)
+        let mut active = self.http.values().map(|it| &**it);
+        active.find(|it| it.split_once('.').is_some_and(|(own, _)| own == token))
     }
 
     /// The configuration for a handshake that validates an active challenge.
@@ -85,15 +84,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_token_of_the_name_is_answered() {
+    fn only_an_active_token_is_answered() {
         let mut challenges = Challenges::default();
         challenges.add_http("a.test", "token.thumbprint");
-        let get = |host, token| challenges.for_request("GET", host, &format!("{HTTP_PATH}{token}"));
-        assert_eq!(get("A.test", "token"), Some("token.thumbprint"));
-        for (host, token) in [("b.test", "token"), ("a.test", "other"), ("a.test", "")] {
-            assert_eq!(get(host, token), None, "{host} {token}");
+        let get = |token| challenges.for_request("GET", &format!("{HTTP_PATH}{token}"));
+        assert_eq!(get("token"), Some("token.thumbprint"));
+        for token in ["tok", "token.thumbprint", ""] {
+            assert_eq!(get(token), None, "{token}");
         }
         let path = format!("{HTTP_PATH}token");
-        assert_eq!(challenges.for_request("HEAD", "a.test", &path), None);
+        assert_eq!(challenges.for_request("HEAD", &path), None);
     }
 }

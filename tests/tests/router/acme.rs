@@ -4,6 +4,7 @@ mod challenges;
 mod failures;
 mod front;
 mod manual;
+mod moving_in;
 mod outages;
 mod renewal;
 
