@@ -73,8 +73,8 @@ struct Used<T> {
 
 struct InternedEndpoint {
     endpoint: Arc<Endpoint>,
-    /// Hash of its TLS configuration, if it has one.
-    tls_hash: u64,
+    /// The configuration that the endpoint has its own copy of.
+    tls: Option<TlsHandle>,
 }
 
 struct InternedTls {
@@ -332,7 +332,7 @@ impl Interner {
             known.address == address
                 && known.protocol == protocol
                 && known.tenant == *tenant
-                && known.tls.as_ref().map(Arc::as_ptr) == made.map(Arc::as_ptr)
+                && value.tls.as_ref().map(|it| Arc::as_ptr(&it.made)) == made.map(Arc::as_ptr)
         });
         if let Some(known) = known {
             return Arc::clone(&known.value.endpoint);
@@ -342,12 +342,12 @@ impl Interner {
             tenant: Arc::clone(tenant),
             address,
             protocol,
-            tls: made.cloned(),
+            tls: made.map(|it| Arc::new(it.with_own_sessions())),
             retired: Retired::default(),
         });
         let value = InternedEndpoint {
             endpoint: Arc::clone(&endpoint),
-            tls_hash: tls.map_or(0, |tls| tls.hash),
+            tls: tls.cloned(),
         };
         if let Some(tls) = tls {
             let is_it = |used: &Used<InternedTls>| Arc::ptr_eq(&used.value.made, &tls.made);
@@ -375,17 +375,17 @@ impl Interner {
     fn release_endpoint(&mut self, endpoint: &Arc<Endpoint>) {
         let hash = self.hash_of(endpoint);
         let is_it = |used: &Used<InternedEndpoint>| Arc::ptr_eq(&used.value.endpoint, endpoint);
-        let tls_hash = self
+        let tls = self
             .endpoints
             .find(hash, is_it)
-            .map(|used| used.value.tls_hash);
+            .and_then(|used| used.value.tls.clone());
         if !let_go(&mut self.endpoints, hash, is_it) {
             return;
         }
         endpoint.retired.set();
-        if let (Some(tls), Some(tls_hash)) = (&endpoint.tls, tls_hash) {
-            let_go(&mut self.tls, tls_hash, |used| {
-                Arc::ptr_eq(&used.value.made, tls)
+        if let Some(tls) = tls {
+            let_go(&mut self.tls, tls.hash, |used| {
+                Arc::ptr_eq(&used.value.made, &tls.made)
             });
         }
     }
@@ -449,7 +449,7 @@ fn hash_endpoint(
     address: SocketAddr,
     tls: Option<&Arc<UpstreamTls>>,
 ) -> u64 {
-    hasher.hash_one((tenant, address, tls.map(Arc::as_ptr)))
+    hasher.hash_one((tenant, address, tls.map(|it| &it.server_name)))
 }
 
 impl OwnedTrust {

@@ -14,7 +14,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 
 use super::client_certificate::ClientCertificate;
 
-/// Sessions kept per upstream; rustls keeps them in groups of eight, one group per server name.
+/// Sessions kept per endpoint; rustls keeps them in groups of eight, one group per server name.
 const SESSIONS: usize = 8;
 
 /// TLS towards an endpoint.
@@ -37,6 +37,16 @@ impl UpstreamTls {
             Arc::make_mut(config).client_auth_cert_resolver = Arc::clone(&certificate) as _;
         }
         self
+    }
+
+    /// The same with empty session caches. Endpoints share a server name, but cannot resume each other's sessions.
+    #[must_use]
+    pub fn with_own_sessions(&self) -> Self {
+        let mut own = self.clone();
+        for config in [&mut own.http1, &mut own.http2] {
+            Arc::make_mut(config).resumption = Resumption::in_memory_sessions(SESSIONS);
+        }
+        own
     }
 
     /// Whether the router presents a certificate.

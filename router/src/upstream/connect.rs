@@ -1,11 +1,11 @@
 //! Opening a connection to an endpoint.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use config::route::UpstreamProtocol;
 use thiserror::Error;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -15,6 +15,10 @@ use super::read_ahead::ReadAhead;
 use super::stream::Stream;
 use crate::limits::{Limit, buffers};
 use crate::proxy_protocol;
+use crate::tls::UpstreamTls;
+
+/// How long an endpoint may take to reject the router's certificate, beyond the time that the handshake took.
+const REJECTION_WAIT: Duration = Duration::from_millis(250);
 
 /// Why an endpoint could not be connected to.
 #[derive(Debug, Error)]
@@ -37,6 +41,12 @@ pub(crate) enum ConnectError {
 }
 
 impl ConnectError {
+    fn rejected(cause: &dyn std::fmt::Display) -> Self {
+        Self::Tls(io::Error::other(format!(
+            "the endpoint ended the connection after the handshake ({cause}): check that it trusts the tenant's client CA"
+        )))
+    }
+
     pub(super) fn no_http2() -> Self {
         Self::Tls(io::Error::other(
             "the endpoint does not support HTTP/2 (no ALPN h2)",
@@ -71,7 +81,24 @@ pub(crate) async fn connect_to_check(
     endpoint: &Endpoint,
     timeout: Duration,
 ) -> Result<Stream, ConnectError> {
-    let mut stream = connect(endpoint, endpoint.protocol.into(), timeout).await?;
+    // A resumed session would skip the verification of the router's certificate.
+    let mutual = endpoint
+        .tls
+        .as_deref()
+        .filter(|it| it.has_client_certificate());
+    let mutual = mutual.map(UpstreamTls::with_own_sessions);
+    let (tls, begun) = (mutual.as_ref().or(endpoint.tls.as_deref()), Instant::now());
+    let mut stream = connect_with(endpoint, tls, endpoint.protocol.into(), timeout).await?;
+    if let (Some(_), Stream::Tls(session)) = (&mutual, &mut stream) {
+        // In TLS 1.3 the client finishes its handshake before the server has seen its certificate.
+        let took = begun.elapsed();
+        let wait = (took + REJECTION_WAIT).min(timeout.saturating_sub(took) / 4);
+        match tokio::time::timeout(wait, session.fill_buf()).await {
+            Ok(Ok([])) => return Err(ConnectError::rejected(&"connection closed")),
+            Ok(Err(error)) => return Err(ConnectError::rejected(&error)),
+            Ok(Ok(_)) | Err(_) => {}
+        }
+    }
     if endpoint.protocol.sends_proxy_header() {
         let header = proxy_protocol::write(None);
         stream.write_all(&header).await.map_err(ConnectError::Tcp)?;
@@ -82,6 +109,15 @@ pub(crate) async fn connect_to_check(
 /// Connects, TLS included, within `timeout`.
 pub(crate) async fn connect(
     endpoint: &Endpoint,
+    wanted: Wanted,
+    timeout: Duration,
+) -> Result<Stream, ConnectError> {
+    connect_with(endpoint, endpoint.tls.as_deref(), wanted, timeout).await
+}
+
+async fn connect_with(
+    endpoint: &Endpoint,
+    tls: Option<&UpstreamTls>,
     wanted: Wanted,
     timeout: Duration,
 ) -> Result<Stream, ConnectError> {
@@ -96,7 +132,7 @@ pub(crate) async fn connect(
             buffers::limit_unread(&tcp).map_err(ConnectError::Tcp)?;
         }
         presence::watch(&tcp, wanted, timeout).map_err(ConnectError::Tcp)?;
-        let Some(tls) = &endpoint.tls else {
+        let Some(tls) = tls else {
             return Ok(Stream::Plain(tcp));
         };
         let config = match wanted {

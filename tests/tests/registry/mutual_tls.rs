@@ -2,11 +2,13 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
 
 use harness::address::Claim;
 use harness::ca::KeyKind;
 use harness::edge::router::tool;
 use harness::edge::{Edge, HOST};
+use harness::process::Process;
 use harness::servers::etcd::{Cluster, Place};
 use harness::servers::nginx::{Ingress, Nginx};
 use harness::{folder, wait};
@@ -87,6 +89,80 @@ fn an_endpoint_admits_the_router_only_on_behalf_of_its_own_tenant() {
         );
         expect(&edge, host, status);
     }
+}
+
+/// A server that checks client certificates in the handshake. Its page says whether the session was resumed.
+fn openssl_server(edge: &Edge, port: u16, client_ca: &str) -> Process {
+    let (name, address) = (format!("server-{port}"), edge.port(port));
+    let leaf = edge.ca.issue(&["ingress.test"], KeyKind::Ecdsa).unwrap();
+    leaf.write(edge.folder(), &name).unwrap();
+    folder::write(&edge.folder().join(format!("{name}.ca")), client_ca).unwrap();
+    let mut command = Command::new("openssl");
+    command.args([
+        "s_server",
+        "-www",
+        "-Verify",
+        "2",
+        "-verify_return_error",
+        "-accept",
+        &address.to_string(),
+    ]);
+    for (flag, extension) in [("-cert", "crt"), ("-key", "key"), ("-CAfile", "ca")] {
+        command
+            .arg(flag)
+            .arg(edge.folder().join(format!("{name}.{extension}")));
+    }
+    let server = Process::start(&name, command, None, edge.folder()).unwrap();
+    wait::until_true("openssl to listen", || {
+        std::net::TcpStream::connect(address).is_ok()
+    })
+    .unwrap();
+    server
+}
+
+#[test]
+fn a_connection_check_fails_while_the_endpoint_rejects_the_certificate() {
+    let edge = edge("rejected-certificate");
+    let router = edge.start().unwrap();
+    let server = openssl_server(&edge, PORT, &operator(&edge, "client-ca get globex"));
+    route_file(
+        &edge,
+        "acme",
+        HOST,
+        "check: {interval: 1s, timeout: 1s, failures: 1}",
+    );
+    router
+        .wait_for_log(&["endpoint is unhealthy", "client CA"])
+        .unwrap();
+    drop(server);
+    let _server = openssl_server(&edge, PORT, &operator(&edge, "client-ca get acme"));
+    router.wait_for_log(&["endpoint is healthy again"]).unwrap();
+}
+
+#[test]
+fn each_endpoint_needs_only_one_full_handshake() {
+    let edge = edge("endpoint-sessions");
+    let router = edge.start().unwrap();
+    let (ca, ports) = (
+        operator(&edge, "client-ca get acme"),
+        [PORT, PORT + 1, PORT + 2],
+    );
+    let _servers = ports.map(|port| openssl_server(&edge, port, &ca));
+    let tls = json!({"server_name": "ingress.test", "ca": "../ca.pem", "client_certificate": true});
+    let routes = json!({
+        "tenant": "acme",
+        "upstreams": {"web": {"endpoints": ports.map(|it| edge.port(it)), "tls": tls}},
+        "routes": [{"host": HOST, "upstream": "web"}],
+    });
+    edge.routes("acme", &routes.to_string()).unwrap();
+    router.wait_for_metric("router_routes ", 1).unwrap();
+    let is_resumed = |_: &u32| {
+        let request = format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
+        let response = edge.connect(HOST).unwrap().exchange(request).unwrap();
+        response.text().contains("Reused, TLS")
+    };
+    let resumed = (0..30).filter(is_resumed).count();
+    assert!(resumed >= 27, "{resumed} of 30");
 }
 
 #[test]
