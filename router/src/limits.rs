@@ -45,11 +45,13 @@ pub enum Limit {
     RequestShare,
     /// The tenant's share of `buffer_memory`.
     BufferShare,
+    /// A route's `client_requests_per_second`.
+    ClientRate,
 }
 
 impl Limit {
     /// Every limit, in the order of declaration.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::TenantConnections,
         Self::TenantRequests,
         Self::TenantRate,
@@ -59,6 +61,7 @@ impl Limit {
         Self::ConnectionShare,
         Self::RequestShare,
         Self::BufferShare,
+        Self::ClientRate,
     ];
 
     /// Its name in logs and metrics.
@@ -73,13 +76,14 @@ impl Limit {
             Self::ConnectionShare => "tenant-connection-share",
             Self::RequestShare => "tenant-request-share",
             Self::BufferShare => "tenant-buffer-share",
+            Self::ClientRate => "client-rate-limit",
         }
     }
 
     /// The status of the response to a request that exceeds it.
     pub const fn status(self) -> u16 {
         match self {
-            Self::TenantRate | Self::UpstreamRate => 429,
+            Self::TenantRate | Self::UpstreamRate | Self::ClientRate => 429,
             _ => 503,
         }
     }

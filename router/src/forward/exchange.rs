@@ -113,6 +113,12 @@ impl<'a, C: Downstream> Exchange<'a, C> {
         head: &E::Head,
     ) -> Result<Result<(), Failure>, Answer> {
         let (request, worker) = (self.request, self.request.worker);
+        if let Some(delay) = request.settings.delay(request.gate) {
+            tokio::select! {
+                () = delay => {}
+                () = poll_fn(|cx| self.client.poll_gone(cx)) => return Ok(Err(Failure::ClientGone)),
+            }
+        }
         if request
             .gate
             .is_crowded(!E::IS_MULTIPLEXED, request.settings)

@@ -99,6 +99,9 @@ async fn forward(
         Box::pin(admitted.gate().wait_for_room(true, settings)).await?;
     }
     transfer.start();
+    if let Some(delay) = settings.delay(admitted.gate()) {
+        delay.await;
+    }
     let mut attempts = Attempts::default();
     let (mut lease, reply) = loop {
         // Boxed: an open connection does not need the room.

@@ -2,14 +2,18 @@
 
 use std::net::IpAddr;
 use std::ops::Deref;
+use std::pin::Pin;
 use std::rc::Rc;
+use std::time::Duration;
 
 use config::route::RouteOptions;
 use config::router::Timeouts;
+use tokio::time::{Sleep, sleep};
 
 use super::failure::Failure;
 use super::respond::Answer;
 use crate::http1::head::Framing;
+use crate::limits::Limit;
 use crate::limits::clients::{ClientLimit, ClientPermit};
 use crate::route::RouteTarget;
 use crate::settings::Settings;
@@ -26,6 +30,7 @@ pub(crate) struct RequestSettings {
 struct RouteSettings {
     timeouts: Timeouts,
     body_limit: u64,
+    delay: Duration,
     _permit: Option<ClientPermit>,
 }
 
@@ -79,14 +84,24 @@ fn admit_client(
 ) -> Result<Box<RouteSettings>, Answer> {
     let now = nanoseconds();
     let clients = &target.upstream.owner.clients;
+    let (permit, delay) = clients.admit(&target.host, &target.policy, client, now)?;
     Ok(Box::new(RouteSettings {
-        _permit: clients.admit(&target.host, &target.policy, client, now)?,
+        _permit: permit,
+        delay,
         timeouts: target.policy.timeouts(&operator.timeouts),
         body_limit: target.policy.body_limit(&operator.limits),
     }))
 }
 
 impl RequestSettings {
+    /// The wait of a request that is over its client's rate.
+    #[inline]
+    pub(super) fn delay(&self, gate: &Gate) -> Option<Pin<Box<Sleep>>> {
+        let route = self.route.as_ref().filter(|it| !it.delay.is_zero())?;
+        gate.slow(Limit::ClientRate);
+        Some(Box::pin(sleep(route.delay)))
+    }
+
     /// The timeouts of this request. The field of that name has the operator's, for what requests share.
     #[inline]
     pub(super) fn timeouts(&self) -> &Timeouts {
@@ -129,7 +144,7 @@ impl Deref for RequestSettings {
 impl From<ClientLimit> for Answer {
     fn from(limit: ClientLimit) -> Self {
         let reason = match limit {
-            ClientLimit::Rate => "client-rate-limit",
+            ClientLimit::Rate => Limit::ClientRate.reason(),
             ClientLimit::Connections => "client-connection-limit",
         };
         Self {

@@ -6,6 +6,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use config::net::IpRange;
 use config::route::{HostMatch, RouteOptions};
@@ -16,6 +17,8 @@ const SECOND: u64 = 1_000_000_000;
 const BURST_SECONDS: u64 = 20;
 /// Requests that suffice for a large page.
 const PAGE_REQUESTS: u64 = 500;
+/// A request over the rate waits for its turn if that takes less than this. It holds one of its tenant's slots meanwhile.
+const MAX_DELAY: Duration = Duration::from_millis(500);
 
 /// Clients of one tenant whose request rate is remembered.
 const MAX_CLIENTS: usize = 8192;
@@ -60,20 +63,20 @@ struct Shard {
 }
 
 impl Clients {
-    /// Admits a request at `now`, in nanoseconds of a monotonic clock. A rejected one uses up nothing.
+    /// Admits a request at `now`, in nanoseconds of a monotonic clock, and returns how long it must wait. A rejected one uses up nothing.
     pub(crate) fn admit(
         &self,
         route: &HostMatch,
         options: &RouteOptions,
         client: IpAddr,
         now: u64,
-    ) -> Result<Option<ClientPermit>, ClientLimit> {
+    ) -> Result<(Option<ClientPermit>, Duration), ClientLimit> {
         let (rate, connections) = (
             options.client_requests_per_second,
             options.client_connections,
         );
         if rate.is_none() && connections.is_none() {
-            return Ok(None);
+            return Ok((None, Duration::ZERO));
         }
         // At least 32, so an IPv4 address is always a client of its own.
         let prefix = options
@@ -86,22 +89,25 @@ impl Clients {
         if connections.is_some_and(|limit| shard.open.get(&key).is_some_and(|it| *it >= limit)) {
             return Err(ClientLimit::Connections);
         }
+        let mut delay = Duration::ZERO;
         if let Some(rate) = rate {
             let burst = options.client_request_burst.unwrap_or(default_burst(rate));
             let (full_at, interval) = (shard.rate(key, now), SECOND / rate);
             let next = now.max(*full_at) + interval;
-            if next > now + burst * interval {
+            delay = Duration::from_nanos(next.saturating_sub(now + burst * interval));
+            if delay >= MAX_DELAY {
                 return Err(ClientLimit::Rate);
             }
             *full_at = next;
         }
-        Ok(connections.map(|_| {
+        let permit = connections.map(|_| {
             *shard.open.entry(key).or_default() += 1;
             ClientPermit {
                 table: Arc::clone(table),
                 key,
             }
-        }))
+        });
+        Ok((permit, delay))
     }
 }
 
@@ -199,7 +205,11 @@ mod tests {
     #[test]
     fn a_flood_of_addresses_is_bounded_and_does_not_reset_a_busy_client() {
         let (clients, route) = (Clients::default(), route());
-        let admits = |client, now| clients.admit(&route, &RATE, address(client), now).is_ok();
+        let admits = |client, now| {
+            clients
+                .admit(&route, &RATE, address(client), now)
+                .is_ok_and(|it| it.1.is_zero())
+        };
         assert!(admits(0, 0) && admits(0, 0));
         assert!((1..50_000).all(|client| admits(client, 1)));
         let shards = clients.0.get().unwrap().shards.iter();
@@ -210,11 +220,11 @@ mod tests {
                 <= MAX_CLIENTS
         );
         assert!(!admits(0, 2));
-        assert!(admits(0, 500_000_000));
+        assert!(admits(0, SECOND));
     }
 
     #[test]
-    fn a_burst_passes_at_once_and_refills_at_the_rate() {
+    fn a_burst_passes_at_once_and_refills() {
         for (rate, burst, expected) in [
             (1, None, 20),
             (50, None, 500),
@@ -225,20 +235,36 @@ mod tests {
                 (Clients::default(), route(), limits(Some(rate), None));
             options.client_request_burst = burst;
             let admitted = |now| {
-                let admits = |_: &u32| clients.admit(&route, &options, address(1), now).is_ok();
+                let admits = |_: &u32| {
+                    clients
+                        .admit(&route, &options, address(1), now)
+                        .is_ok_and(|it| it.1.is_zero())
+                };
                 (0..1000).filter(admits).count() as u64
             };
-            assert_eq!(
-                [0, SECOND, 99 * SECOND].map(admitted),
-                [expected, rate, expected]
-            );
+            assert_eq!([0, 99 * SECOND].map(admitted), [expected; 2]);
         }
+    }
+
+    #[test]
+    fn requests_beyond_the_burst_are_spaced_at_the_rate_and_then_rejected() {
+        let (clients, options) = (Clients::default(), limits(Some(5), None));
+        let delays = |now| {
+            let admitted = (0..99).flat_map(|_| clients.admit(&route(), &options, address(1), now));
+            Vec::from_iter(admitted.map(|it| it.1.as_millis()))
+        };
+        assert_eq!(delays(0), [0, 0, 0, 0, 0, 200, 400]);
+        assert_eq!(delays(SECOND), [0, 0, 0, 200, 400]);
     }
 
     #[test]
     fn workers_share_one_limit() {
         let (clients, options) = (Clients::default(), limits(Some(100), None));
-        let admits = |_: &u32| clients.admit(&route(), &options, address(1), 0).is_ok();
+        let admits = |_: &u32| {
+            clients
+                .admit(&route(), &options, address(1), 0)
+                .is_ok_and(|it| it.1.is_zero())
+        };
         let admitted: usize = std::thread::scope(|scope| {
             let workers = [(); 4].map(|()| scope.spawn(move || (0..100).filter(admits).count()));
             workers.into_iter().map(|it| it.join().unwrap()).sum()
@@ -255,7 +281,7 @@ mod tests {
                 let own = &mut held[client as usize];
                 let admitted = clients.admit(&route(), &options, address(client), 0);
                 prop_assert_eq!(admitted.is_ok(), own.len() < 2);
-                own.extend(admitted.ok().flatten());
+                own.extend(admitted.ok().and_then(|it| it.0));
                 if closes {
                     own.pop();
                 }

@@ -220,6 +220,21 @@ fn each_client_has_one_rate_over_all_workers() {
 }
 
 #[test]
+fn a_client_that_awaits_each_response_is_slowed_and_not_rejected() {
+    let site = Site::start(
+        CDN,
+        "client_requests_per_second: 3, client_request_burst: 1",
+    );
+    wait::until_true("a delayed request", || {
+        for path in PATHS.into_iter().chain(PATHS) {
+            assert_eq!(site.as_client(path, "192.0.2.1").status, 200);
+        }
+        site.router.log().contains("client-rate-limit")
+    })
+    .unwrap();
+}
+
+#[test]
 fn open_connections_still_count_after_the_endpoints_change() {
     let mut site = Site::start(CDN, "client_connections: 1");
     let watches = [HOST, OVER_HTTP2].map(|host| {
