@@ -232,7 +232,7 @@ fn our_own_programs_read_their_configuration() {
                 .unwrap_or_else(|errors| panic!("{errors}"));
             agree(file, &config, [(peers_file, &peers)])
                 .unwrap_or_else(|errors| panic!("{errors}"));
-            assert_eq!((config.role, &config.node), (role, &host.name));
+            assert_eq!((config.role, &config.node), (role.into(), &host.name));
             assert_eq!(peers.nodes.len(), cluster.spec.hosts().count());
             assert_eq!(peers.routers.len(), cluster.spec.routers.len());
 
