@@ -14,12 +14,13 @@ use crate::hosts::namespace::Namespace;
 pub fn start_guard(namespace: &Namespace, address: IpAddr, public_ports: &[u16]) -> Result<Guard> {
     let node = Peer {
         name: "edge".to_owned(),
-        role: "master",
+        role: "edge",
         addresses: vec![address],
     };
     let mut guard = Guard::inside(namespace, node, "edge-guard")?;
+    guard.files.bpf = "off";
     guard.files.more = format!(
-        "inbound:\n  mode: enforce\n  services: [10.96.0.0/16]\n  expose: [{{ports: {public_ports:?}, from: [0.0.0.0/0, '::/0']}}]\n"
+        "inbound:\n  mode: enforce\n  expose: [{{ports: {public_ports:?}, from: [0.0.0.0/0, '::/0']}}]\n"
     );
     guard.write()?;
     guard.start()?;

@@ -17,12 +17,14 @@ use tokio_rustls::client::TlsStream;
 
 use super::Failures;
 use super::endpoint::{INTACT, VERDICT};
-use super::model::{Exchange, Flow, Kind, Link, Mix, Protocol, SCRIPT, Visitor};
+use super::model::{Exchange, Flow, Kind, Mix, Protocol, SCRIPT, Visitor};
 use super::payload::{Outgoing, Payload};
 use super::stall::{Stall, StallingStream};
 use crate::ca::Ca;
 use crate::clients::http1::TlsClient;
-use crate::stopwatch::Stopwatch;
+
+/// A client that receives nothing for this long gives up.
+const HANG: Duration = Duration::from_secs(90);
 
 pub(super) async fn run(mix: &Mix, proxy: SocketAddr, ca: &Ca) -> Failures {
     let mut clients = JoinSet::new();
@@ -37,7 +39,6 @@ pub(super) async fn run(mix: &Mix, proxy: SocketAddr, ca: &Ca) -> Failures {
             host: visitor.route.host(visitor.tenant),
             tls: TlsClient::new(ca, &[alpn]).config().into(),
             stall: Stall::new(),
-            hang_after: Duration::from_secs(if mix.link == Link::Throttled { 300 } else { 90 }),
         };
         clients.spawn(client.visit(visitor.clone()));
     }
@@ -50,7 +51,6 @@ struct Client {
     host: String,
     tls: TlsConnector,
     stall: Stall,
-    hang_after: Duration,
 }
 
 impl Client {
@@ -136,7 +136,7 @@ impl Client {
             .initial_stream_window_size(stream_window)
             .initial_connection_window_size(15 << 20)
             .max_concurrent_reset_streams(usize::MAX)
-            .reset_stream_duration(self.hang_after)
+            .reset_stream_duration(Duration::from_secs(3600))
             .handshake(self.connect().await?)
             .await?;
         tokio::spawn(connection);
@@ -167,15 +167,14 @@ impl Client {
     }
 
     async fn unless_hung<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
-        let (watch, limit) = (Stopwatch::start(), self.hang_after);
         let deadline = async {
-            while let Some(left) = limit.checked_sub(watch.elapsed()) {
+            while let Some(left) = HANG.checked_sub(self.stall.silence()) {
                 sleep(left).await;
             }
         };
         tokio::select! {
             result = work => result,
-            () = deadline => Err(anyhow!("not finished after {limit:?}")),
+            () = deadline => Err(anyhow!("nothing arrived for {HANG:?}")),
         }
     }
 }

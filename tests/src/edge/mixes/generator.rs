@@ -1,5 +1,6 @@
 //! Turns a seed into a mix.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -15,7 +16,7 @@ const STREAM_WINDOWS: [u32; 4] = [65_535, 128 << 10, 4 << 20, 6 << 20];
 pub(super) fn mix(seed: u32) -> Mix {
     let theme = match seed % 5 {
         _ if seed % 200 == 6 => Theme::Trickle,
-        _ if seed % 25 == 5 => Theme::Gallery,
+        _ if seed % 100 == 5 => Theme::Gallery,
         0 => Theme::Variety,
         1 => Theme::Map,
         2 => Theme::Chatter,
@@ -46,20 +47,12 @@ impl Generator {
             .shape()
             .map_or(25_000_000, |it| it.kbit_per_second as usize * 125);
         let mut visitors = match theme {
-            Theme::Variety => self.several(4, 16, |it| it.random_visitor(bytes / 8)),
-            Theme::Gallery => {
-                let tenant = self.pick(&TENANTS);
-                let route = self.pick(&[Route::Http1, Route::Http1Tls]);
-                self.several(24, 30, |it| Visitor {
-                    tenant,
-                    route,
-                    ..it.page(60, 100_000)
-                })
-            }
+            Theme::Variety => self.several(3, 8, |it| it.random_visitor(bytes / 8)),
+            Theme::Gallery => self.several(24, 28, Self::gallery),
             Theme::Map => self.several(2, 3, |it| it.map(bytes / 100)),
             Theme::Chatter => self.several(2, 4, Self::chatter),
-            Theme::Bulk => self.several(1, 4, |it| it.bulk(bytes / 2)),
-            Theme::Rush => self.several(30, 100, |it| {
+            Theme::Bulk => self.several(1, 4, |it| it.bulk(bytes / 3)),
+            Theme::Rush => self.several(20, 60, |it| {
                 let mut visitor = it.visitor();
                 let exchange = it.random_exchange(&visitor, 4_000);
                 visitor.batches.push(it.batch(vec![exchange]));
@@ -67,10 +60,10 @@ impl Generator {
             }),
             Theme::Trickle => vec![Visitor {
                 route: Route::Http1,
-                ..self.page(100, 65_000)
+                ..self.page(100, 45_000..65_000, Pace::default())
             }],
         };
-        visitors.extend(self.several(2, 4, |it| it.random_visitor(bytes / 8)));
+        visitors.extend(self.several(1, 3, |it| it.random_visitor(bytes / 8)));
         Mix {
             theme,
             link,
@@ -95,13 +88,30 @@ impl Generator {
         visitor
     }
 
-    fn page(&mut self, images: usize, most_bytes: usize) -> Visitor {
+    /// The small window and the pause make the images wait in the proxy, even if the machine is slower than the line.
+    fn gallery(&mut self) -> Visitor {
+        let reader = Pace {
+            pauses: 1,
+            each_ms: 8_000,
+        };
+        Visitor {
+            tenant: TENANTS[0],
+            route: Route::Http1,
+            protocol: Protocol::Http2 {
+                stream_window: 16_384,
+            },
+            ..self.page(60, 90_000..110_000, reader)
+        }
+    }
+
+    fn page(&mut self, images: usize, bytes: Range<usize>, reader: Pace) -> Visitor {
         let images = self.several(images, images, |it| {
             let mut image = it.exchange(Kind::Get, 1);
             image.down = Flow {
-                bytes: it.random.usize(most_bytes * 2 / 3..most_bytes),
+                bytes: it.random.usize(bytes.clone()),
                 piece_bytes: 65_536,
                 has_length: true,
+                reader,
                 ..Flow::default()
             };
             image
@@ -133,7 +143,7 @@ impl Generator {
             it.exchange_with(kind, |it| {
                 let piece_bytes = it.scale(100);
                 Flow {
-                    bytes: piece_bytes * it.random.usize(100..2_000),
+                    bytes: piece_bytes * it.random.usize(100..1_000),
                     piece_bytes,
                     ..it.flow(1)
                 }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -10,29 +10,46 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::stopwatch::Stopwatch;
+
 /// Must be read and written by one task, because the timer wakes only one.
 pub(super) struct StallingStream {
     pub(super) tcp: TcpStream,
     pub(super) stall: Stall,
 }
 
-/// The timer that a [`StallingStream`] waits for. Clones share it.
+/// Stalls a [`StallingStream`], and notices when its peer stalls. Clones share their state.
 #[derive(Clone)]
-pub(super) struct Stall(Arc<Mutex<Pin<Box<Sleep>>>>);
+pub(super) struct Stall(Arc<Mutex<State>>);
+
+struct State {
+    timer: Pin<Box<Sleep>>,
+    last_read: Stopwatch,
+}
 
 impl Stall {
     pub(super) fn new() -> Self {
-        Self(Arc::new(Mutex::new(Box::pin(sleep(Duration::ZERO)))))
+        Self(Arc::new(Mutex::new(State {
+            timer: Box::pin(sleep(Duration::ZERO)),
+            last_read: Stopwatch::start(),
+        })))
     }
 
     pub(super) fn start(&self, duration: Duration) {
-        let mut timer = self.0.lock().expect("no holder panics");
-        timer.as_mut().reset(Instant::now() + duration);
+        self.state().timer.as_mut().reset(Instant::now() + duration);
+    }
+
+    /// The time since something was received.
+    pub(super) fn silence(&self) -> Duration {
+        self.state().last_read.elapsed()
     }
 
     fn poll(&self, context: &mut Context<'_>) -> Poll<()> {
-        let mut timer = self.0.lock().expect("no holder panics");
-        timer.as_mut().poll(context)
+        self.state().timer.as_mut().poll(context)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no holder panics")
     }
 }
 
@@ -43,7 +60,9 @@ impl AsyncRead for StallingStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         ready!(self.stall.poll(context));
-        Pin::new(&mut self.tcp).poll_read(context, buffer)
+        let result = ready!(Pin::new(&mut self.tcp).poll_read(context, buffer));
+        self.stall.state().last_read = Stopwatch::start();
+        Poll::Ready(result)
     }
 }
 
