@@ -28,7 +28,7 @@ NEEDS_BPF='rustc-web:/usr/bin/rustc libstd-rust-web-dev-bpf:/usr/lib/rustlib/bpf
 # Some of the benches' rivals are written in C++.
 NEEDS_BENCHES='cmake:cmake make:make g++:c++'
 NEEDS_PACKAGES='debhelper:dh dpkg-dev:dpkg-buildpackage'
-NEEDS_PEERS="debian-archive-keyring:/usr/share/keyrings/debian-archive-keyring.gpg linux-perf:perf $NEEDS_BENCHES"
+NEEDS_PEERS="debian-archive-keyring:/usr/share/keyrings/debian-archive-keyring.gpg linux-perf:perf nftables:nft conntrack:conntrack $NEEDS_BENCHES"
 NEEDS_FIREWALLS='iproute2:ip nftables:nft iptables:iptables-legacy ipset:ipset ethtool:ethtool util-linux:taskset'
 NEEDS_ENCRYPTION='wireguard-go:wireguard-go wireguard-tools:wg libnginx-mod-stream:/usr/lib/nginx/modules/ngx_stream_module.so'
 
@@ -122,8 +122,8 @@ Builds and downloads:
 
 Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME --help):
 
-  bench router    Compare the router with current NGINX and HAProxy (Debian testing) and pingora-proxy: CPU time, system
-                  calls, latency and memory. Needs root; about 25 minutes. Writes docs/results/router.md.
+  bench router    Compare the guarded router with current NGINX and HAProxy (Debian testing) and pingora-proxy: CPU time, system
+                  calls, latency, load times and memory. Needs root; about 25 minutes. Writes docs/results/router.md.
 
   bench nodeguard Compare the node guard with iptables plus ipset and with an nftables firewall: CPU time per packet,
                   time to change a policy, and the cost of the idle daemon. Needs root; about 10 minutes. Writes
@@ -517,10 +517,15 @@ bench_beside() {
     # shellcheck disable=SC2086
     set_up cargo-web:rust $NEEDS_BUILD $NEEDS_EDGE $needs
     [ "$what" != router ] || stage 'NGINX and HAProxy' unpack_peers
-    case " $* " in *' --router'[\ =]* | *' --help '*) ;; *) stage 'build for release' build_shipped ;; esac
+    case " $* " in
+        *' --help '*) ;;
+        *' --router'[\ =]*) [ "$what" != router ] || [ -x "$target/release/nodeguard" ] || stage 'build for release' build_shipped ;;
+        *) stage 'build for release' build_shipped ;;
+    esac
     stage 'build bench' quick_cargo build --locked --profile "$profile" --package gatehouse-benches
     hand_over
-    GATEHOUSE_PEERS=$target/peers GATEHOUSE_ROUTER=$target/release/router exec "$target/$profile/gatehouse-benches" "$what" "$@"
+    GATEHOUSE_PEERS=$target/peers GATEHOUSE_ROUTER=$target/release/router GATEHOUSE_NODEGUARD=$target/release/nodeguard \
+        exec "$target/$profile/gatehouse-benches" "$what" "$@"
 }
 
 # bench_in_namespaces NAME NEEDS ARGUMENT...

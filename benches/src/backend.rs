@@ -15,6 +15,10 @@ use crate::tenants::Credentials;
 pub(crate) const SMALL: &str = "/small";
 /// Path of an answer of [`LARGE_BYTES`].
 pub(crate) const LARGE: &str = "/large";
+/// Path of a response of [`IMAGE_BYTES`].
+pub(crate) const IMAGE: &str = "/image";
+/// Path of a response of [`DOWNLOAD_BYTES`].
+pub(crate) const DOWNLOAD: &str = "/download";
 /// Path of a response that no socket buffer holds.
 pub(crate) const HUGE: &str = "/huge";
 /// Path that answers with the forwarding fields of the request, one per line.
@@ -23,6 +27,10 @@ pub(crate) const FORWARDED: &str = "/forwarded";
 pub(crate) const SMALL_BYTES: usize = 1024;
 /// Body of [`LARGE`].
 pub(crate) const LARGE_BYTES: usize = 64 * 1024;
+/// Body of [`IMAGE`].
+pub(crate) const IMAGE_BYTES: usize = 20_000;
+/// Body of [`DOWNLOAD`].
+pub(crate) const DOWNLOAD_BYTES: usize = 32 << 20;
 
 /// Fields that every contender has to set.
 const FIELDS: [&str; 5] = [
@@ -73,9 +81,15 @@ pub(crate) fn start(
     cores: Cores,
 ) -> Result<Process> {
     fs::write(home.join("large"), vec![b'x'; LARGE_BYTES]).context("body")?;
-    fs::File::create(home.join("huge"))
-        .and_then(|file| file.set_len(1 << 30))
-        .context("body")?;
+    for (name, bytes) in [
+        ("image", IMAGE_BYTES),
+        ("download", DOWNLOAD_BYTES),
+        ("huge", 1 << 30),
+    ] {
+        fs::File::create(home.join(name))
+            .and_then(|file| file.set_len(bytes as u64))
+            .context("body")?;
+    }
     let path = home.join("nginx.conf");
     fs::write(&path, configuration(address, tls, home)).context("nginx.conf")?;
     let mut command = process::command("nginx");
@@ -124,6 +138,8 @@ http {{
         root {home};
         location = {SMALL} {{ return 200 \"{small}\"; }}
         location = {LARGE} {{ }}
+        location = {IMAGE} {{ }}
+        location = {DOWNLOAD} {{ }}
         location = {HUGE} {{ }}
         location = {FORWARDED} {{ return 200 '{fields}'; }}
         location / {{ return 404; }}

@@ -13,11 +13,14 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use rustls::pki_types::CertificateDer;
 
-use crate::backend::{LARGE, SMALL};
+use crate::backend::{DOWNLOAD, IMAGE, LARGE, SMALL};
 use crate::load::exchange::Version;
 use crate::load::h2load::{Plan, Scheme};
 use crate::row::Row;
 use crate::tenants::{self, TENANTS};
+
+/// Requests of the row `page`.
+pub(crate) const PAGE_IMAGES: u32 = 60;
 
 /// Where a load goes.
 pub(crate) struct Target {
@@ -74,6 +77,21 @@ pub(crate) fn run(row: Row, requests: u32, target: &Target) -> Result<Done> {
                 ..h1
             })
         }
+        Row::Page => h2load::run(&Plan {
+            scheme: Scheme::TlsH2,
+            path: IMAGE,
+            connections: 1,
+            streams: PAGE_IMAGES,
+            requests: PAGE_IMAGES,
+            ..h1
+        }),
+        Row::Distant => h2load::run(&Plan {
+            scheme: Scheme::TlsH2,
+            path: DOWNLOAD,
+            connections: 1,
+            requests: 1,
+            ..h1
+        }),
         Row::Tenants => {
             let mut tenant = 0;
             // Even the shortest warm-up must open every tenant's connection to the backend.

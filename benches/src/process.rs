@@ -86,7 +86,7 @@ impl Process {
         let start = Instant::now();
         while start.elapsed() < PATIENCE {
             self.check()?;
-            if TcpStream::connect_timeout(&address, POLL).is_ok() {
+            if TcpStream::connect_timeout(&address, PATIENCE).is_ok() {
                 return Ok(());
             }
             thread::sleep(POLL);

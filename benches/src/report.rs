@@ -2,8 +2,11 @@
 
 use std::fmt::{self, Write};
 
+use crate::backend::{DOWNLOAD_BYTES, IMAGE_BYTES};
 use crate::contender::Contender;
+use crate::load::PAGE_IMAGES;
 use crate::neighbour::{self, steady::CONNECTIONS};
+use crate::network::{LONG_LINE, SLOW_LINE};
 use crate::publication;
 use crate::record::Record;
 use crate::row::{RESTART_ROUNDS, Unit};
@@ -53,7 +56,8 @@ fn write_summary(text: &mut String, record: &Record) -> fmt::Result {
     writeln!(
         text,
         "\
-The router beside NGINX, HAProxy and a proxy built on pingora. Lower is better. The ratio is the
+The router behind its node guard, beside NGINX, HAProxy and a proxy built on pingora behind an equivalent
+nftables firewall. Lower is better. The ratio is the
 router's cost divided by the best peer's: the median of all rounds, and its 95 % confidence interval.
 A target is met or missed only if the whole interval is on one side of it.
 [The profile](router-profile.md) explains the rows that miss their target.
@@ -164,14 +168,28 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
         .collect();
     text.push_str(&record.machine.table(&others));
     let (rounds, idle) = (settings.rounds, settings.idle_connections);
+    let seconds = settings.seconds;
+    let (image_kb, download_mib) = (IMAGE_BYTES / 1_000, DOWNLOAD_BYTES >> 20);
+    let [slow_line, long_line] = [SLOW_LINE, LONG_LINE].map(|it| {
+        let mbit = it.kbit_per_second / 1_000;
+        format!(
+            "{mbit} Mbit/s with a round trip of {} ms",
+            it.round_trip.as_millis()
+        )
+    });
     writeln!(
         text,
         "
-`./x bench router` writes this page. Raw numbers and the configurations are in `target/results`.
+`./x bench router --rounds {rounds} --seconds {seconds}` writes this page. Raw numbers and the configurations are in `target/results`.
 
 - Each contender has one thread, pinned to core {core}. Client and backend share core {rig}. There are
   {rounds} rounds; in each, every contender gets the same load in turn, and the order rotates. The memory
   rows and the noisy neighbour start a new process for each window, and have at most {RESTART_ROUNDS} rounds.
+- The router's network namespace has the node guard of an edge host, and the peers' has
+  [an nftables firewall](../../benches/src/firewall.rs). Each run checks that both drop an unlisted port, and track
+  neither client nor backend connections. Client and backend are connected by veth links.
+- On a veth link, the sender's core also receives the packet. So CPU rows include the filtering of what a contender
+  sends, but little of what it receives. Times include both. See also [the guard's cost per packet](nodeguard-cost.md).
 - `./x bench` builds the router as `./x package` does, and the pingora proxy with the same profile.
 - Ratios are computed within a round, so that a disturbance of a whole round cancels out. A window
   counts only if every request succeeded with the expected status. A warm-up is not counted.
@@ -195,6 +213,9 @@ fn write_method(text: &mut String, record: &Record) -> fmt::Result {
   Client, backend and contender have real-time priority, and an idle-priority loop keeps both cores awake.
   The typical p99 is the median of the p99s of each quarter second, because the virtual machine's own
   stalls decide the p99 of a whole window.
+- The page is {PAGE_IMAGES} images of {image_kb} kB, requested at once over a line of {slow_line}.
+  The download is {download_mib} MiB from a backend behind a line of {long_line}; the kernel
+  sizes the peers' socket buffers. Both use a new HTTP/2 connection, and are timed from h2load's start to its exit.
 - Memory is the proportional set size of a new process while no other contender runs, without the kernel's socket buffers. The
   peak is taken during the four request rows. The idle figure is the growth for {idle} TLS 1.3
   connections that carried one request each.

@@ -46,6 +46,10 @@ pub(crate) enum Row {
     Passthrough,
     /// The 99th percentile of latency at a fixed rate.
     Latency,
+    /// The time to load a page of many images over a slow line.
+    Page,
+    /// The time of a download from a backend 30 ms away.
+    Distant,
     /// Peak memory under load.
     Memory,
     /// Memory of TLS connections that rest after one request.
@@ -63,6 +67,8 @@ pub(crate) enum Unit {
     BytesPerConnection,
     /// Nanoseconds of latency, shown in microseconds.
     Latency,
+    /// Nanoseconds of a whole load, shown in milliseconds.
+    Elapsed,
     /// Bytes, shown in MiB.
     Bytes,
 }
@@ -94,7 +100,7 @@ impl fmt::Display for Goal {
 
 impl Row {
     /// Every row, in the order of the report.
-    pub(crate) const ALL: [Row; 18] = [
+    pub(crate) const ALL: [Row; 20] = [
         Row::MtlsH1,
         Row::MtlsH2,
         Row::MtlsBodyH1,
@@ -110,6 +116,8 @@ impl Row {
         Row::HandshakeTls12,
         Row::Passthrough,
         Row::Latency,
+        Row::Page,
+        Row::Distant,
         Row::Memory,
         Row::Idle,
         Row::NoisyNeighbour,
@@ -133,6 +141,8 @@ impl Row {
             Row::HandshakeTls12 => "handshake-tls12",
             Row::Passthrough => "passthrough",
             Row::Latency => "latency",
+            Row::Page => "page",
+            Row::Distant => "distant",
             Row::Memory => "memory",
             Row::Idle => "idle",
             Row::NoisyNeighbour => "noisy-neighbour",
@@ -157,6 +167,8 @@ impl Row {
             Row::HandshakeTls12 => "CPU per new connection, TLS 1.2",
             Row::Passthrough => "CPU per request, TLS passthrough, 64 KiB",
             Row::Latency => "Typical p99 latency at a fixed rate",
+            Row::Page => "Page load time on a slow line",
+            Row::Distant => "Download time from an endpoint 30 ms away",
             Row::Memory => "Peak memory under load",
             Row::Idle => "Memory per idle TLS connection",
             Row::NoisyNeighbour => "Tenant B at a fixed rate beside tenant A",
@@ -188,6 +200,7 @@ impl Row {
         match self {
             Row::Idle => Unit::BytesPerConnection,
             Row::Latency | Row::NoisyNeighbour => Unit::Latency,
+            Row::Page | Row::Distant => Unit::Elapsed,
             Row::Memory | Row::MtlsMemory => Unit::Bytes,
             _ => Unit::CpuPerRequest,
         }
@@ -205,7 +218,7 @@ impl Row {
             Row::Latency => f64::from(crate::window::LATENCY_RATE),
             Row::Handshake | Row::HandshakeTls12 => 1_500.0,
             Row::NoisyNeighbour => f64::from(crate::neighbour::steady::RATE),
-            Row::Idle => return 0,
+            Row::Idle | Row::Page | Row::Distant => return 0,
         };
         // The command line bounds seconds, so the product fits.
         (per_second * seconds) as u32
@@ -219,6 +232,7 @@ impl Unit {
             Unit::CpuPerRequest => "µs",
             Unit::BytesPerConnection => "KiB",
             Unit::Latency => "µs",
+            Unit::Elapsed => "ms",
             Unit::Bytes => "MiB",
         }
     }
@@ -227,6 +241,7 @@ impl Unit {
     pub(crate) fn scale(self) -> f64 {
         match self {
             Unit::CpuPerRequest | Unit::Latency => 1_000.0,
+            Unit::Elapsed => 1_000_000.0,
             Unit::Bytes => 1_048_576.0,
             Unit::BytesPerConnection => 1_024.0,
         }

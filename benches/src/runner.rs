@@ -14,10 +14,12 @@ use crate::RouterBench;
 use crate::backend::{self, Tls};
 use crate::built::{Built, build};
 use crate::contender::{Contender, Place, Setup, Standing, first_line};
+use crate::firewall;
 use crate::load::Target;
 use crate::load::exchange::{Choice, Connection, Version, client};
 use crate::machine::Machine;
 use crate::neighbour::{self, Scenario, noise, steady};
+use crate::network::{Host, Network};
 use crate::process::{Cores, Process};
 use crate::publication;
 use crate::quiet::Quiet;
@@ -53,18 +55,25 @@ pub(crate) fn run(bench: RouterBench) -> Result<()> {
         rig_core: cores.rig,
         contender_core: cores.contender,
     };
-    let mut rig = Rig::start(settings, machine, built, cores, &contenders)?;
+    let network = Network::new()?;
+    let start = || Rig::start(settings, machine, built, cores, &network, &contenders);
+    let mut rig = network.near.run(start)?;
     for row in rows {
         let mut contenders = contenders.clone();
         contenders.retain(|it| it.takes_part_in(row));
-        let backend = rig.backend(row.setup())?;
-        match row {
+        let (client_host, backend_host) = match row {
+            Row::Page => (&network.slow, &network.near),
+            Row::Distant => (&network.near, &network.distant),
+            _ => (&network.near, &network.near),
+        };
+        let backend = rig.backend(row.setup(), backend_host)?;
+        client_host.run(|| match row {
             Row::Idle | Row::Memory | Row::MtlsMemory => {
-                rig.restart_each(row, &contenders, &backend)?
+                rig.restart_each(row, &contenders, &backend)
             }
-            Row::NoisyNeighbour => rig.disturb(&contenders, &backend)?,
-            row => rig.load(row, &contenders, &backend)?,
-        }
+            Row::NoisyNeighbour => rig.disturb(&contenders, &backend),
+            row => rig.load(row, &contenders, &backend),
+        })?;
     }
     let record = rig.record;
     show(&report::tables(&record))?;
@@ -87,7 +96,10 @@ struct Backend {
 
 /// What all rows share. Each row starts its own processes: one left running would share its binary's
 /// pages with the contender of a memory row, and so lower its proportional set size.
-struct Rig {
+struct Rig<'a> {
+    network: &'a Network,
+    /// Contenders started so far, to name their directories.
+    started: u32,
     site: Site,
     credentials: Credentials,
     built: Built,
@@ -97,12 +109,13 @@ struct Rig {
     interrupted: Arc<AtomicBool>,
 }
 
-impl Rig {
+impl<'a> Rig<'a> {
     fn start(
         settings: Settings,
         machine: Machine,
         built: Built,
         cores: Cores,
+        network: &'a Network,
         contenders: &[Contender],
     ) -> Result<Self> {
         let site = Site::new()?;
@@ -119,13 +132,15 @@ impl Rig {
         };
         let mut rig = Rig {
             credentials: Credentials::issue(&site).context("client certificates")?,
+            network,
+            started: 0,
             site,
             built,
             cores,
             record,
             interrupted: interruption()?,
         };
-        let backend = rig.backend(Setup::Proxy)?;
+        let backend = rig.backend(Setup::Proxy, &network.near)?;
         for contender in contenders {
             let standing = rig.raise(*contender, Row::H1, Setup::Proxy, &backend)?;
             rig.record.contenders.push(Participant {
@@ -136,18 +151,22 @@ impl Rig {
                 tls: choices(&standing.target)
                     .with_context(|| format!("handshake with {}", contender.name()))?,
             });
+            let host = network.host(*contender);
+            firewall::verify(&host.namespace, host.address)
+                .with_context(|| format!("firewall of {}", contender.name()))?;
         }
         Ok(rig)
     }
 
     /// Starts the backend that contenders with this setup expect.
-    fn backend(&mut self, setup: Setup) -> Result<Backend> {
-        let address = self.site.address()?;
+    fn backend(&mut self, setup: Setup, host: &Host) -> Result<Backend> {
+        let address = host.run(|| self.site.address_on(host.address))?;
         let site = &self.site;
         let clients = setup.is_mutual_tls().then_some(&self.credentials);
         let tls =
             (clients.is_some() || setup == Setup::Passthrough).then_some(Tls { site, clients });
-        let process = backend::start(address, tls, &site.home("backend")?, self.cores)?;
+        let process =
+            host.run(|| backend::start(address, tls, &site.home("backend")?, self.cores))?;
         Ok(Backend { process, address })
     }
 
@@ -159,10 +178,11 @@ impl Rig {
         setup: Setup,
         backend: &Backend,
     ) -> Result<Standing> {
-        let (http, https) = (self.site.address()?, self.site.address()?);
+        let [http, https] = self.network.listeners(contender);
+        self.started += 1;
         let home = self
             .site
-            .home(&format!("{}-{}", contender.name(), https.port()))?;
+            .home(&format!("{}-{}", contender.name(), self.started))?;
         let place = Place {
             access_log: (setup == Setup::ManyTenants).then(|| home.join("access.log")),
             credentials: setup.is_mutual_tls().then(|| self.credentials.clone()),
@@ -176,7 +196,8 @@ impl Rig {
         };
         let launch = contender.command(&place, &self.built)?;
         let (name, core) = (contender.name(), self.cores.contender);
-        let mut process = Process::start(name, &launch.command, core, &place.home)?;
+        let host = self.network.host(contender);
+        let mut process = host.run(|| Process::start(name, &launch.command, core, &place.home))?;
         if setup != Setup::Passthrough {
             process.wait_for(place.http)?;
         }
@@ -279,7 +300,8 @@ impl Rig {
             for scenario in Scenario::ALL {
                 for turn in rotated(contenders.len(), round) {
                     check(&self.interrupted)?;
-                    let (contender, noisy) = (contenders[turn], self.site.address()?);
+                    let contender = contenders[turn];
+                    let noisy = self.site.address_on(self.network.near.address)?;
                     let name = format!("{}-{scenario:?}-{round}", contender.name());
                     let mut standing = self.raise(
                         contender,

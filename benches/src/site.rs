@@ -1,7 +1,7 @@
 //! What all contenders share: a folder in memory, a certificate, ports.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
@@ -65,8 +65,13 @@ impl Site {
 
     /// A loopback address nobody listens on; never the same one twice.
     pub(crate) fn address(&mut self) -> Result<SocketAddr> {
+        self.address_on(Ipv4Addr::LOCALHOST.into())
+    }
+
+    /// As [`Site::address`], on another local address.
+    pub(crate) fn address_on(&mut self, ip: IpAddr) -> Result<SocketAddr> {
         for port in self.ports.by_ref() {
-            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+            let address = SocketAddr::new(ip, port);
             if TcpListener::bind(address).is_ok() {
                 return Ok(address);
             }

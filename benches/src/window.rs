@@ -29,6 +29,11 @@ pub(crate) fn take(row: Row, round: u32, count: u32, standing: &Standing) -> Res
         Row::Idle => (count, idle_memory(count, standing)?, start.elapsed()),
         Row::Latency => (1, p99(count, standing)?, start.elapsed()),
         Row::Memory | Row::MtlsMemory => (1, peak_memory(count, standing)?, start.elapsed()),
+        Row::Page | Row::Distant => {
+            // Above a second, h2load rounds its own time to 10 ms.
+            load::run(row, count, &standing.target)?;
+            (1, nanoseconds(start.elapsed()), start.elapsed())
+        }
         _ => cpu(row, count, standing)?,
     };
     Ok(Window {
