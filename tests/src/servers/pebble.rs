@@ -27,6 +27,7 @@ pub struct Pebble {
     server: Process,
     _dns: Process,
     address: IpAddr,
+    namespace: Option<Namespace>,
     _claim: Claim,
     folder: Folder,
 }
@@ -94,6 +95,7 @@ impl Pebble {
             server: serve(address, name_server, namespace, home)?,
             _dns: dns,
             address,
+            namespace: namespace.cloned(),
             _claim: claim,
             folder,
         })
@@ -174,6 +176,7 @@ impl Pebble {
             .args(["s_client", "-verify_return_error", "-verify_hostname", name])
             .args(["-servername", name, "-connect", &listener.to_string()])
             .args([Path::new("-CAfile"), &self.file("root.pem")])
+            .namespace(self.namespace.as_ref())
             .input("");
         let serial = Tool::new("openssl").args(["x509", "-noout", "-serial"]);
         serial.input(shown.succeed().ok()?).succeed().ok()

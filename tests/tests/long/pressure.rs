@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use greedy::{NEIGHBOUR, SQUATTERS, STALLERS, dropped, edge, request};
 use harness::clients::http1::{Connection, TlsClient};
 use harness::edge::{Edge, Upstream, route_file};
+use harness::hosts::namespace::{Host, Network};
 use harness::servers::pebble::Pebble;
 use harness::tool::Tool;
 use harness::wait;
@@ -19,12 +20,13 @@ use harness::wait;
 const BOUND: u64 = 128 << 20;
 
 /// The queues of the router's sockets.
-fn kernel_bytes(edge: &Edge) -> u64 {
+fn kernel_bytes(edge: &Edge, host: &Host) -> u64 {
     let filter = format!(
         "sport = :{} or ( dport >= :9001 and dport <= :9007 )",
         edge.https[0].port()
     );
-    let sockets = Tool::new("ss").args(["-tnm", &filter]).succeed().unwrap();
+    let ss = Tool::new("ss").namespace(Some(&host.namespace));
+    let sockets = ss.args(["-tnm", &filter]).succeed().unwrap();
     sockets
         .split(['(', ','])
         .filter_map(|it| it.strip_prefix(['r', 'w'])?.parse::<u64>().ok())
@@ -93,11 +95,22 @@ fn add_domains(edge: &Edge, tenant: &str, count: usize) {
 
 #[test]
 fn a_neighbour_loses_no_request_and_memory_stays_bounded() {
-    let (mut edge, _backends) = edge("connections: 400, buffer_memory: 32MiB");
-    let _silent_dns = UdpSocket::bind(edge.port(5353)).unwrap();
+    let mut network = Network::new().unwrap();
+    let [host, clients] = ["edge", "clients"].map(|it| network.host(it).unwrap());
+    clients.namespace.run(|| press(&host));
+}
+
+/// The clients reach `host` through its guard. The endpoints and the CA run beside the router.
+fn press(host: &Host) {
+    let inside = &host.namespace;
+    let (mut edge, _backends) = inside.run(|| edge("connections: 400, buffer_memory: 32MiB"));
+    edge.move_to(host);
+    let _guard = edge.start_guard().unwrap();
+    let _silent_dns = inside.run(|| UdpSocket::bind(edge.port(5353))).unwrap();
     edge.more += &format!("name_servers: ['{}']\n", edge.port(5353));
-    edge.more += "trusted_cdns: [{addresses: [127.0.0.0/8], header: X-Real-IP}]\n";
-    let pebble = Pebble::start(edge.https[0].ip(), &serde_json::json!({})).unwrap();
+    edge.more += "trusted_cdns: [{addresses: [10.77.0.0/24], header: X-Real-IP}]\n";
+    let ports = serde_json::json!({"httpPort": 80, "tlsPort": 443});
+    let pebble = Pebble::start_on(host, &ports).unwrap();
     edge.more += &pebble.section("  limits: {orders_per_tenant: 5, new_orders: 10}\n");
     // Each has a name that does not resolve, and a dead endpoint to check and log.
     for index in 0..300 {
@@ -195,7 +208,7 @@ fn a_neighbour_loses_no_request_and_memory_stays_bounded() {
                     .resident_bytes()
                     .unwrap()
                     .saturating_sub(before)
-                    + kernel_bytes(edge),
+                    + kernel_bytes(edge, host),
             );
             thread::sleep(Duration::from_millis(50));
         }
