@@ -6,7 +6,7 @@ use std::net::{SocketAddr, UdpSocket};
 
 use harness::clients::http1::Connection;
 use harness::guard::knock::{self, Response};
-use harness::guard::nftables::{nft, script};
+use harness::guard::nftables::script;
 use harness::hosts::namespace::{Host, Namespace};
 use harness::tool::Tool;
 use harness::wait;

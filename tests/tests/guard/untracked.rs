@@ -228,8 +228,7 @@ fn tunnels_between_nodes_are_not_tracked() {
 
 #[test]
 fn a_full_table_is_reported_and_leaves_ssh_and_public_ports_open() {
-    let mut site = Site::new("worker");
-    site.apply(PUBLIC, "");
+    let mut site = edge();
     let node = site.node.clone();
     let limit = u32::try_from(node.namespace.run(ConntrackUsage::read).limit).unwrap();
     let flow = |number| {
@@ -238,28 +237,23 @@ fn a_full_table_is_reported_and_leaves_ssh_and_public_ports_open() {
             ([192, 0, 2, 1], 1).into(),
         )
     };
-    let flows = Vec::from_iter((0..=limit).map(flow));
-    // Until the last entry that could make room has expired.
-    wait::until_true("a full table", || {
-        node.namespace.run(|| track(&flows)).unwrap_err();
-        !site.admits(&site.neighbour, 443)
-    })
-    .unwrap();
-    wait::until_true("SSH", || site.admits(&site.neighbour, 22)).unwrap();
-    let status = wait::until("the status", wait::PATIENCE, || site.guard.status().ok()).unwrap();
+    node.namespace
+        .run(|| track(&Vec::from_iter((0..=limit).map(flow))))
+        .unwrap_err();
+    site.guard.wait_for_log(&["almost full"]).unwrap();
+    let status = site.guard.status().unwrap();
     assert_eq!(status.health, Health::Degraded);
     assert!(status.text().contains("% full"), "{}", status.text());
-
-    (site.guard.files.role, site.guard.files.peers[0].role) = ("edge", "edge");
-    site.apply(PUBLIC, "");
+    let metrics = site.guard.page("/metrics").unwrap();
+    assert!(metrics.contains(&format!("nodeguard_conntrack_entries_limit {limit}")));
+    assert!(!site.admits(&site.operator, 8080), "a tracked port");
+    visit(&site.neighbour, &node, (node.v4, 22));
     visit(&site.neighbour, &node, (node.v4, 443));
     visit(&node, &site.neighbour, (site.neighbour.v4, 31390));
-    conntrack(&site, "-F");
-    site.guard.wait_for_log(&["has room again"]).unwrap();
-    assert!(
-        site.guard
-            .page("/metrics")
-            .unwrap()
-            .contains(&format!("nodeguard_conntrack_entries_limit {limit}"))
-    );
+
+    (site.guard.files.role, site.guard.files.peers[0].role) = ("worker", "worker");
+    site.guard.write().unwrap();
+    wait::until_true("a worker's rules", || !site.admits(&site.neighbour, 443)).unwrap();
+    assert!(site.admits(&site.neighbour, 22));
+    site.guard.kill();
 }
