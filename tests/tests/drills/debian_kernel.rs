@@ -91,17 +91,6 @@ fn a_worker_with_debians_kernel_serves_reboots_and_becomes_what_it_was() {
     person
         .kubectl(&["scale", "deploy/shop", "--replicas=1"])
         .unwrap();
-    // It must not take over the worker's SSH port, which the provisioner needs below.
-    let external = format!("--external-ip={}", site.host("w1").host().v4);
-    person
-        .kubectl(&[
-            "expose",
-            "deploy/shop",
-            "--name=git",
-            "--port=22",
-            &external,
-        ])
-        .unwrap();
     serves(&site, &person);
 
     let worker = site.host("w1");

@@ -174,9 +174,23 @@ fn no_pod_takes_over_a_port_of_the_host(site: &Site) {
             .unwrap()
     };
     let address = site.host("w2").host().v4;
-    kubectl(&format!(
-        "expose deploy/shop --name=git --port=22 --external-ip={address}"
-    ));
+    let external = format!("--external-ip={address}");
+    let refusal = site
+        .kubectl(
+            "m1",
+            &[
+                "expose",
+                "deploy/shop",
+                "--name=git",
+                "--port=22",
+                &external,
+            ],
+        )
+        .unwrap_err();
+    assert!(
+        format!("{refusal:#}").contains("external IPs is denied"),
+        "{refusal:#}"
+    );
     let ports = [22, 9181, 9190].map(|it| json!({"containerPort": it, "hostPort": it}));
     let spec = json!({"spec": {"nodeName": "w1", "terminationGracePeriodSeconds": 1, "containers": [
         {"name": "git", "image": "gatehouse.test/web:1", "ports": ports},
@@ -184,15 +198,10 @@ fn no_pod_takes_over_a_port_of_the_host(site: &Site) {
     kubectl(&format!(
         "run git --image=gatehouse.test/web:1 --overrides={spec}"
     ));
-    for (host, rule) in [
-        ("w1", "--dport 9190 -j DNAT"),
-        ("w2", "default/git external IP"),
-    ] {
-        wait::until_true(rule, || {
-            shell(site, host, "iptables-save -t nat").contains(rule)
-        })
-        .unwrap();
-    }
+    wait::until_true("the hostPort's rule", || {
+        shell(site, "w1", "iptables-save -t nat").contains("--dport 9190 -j DNAT")
+    })
+    .unwrap();
     run(site, "plan", 0);
     for port in [9181, 9190] {
         let page = SocketAddr::new(site.host("w1").host().v4, port);
@@ -201,7 +210,7 @@ fn no_pod_takes_over_a_port_of_the_host(site: &Site) {
             "{port}"
         );
     }
-    kubectl("delete service/git pod/git");
+    kubectl("delete pod/git");
 }
 
 fn a_mistyped_router_address_changes_nothing(site: &Site) {

@@ -58,10 +58,7 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         .flag("client-ca-file", authority(Authority::Cluster))
         .flag("authorization-mode", "Node,RBAC,ABAC")
         .flag("authorization-policy-file", READINESS_POLICY)
-        .flag(
-            "enable-admission-plugins",
-            "NamespaceLifecycle,NodeRestriction,ServiceAccount",
-        )
+        .flag("enable-admission-plugins", admission_plugins(context))
         .flag("allow-privileged", true)
         .flag("profiling", false)
         .flag(
@@ -252,4 +249,12 @@ fn audit_policy() -> Value {
             {"level": "Metadata"},
         ],
     })
+}
+
+/// With `externalIPs`, anyone who may create a Service can intercept an address, or close a port of a worker (CVE-2020-8554).
+fn admission_plugins(context: &Context<'_>) -> &'static str {
+    match context.stack.kubernetes.minor {
+        ..21 => "NamespaceLifecycle,NodeRestriction,ServiceAccount",
+        21.. => "DenyServiceExternalIPs,NamespaceLifecycle,NodeRestriction,ServiceAccount",
+    }
 }

@@ -37,9 +37,11 @@ const CNI: &str = "/etc/cni/net.d/10-gatehouse.conflist";
 const SCRIPT: &str = "/etc/flannel/configure-cni";
 const DEVICE_SCRIPT: &str = "/etc/flannel/create-device";
 pub(crate) const SYSCTL: &str = "/etc/sysctl.d/90-gatehouse.conf";
-const SYSCTLS: [(&str, &str); 2] = [
+const SYSCTLS: [(&str, &str); 3] = [
     ("net.ipv4.ip_forward", "1"),
     ("net.bridge.bridge-nf-call-iptables", "1"),
+    // Pods could otherwise bypass NetworkPolicies with their link-local IPv6 addresses.
+    ("net.bridge.bridge-nf-call-ip6tables", "1"),
 ];
 
 /// What stands there.
