@@ -41,6 +41,8 @@ pub struct Stack {
     pub has_old_binaries: bool,
     /// Whether the bundle's node guard can enforce NetworkPolicies.
     pub supports_network_policy: bool,
+    /// Whether the node guard has the edge role, and the `expose` settings that came with it.
+    pub supports_edge_role: bool,
     /// Whether it does.
     pub network_policy: bool,
     /// The entries of `domains` whose ownership is proven.
@@ -71,6 +73,7 @@ impl Stack {
             versions: versions.clone(),
             has_old_binaries: false,
             supports_network_policy: true,
+            supports_edge_role: true,
             network_policy: spec.networks.policies == Some(true),
             domains: Vec::new(),
         };

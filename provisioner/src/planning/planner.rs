@@ -149,6 +149,7 @@ pub(crate) fn query(context: &Context<'_>, items: &BTreeMap<String, String>) -> 
     );
     files.extend(registry::PATHS.map(str::to_owned));
     files.insert(sizes::path());
+    query.sysctls.push(render::wireguard::ARP_FILTER.to_owned());
     query.commands.extend(state::isolation::queries());
     query.commands.extend(network::questions());
     query.commands.extend(network_policy::queries(context));

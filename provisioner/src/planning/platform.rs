@@ -89,8 +89,9 @@ impl WantedPlatform {
             .iter()
             .filter(|it| it.name.starts_with("etcd"))
             .map(|it| (it.name.clone(), it.version.clone()));
-        let stack = Stack::choose(&spec.edge, &versions.collect())
+        let mut stack = Stack::choose(&spec.edge, &versions.collect())
             .map_err(|it| anyhow::anyhow!(it.join("\n")))?;
+        stack.supports_edge_role = bundle.supports_edge_role();
         let router_ca = spec
             .broker
             .value

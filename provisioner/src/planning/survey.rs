@@ -138,6 +138,7 @@ impl Wanted {
         })?;
         stack.has_old_binaries = bundle.has_old_binaries();
         stack.supports_network_policy = !bundle.binary_lacks("nodeguard", "NetworkPolicies");
+        stack.supports_edge_role = bundle.supports_edge_role();
         if spec.oidc.is_some() && bundle.binary_lacks(stack.agent(), "openid-configuration") {
             bail!(
                 "the Gatehouse binaries in {} are too old for `oidc`: create a new bundle",

@@ -74,7 +74,7 @@ impl Report {
         )
     }
 
-    /// What is off, and how to switch it on.
+    /// What is off, and how to switch it on; and which hosts are running out of tracked connections.
     pub(crate) fn notices(&self, view: &View<'_>) -> Vec<String> {
         let firewall = match (self.firewall, view.isolation.map(|it| it.firewall)) {
             _ if !view.spec.components.nodeguard => Some("`components.nodeguard` is off, so the hosts are open".to_owned()),
@@ -87,8 +87,13 @@ impl Report {
             ),
             _ => Some("not every node guard enforces default deny: run `provisioner apply`".to_owned()),
         };
+        let tables = view.hosts.iter().filter_map(|seen| {
+            let warning = guard(seen.facts)?.conntrack_warning()?;
+            Some(format!("{}: {warning}", seen.host.name))
+        });
         firewall
             .into_iter()
+            .chain(tables)
             .chain(isolation::wireguard_notice(view))
             .collect()
     }

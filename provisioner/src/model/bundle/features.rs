@@ -25,6 +25,11 @@ impl Bundle {
             .any(|(name, field)| self.binary_lacks(name, field))
     }
 
+    /// Whether its node guard has the edge role, which came with this metric.
+    pub(crate) fn supports_edge_role(&self) -> bool {
+        !self.binary_lacks("nodeguard", "nodeguard_conntrack_entries")
+    }
+
     /// Whether a binary of the bundle predates the feature that this text belongs to.
     pub(crate) fn binary_lacks(&self, name: &str, text: &'static str) -> bool {
         self.item(name)

@@ -1,16 +1,17 @@
 //! The node guard, which keeps strangers from the cluster's ports.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use agent::component::{Component, Probe, Trace};
 use agent::isolation::Stage;
 use agent::layout;
 use config::cluster::Monitoring;
-use config::guard::InboundMode;
+use config::guard::{Expose, INTERNAL_DEVICES, InboundMode, Role};
 use config::ports::{API_SERVER, CONTROLLERS, FLANNEL_VXLAN, KUBELET, SCHEDULER};
 use serde_json::{Value, json};
 
+use super::platform::BROKER_PORT;
 use super::{Context, at, empty, item, live, registrar, unit, unit_file, wireguard, yaml};
 
 /// Its unit.
@@ -36,10 +37,14 @@ pub(super) fn component(context: &Context<'_>) -> Component {
     let mut config = json!({
         "cluster": spec.name,
         "node": host.name,
-        "role": context.role.as_str(),
+        "role": role(context, context.role),
         "addresses": addresses(context, &host.name),
-        "pods": {"ranges": [spec.networks.pods.to_string()]},
     });
+    if is_edge(context) {
+        config["metrics"] = at(Ipv4Addr::LOCALHOST.into(), Monitoring::GUARD_PORT).into();
+    } else {
+        config["pods"] = pods(context);
+    }
     // The guard isolates the default port by itself.
     let vxlan_ports = context.old_vxlan_port.into_iter();
     let extra: Vec<Value> = vxlan_ports
@@ -54,7 +59,6 @@ pub(super) fn component(context: &Context<'_>) -> Component {
     let mut reload = vec!["reload", "--force"];
     if let Some(isolation) = context.isolation {
         config["inbound"] = inbound(context, isolation.firewall);
-        config["pods"] = pods(context);
         reload.push("--retry");
     }
     if context.stage() != Stage::Off {
@@ -106,6 +110,19 @@ pub(crate) fn peer_list(context: &Context<'_>) -> Component {
     }
 }
 
+/// With an older bundle, an edge host is guarded as a master.
+fn is_edge(context: &Context<'_>) -> bool {
+    context.platform.is_some() && context.stack.supports_edge_role
+}
+
+fn role(context: &Context<'_>, role: impl Into<Role>) -> Role {
+    if is_edge(context) {
+        Role::Edge
+    } else {
+        role.into()
+    }
+}
+
 fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
     let spec = context.spec;
     let mut router_ports = Vec::from_iter(context.role.is_master().then_some(API_SERVER));
@@ -124,20 +141,41 @@ fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
     let public = context
         .platform
         .map(|it| json!({"ports": it.public_ports(context.host), "from": ["0.0.0.0/0", "::/0"]}));
-    let expose = spec.firewall.expose.iter().map(|it| json!(it));
-    json!({
-        "mode": mode,
-        "services": [spec.networks.services],
-        "router_ports": router_ports,
-        "ssh": ssh,
-        "expose": Vec::from_iter(expose.chain(scrapers).chain(public)),
-        "confirm_within": format!("{CONFIRM_SECONDS}s"),
-    })
+    // The operator's ports may be those of containers, which need NAT.
+    let track = is_edge(context).then_some(true);
+    let own = spec.firewall.expose.iter().map(|it| {
+        json!(Expose {
+            track: it.track.or(track),
+            ..it.clone()
+        })
+    });
+    // The other routers may reach the broker anyway. Listed, their connections are not tracked.
+    let broker =
+        is_edge(context).then(|| json!({"ports": [BROKER_PORT], "from": [context.host.address]}));
+    let mut inbound = json!({"mode": mode});
+    if !is_edge(context) {
+        inbound["services"] = json!([spec.networks.services]);
+        inbound["router_ports"] = router_ports.into();
+    }
+    inbound["ssh"] = ssh;
+    inbound["expose"] = own.chain(scrapers).chain(public).chain(broker).collect();
+    inbound["confirm_within"] = format!("{CONFIRM_SECONDS}s").into();
+    let devices = &spec.firewall.internal_devices;
+    if !devices.is_empty() {
+        inbound["internal_devices"] = INTERNAL_DEVICES
+            .into_iter()
+            .chain(devices.iter().map(|it| it.as_str()))
+            .collect();
+    }
+    inbound
 }
 
 /// Cluster DNS runs in pods, and must reach its upstream servers even where those are link-local, as on several clouds.
 fn pods(context: &Context<'_>) -> Value {
     let (spec, egress) = (context.spec, &context.spec.firewall.pods);
+    if context.isolation.is_none() {
+        return json!({"ranges": [spec.networks.pods]});
+    }
     let is_closed = |server: &SocketAddr| {
         matches!(server.ip(), IpAddr::V4(it) if it.is_link_local())
             || egress.deny.iter().any(|it| it.contains(server.ip()))
@@ -165,10 +203,22 @@ fn pods(context: &Context<'_>) -> Value {
     })
 }
 
-/// All addresses of a node: two while it moves from one to the other.
+/// All addresses of a node: its extra ones, and both while it moves from one to another.
 fn addresses(context: &Context<'_>, name: &str) -> Vec<String> {
     let own = context.peers.iter().filter(|peer| peer.name == name);
-    own.map(|peer| peer.address.to_string()).collect()
+    let extra = context
+        .spec
+        .firewall
+        .extra_addresses
+        .get(name)
+        .into_iter()
+        .flatten();
+    // One of them may be an address that a host is just leaving.
+    let extra = extra.filter(|it| context.peers.iter().all(|peer| peer.address != **it));
+    own.map(|peer| &peer.address)
+        .chain(extra)
+        .map(IpAddr::to_string)
+        .collect()
 }
 
 /// Who is let in.
@@ -181,7 +231,7 @@ fn peers(context: &Context<'_>) -> String {
         .map(|peer| {
             json!({
                 "name": peer.name,
-                "role": peer.role.as_str(),
+                "role": role(context, peer.role),
                 "addresses": addresses(context, &peer.name),
             })
         })

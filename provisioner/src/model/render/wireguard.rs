@@ -11,6 +11,8 @@ use super::unit::{self, CommandLine};
 use super::{Context, empty, item, live, unit_file};
 
 pub(crate) const NAME: &str = "wireguard";
+/// A sysctl that the unit replaces on the uplink.
+pub(crate) const ARP_FILTER: &str = "net.ipv4.conf.all.arp_filter";
 pub(crate) const UNIT: &str = "gatehouse-wireguard.service";
 
 /// `None` while WireGuard is off.
@@ -37,7 +39,7 @@ pub(crate) fn component(context: &Context<'_>) -> Option<Component> {
         "Type=notify",
         super::OUTLIVES_PODS,
         "CapabilityBoundingSet=CAP_NET_ADMIN",
-        // For /dev/net/tun and rp_filter.
+        // For /dev/net/tun, rp_filter and arp_filter.
         "PrivateDevices=no",
         "DeviceAllow=/dev/net/tun rw",
         "ProtectKernelTunables=no",

@@ -50,6 +50,13 @@ pub(crate) struct Guard {
     daemon: Option<Daemon>,
     /// `None`: it filters only the isolated ports.
     pub inbound: Option<Inbound>,
+    conntrack: Option<Conntrack>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Conntrack {
+    entries: u32,
+    limit: u32,
 }
 
 #[derive(Debug, Deserialize)]
@@ -75,6 +82,17 @@ pub(crate) struct Audited {
 }
 
 impl Guard {
+    /// A warning if the connection tracking table is filling up.
+    pub(crate) fn conntrack_warning(&self) -> Option<String> {
+        let table = self.conntrack.as_ref()?;
+        let percent = (u64::from(table.entries) * 100).checked_div(table.limit.into())?;
+        (percent >= config::guard::CONNTRACK_WARNING_PERCENT).then(|| {
+            format!(
+                "its connection tracking table is {percent}% full: see `nodeguard status` there"
+            )
+        })
+    }
+
     /// Why the guard's files are not permanently active, if they are not.
     pub(crate) fn fault(&self) -> Option<String> {
         let confirmation = self.inbound.as_ref().map(|it| it.confirmation.as_str());

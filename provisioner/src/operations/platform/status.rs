@@ -15,6 +15,7 @@ use crate::model::error::Error;
 use crate::model::pki::LIFETIME;
 use crate::model::plan::Seen;
 use crate::model::render::platform::{Platform, words};
+use crate::model::state::isolation::guard;
 use crate::model::untrusted;
 use crate::operations::status::{HostStatus, of_hosts};
 use crate::phases::platform::{FLEET, fleet_query};
@@ -152,6 +153,7 @@ fn problems(platform: &Platform, seen: &Seen<'_>) -> Vec<String> {
         None => vec!["its router could not be checked".to_owned()],
     };
     problems.extend(seen.is_half_changed().then(|| "a change is unfinished, and may not survive a reboot: correct the file, and run `provisioner platform apply`".to_owned()));
+    problems.extend(guard(seen.facts).and_then(|it| it.conntrack_warning()));
     if !platform.record.routers.contains(&seen.host.address) {
         problems.push(
             "not every cluster admits its router yet: run `provisioner platform apply`".to_owned(),

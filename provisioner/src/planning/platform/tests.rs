@@ -34,6 +34,9 @@ fn source(hosts: &[u8]) -> Arc<Source> {
     );
     let text = include_str!("../../../../config/examples/platform.yaml")
         .replace("  - {name: edge-1, address: 10.0.0.11}\n", &edge);
+    let text = format!(
+        "{text}firewall: {{expose: [{{protocol: 89, from: [10.0.8.0/24]}}], internal_devices: [br-*]}}\n"
+    );
     let spec = PlatformSpec::parse(&text, Path::new("platform.yaml")).unwrap();
     Arc::new(Source {
         spec,
@@ -140,7 +143,18 @@ impl World {
                         "gatehouse/broker.yaml" => drop(BrokerConfig::parse(text, path).unwrap()),
                         "gatehouse/plans.yaml" => drop(PlansFile::parse(text, path).unwrap()),
                         "nodeguard/nodeguard.yaml" => {
-                            GuardConfig::parse(text, path).unwrap();
+                            let guard = GuardConfig::parse(text, path).unwrap();
+                            assert_eq!(guard.role, config::guard::Role::Edge);
+                            let inbound = guard.inbound.unwrap();
+                            assert_eq!(
+                                (inbound.expose[0].protocol.0, inbound.expose[0].track),
+                                (89, Some(true))
+                            );
+                            for device in ["docker0", "br-1"] {
+                                assert!(
+                                    inbound.internal_devices.iter().any(|it| it.matches(device))
+                                );
+                            }
                             assert_eq!(
                                 text.contains(" 443"),
                                 is_first_router || self.is_rolled_out,

@@ -2,10 +2,11 @@
 
 use agent::isolation::Isolation;
 use config::cluster::Firewall;
-use config::guard::{InboundMode, Protocol};
+use config::guard::{Expose, InboundMode, Protocol};
 
 use super::Problem;
 use crate::model::plan::{View, isolation};
+use crate::model::render::wireguard::ARP_FILTER;
 
 pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -41,6 +42,10 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
         report("the bundle", is_needed, isolation::OLD_BINARIES.to_owned());
         return problems;
     };
+    if !view.stack.supports_edge_role && !spec.firewall.expose.iter().all(Expose::is_basic) {
+        let what = "its node guard is too old for `to`, `track` and protocols without ports in `firewall.expose`: create a new bundle";
+        report("the bundle", true, what.to_owned());
+    }
     let is_planned = |place| view.sick.iter().all(|it| it.host.name != place);
     for (place, fix) in isolation::obstacles(view) {
         if wanted.wireguard && is_planned(place) {
@@ -57,6 +62,25 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
         report("the cluster", false, notice);
     }
     for seen in &view.hosts {
+        if wanted.wireguard
+            && seen
+                .facts
+                .sysctls
+                .get(ARP_FILTER)
+                .is_some_and(|it| it != "0")
+        {
+            // The agent that replaces it came in the same release.
+            let is_replaced = view.stack.supports_edge_role;
+            let action = if is_replaced {
+                "it will be replaced with arp_ignore=1 on the host's uplink"
+            } else {
+                "turn it off, or create a new bundle"
+            };
+            let what = format!(
+                "{ARP_FILTER} is on, which breaks ARP between hosts with WireGuard: {action}"
+            );
+            report(&seen.host.name, !is_replaced && wanted.is_switching(), what);
+        }
         let is_exposed = |port: &&u16| {
             spec.firewall
                 .expose
