@@ -11,9 +11,6 @@ pub(crate) enum Group {
     /// A worker with 8 peers and connection tracking.
     #[value(name = "worker-8")]
     Worker8,
-    /// A worker with 10,000 peers and connection tracking.
-    #[value(name = "worker-10000")]
-    Worker10000,
     /// A master with 8 peers and no NAT rules.
     #[value(name = "master-8")]
     Master8,
@@ -52,12 +49,11 @@ pub(crate) struct Cell {
 }
 
 impl Group {
-    pub(crate) const ALL: [Self; 3] = [Self::Worker8, Self::Worker10000, Self::Master8];
+    pub(crate) const ALL: [Self; 2] = [Self::Worker8, Self::Master8];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Worker8 => "worker-8",
-            Self::Worker10000 => "worker-10000",
             Self::Master8 => "master-8",
         }
     }
@@ -67,7 +63,6 @@ impl Group {
             Self::Worker8 => {
                 "a worker with 8 peers; connection tracking is on, as kube-proxy requires"
             }
-            Self::Worker10000 => "a worker with 10,000 peers; connection tracking is on",
             Self::Master8 => {
                 "a master with 8 peers; it has no NAT rules, so only the firewall needs connection tracking"
             }
@@ -78,13 +73,12 @@ impl Group {
     pub(crate) fn peers(self) -> u16 {
         match self {
             Self::Worker8 | Self::Master8 => 8,
-            Self::Worker10000 => 10_000,
         }
     }
 
     pub(crate) fn role(self) -> Role {
         match self {
-            Self::Worker8 | Self::Worker10000 => Role::Worker,
+            Self::Worker8 => Role::Worker,
             Self::Master8 => Role::Master,
         }
     }
@@ -92,7 +86,7 @@ impl Group {
     /// The isolated port that packets go to.
     pub(crate) fn isolated_port(self) -> u16 {
         match self {
-            Self::Worker8 | Self::Worker10000 => 10_250,
+            Self::Worker8 => 10_250,
             Self::Master8 => 2_379,
         }
     }

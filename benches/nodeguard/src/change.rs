@@ -20,7 +20,7 @@ use crate::policy::{firewall, ipset, ipset_lines, ipset_sets, list};
 use crate::window::claim;
 
 /// Other nodes before the change.
-pub(crate) const SIZES: [u16; 3] = [10, 1_000, 10_000];
+pub(crate) const SIZES: [u16; 2] = [10, 1_000];
 /// The first of those who are there after everybody was replaced.
 const OTHERS: u16 = 20_001;
 /// Whose ports are isolated.

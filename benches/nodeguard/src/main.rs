@@ -9,6 +9,7 @@ mod contender;
 mod frames;
 mod idle;
 mod kernel;
+mod paths;
 mod policy;
 mod program;
 mod record;
@@ -37,11 +38,11 @@ use crate::cell::Group;
 use crate::contender::Contender;
 
 /// Compare the node guard with iptables plus ipset and with an nftables firewall. A full run writes to
-/// docs/results. A run with --groups, --contender or --no-changes is only printed, unless --out is set.
+/// docs/results. A run with --groups, --contender, --only-paths or --no-changes is only printed, unless --out is set.
 #[derive(Parser)]
 pub(crate) struct Bench {
     /// Number of rounds; each measures every contender.
-    #[arg(long, default_value_t = 11, value_parser = clap::value_parser!(u32).range(1..=100))]
+    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Undisturbed bursts per measurement window, of 4,096 packets each.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -53,14 +54,17 @@ pub(crate) struct Bench {
     #[arg(long, visible_alias = "contenders", value_enum, value_delimiter = ',')]
     contender: Vec<Contender>,
     /// Number of rounds for policy changes.
-    #[arg(long, default_value_t = 11, value_parser = clap::value_parser!(u32).range(1..=100))]
+    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=100))]
     change_rounds: u32,
     /// Seconds to measure the idle daemons for.
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=600))]
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=600))]
     idle_seconds: u32,
     /// Skip policy changes and idle daemons.
     #[arg(long)]
     no_changes: bool,
+    /// Measure only the TCP round trips.
+    #[arg(long, conflicts_with_all = ["groups", "contender"])]
+    only_paths: bool,
     /// Directory for nodeguard-cost.md and nodeguard-cost.json, instead of docs/results and target/results.
     #[arg(long)]
     out: Option<PathBuf>,

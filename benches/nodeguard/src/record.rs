@@ -7,6 +7,7 @@ use crate::change::Change;
 use crate::contender::Contender;
 use crate::idle::Idle;
 use crate::machine::Machine;
+use crate::paths::RoundTrip;
 
 /// One run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -22,6 +23,7 @@ pub(crate) struct Record {
     pub(crate) rules: Vec<Rules>,
     pub(crate) windows: Vec<Window>,
     pub(crate) discarded: Vec<Discarded>,
+    pub(crate) round_trips: Vec<RoundTrip>,
     pub(crate) changes: Vec<Change>,
     pub(crate) idle: Vec<Idle>,
 }

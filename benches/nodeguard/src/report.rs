@@ -5,6 +5,7 @@ use std::fmt::{self, Write};
 use crate::cell::{Group, Scenario};
 use crate::change::{Change, Method, Operation, SIZES};
 use crate::contender::Contender;
+use crate::paths::{Path, RoundTrip};
 use crate::record::Record;
 use crate::statistics::{Spread, paired_ratios, shown};
 use crate::summary::{CellSummary, ROUNDS_FOR_A_VERDICT};
@@ -12,7 +13,8 @@ use crate::summary::{CellSummary, ROUNDS_FOR_A_VERDICT};
 /// The whole document.
 pub(crate) fn document(record: &Record) -> String {
     let mut text = "# Node guard performance\n\n".to_owned();
-    write_summary(&mut text, record)
+    write_paths(&mut text, &record.round_trips)
+        .and_then(|()| write_summary(&mut text, record))
         .and_then(|()| write_method(&mut text, record))
         .and_then(|()| write_details(&mut text, record))
         .and_then(|()| write_rules(&mut text, record))
@@ -23,6 +25,10 @@ pub(crate) fn document(record: &Record) -> String {
 /// The tables alone, for the terminal.
 pub(crate) fn tables(record: &Record) -> String {
     let mut text = String::new();
+    write_paths(&mut text, &record.round_trips).expect("writing to a String does not fail");
+    if record.windows.is_empty() {
+        return text;
+    }
     write_summary(&mut text, record)
         .and_then(|()| write_details(&mut text, record))
         .expect("writing to a String does not fail");
@@ -37,6 +43,9 @@ struct Comparison {
 
 /// The most that an allowed packet should cost, as a multiple of the fastest alternative.
 const GOAL: f64 = 1.2;
+
+/// The most that nodeguard should add to a round trip, as a multiple of what nftables adds.
+const PATH_GOAL: f64 = 1.1;
 
 const WON: &str = "won";
 const LOST: &str = "**lost**";
@@ -92,8 +101,42 @@ fn milliseconds(
         .collect()
 }
 
+fn write_paths(text: &mut String, trips: &[RoundTrip]) -> fmt::Result {
+    if trips.is_empty() {
+        return Ok(());
+    }
+    writeln!(text, "## Round trips
+
+CPU time of a one-byte round trip on an open TCP connection, in µs: the median, with the range over all rounds in parentheses. The
+goal is that nodeguard adds at most {PATH_GOAL} times what a plain nftables firewall adds, which accepts established flows in its first rule.
+
+| Path | No firewall | nftables adds | nodeguard adds | Ratio | Goal |
+|---|---|---|---|---|---|")?;
+    for path in Path::ALL {
+        let of = |value: fn(&RoundTrip) -> f64| {
+            Spread::of(trips.iter().filter(|it| it.path == path).map(value))
+        };
+        let ratio = of(|it| it.guard_adds_us / it.plain_adds_us);
+        let is_met = ratio.is_some_and(|it| it.least > 0.0 && it.median <= PATH_GOAL);
+        writeln!(
+            text,
+            "| {} | {} | {} | {} | {} | {} |",
+            path.title(),
+            maybe(of(|it| it.base_us), 1),
+            maybe(of(|it| it.plain_adds_us), 2),
+            maybe(of(|it| it.guard_adds_us), 2),
+            maybe(ratio, 2),
+            if is_met { "met" } else { "**missed**" }
+        )?;
+    }
+    writeln!(text, "
+One thread runs both ends, and the firewalls take turns in short bursts. Pods reach each other through a bridge, VXLAN and a second
+VXLAN device in place of WireGuard, so encryption is not included. Both workers have the firewall, and always kube-proxy's NAT.
+")
+}
+
 fn write_summary(text: &mut String, record: &Record) -> fmt::Result {
-    writeln!(text, "## Summary
+    writeln!(text, "## Single packets and policy changes
 
 nodeguard's time in its default mode, as a multiple of the fastest alternative's (iptables with ipset, or nftables). Below 1 is
 better. Each row covers several cases and shows the range of their medians. A case is won or lost only if every round agrees.
@@ -116,7 +159,7 @@ better. Each row covers several cases and shows the range of their medians. A ca
     let met = cases.iter().filter(|it| it.ratio.median <= GOAL).count();
     writeln!(text, "
 The goal for an allowed packet is at most {GOAL}×. The median meets it in {met} of {} cases; see the [profile](nodeguard-profile.md).
-Policy changes have no goal: they are measured with up to 10,000 peers, and a provisioned cluster has at most eight nodes.
+Policy changes have no goal: they are measured with up to 1,000 peers, and a provisioned cluster has at most eight nodes.
 ", cases.len())
 }
 

@@ -17,6 +17,7 @@ use crate::change;
 use crate::contender::{Contender, Hold};
 use crate::idle;
 use crate::machine::Machine;
+use crate::paths;
 use crate::record::{Discarded, Record, Rules, Settings, Window};
 use crate::report;
 use crate::results;
@@ -42,7 +43,10 @@ pub(crate) fn run(bench: &Bench) -> Result<()> {
     let record = result?;
     clean?;
     print(&report::tables(&record));
-    let is_whole = bench.groups.is_empty() && bench.contender.is_empty() && !bench.no_changes;
+    let is_whole = bench.groups.is_empty()
+        && bench.contender.is_empty()
+        && !bench.no_changes
+        && !bench.only_paths;
     if is_whole || bench.out.is_some() {
         let (out, page) = (bench.out.as_deref(), report::document(&record));
         print(&results::write("nodeguard-cost", out, &page, &record)?);
@@ -52,6 +56,7 @@ pub(crate) fn run(bench: &Bench) -> Result<()> {
 
 fn measure(bench: &Bench) -> Result<Record> {
     let groups = match bench.groups.is_empty() {
+        true if bench.only_paths => Vec::new(),
         true => Group::ALL.to_vec(),
         false => bench.groups.clone(),
     };
@@ -87,9 +92,17 @@ fn measure(bench: &Bench) -> Result<Record> {
         rules: Vec::new(),
         windows: Vec::new(),
         discarded: Vec::new(),
+        round_trips: Vec::new(),
         changes: Vec::new(),
         idle: Vec::new(),
     };
+    if bench.groups.is_empty() && bench.contender.is_empty() {
+        eprintln!("measuring round trips");
+        record.round_trips = paths::measure(bench.rounds, measured_core, name(rig_core))?;
+    }
+    if bench.only_paths {
+        return Ok(record);
+    }
     for &group in &groups {
         for &contender in &contenders {
             let text = contender.rules(group);

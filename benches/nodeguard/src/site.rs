@@ -249,12 +249,12 @@ fn mac(bytes: [u8; 6]) -> String {
 }
 
 /// Sets a network parameter of the namespace of this thread.
-fn sysctl(name: &str, value: u32) -> Result<()> {
+pub(crate) fn sysctl(name: &str, value: u32) -> Result<()> {
     let path = format!("/proc/sys/net/{name}");
     std::fs::write(&path, value.to_string()).with_context(|| format!("write {path}"))
 }
 
-fn lines(program: &str, namespace: &Namespace, text: &str) -> Result<()> {
+pub(crate) fn lines(program: &str, namespace: &Namespace, text: &str) -> Result<()> {
     let tool = Tool::new(program).args(["-batch", "-"]);
     let done = tool.namespace(Some(namespace)).input(text).succeed();
     done.map(drop).with_context(|| text.to_owned())
