@@ -116,7 +116,7 @@ fn press(host: &Host) {
     for index in 0..300 {
         let text = format!(
             "tenant: greedy\nupstreams: {{u{index}: {{endpoints: ['{}', '{}', 'n{index}.test:9002'], check: {{interval: 1s, timeout: 1s}}}}}}\n\
-             routes: [{{host: n{index}.example.org, upstream: u{index}, client_requests_per_second: 1}}]\n",
+             routes: [{{host: n{index}.example.org, upstream: u{index}, client_requests_per_second: 1, client_request_burst: 1}}]\n",
             edge.port(9002),
             edge.port(10_000 + index)
         );

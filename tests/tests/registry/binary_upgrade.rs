@@ -197,6 +197,7 @@ fn systemd_supervises_the_new_process() {
     shell(&format!("kill -0 {first}; kill -KILL {main}"));
     wait::until_true("the restart", || show("NRestarts") == "1" && redirects()).unwrap();
     wait::until_true("the start to finish", || show("SubState") == "running").unwrap();
+    assert!(shell("router upgrade --if-needed").starts_with("reloaded"));
     shell("router upgrade; systemctl stop gatehouse-router");
     assert_eq!(show("Result"), "success");
     host.shutdown().unwrap();

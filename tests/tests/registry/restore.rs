@@ -20,6 +20,12 @@ struct Scene {
     _folder: Folder,
 }
 
+fn has_route(last_known: &str, tenant: &str) -> bool {
+    last_known
+        .lines()
+        .any(|it| it.contains("route/") && it.contains(tenant))
+}
+
 impl Scene {
     /// The backup is older than the last of many changes.
     fn new(label: &str) -> Self {
@@ -31,7 +37,7 @@ impl Scene {
             let known =
                 |door: &harness::edge::fleet::door::Door| fs::read_to_string(door.last_known());
             fleet.routers.iter().all(|door| {
-                known(door).is_ok_and(|text| text.contains("globex") && text.contains("acme"))
+                known(door).is_ok_and(|text| has_route(&text, "globex") && has_route(&text, "acme"))
             })
         })
         .unwrap();
@@ -143,7 +149,10 @@ fn an_empty_store_takes_no_route_away_until_an_operator_says_so() {
             said.contains("is not the one that the active routes came from"),
             "{said}"
         );
-        assert!(fs::read_to_string(file).unwrap().contains("acme"), "kept");
+        assert!(
+            has_route(&fs::read_to_string(file).unwrap(), "acme"),
+            "kept"
+        );
     }
     let keys = scene
         .fleet

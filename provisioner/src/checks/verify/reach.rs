@@ -208,7 +208,7 @@ impl Route {
             (true, 404, _) if !is_announced => return Verdict::Skipped("no route file has it"),
             (true, 404, _) => "the router has no route",
             (true, 502..=504, _) => {
-                "the router reaches no endpoint; check that `routers` has the address that it connects from"
+                "the router reaches no endpoint; check the registrars, and that `routers` has the address that it connects from"
             }
             (true, ..) => "the router rejects the request",
             (false, 200, Self::Api) if body.contains("\"gitVersion\"") => return Verdict::Served,
