@@ -252,7 +252,7 @@ mod tests {
         assert_eq!(mode & 0o777, 0o600);
         let text = fs::read_to_string(&file).unwrap();
         for (damage, says) in [
-            (text.replace("\"format\": 1", "\"format\": 3"), "format 3"),
+            (text.replace("\"format\": 1", "\"format\": 4"), "format 4"),
             (text[..text.len() / 2].to_owned(), "EOF"),
             (String::new(), "EOF"),
         ] {
