@@ -62,7 +62,7 @@ pub(super) fn crowd(visitor: &mut Visitor) -> Result<()> {
         CROWD * IMAGES,
     );
     let flags = format!(
-        "-c{CROWD} -m{IMAGES} -n{requests} -w23 -W24 --connect-to={}",
+        "-c{CROWD} -m{IMAGES} -n{requests} -w23 -W24 -N60 --connect-to={}",
         visitor.router
     );
     let report = Tool::new("h2load")
