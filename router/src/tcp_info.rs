@@ -20,7 +20,9 @@ pub struct TcpInfo {
     _losses: [u32; 4],
     /// Milliseconds ago.
     pub(crate) last_data_sent: u32,
-    _times: [u32; 2],
+    _last_ack_sent: u32,
+    /// Milliseconds ago.
+    pub(crate) last_data_recv: u32,
     /// Milliseconds ago.
     pub(crate) last_ack_recv: u32,
     _metrics: [u32; 15],
@@ -59,6 +61,7 @@ mod tests {
             };
         }
         same!(retransmits tcpi_retransmits, unacked tcpi_unacked, last_data_sent tcpi_last_data_sent);
+        same!(last_data_recv tcpi_last_data_recv);
         same!(last_ack_recv tcpi_last_ack_recv, bytes_acked tcpi_bytes_acked, min_rtt tcpi_min_rtt);
     }
 }

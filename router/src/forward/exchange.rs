@@ -23,6 +23,9 @@ use super::peer::{Downstream, Endpoint, Request};
 use super::respond::Answer;
 use super::transfer::{Awaited, Probe, Transfer};
 use super::verdict::verdict;
+use crate::http1::head::Framing;
+use crate::limits::Limit;
+use crate::limits::buffers::RECEIVE_BYTES;
 use crate::upstream::{self, Admitted};
 
 /// Informational responses to one request, beyond which they count as a flood.
@@ -122,16 +125,9 @@ impl<'a, C: Downstream> Exchange<'a, C> {
         if request
             .gate
             .is_crowded(!E::IS_MULTIPLEXED, request.settings)
+            && let Err(gone) = Box::pin(self.wait_for_room(!E::IS_MULTIPLEXED)).await?
         {
-            let room = Box::pin(
-                request
-                    .gate
-                    .wait_for_room(!E::IS_MULTIPLEXED, request.settings),
-            );
-            tokio::select! {
-                room = room => room?,
-                () = poll_fn(|cx| self.client.poll_gone(cx)) => return Ok(Err(Failure::ClientGone)),
-            }
+            return Ok(Err(gone));
         }
         self.transfer.start();
         let mut attempts = Attempts::default();
@@ -167,6 +163,34 @@ impl<'a, C: Downstream> Exchange<'a, C> {
             }
             self.log.retried(worker);
         }
+    }
+
+    /// Waits in the tenant's queue.
+    async fn wait_for_room(&mut self, connects: bool) -> Result<Result<(), Failure>, Limit> {
+        let Request {
+            gate,
+            client,
+            settings,
+            facts,
+            ..
+        } = self.request;
+        let ahead = match facts.framing {
+            Framing::None => 0,
+            Framing::Length(length) => length.min(RECEIVE_BYTES as u64) as usize,
+            Framing::Chunked => RECEIVE_BYTES,
+        };
+        let body = gate.account.queue_body(ahead);
+        let _body = body.ok_or_else(|| gate.reject(Limit::BufferShare))?;
+        if !C::IS_MULTIPLEXED {
+            // The kernel's overhead can double it.
+            client.socket.exempt_unread(2 * ahead);
+        }
+        let waited = tokio::select! {
+            room = gate.wait_for_room(connects, settings) => room.map(Ok),
+            () = poll_fn(|cx| self.client.poll_gone(cx)) => Ok(Err(Failure::ClientGone)),
+        };
+        client.socket.exempt_unread(0);
+        waited
     }
 
     /// Reports a failed attempt, and prepares the next one if that is safe.

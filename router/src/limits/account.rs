@@ -28,9 +28,11 @@ pub(crate) enum Shared {
     Starting,
     /// Transfers that wait for a slow receiver.
     Blocked,
+    /// Bytes of their bodies that queued requests can send ahead.
+    QueuedBodies,
 }
 
-type Amounts = [Cell<usize>; 7];
+type Amounts = [Cell<usize>; 8];
 
 /// The accounts of one worker.
 #[derive(Default)]
@@ -133,6 +135,12 @@ impl Account {
     pub(crate) fn has_memory(&self) -> bool {
         let (own, starting) = (self.holds(Shared::Buffers), self.holds(Shared::Starting));
         self.memory.get().admits(own, starting) || self.is_alone()
+    }
+
+    /// Room for the body of a request that has to wait. It is apart from the buffers, or the queue could block itself.
+    pub(crate) fn queue_body(self: &Rc<Self>, bytes: usize) -> Option<Claim> {
+        let fits = bytes == 0 || self.holds(Shared::QueuedBodies) < self.memory.get().share;
+        fits.then(|| self.claim(Shared::QueuedBodies, bytes))
     }
 
     /// Whether its share has room for so much more download credit. All credit together fits into the buffer memory.

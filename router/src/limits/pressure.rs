@@ -26,7 +26,7 @@ pub(crate) enum Pressure {
 pub(super) struct MemoryShare {
     pub(super) capacity: usize,
     /// What any one tenant may hold.
-    share: usize,
+    pub(super) share: usize,
 }
 
 impl Default for MemoryShare {

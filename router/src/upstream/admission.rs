@@ -266,7 +266,7 @@ impl Gate {
     }
 
     #[cold]
-    fn reject(&self, limit: Limit) -> Limit {
+    pub(crate) fn reject(&self, limit: Limit) -> Limit {
         let Upstream { owner, name, .. } = &*self.upstream;
         owner.reject(limit, name, EPOCH.elapsed().as_secs());
         limit

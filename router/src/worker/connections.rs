@@ -2,9 +2,11 @@
 
 use std::cmp::Reverse;
 use std::rc::Rc;
+use std::time::Duration;
 
-use super::ClientSocket;
+use super::{ClientSocket, READ_BYTES};
 use crate::limits::{Claim, Pressure, Shared, buffers, fair_order};
+use crate::tcp_info::TcpInfo;
 use crate::timers::Timers;
 use crate::traffic::Dropped;
 
@@ -28,30 +30,49 @@ struct Entry {
     grace: u64,
     /// Whether a search has seen it. Keys are reused.
     is_ranked: bool,
-    /// What it had queued when it was last measured.
+    /// What it had queued when it was last measured, and since when that has been the same.
+    queued: usize,
+    changed_at: u64,
     charge: Option<Claim>,
 }
 
 impl Entry {
-    /// Renews the charge. A request ends by itself if it stalls, so only a connection without one is reset here.
-    fn measure(&mut self) {
+    /// Renews the charge, or resets the connection if it has stalled under pressure.
+    fn measure(&mut self, now: u64) {
         self.charge = None;
-        let (socket, queued) = (&self.socket, self.socket.queued_bytes());
-        if queued == 0 || socket.is_reset() {
+        let queued = self.socket.queued_bytes();
+        if std::mem::replace(&mut self.queued, queued) != queued {
+            self.changed_at = now;
+        }
+        if queued == 0 || self.socket.is_reset() {
             return;
         }
-        let account = socket.account();
+        let account = self.socket.account();
         let charge = account.claim(Shared::Buffers, queued);
         let pressure = account.pressure();
         if pressure >= Pressure::Throttle {
-            let is_stalled = || socket.idle_time().is_some_and(|it| pressure.ends(it, it));
-            if socket.is_spare() && socket.has_unsent() && is_stalled() {
+            if self
+                .stalled_for(now)
+                .is_some_and(|it| pressure.ends(it, it))
+            {
                 account.count_drop(Dropped::Transfer);
-                return socket.reset();
+                return self.socket.reset();
             }
-            buffers::shrink_unsent(&*socket.tcp());
+            buffers::shrink_unsent(&*self.socket.tcp());
         }
         self.charge = Some(charge);
+    }
+
+    /// `None` if a reset would free too little.
+    fn stalled_for(&self, now: u64) -> Option<Duration> {
+        let since_sent = self.socket.idle_time()?;
+        if self.socket.is_spare() && self.socket.has_unsent() {
+            return Some(since_sent);
+        }
+        let since_received = TcpInfo::of(&*self.socket.tcp())?.last_data_recv;
+        let unchanged = Duration::from_millis((now - self.changed_at).min(since_received.into()));
+        // Halved, so that a blocked request ends by itself first. What remains is data behind a silent watch, for example.
+        (self.queued > READ_BYTES).then_some(since_sent.min(unchanged) / 2)
     }
 }
 
@@ -70,6 +91,8 @@ impl Connections {
             socket,
             grace,
             is_ranked: false,
+            queued: 0,
+            changed_at: 0,
             charge: None,
         });
         key
@@ -144,11 +167,11 @@ impl Connections {
     }
 
     /// Measures a tenth of the sockets.
-    pub(super) fn measure(&mut self) {
+    pub(super) fn measure(&mut self, now: u64) {
         for _ in 0..self.entries.len().div_ceil(10).min(MAX_MEASURED) {
             self.next_measured = (self.next_measured + 1) % self.entries.len();
             if let Some(entry) = &mut self.entries[self.next_measured] {
-                entry.measure();
+                entry.measure(now);
             }
         }
     }
@@ -163,7 +186,7 @@ impl Connections {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, Instant};
+    use std::time::Instant;
 
     use tokio::net::{TcpListener, TcpStream};
 

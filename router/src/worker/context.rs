@@ -182,7 +182,7 @@ impl Worker {
         {
             at_limit.set(0);
         }
-        self.clients.borrow_mut().measure();
+        self.clients.borrow_mut().measure(self.timers.now());
         let capacity = self
             .budget
             .memory(self.settings.borrow().limits.buffer_memory);

@@ -34,6 +34,7 @@ struct State {
     /// Bytes that wait in TLS.
     encrypted: Cell<usize>,
     framed: Cell<usize>,
+    exempt: Cell<usize>,
     is_discarded: Cell<bool>,
 }
 
@@ -53,6 +54,7 @@ impl ClientSocket {
             sent: Cell::new(0),
             encrypted: Cell::new(0),
             framed: Cell::new(0),
+            exempt: Cell::new(0),
             is_discarded: Cell::new(false),
         }))
     }
@@ -89,7 +91,13 @@ impl ClientSocket {
 
     /// What waits in the kernel, and above it on behalf of no request.
     pub(super) fn queued_bytes(&self) -> usize {
-        buffers::queued_bytes(&*self.tcp()) + self.0.encrypted.get() + self.0.framed.get()
+        let in_kernel = buffers::queued_bytes(&*self.tcp()).saturating_sub(self.0.exempt.get());
+        in_kernel + self.0.encrypted.get() + self.0.framed.get()
+    }
+
+    /// Leaves out so many bytes, which are charged elsewhere.
+    pub(crate) fn exempt_unread(&self, bytes: usize) {
+        self.0.exempt.set(bytes);
     }
 
     pub(super) fn has_unsent(&self) -> bool {

@@ -6,7 +6,7 @@ use harness::tool::Tool;
 use harness::wait;
 
 use crate::greedy::{Client, NEIGHBOUR, SQUATTERS, STALLERS, dropped, edge, request};
-use crate::tenant_limits::get;
+use crate::tenant_limits::{get, watch};
 
 #[test]
 fn connections_in_any_state_leave_room_for_a_neighbour() {
@@ -106,4 +106,20 @@ fn the_unread_end_of_a_response_is_charged_until_it_is_read_or_times_out() {
     let listener = edge.https[0].to_string();
     let left = Tool::new("ss").args(["-Htn", "state", "fin-wait-1", "src", &listener]);
     assert_eq!(left.succeed().unwrap().trim(), "");
+}
+
+#[test]
+fn unread_input_behind_silent_watches_is_reclaimed() {
+    let (edge, _backends) = edge("buffer_memory: 8MiB");
+    let router = edge.start().unwrap();
+    let mut watches = Vec::from_iter((0..300).map(|_| watch(&edge, "small.example.org").unwrap()));
+    let mut ordinary = watches.pop().unwrap();
+    for client in &mut watches {
+        client.send(vec![b'x'; 120_000]).unwrap();
+    }
+    wait::until_true("a reset", || {
+        router.metric(&dropped("greedy", "transfer")).unwrap() > 0
+    })
+    .unwrap();
+    assert!(!ordinary.has_ended().unwrap());
 }
