@@ -134,13 +134,12 @@ impl<'a, C: Downstream> Exchange<'a, C> {
         let mut owes_continue = E::omits_continue(head);
         loop {
             let mut endpoint = tokio::select! {
-                biased;
-                opened = E::open(request, head, &mut attempts) => opened?,
-                // A connection of the request's own is awaited, so that a dead endpoint is ejected although clients give up.
-                () = poll_fn(|cx| self.client.poll_gone(cx)), if E::IS_MULTIPLEXED => {
-                    return Ok(Err(Failure::ClientGone));
-                }
-            };
+                            biased;
+                            opened = E::open(request, head, &mut attempts) => opened?,
+            () = self.abandoned::<E>() => {
+                                return Ok(Err(Failure::ClientGone));
+                            }
+                        };
             let address = endpoint.active().endpoint().endpoint.address;
             self.log.attempted(worker, address, endpoint.is_reused());
             if std::mem::take(&mut owes_continue) {
@@ -162,6 +161,19 @@ impl<'a, C: Downstream> Exchange<'a, C> {
                 return Ok(Err(failure));
             }
             self.log.retried(worker);
+        }
+    }
+
+    /// Returns when a request that has no connection yet is to be given up.
+    async fn abandoned<E: Endpoint<'a>>(&mut self) {
+        poll_fn(|cx| self.client.poll_gone(cx)).await;
+        if !E::IS_MULTIPLEXED {
+            // A handshake that has begun runs to its end, so that a dead endpoint is ejected although clients give up.
+            let Request {
+                timer, settings, ..
+            } = self.request;
+            timer.set(settings.timeouts.connect);
+            timer.expired().await;
         }
     }
 

@@ -5,6 +5,7 @@
 //! 75 s), which is what makes a request on a dying connection rare.
 
 mod ejection;
+mod handshakes;
 mod private;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ use crate::observe::metrics::{Connect, Shard};
 use crate::settings::Settings;
 use crate::timers::Timers;
 pub(crate) use ejection::Verdict;
+use handshakes::Handshakes;
 pub(crate) use private::{PrivateSlot, authenticates_connection};
 
 /// Milliseconds for which a connection counts as recently used. The ingress promises to keep it for twice as long.
@@ -71,6 +73,7 @@ pub(crate) struct EndpointState {
     pub(crate) endpoint: Arc<Endpoint>,
     pub(crate) http2: Http2Pool,
     active: Cell<usize>,
+    handshakes: Handshakes,
     rest: Rest,
     blame: Blame,
     /// Until when `blame` is kept without an open connection, on the worker's coarse clock.
@@ -179,29 +182,54 @@ impl Pools {
             if let Some(idle) = state.take_idle(reuse, self.timers.now()) {
                 return Ok(idle.lease(active, permit));
             }
-            let descriptor = gate.descriptor(settings)?;
             // Boxed: rare beside reuse, and a handshake's state is large in every request's future.
-            let connecting = connect(&state.endpoint, Wanted::Http1, settings.timeouts.connect);
-            match Box::pin(connecting).await {
-                Ok(stream) => {
-                    self.metrics.upstream_connect(Connect::Ok);
+            match Box::pin(self.open(&state, gate, settings, reuse)).await {
+                Ok((idle, reused)) => {
                     return Ok(Lease {
-                        endpoint: state,
-                        stream,
-                        receive_buffer: ReceiveBuffer::default(),
-                        reused: false,
-                        descriptor,
-                        _permit: permit,
-                        active,
+                        reused,
+                        ..idle.lease(active, permit)
                     });
                 }
+                Err(ConnectError::Limited(limit)) => return Err(limit.into()),
                 Err(error) => {
-                    self.failed(&state, &error, settings.timeouts.endpoint_rest);
                     tried.add(&state);
                     last = Some(error);
                 }
             }
         }
+    }
+
+    /// Opens a connection when it is the request's turn. True: a pooled one became free before that.
+    async fn open(
+        &self,
+        state: &EndpointState,
+        gate: &Gate,
+        settings: &Settings,
+        reuse: Reuse,
+    ) -> Result<(Idle, bool), ConnectError> {
+        let timeouts = &settings.timeouts;
+        let descriptor = gate.descriptor(settings)?;
+        let turn = state
+            .handshakes
+            .turn(timeouts.body_idle.max(timeouts.connect))
+            .await?;
+        let now = self.timers.now();
+        if let Some(idle) = state.take_idle(reuse, now) {
+            return Ok((idle, true));
+        }
+        let connecting = turn.connect(|| connect(&state.endpoint, Wanted::Http1, timeouts.connect));
+        let stream = connecting
+            .await
+            .inspect_err(|error| self.failed(state, error, timeouts.endpoint_rest))?;
+        self.metrics.upstream_connect(Connect::Ok);
+        let new = Idle {
+            stream,
+            receive_buffer: ReceiveBuffer::default(),
+            descriptor,
+            since: now,
+            expires: now,
+        };
+        Ok((new, false))
     }
 
     /// A place for a request of HTTP/2 to the best endpoint that `tried` does not name.
@@ -368,6 +396,7 @@ impl Pools {
                         endpoint: Arc::clone(endpoint),
                         http2: Http2Pool::default(),
                         active: Cell::new(0),
+                        handshakes: Handshakes::default(),
                         rest: Rest::default(),
                         blame: Blame::default(),
                         blame_expires: Cell::new(0),

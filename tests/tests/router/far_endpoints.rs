@@ -9,7 +9,6 @@ use harness::hosts::line::{Line, Shape};
 use harness::hosts::namespace::Namespace;
 use harness::servers::backend::{Backend, OK};
 use harness::servers::http2::Http2Backend;
-use harness::tool::Tool;
 
 use crate::tenant_limits::{get, send};
 
@@ -30,7 +29,7 @@ fn far(
             "tenant: acme\nupstreams: {{far: {{endpoints: ['{endpoint}'], protocol: {protocol}}}}}\nroutes: [{{host: {HOST}, upstream: far}}]\n"
         );
         edge.routes("acme", &routes).unwrap();
-        let _router = edge.start().unwrap();
+        let _router = edge.start_under(&["nsenter", &format!("--net={}", near.path())]).unwrap();
         test(&edge, &far, endpoint);
     });
 }
@@ -50,10 +49,11 @@ fn the_receive_buffer_grows_while_the_client_keeps_up() {
             .unwrap();
             let mut client = send(edge, HOST, "/");
             client.take(8 << 20).unwrap();
-            let socket = Tool::new("ss")
+            let socket = std::process::Command::new("ss")
                 .args(["-tnm", "dst", &endpoint.to_string()])
-                .succeed()
+                .output()
                 .unwrap();
+            let socket = String::from_utf8_lossy(&socket.stdout);
             let size = socket.split(',').find_map(|it| it.strip_prefix("rb"));
             assert!(
                 size.unwrap().parse::<usize>().unwrap() > 512 << 10,
