@@ -10,7 +10,7 @@ use config::route::UpstreamProtocol;
 use registry::route::{RegistryEndpoint, RegistryRoute, RegistryUpdate, RouteChange};
 use tokio::net::TcpListener;
 
-use super::{Lease, Pools, Tried, Verdict};
+use super::{Lease, Pools, Reuse, Tried, Verdict};
 use crate::control::Control;
 use crate::control::tests::Files;
 use crate::host::Host;
