@@ -146,9 +146,12 @@ fn press(host: &Host) {
     // Streams to an HTTP/2 endpoint need no more connections than the first one.
     let stream: greedy::Client = |edge| request(edge, "h2", "");
     let mut held = vec![stream(edge).unwrap()];
-    for (open, limit) in [(watch, "connection"), (stream, "request")] {
+    for (open, effect, limit) in [
+        (watch, "slowed", "connection"),
+        (stream, "limited", "request"),
+    ] {
         let metric =
-            format!("router_tenant_limited_total{{tenant=\"greedy\",limit=\"tenant-{limit}-share");
+            format!("router_tenant_{effect}_total{{tenant=\"greedy\",limit=\"tenant-{limit}-share");
         wait::until_true(&metric, || {
             held.extend((0..10).map(|_| open(edge).unwrap()));
             router.metric(&metric).unwrap() > 0
