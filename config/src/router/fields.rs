@@ -516,8 +516,8 @@ impl Mapping for Limits {
         );
         let buffer_memory = f.optional(
 "buffer_memory",
-"Memory for data that waits for slow clients and endpoints, kernel buffers included. Above it, \
-             the tenant that holds the most loses transfers. Defaults to an eighth of the host's memory.",
+"Memory for data that waits for slow clients and endpoints, kernel buffers included. Near it, \
+             the largest holder's transfers slow down, and stalled ones end. Defaults to an eighth of the host's memory.",
 size(8 << 20, 1 << 40),
 );
         let h2_streams = f.defaulted(
