@@ -451,7 +451,7 @@ impl Mapping for Timeouts {
             "upgrade_drain",
             "How long the old process keeps serving WebSockets, streams and downloads after a \
              binary upgrade. Default: `drain` if that is set, otherwise 24h.",
-            duration().usually(SECOND, 7 * DAY),
+            duration().usually(SECOND, DAY),
         );
 
         if upstream_idle.is_some_and(|idle| idle >= INGRESS_CLOSES_AFTER) {
