@@ -115,8 +115,8 @@ fn under_load(stage: &mut Stage, report: &mut Report) -> Result<()> {
     let status = ["-o", "/dev/null", "-w", r"%{http_code}\n", &url];
     let before = curl(stage, report, &status)?;
     ensure!(
-        before.trim() == "404",
-        "expected 404 for a host without a route"
+        before.trim() == "503",
+        "expected 503 for a name in a zone without a route"
     );
     let added = Instant::now();
     add_route(stage, report)?;
