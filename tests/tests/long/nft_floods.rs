@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use config::roles::Role;
+use config::guard::Role;
 use harness::guard::flood::{Flood, Transport};
 use harness::guard::nftables::{drifted, exclusive, nft, script, with_nodes};
 use harness::hosts::namespace::{Host, Network};
