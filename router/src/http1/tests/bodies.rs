@@ -46,7 +46,7 @@ fn relayed_chunks_are_normalised() {
             "{input:?}"
         );
     }
-    assert_eq!(relay(b"5\r\nhel"), Ok(("5\r\nhel".into(), false)));
+    assert_eq!(relay(b"5\r\nhel"), Ok(("3\r\nhel\r\n".into(), false)));
 }
 
 #[test]
