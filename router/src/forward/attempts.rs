@@ -11,12 +11,17 @@ use crate::upstream::{EndpointState, Gate, Http2Lease, Lease, NoEndpoint, Pools,
 /// connection that ends after few requests, and costs the endpoint next to nothing.
 const MOST_UNREAD: u8 = 16;
 
+/// How often a request connects again after every endpoint has refused. A working host can refuse a single connection,
+/// for example over a stale NAT entry, and each attempt has another source port.
+const MAX_RECONNECTS: u8 = 3;
+
 /// The attempts of one request.
 #[derive(Default)]
 pub(crate) struct Attempts {
     tried: Tried,
     again: bool,
     unread: u8,
+    reconnects: u8,
 }
 
 /// How far the request of a failed attempt got.
@@ -77,7 +82,9 @@ impl Attempts {
         if let Some(limit) = error.limit() {
             return Err(limit.into());
         }
-        if error.last.is_some() || self.tried.is_empty() {
+        if error.is_refusal() && self.reconnects < MAX_RECONNECTS {
+            self.reconnects += 1;
+        } else if error.last.is_some() || self.tried.is_empty() {
             return Err(Answer::new(503, error.reason()));
         }
         self.tried = Tried::default();

@@ -134,12 +134,10 @@ impl<'a, C: Downstream> Exchange<'a, C> {
         let mut owes_continue = E::omits_continue(head);
         loop {
             let mut endpoint = tokio::select! {
-                            biased;
-                            opened = E::open(request, head, &mut attempts) => opened?,
-            () = self.abandoned::<E>() => {
-                                return Ok(Err(Failure::ClientGone));
-                            }
-                        };
+                biased;
+                opened = E::open(request, head, &mut attempts) => opened?,
+                () = self.abandoned::<E>() => return Ok(Err(Failure::ClientGone)),
+            };
             let address = endpoint.active().endpoint().endpoint.address;
             self.log.attempted(worker, address, endpoint.is_reused());
             if std::mem::take(&mut owes_continue) {

@@ -26,6 +26,7 @@ use super::blame::Blame;
 use super::connect::{ConnectError, Wanted, connect};
 use super::endpoint::{Endpoint, Upstream};
 use super::http2::{Http2Pool, Place};
+use super::presence::is_gone;
 use super::receive_buffer::ReceiveBuffer;
 use super::rest::Rest;
 use super::stream::Stream;
@@ -518,6 +519,11 @@ impl NoEndpoint {
             Some(ConnectError::Limited(limit)) => limit.reason(),
             None => "upstream-no-endpoint",
         }
+    }
+
+    /// Whether TCP failed although the last endpoint's host is reachable.
+    pub(crate) fn is_refusal(&self) -> bool {
+        matches!(&self.last, Some(ConnectError::Tcp(error)) if !is_gone(error))
     }
 
     /// The limit that kept the request from connecting, if that is the cause.

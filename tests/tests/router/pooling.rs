@@ -6,6 +6,7 @@ use harness::clients::http1::{Connection, TlsClient};
 use harness::clients::http2::{self, H2Connection};
 use harness::edge::{Edge, HOST};
 use harness::servers::backend::Backend;
+use harness::tool::Tool;
 
 /// Answers with the number of the connection. `/slow` takes seconds after the head, and `/die` gets no response.
 fn numbering(edge: &Edge) -> Backend {
@@ -77,4 +78,27 @@ fn a_post_avoids_old_connections_and_is_not_repeated_once_it_was_read() {
     assert_eq!(ask(client, "POST /die", ""), "502 Bad Gateway\n");
     assert_eq!(backend.count("/die"), 1);
     assert_eq!(ask(client, "GET /", ""), "01");
+}
+
+#[test]
+fn a_refused_connection_to_the_only_endpoint_is_retried_three_times() {
+    for (refusals, status) in [(3, 200), (4, 503)] {
+        let edge = Edge::with_backend("refusals", 9001).unwrap();
+        let (_backend, _router) = (numbering(&edge), edge.start().unwrap());
+        let nft = |rules: &str| Tool::new("nft").args(["-f", "-"]).input(rules).succeed();
+        nft(&format!(
+            "table ip refusals {{
+                chain input {{
+                    type filter hook input priority 0
+                    ip daddr {} tcp dport 9001 tcp flags == syn numgen inc mod 100 < {refusals} reject with tcp reset
+                }}
+            }}\n",
+            edge.port(9001).ip()
+        ))
+        .unwrap();
+        let request = format!("POST / HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
+        let response = edge.connect(HOST).and_then(|mut it| it.exchange(request));
+        nft("delete table ip refusals\n").unwrap();
+        assert_eq!(response.unwrap().status, status);
+    }
 }
