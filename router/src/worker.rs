@@ -2,6 +2,7 @@
 //! nothing else, so a request takes no lock and wakes no other thread.
 
 mod buffers;
+mod closing;
 mod connections;
 mod context;
 mod socket;

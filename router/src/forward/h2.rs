@@ -369,6 +369,8 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Session<C> {
         if !self.leaving {
             self.leaving = true;
             self.connection.graceful_shutdown();
+            // WINDOW_UPDATE and PING frames.
+            self.client.socket.expect_input();
         }
     }
 }

@@ -130,7 +130,7 @@ pub(crate) async fn serve<F>(
                 let served = handle(socket, peer, Rc::clone(&worker));
                 tokio::task::spawn_local(async move {
                     served.await;
-                    if open.socket.is_behind() {
+                    if open.socket.expects_input() || open.socket.is_behind() {
                         Box::pin(open.finish_sending()).await;
                     }
                 });

@@ -16,7 +16,7 @@ use crate::observe::access_log::Logger;
 use crate::observe::metrics::{Listener, Shard};
 use crate::settings::Settings;
 use crate::snapshot::Snapshot;
-use crate::timers::{TICK, Timers};
+use crate::timers::Timers;
 use crate::upstream::Pools;
 
 /// One core's share.
@@ -44,7 +44,7 @@ pub(crate) type SnapshotRef = Rc<Arc<Snapshot>>;
 
 /// An open client connection; counted until dropped.
 pub(crate) struct OpenConnection {
-    worker: Rc<Worker>,
+    pub(super) worker: Rc<Worker>,
     kind: Listener,
     key: usize,
     pub(crate) socket: ClientSocket,
@@ -194,33 +194,6 @@ impl Worker {
             self.pools.sweep();
             // Also when no request comes by: an old snapshot is not kept for long.
             drop(self.snapshot());
-        }
-    }
-}
-
-impl OpenConnection {
-    /// Keeps a finished connection charged to its tenant until the client has read most of the rest. Resets it after
-    /// `body_idle` without progress, or if it is evicted. A drain leaves the rest to the kernel.
-    pub(crate) async fn finish_sending(&self) {
-        let Self { worker, socket, .. } = self;
-        let timer = socket.timer();
-        let (mut least, mut deadline) = (usize::MAX, 0);
-        socket.end_output();
-        while !worker.is_draining()
-            && let Some(unsent) = socket.excess_unsent()
-        {
-            if unsent < least {
-                (least, deadline) = (
-                    unsent,
-                    worker.timers.later(worker.settings().timeouts.body_idle),
-                );
-            }
-            if timer.is_evicted() || worker.timers.now() >= deadline {
-                return socket.reset();
-            }
-            timer.mark_busy();
-            timer.set(4 * TICK);
-            timer.expired().await;
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::limits::{Account, buffers};
 use crate::timers::Timer;
 
 /// What a closed socket may leave in the kernel, where no tenant pays for it.
-const MAX_ORPHANED: usize = 16 * 1024;
+pub(super) const MAX_ORPHANED: usize = 16 * 1024;
 
 /// A client's connection. Clones are the same connection.
 #[derive(Clone)]
@@ -29,6 +29,7 @@ struct State {
     requests: Cell<u32>,
     is_reset: Cell<bool>,
     is_closing: Cell<bool>,
+    expects_input: Cell<bool>,
     /// Bytes written.
     sent: Cell<u64>,
     /// Bytes that wait in TLS.
@@ -51,6 +52,7 @@ impl ClientSocket {
             requests: Cell::new(0),
             is_reset: Cell::new(false),
             is_closing: Cell::new(false),
+            expects_input: Cell::new(false),
             sent: Cell::new(0),
             encrypted: Cell::new(0),
             framed: Cell::new(0),
@@ -138,11 +140,29 @@ impl ClientSocket {
     pub(crate) fn is_behind(&self) -> bool {
         !self.0.is_discarded.get()
             && self.0.sent.get() > MAX_ORPHANED as u64
-            && self.excess_unsent().is_some()
+            && self.unsent_bytes() >= MAX_ORPHANED
     }
 
-    pub(super) fn excess_unsent(&self) -> Option<usize> {
-        buffers::unsent_bytes(&*self.tcp()).checked_sub(MAX_ORPHANED)
+    pub(super) fn unsent_bytes(&self) -> usize {
+        buffers::unsent_bytes(&*self.tcp())
+    }
+
+    /// Notes that the client may still send while it reads the last responses.
+    pub(crate) fn expect_input(&self) {
+        self.0.expects_input.set(true);
+    }
+
+    pub(crate) fn expects_input(&self) -> bool {
+        self.0.expects_input.get() && !self.0.is_discarded.get()
+    }
+
+    /// Reads once without waiting, and returns the number of bytes. `None` if the client has closed.
+    pub(super) fn discard_input(&self) -> Option<usize> {
+        match self.tcp().try_read(&mut [0; 32 << 10]) {
+            Ok(bytes @ 1..) => Some(bytes),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Some(0),
+            Ok(0) | Err(_) => None,
+        }
     }
 
     /// The connection is dropped right after its shutdown, which then needs no system call.

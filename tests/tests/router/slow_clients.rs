@@ -112,6 +112,30 @@ fn a_page_loads_when_memory_or_descriptors_are_short_and_the_router_says_why_it_
 }
 
 #[test]
+fn a_draining_router_delivers_the_last_byte_to_a_client_that_still_sends_frames() {
+    for bytes in [60_000, 400_000] {
+        let (edge, _backend) = gallery(bytes, "");
+        let mut router = edge.start().unwrap();
+        let tls = TlsClient::new(&edge.ca, &["h2"]);
+        let received = http2::run(async {
+            // The client sends a WINDOW_UPDATE for each third of its window that it has read.
+            let window = bytes as u32 / 2;
+            let mut settings = h2::client::Builder::new();
+            settings
+                .initial_window_size(window)
+                .initial_connection_window_size(WIDE);
+            let line = slow_line(edge.https[0], bytes / 6).await?;
+            let mut client = H2Connection::open_as(&settings, &tls, line, HOST).await?;
+            let response = tokio::spawn(http2::read(client.start(get("/")).await?));
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            router.terminate();
+            Ok(response.await??.body.len())
+        });
+        assert_eq!(received.unwrap(), bytes);
+    }
+}
+
+#[test]
 fn streams_that_wait_for_their_turn_do_not_time_out() {
     let (edge, _backend) = gallery(20_000, "timeouts: {client_idle: 5s, body_idle: 5s}");
     let router = edge.start().unwrap();
