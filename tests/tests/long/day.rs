@@ -80,6 +80,8 @@ fn no_visitor_loses_a_request() {
         visitors.wait_for_progress().unwrap();
     }
     let scores = visitors.finish();
+    let warnings = "journalctl --unit gatehouse-router --output cat | grep -iw warn | head -n 40";
+    eprintln!("The router's warnings:\n{}", day.on_edge(warnings).unwrap());
     checks.run(|| score::nothing_failed(&scores));
     checks.run(|| score::log_agrees(&scores, || day.access_log().unwrap().split_off(earlier)));
     day.database
