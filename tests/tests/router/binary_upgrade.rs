@@ -164,8 +164,13 @@ fn the_old_process_serves_idle_connections_and_exits_at_the_drain_deadline() {
     router.first.wait_for_log(&["draining"]).unwrap();
     router.adopt().unwrap();
     for connection in [&mut used, &mut unused] {
-        let response = connection.exchange(get()).unwrap();
-        assert!(response.status == 200 && response.closes());
+        // The workers start to drain a moment after the log says so.
+        wait::until_true("Connection: close", || {
+            let response = connection.exchange(get()).unwrap();
+            assert_eq!(response.status, 200);
+            response.closes()
+        })
+        .unwrap();
     }
     wait::until_true("the deadline", || websocket.echo("open?").is_err()).unwrap();
     assert!(started.elapsed() >= Duration::from_secs(10));
