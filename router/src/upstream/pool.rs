@@ -210,10 +210,7 @@ impl Pools {
     ) -> Result<(Idle, bool), ConnectError> {
         let timeouts = &settings.timeouts;
         let descriptor = gate.descriptor(settings)?;
-        let turn = state
-            .handshakes
-            .turn(timeouts.body_idle.max(timeouts.connect))
-            .await?;
+        let turn = state.handshakes.turn().await?;
         let now = self.timers.now();
         if let Some(idle) = state.take_idle(reuse, now) {
             return Ok((idle, true));

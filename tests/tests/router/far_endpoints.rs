@@ -24,7 +24,7 @@ fn far(
     let _line = Line::between(ends, Shape::new(1_000_000, round_trip)).unwrap();
     near.run(|| {
         let mut edge = Edge::with_backend("far-endpoint", 9001).unwrap();
-        edge.more = "timeouts: {connect: 30s}\n".into();
+        edge.more = "timeouts: {connect: 10s, body_idle: 10s}\n".into();
         let routes = format!(
             "tenant: acme\nupstreams: {{far: {{endpoints: ['{endpoint}'], protocol: {protocol}}}}}\nroutes: [{{host: {HOST}, upstream: far}}]\n"
         );
@@ -97,5 +97,26 @@ fn a_post_that_crosses_the_endpoints_close_is_sent_again() {
         let post = format!("POST / HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 5\r\n\r\norder");
         assert_eq!(client.exchange(post).unwrap().status, 200);
         assert_eq!(backend.count("\r\n\r\norder"), 1);
+    });
+}
+
+#[test]
+fn a_burst_waits_for_connections_as_long_as_the_endpoint_accepts_them() {
+    far(Duration::from_secs(2), "http1", |edge, far, endpoint| {
+        let response = "HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n";
+        let _backend = Backend::start_in(far, endpoint, move |it| {
+            it.request()?;
+            it.send(response)
+        })
+        .unwrap();
+        // At 32 connections per round trip, the last requests wait for longer than both timeouts.
+        let mut clients = Vec::from_iter((0..224).map(|_| edge.connect(HOST).unwrap()));
+        for client in &mut clients {
+            let request = format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
+            client.send(request).unwrap();
+        }
+        for client in &mut clients {
+            assert_eq!(client.response("GET").unwrap().status, 204);
+        }
     });
 }

@@ -4,7 +4,6 @@
 //! CPU, so that most of them time out. In a queue, each gets the whole connect timeout, or a connection that became free.
 
 use std::cell::Cell;
-use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -38,12 +37,10 @@ impl Default for Handshakes {
 }
 
 impl Handshakes {
-    /// Waits for up to `timeout`. If the endpoint stops answering, the whole queue fails at once.
-    pub(super) async fn turn(&self, timeout: Duration) -> Result<Turn<'_>, ConnectError> {
+    /// Needs no timeout: each turn has one, and if the endpoint stops answering, the whole queue fails at once.
+    pub(super) async fn turn(&self) -> Result<Turn<'_>, ConnectError> {
         let outages = self.outages.get();
-        let Ok(Ok(permit)) = tokio::time::timeout(timeout, self.turns.acquire()).await else {
-            return Err(ConnectError::Busy);
-        };
+        let permit = self.turns.acquire().await.expect("it is never closed");
         if self.outages.get() != outages {
             return Err(ConnectError::Timeout);
         }
@@ -110,7 +107,7 @@ mod tests {
         };
         let succeeded = Cell::new(0);
         let request = async || {
-            if let Ok(turn) = handshakes.turn(Duration::from_secs(600)).await
+            if let Ok(turn) = handshakes.turn().await
                 && turn.connect(&connect).await.is_ok()
             {
                 succeeded.update(|it| it + 1);
