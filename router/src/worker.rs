@@ -8,5 +8,6 @@ mod context;
 mod socket;
 
 pub(crate) use buffers::{Buffers, LARGE_BYTES, MOST_BYTES, READ_BYTES, skewed};
+pub(crate) use closing::SILENCE;
 pub(crate) use context::Worker;
 pub(crate) use socket::ClientSocket;

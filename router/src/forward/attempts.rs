@@ -82,12 +82,11 @@ impl Attempts {
         if let Some(limit) = error.limit() {
             return Err(limit.into());
         }
-        if error.is_refusal() && self.reconnects < MAX_RECONNECTS {
-            self.reconnects += 1;
-        } else if error.last.is_some() || self.tried.is_empty() {
+        let has_failed = error.last.is_some();
+        self.reconnects += u8::from(has_failed);
+        if self.reconnects > MAX_RECONNECTS || !self.tried.forget_retryable() {
             return Err(Answer::new(503, error.reason()));
         }
-        self.tried = Tried::default();
         Ok(())
     }
 

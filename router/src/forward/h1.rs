@@ -16,7 +16,7 @@ use super::client::Client;
 use super::decide::decide;
 use super::edits::Message;
 use super::exchange::{Exchange, Failed};
-use super::linger::{SILENCE, linger};
+use super::linger::linger;
 use super::log::Transaction;
 use super::peer::{Facts, Request};
 use super::policy::{self, RequestSettings};
@@ -33,7 +33,7 @@ use crate::observe::access_log::RequestLine;
 use crate::observe::metrics::ClientProtocol;
 use crate::timers::Timer;
 use crate::upstream::Admitted;
-use crate::worker::Worker;
+use crate::worker::{SILENCE, Worker};
 
 /// One client connection.
 struct Connection<C> {

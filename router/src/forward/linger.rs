@@ -10,12 +10,9 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::timers::Timer;
-use crate::worker::READ_BYTES;
-use crate::worker::Worker;
+use crate::worker::{READ_BYTES, SILENCE, Worker};
 
-/// For how long nothing may come, or a worker that drains waits at all.
-pub(crate) const SILENCE: Duration = Duration::from_secs(2);
-/// For how long something may. As NGINX's `lingering_time`.
+/// How long input may keep coming. As NGINX's `lingering_time`.
 const LONGEST: Duration = Duration::from_secs(30);
 /// How much may: some 300 Mbit/s for [`LONGEST`].
 const MOST_BYTES: usize = 1 << 30;

@@ -122,7 +122,11 @@ pub(crate) struct Active {
 
 /// The endpoints that one request has tried.
 #[derive(Default)]
-pub(crate) struct Tried(Vec<u64>);
+pub(crate) struct Tried {
+    /// These refused or lost a connection, so another attempt is quick and may succeed.
+    retryable: Vec<u64>,
+    failed: Vec<u64>,
+}
 
 /// No endpoint could be connected to.
 #[derive(Debug)]
@@ -193,7 +197,7 @@ impl Pools {
                 }
                 Err(ConnectError::Limited(limit)) => return Err(limit.into()),
                 Err(error) => {
-                    tried.add(&state);
+                    tried.add_failed(&state, &error);
                     last = Some(error);
                 }
             }
@@ -244,8 +248,9 @@ impl Pools {
                 return Err(NoEndpoint { last });
             };
             if self.timers.now() < endpoint.http2.refused_until.get() {
-                tried.add(&endpoint);
-                last = Some(ConnectError::no_http2());
+                let error = ConnectError::no_http2();
+                tried.add_failed(&endpoint, &error);
+                last = Some(error);
                 continue;
             }
             let active = endpoint.active();
@@ -276,7 +281,7 @@ impl Pools {
                         }
                         _ => self.failed(&endpoint, &error, rest),
                     }
-                    tried.add(&endpoint);
+                    tried.add_failed(&endpoint, &error);
                     last = Some(error);
                 }
             }
@@ -518,11 +523,6 @@ impl NoEndpoint {
         }
     }
 
-    /// Whether TCP failed although the last endpoint's host is reachable.
-    pub(crate) fn is_refusal(&self) -> bool {
-        matches!(&self.last, Some(ConnectError::Tcp(error)) if !is_gone(error))
-    }
-
     /// The limit that kept the request from connecting, if that is the cause.
     pub(crate) fn limit(&self) -> Option<Limit> {
         match self.last {
@@ -553,17 +553,25 @@ impl Drop for Active {
 }
 
 impl Tried {
-    /// Rules `state` out for the rest of this request.
+    /// Rules `state` out for this request's next attempt.
     pub(crate) fn add(&mut self, state: &EndpointState) {
-        self.0.push(state.endpoint.id);
+        self.retryable.push(state.endpoint.id);
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    fn add_failed(&mut self, state: &EndpointState, error: &ConnectError) {
+        match error {
+            ConnectError::Tcp(error) if !is_gone(error) => self.add(state),
+            _ => self.failed.push(state.endpoint.id),
+        }
+    }
+
+    /// Allows the retryable endpoints again. Returns whether there are any.
+    pub(crate) fn forget_retryable(&mut self) -> bool {
+        !std::mem::take(&mut self.retryable).is_empty()
     }
 
     fn has(&self, state: &EndpointState) -> bool {
-        self.0.contains(&state.endpoint.id)
+        self.failed.contains(&state.endpoint.id) || self.retryable.contains(&state.endpoint.id)
     }
 }
 

@@ -7,7 +7,7 @@ use super::socket::MAX_ORPHANED;
 use crate::timers::TICK;
 
 /// How long a client that has received everything may be silent before it counts as finished.
-const SILENCE: Duration = Duration::from_secs(2);
+pub(crate) const SILENCE: Duration = Duration::from_secs(2);
 
 /// A client that sends more than this is not just acknowledging responses.
 const MAX_INPUT: usize = 64 << 10;

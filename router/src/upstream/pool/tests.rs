@@ -1,6 +1,7 @@
 //! What a worker keeps, and what it forgets, while routes come and go.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use config::route::UpstreamProtocol;
 use registry::route::{RegistryEndpoint, RegistryRoute, RegistryUpdate, RouteChange};
 use tokio::net::TcpListener;
 
-use super::{Lease, Pools, Reuse, Tried, Verdict};
+use super::{ConnectError, Lease, Pools, Reuse, Tried, Verdict};
 use crate::control::Control;
 use crate::control::tests::Files;
 use crate::host::Host;
@@ -316,4 +317,22 @@ async fn a_host_that_fell_silent_takes_its_unused_connections_along_and_rests() 
     }
     let only = scene.announce(&[a]);
     assert!(!scene.lease(&only).await.reused);
+}
+
+#[tokio::test]
+async fn an_endpoint_that_timed_out_is_not_retried_with_those_that_refused() {
+    let scene = Scene::new();
+    let ((_a, a), (_b, b)) = (listener().await, listener().await);
+    let upstream = scene.announce(&[a, b]);
+    let silent = scene.lease_on(&upstream, a).await.endpoint;
+    let refusing = scene.lease_on(&upstream, b).await.endpoint;
+    let mut tried = Tried::default();
+    tried.add_failed(
+        &refusing,
+        &ConnectError::Tcp(ErrorKind::ConnectionRefused.into()),
+    );
+    tried.add_failed(&silent, &ConnectError::Timeout);
+    assert!(tried.forget_retryable());
+    assert!(tried.has(&silent) && !tried.has(&refusing));
+    assert!(!tried.forget_retryable());
 }
