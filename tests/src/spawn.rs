@@ -1,4 +1,4 @@
-//! Starts child processes; the one file of the harness that needs `unsafe`.
+//! Starts child processes.
 //!
 //! All children are started by one thread that lives as long as we do: the kernel sends the
 //! signal of `PR_SET_PDEATHSIG` when the *thread* that forked ends, and a test's thread ends long

@@ -157,20 +157,17 @@ fn the_old_process_serves_idle_connections_and_exits_at_the_drain_deadline() {
     edge.more = "timeouts: {drain: 10s}\n".into();
     let mut router = Upgradable::start(&edge).unwrap();
     let mut websocket = open_websocket(&edge);
-    let [mut used, mut unused] = [(); 2].map(|()| edge.connect(HOST).unwrap());
+    let [mut used, mut unused, mut probe] = [(); 3].map(|()| edge.connect(HOST).unwrap());
     assert!(!used.exchange(get()).unwrap().closes());
     let started = Instant::now();
     router.signal(Signal::SIGUSR2);
     router.first.wait_for_log(&["draining"]).unwrap();
     router.adopt().unwrap();
+    // The worker starts to drain a moment after the log says so.
+    wait::until_true("the drain", || probe.exchange(get()).unwrap().closes()).unwrap();
     for connection in [&mut used, &mut unused] {
-        // The workers start to drain a moment after the log says so.
-        wait::until_true("Connection: close", || {
-            let response = connection.exchange(get()).unwrap();
-            assert_eq!(response.status, 200);
-            response.closes()
-        })
-        .unwrap();
+        let response = connection.exchange(get()).unwrap();
+        assert!(response.status == 200 && response.closes());
     }
     wait::until_true("the deadline", || websocket.echo("open?").is_err()).unwrap();
     assert!(started.elapsed() >= Duration::from_secs(10));
