@@ -13,7 +13,7 @@
 //! port is asked two cheap questions.
 //!
 //! A connection's state alone admits no peer, so a peer that is removed is cut with its next packet. State says that a packet
-//! answers somebody here.
+//! answers somebody here, or that this very ruleset has accepted its flow before (`inbound/cache`).
 
 mod inbound;
 mod sets;
@@ -59,17 +59,23 @@ pub fn compile(policy: &Policy, around: &Surroundings) -> Ruleset {
         sets.extend(inbound::sets(policy, it, around));
         counters.extend(inbound::counters());
     }
-    Ruleset {
+    let mut ruleset = Ruleset {
         counters,
         sets,
         chains: chains(policy, around),
+    };
+    if policy.inbound.is_some() {
+        inbound::cache::add(&mut ruleset, policy, around);
     }
+    ruleset
 }
 
 /// Whether a change of routes or other surroundings can explain this line of a drift report.
 #[must_use]
 pub fn depends_on_routes(drift: &str) -> bool {
-    drift.starts_with("set ways") || drift.contains(NOTRACK) && !drift.starts_with("chain")
+    drift.starts_with("set ways")
+        || drift.starts_with("rule cache") && drift.ends_with(": changed")
+        || drift.contains(NOTRACK) && !drift.starts_with("chain")
 }
 
 fn chains(policy: &Policy, around: &Surroundings) -> Vec<Chain> {

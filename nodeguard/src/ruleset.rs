@@ -307,6 +307,12 @@ pub enum Match {
     DestinationIsForeign,
     /// `ct state related`.
     Related,
+    /// `ct state established`.
+    Established,
+    /// `ct direction original`.
+    Original,
+    /// `ct label == LABEL`.
+    Labelled(Label),
     /// `ct state untracked`. Other programs can cause it too, so it admits nothing by itself.
     Untracked,
     /// `th dport FIRST-LAST`.
@@ -323,6 +329,36 @@ pub enum Match {
     VxlanHeader,
     /// `icmp type destination-unreachable`.
     IcmpUnreachable,
+}
+
+/// A conntrack label with one bit in each group of four of [`Label::MASK`]. Rules can only add bits to a flow's label, and the
+/// union of two different labels equals no label.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Label(u64);
+
+impl Label {
+    /// The bits that the guard uses. The lower half is left to other programs.
+    pub const MASK: u128 = u128::MAX << 64;
+
+    /// The label for the lower 32 bits of a number.
+    #[must_use]
+    pub fn new(number: u64) -> Self {
+        Self(number & 0xffff_ffff)
+    }
+
+    /// The positions of its bits, ascending.
+    pub fn bits(self) -> impl Iterator<Item = u64> {
+        (0..16).map(move |group| 64 + 4 * group + ((self.0 >> (2 * group)) & 3))
+    }
+
+    /// As the kernel stores it.
+    #[must_use]
+    pub fn bytes(self) -> [u8; 16] {
+        self.bits()
+            .map(|it| 1_u128 << it)
+            .sum::<u128>()
+            .to_ne_bytes()
+    }
 }
 
 /// A field of a packet.
@@ -368,14 +404,28 @@ pub enum Verdict {
     Drop,
     /// Another chain decides, for good.
     Goto(&'static str),
+    /// `ct label set LABEL accept`.
+    Label(Label),
     /// `notrack accept`.
     Untrack,
     /// `dnat ip to ip daddr`: no later chain changes the connection's destination. A packet of the other family goes on.
     Pin(Family),
 }
 
+impl Rule {
+    /// Whether it reads or sets a [`Label`].
+    #[must_use]
+    pub fn uses_label(&self) -> bool {
+        matches!(self.verdict, Some(Verdict::Label(_)))
+            || self
+                .matches
+                .iter()
+                .any(|it| matches!(it, Match::Labelled(_)))
+    }
+}
+
 impl Ruleset {
-    /// The part that needs neither NAT nor socket lookups of the kernel.
+    /// The part that needs no NAT, conntrack labels or socket lookups of the kernel.
     #[must_use]
     pub fn filters_only(&self) -> Self {
         let mut part = self.clone();
@@ -383,7 +433,9 @@ impl Ruleset {
             .retain(|it| it.base.is_none_or(|base| base.kind == Kind::Filter));
         for chain in &mut part.chains {
             chain.rules.retain(|it| {
-                !it.name.starts_with(NOTRACK) && !matches!(it.verdict, Some(Verdict::Pin(_)))
+                !it.uses_label()
+                    && !it.name.starts_with(NOTRACK)
+                    && !matches!(it.verdict, Some(Verdict::Pin(_)))
             });
         }
         part

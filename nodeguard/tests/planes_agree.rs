@@ -108,7 +108,12 @@ fn run(ruleset: &Ruleset, case: &Case, stage: Stage) -> (bool, Vec<&'static str>
         counted.extend(rule.counter);
         match rule.verdict {
             None => {}
-            Some(RuleVerdict::Accept | RuleVerdict::Untrack | RuleVerdict::Pin(_)) => {
+            Some(
+                RuleVerdict::Accept
+                | RuleVerdict::Label(_)
+                | RuleVerdict::Untrack
+                | RuleVerdict::Pin(_),
+            ) => {
                 return (true, counted);
             }
             Some(RuleVerdict::Drop) => return (false, counted),
@@ -150,6 +155,9 @@ fn matches(
         | Match::SocketIsWildcard(_)
         | Match::HasSocket
         | Match::VxlanHeader => unreachable!("only in `notrack` chains"),
+        Match::Original => !packet.way.is_answer,
+        Match::Established => !packet.way.is_related,
+        Match::Labelled(_) => false,
         Match::Related => packet.way.is_related,
         Match::Is(field, value) => datum(*field, case) == Some(*value),
         Match::IsNot(field, value) => datum(*field, case) != Some(*value),
@@ -316,14 +324,17 @@ fn without_any_one_rule_of_default_deny_a_verdict_differs() {
             &around,
         );
         let is_new = |it: &&Rule| basic.rules().all(|(_, old)| old.name != it.name);
-        // Replies and the hosts' ports are tested on the kernel.
+        // Replies, the cache and the hosts' ports are tested on the kernel.
         let others = [
             "-way-",
+            "cache",
             "untracked",
             "answer",
             "host-port",
             "master-port",
             "pin-",
+            // A second line of defence: no valid policy exposes an isolated port.
+            "admitted-isolated-port",
         ];
         let is_judging = |it: &&Rule| {
             it.remembers.is_none() && !others.iter().any(|part| it.name.contains(part))

@@ -3,6 +3,7 @@
 //! They run right after connection tracking has looked a packet up. A dropped packet's entry is never confirmed, so
 //! a flood adds nothing to the table. Fragments have been reassembled by then.
 
+pub(super) mod cache;
 mod expose;
 mod host_ports;
 mod sets;
@@ -51,6 +52,8 @@ type Pair = [&'static str; 2];
 const SOURCE: [Field; 2] = [Field::SourceV4, Field::SourceV6];
 const DESTINATION: [Field; 2] = [Field::DestinationV4, Field::DestinationV6];
 const ADMIT: Verdict = Verdict::Goto("admitted");
+/// The first rules of `prerouting` whose verdict is cached.
+const NODE_WAY: Pair = rules!("node-way");
 
 /// The counter of packets that audit mode accepted.
 pub const AUDIT_COUNTER: &str = "audited";
@@ -112,12 +115,15 @@ pub(super) fn prerouting(policy: &Policy, inbound: &Inbound) -> Vec<Rule> {
             vec![Match::Untracked, by_port(it)]
         })));
     }
-    rules.extend(used(by_ways(rules!("node-way"))));
+    rules.extend(used(by_ways(NODE_WAY).map(|way| Rule {
+        verdict: Some(cache::ACCEPT),
+        ..way
+    })));
     // Only a required tunnel makes the source of a reply matter.
     if inbound.required_tunnel().is_none() {
-        rules.push(rule("any-reply", [Match::Answer], ADMIT));
+        rules.push(rule("any-reply", [Match::Answer], cache::ADMIT));
     }
-    rules.extend(used(both(rules!("port-way"), Verdict::Accept, |it| {
+    rules.extend(used(both(rules!("port-way"), cache::ACCEPT, |it| {
         vec![by_port(it)]
     })));
     rules.push(rule(
@@ -200,7 +206,7 @@ fn uplink(inbound: &Inbound) -> Vec<Rule> {
     let mut rules = Vec::from(from(rules!("uplink-node"), pair!("nodes"), goto("node")));
     if inbound.required_tunnel().is_some() {
         rules.extend(from(rules!("uplink-pod"), pair!("pods"), goto("public")));
-        rules.push(rule("reply", [Match::Answer], ADMIT));
+        rules.push(rule("reply", [Match::Answer], cache::ADMIT));
     } else {
         rules.extend(from(
             rules!("routed-pod"),

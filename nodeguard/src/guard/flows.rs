@@ -33,7 +33,7 @@ impl Guard {
         }
     }
 
-    /// After a change, subjects existing flows to the new rules.
+    /// After a change, subjects existing flows to the new rules and lets them use the cache again.
     pub fn sweep_flows(&mut self) {
         let Some(inbound) = &self.policy.inbound else {
             self.sweep_problem = None;

@@ -1,4 +1,4 @@
-//! Adds existing TCP connections to connection tracking, and corrects faulty entries.
+//! Adds existing TCP connections to connection tracking, corrects faulty entries, and clears labels.
 //!
 //! When tracking starts in mid-connection, the kernel takes the sender of the next packet for the client. Default deny would
 //! then drop the responses on an outgoing connection, and accept an incoming one as replies.
@@ -13,6 +13,7 @@ use super::channel::{Channel, Question};
 use super::message;
 use super::reply::Object;
 use super::uapi::{NESTED, conntrack as ct, family, flag};
+use crate::ruleset::Label;
 
 /// The default of `nf_conntrack_tcp_timeout_established`: five days.
 const TIMEOUT_SECONDS: u32 = 432_000;
@@ -96,7 +97,7 @@ fn find<'a>(mut attributes: Attributes<'a>, path: &[u16]) -> Option<&'a [u8]> {
     payload
 }
 
-/// Corrects the faulty entries of the default zone.
+/// Corrects the faulty entries of the default zone, and clears the bits of [`Label::MASK`] in the others, which no rule can do.
 /// Returns whether to sweep again, because a packet may have recreated a reversed entry.
 pub(super) fn sweep(
     queries: &mut Channel,
@@ -112,18 +113,27 @@ pub(super) fn sweep(
     let (mut updates, mut again) = (Channel::open()?, false);
     queries.ask_subsystem(ct::SUBSYSTEM, &question, |entry| {
         let find = |path: &[u16]| find(entry.attributes(), path);
-        // Other zones belong to programs such as Open vSwitch.
+        // Other zones belong to programs such as Open vSwitch, which use the whole label.
         let (None, Some(tuple)) = (find(&[ct::ZONE]), find(&[ct::TUPLE_ORIG])) else {
             return Ok(());
         };
-        let Some((flow, fault)) = Flow::parse(entry).and_then(|it| Some((it, fault(it)?))) else {
+        let faulty = Flow::parse(entry).and_then(|it| Some((it, fault(it)?)));
+        let kind = if faulty.is_some() {
+            ct::DELETE
+        } else if find(&[ct::LABELS]).is_some() {
+            ct::NEW
+        } else {
             return Ok(());
         };
-        let update = message::subsystem_request(ct::DELETE, entry.family, flag::ACK, 1, |writer| {
+        let update = message::subsystem_request(kind, entry.family, flag::ACK, 1, |writer| {
             writer.raw(ct::TUPLE_ORIG | NESTED, tuple);
+            if kind == ct::NEW {
+                writer.raw(ct::LABELS, &[0; 16]);
+                writer.raw(ct::LABELS_MASK, &Label::MASK.to_ne_bytes());
+            }
         });
         command(&mut updates, &update, libc::ENOENT)?;
-        if matches!(fault, Fault::Reversed) {
+        if let Some((flow, Fault::Reversed)) = faulty {
             again = true;
             command(
                 &mut updates,

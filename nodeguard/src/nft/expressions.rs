@@ -102,6 +102,9 @@ impl<'a> Program<'a> {
                 self.look_up(set);
             }
             Match::Answer => self.ct_is(nft::CT_DIRECTION, &[nft::CT_REPLY]),
+            Match::Original => self.ct_is(nft::CT_DIRECTION, &[nft::CT_ORIGINAL]),
+            Match::Labelled(label) => self.ct_is(nft::CT_LABELS, &label.bytes()),
+            Match::Established => self.ct_bit(nft::CT_STATE, nft::CT_ESTABLISHED),
             Match::Untracked => self.ct_bit(nft::CT_STATE, nft::CT_UNTRACKED),
             Match::PortBetween(first, last) => {
                 self.load_all(&[Field::DestinationPort]);
@@ -323,6 +326,10 @@ impl<'a> Program<'a> {
             Verdict::Accept => nft::ACCEPT,
             Verdict::Drop => nft::DROP,
             Verdict::Goto(_) => nft::GOTO,
+            Verdict::Label(label) => {
+                self.set_label(&label.bytes());
+                nft::ACCEPT
+            }
             Verdict::Untrack => {
                 self.push("notrack", |_| {});
                 nft::ACCEPT
@@ -340,6 +347,17 @@ impl<'a> Program<'a> {
                     }
                 });
             });
+        });
+    }
+
+    fn set_label(&mut self, label: &[u8]) {
+        self.push("immediate", |data| {
+            data.number(nft::IMMEDIATE_DREG, FIRST);
+            data.nest(nft::IMMEDIATE_DATA, |inner| inner.raw(nft::VALUE, label));
+        });
+        self.push("ct", |data| {
+            data.number(nft::CT_SREG, FIRST);
+            data.number(nft::CT_KEY, nft::CT_LABELS);
         });
     }
 

@@ -28,8 +28,8 @@ use super::expressions::{ACK_OR_RESET, VXLAN_FLAGS};
 use super::netlink::comment_text;
 use super::text;
 use crate::ruleset::{
-    Chain, Datum, Element, Family, Field, Hook, KeyPart, Kind, Match, Rule, Ruleset, Set, TABLE,
-    Verdict,
+    Chain, Datum, Element, Family, Field, Hook, KeyPart, Kind, Label, Match, Rule, Ruleset, Set,
+    TABLE, Verdict,
 };
 
 /// The ruleset as what `nft -j -f -` takes; it replaces the table that is there.
@@ -254,13 +254,19 @@ fn rule(chain: &'static str, rule: &Rule) -> NfListObject<'static> {
             set: format!("@{}", it.set).into(),
         })
     }));
+    if let Some(Verdict::Label(it)) = rule.verdict {
+        let (key, value) = (ct("label", None), label(it));
+        statements.push(Statement::Mangle(stmt::Mangle { key, value }));
+    }
     if rule.verdict == Some(Verdict::Untrack) {
         statements.push(Statement::Notrack);
     }
     statements.extend(rule.verdict.map(|verdict| match verdict {
         Verdict::Pin(Family::V4) => dnat_to(Field::DestinationV4, stmt::NATFamily::IP),
         Verdict::Pin(Family::V6) => dnat_to(Field::DestinationV6, stmt::NATFamily::IP6),
-        Verdict::Accept | Verdict::Untrack => Statement::Accept(Some(Accept {})),
+        Verdict::Accept | Verdict::Label(_) | Verdict::Untrack => {
+            Statement::Accept(Some(Accept {}))
+        }
         Verdict::Drop => Statement::Drop(Some(Drop {})),
         Verdict::Goto(chain) => Statement::Goto(JumpTarget {
             target: chain.into(),
@@ -316,6 +322,9 @@ fn condition(condition: &Match) -> Vec<Statement<'static>> {
             Expression::String("unicast".into()),
         ),
         Match::Related => return vec![matches(ct("state", None), Operator::IN, "related")],
+        Match::Established => return vec![matches(ct("state", None), Operator::IN, "established")],
+        Match::Original => (ct("direction", None), Expression::String("original".into())),
+        Match::Labelled(it) => (ct("label", None), label(*it)),
         Match::Untracked => return vec![matches(ct("state", None), Operator::IN, "untracked")],
         Match::PortBetween(first, last) => (
             field(Field::DestinationPort),
@@ -393,6 +402,16 @@ fn dnat_to(address: Field, family: stmt::NATFamily) -> Statement<'static> {
         port: None,
         flags: None,
     }))
+}
+
+/// Nested, because `nft` 1.0.6 takes only two operands.
+fn label(label: Label) -> Expression<'static> {
+    let bits = label
+        .bits()
+        .map(|it| Expression::String(it.to_string().into()));
+    let or =
+        |left, right| Expression::BinaryOperation(Box::new(BinaryOperation::OR(vec![left, right])));
+    bits.reduce(or).expect("a label has bits")
 }
 
 fn socket(key: SocketAttr) -> Expression<'static> {

@@ -87,7 +87,7 @@ pub(super) fn intrusion() -> Batch {
     batch
 }
 
-/// What turns one ruleset into another when just elements of sets and `notrack` rules differ.
+/// What turns one ruleset into another when just elements of sets, labels and `notrack` rules differ.
 #[derive(Debug)]
 pub(super) struct Difference {
     pub(super) batch: Batch,
@@ -95,7 +95,7 @@ pub(super) struct Difference {
     pub(super) removed: usize,
 }
 
-/// `None` if more than elements and `notrack` rules differ.
+/// `None` if more than elements, labels and `notrack` rules differ.
 pub(super) fn difference(from: &Ruleset, to: &Ruleset) -> Option<Difference> {
     let same_shape = |(old, new): (&Set, &Set)| {
         let shape = |set: &Set| {
@@ -111,8 +111,10 @@ pub(super) fn difference(from: &Ruleset, to: &Ruleset) -> Option<Difference> {
     };
     let pairs = || from.sets.iter().zip(&to.sets);
     let same_rules = |(old, new): (&Chain, &Chain)| {
+        let [old_rules, new_rules] =
+            [old, new].map(|it| it.rules.iter().filter(|rule| !rule.uses_label()));
         (old.name, old.base) == (new.name, new.base)
-            && (old.name.starts_with(NOTRACK) || old.rules == new.rules)
+            && (old.name.starts_with(NOTRACK) || old_rules.eq(new_rules))
     };
     let chains = || from.chains.iter().zip(&to.chains);
     if from.counters != to.counters

@@ -108,7 +108,7 @@ impl Nft {
                 && self.supersede(&ruleset.filters_only()).is_ok()
             {
                 tracing::error!(
-                    "only the filter rules are active: the kernel needs nftables NAT and socket lookups"
+                    "only the filter rules are active: the kernel needs nftables NAT, conntrack labels and socket lookups"
                 );
             }
             return Err(error);
@@ -266,7 +266,8 @@ impl Nft {
         told::read(&mut self.queries, ruleset)
     }
 
-    /// Corrects faulty flows, once after each change of the table.
+    /// Corrects faulty flows and clears the guard's label, once after each change of the table. That includes the current label,
+    /// which a flow may have got during a transaction or while the table was tampered with.
     ///
     /// # Errors
     /// If the kernel does not list or update its flows. The next call tries again.

@@ -9,7 +9,8 @@ use config::net::IpRange;
 use super::expressions::VXLAN_FLAGS;
 use super::netlink::{comment_text, kind};
 use crate::ruleset::{
-    Chain, Datum, Element, Family, Field, Hook, KeyPart, Match, Rule, Ruleset, Set, TABLE, Verdict,
+    Chain, Datum, Element, Family, Field, Hook, KeyPart, Label, Match, Rule, Ruleset, Set, TABLE,
+    Verdict,
 };
 
 /// What `nft -f` takes: the same table as [`super::Nft::replace`] makes, except that it belongs to
@@ -118,6 +119,9 @@ impl Display for RuleText<'_> {
                 Match::DeviceNamed(name) => write!(f, "iifname \"{name}\" ")?,
                 Match::DestinationIsForeign => f.write_str("fib daddr type unicast ")?,
                 Match::Related => f.write_str("ct state related ")?,
+                Match::Established => f.write_str("ct state established ")?,
+                Match::Original => f.write_str("ct direction original ")?,
+                Match::Labelled(it) => write!(f, "ct label == {} ", label(*it))?,
                 Match::Untracked => f.write_str("ct state untracked ")?,
                 Match::PortBetween(first, last) => write!(f, "th dport {first}-{last} ")?,
                 Match::ToLoopbackDevice => f.write_str("oif \"lo\" ")?,
@@ -144,6 +148,7 @@ impl Display for RuleText<'_> {
             Some(Verdict::Accept) => f.write_str("accept ")?,
             Some(Verdict::Drop) => f.write_str("drop ")?,
             Some(Verdict::Goto(chain)) => write!(f, "goto {chain} ")?,
+            Some(Verdict::Label(it)) => write!(f, "ct label set {} accept ", label(it))?,
             Some(Verdict::Untrack) => f.write_str("notrack accept ")?,
             Some(Verdict::Pin(Family::V4)) => f.write_str("dnat ip to ip daddr ")?,
             Some(Verdict::Pin(Family::V6)) => f.write_str("dnat ip6 to ip6 daddr ")?,
@@ -151,6 +156,10 @@ impl Display for RuleText<'_> {
         }
         write!(f, "comment \"{}\"", comment_text(self.0.name))
     }
+}
+
+fn label(label: Label) -> String {
+    Vec::from_iter(label.bits().map(|it| it.to_string())).join(" | ")
 }
 
 fn dotted(parts: impl Iterator<Item = &'static str>) -> String {

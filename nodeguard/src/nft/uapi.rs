@@ -238,6 +238,9 @@ pub(super) mod expression {
     /// `NF_CT_STATE_BIT(IP_CT_RELATED)`.
     pub(crate) const CT_RELATED: u32 = 4;
     pub(crate) const CT_ESTABLISHED: u32 = 2;
+    pub(crate) const CT_ORIGINAL: u8 = 0;
+    pub(crate) const CT_SREG: u16 = 4;
+    pub(crate) const CT_LABELS: u32 = 13;
     pub(crate) const CT_UNTRACKED: u32 = 64;
     pub(crate) const CT_PROTO_DST: u32 = 12;
     /// `IPS_DST_NAT` of `nf_conntrack_common.h`.
@@ -290,6 +293,8 @@ pub(super) mod conntrack {
     /// `IPCTNL_MSG_CT_DELETE`.
     pub(crate) const DELETE: u16 = SUBSYSTEM << 8 | 2;
     pub(crate) const ZONE: u16 = 18;
+    pub(crate) const LABELS: u16 = 22;
+    pub(crate) const LABELS_MASK: u16 = 23;
     pub(crate) const TUPLE_ORIG: u16 = 1;
     pub(crate) const TUPLE_REPLY: u16 = 2;
     pub(crate) const STATUS: u16 = 3;

@@ -8,12 +8,16 @@ use config::guard::Protocol;
 use harness::guard::isolation::frames::{Request, Shape, checksum, frames};
 use harness::guard::isolation::matrix::Pin;
 use harness::guard::isolation::wire::Wire;
-use harness::guard::nftables::{nft, script};
+use harness::guard::nftables::{exclusive, nft, script};
 use harness::guard::{Guard, Peer};
 use harness::hosts::namespace::Namespace;
 use harness::{folder, wait};
+use nodeguard::compile::compile;
+use nodeguard::devices::Devices;
+use nodeguard::nft::{Done, conntrack};
 use nodeguard::policy::Policy;
 use nodeguard::policy::inbound::{Link, link_local, within};
+use nodeguard::surroundings::Surroundings;
 use nodeguard::verdict::{Stage, Verdict, judge};
 
 use crate::cases::{self, ADDRESSES, Case, DEVICES, ROUTES, Random, bpf_must_drop};
@@ -110,6 +114,91 @@ fn both_planes_agree_with_the_reference_on_generated_packets() {
             let is_attached = policy.inbound.is_none() || case.packet.way.link != Link::Internal;
             is_attached && is_parsed && bpf_must_drop(&policy, &case.packet)
         });
+    }
+}
+
+/// No daemon runs, so nothing clears the labels after a change.
+#[test]
+fn the_cache_changes_no_verdict_on_another_device_in_reverse_or_after_a_change() {
+    for seed in 0..12 {
+        let mut random = Random(seed);
+        let policy = cases::policy(&random.config());
+        if policy.inbound.is_none() {
+            continue;
+        }
+        let (node, outside) = hosts();
+        node.run(|| std::fs::write("/proc/sys/net/netfilter/nf_conntrack_checksum", "0"))
+            .unwrap();
+        let around = node.run(|| Surroundings::look(&Devices::list().unwrap()));
+        let first = compile(&policy, &around);
+        let mut table = exclusive(&node);
+        table.replace(&first).unwrap();
+        let cases = packets(&mut random, &policy)
+            .into_iter()
+            .zip(20_000..20_500);
+        let flows = Vec::from_iter(cases.map(|((Case { packet, device }, _), port)| {
+            (
+                device,
+                [(packet.source, port), (packet.destination, packet.port)].map(SocketAddr::from),
+            )
+        }));
+        // A quarter of the packets are replies.
+        let tracked = Vec::from_iter(flows.iter().map(|&(_, [from, to])| {
+            if from.port().is_multiple_of(4) {
+                (to, from)
+            } else {
+                (from, to)
+            }
+        }));
+        node.run(|| conntrack::track(&tracked)).unwrap();
+        let passed = |on: Option<&str>, is_reversed: bool| {
+            let encoded = flows
+                .iter()
+                .zip(0..)
+                .map(|(&(device, [from, to]), number)| {
+                    (
+                        on.unwrap_or(device),
+                        ack(if is_reversed { [to, from] } else { [from, to] }, number),
+                    )
+                });
+            send(&node, &outside, encoded.collect())
+        };
+        let mut fewer = policy.clone();
+        fewer.nodes.remove("w2");
+        fewer.routers.clear();
+        let other = cases::policy(&random.config());
+        for (next, on, is_reversed) in [
+            (&policy, "eth0", false),
+            (&policy, "eth0", true),
+            (&policy, "cni0x", false),
+            (&fewer, "eth0", false),
+            (&other, "eth0", false),
+        ] {
+            table.replace(&first).unwrap();
+            node.run(|| table.sweep_flows(|_| None)).unwrap();
+            passed(None, false);
+            let second = compile(next, &around);
+            let done = table.update(&first, &second).unwrap();
+            assert!(
+                done != Done::Replaced || *next == other,
+                "counters are lost"
+            );
+            let cached = passed(Some(on), is_reversed);
+            let mut uncached = second;
+            for chain in &mut uncached.chains {
+                chain.rules.retain(|rule| !rule.uses_label());
+            }
+            table.replace(&uncached).unwrap();
+            let judged = passed(Some(on), is_reversed);
+            let wrong = cached
+                .symmetric_difference(&judged)
+                .next()
+                .map(|it| flows[usize::from(*it)]);
+            assert_eq!(
+                wrong, None,
+                "seed {seed}, {on}, reversed: {is_reversed}, {done:?}"
+            );
+        }
     }
 }
 

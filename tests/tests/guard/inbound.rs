@@ -6,7 +6,7 @@ use std::net::{SocketAddr, UdpSocket};
 
 use harness::clients::http1::Connection;
 use harness::guard::knock::{self, Response};
-use harness::guard::nftables::script;
+use harness::guard::nftables::{nft, script};
 use harness::hosts::namespace::{Host, Namespace};
 use harness::tool::Tool;
 use harness::wait;
@@ -220,6 +220,42 @@ fn no_dnat_takes_over_a_port_of_the_host() {
                 );
             }
         }
+    }
+}
+
+#[test]
+fn an_open_connection_returns_to_the_cache_after_a_change() {
+    let mut site = Site::new("worker");
+    site.apply("", "");
+    let node = site.node.clone();
+    let (client, server, _listener) = connect(&site.peer, &node, (node.v4, 80));
+    for port in [22, 23] {
+        site.apply(&format!("ssh: {{ports: [{port}]}}"), "");
+        let rules = nft(
+            &node.namespace,
+            &["list", "chain", "inet", "nodeguard", "prerouting"],
+        )
+        .stdout;
+        let label = rules
+            .split("ct label")
+            .nth(1)
+            .and_then(|it| it.split("iif").next())
+            .unwrap()
+            .trim_start_matches([' ', '=']);
+        let table = format!("witness{port}");
+        script(
+            &node.namespace,
+            &format!(
+                "table inet {table} {{ chain c {{ type filter hook input priority 0; ct label == {label} counter; }}; }}"
+            ),
+        );
+        wait::until_true("the current label", || {
+            assert_carries(&client, &server);
+            !nft(&node.namespace, &["list", "table", "inet", &table])
+                .stdout
+                .contains("packets 0")
+        })
+        .unwrap();
     }
 }
 

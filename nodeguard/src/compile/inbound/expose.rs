@@ -9,7 +9,7 @@ use config::net::IpRange;
 use super::super::in_set;
 use super::super::sets::outermost;
 use super::sets::{ADDRESS, intervals};
-use super::{ADMIT, DESTINATION, Pair, SOURCE, both, is, pair, rules};
+use super::{ADMIT, DESTINATION, Pair, SOURCE, both, cache, is, pair, rules};
 use crate::policy::inbound::{Inbound, protocol_for, segments};
 use crate::ruleset::{Datum, Element, Field, KeyPart, Match, Rule, Set};
 
@@ -69,7 +69,7 @@ pub(super) fn fast_rules(inbound: &Inbound) -> Vec<Rule> {
     used(&inbound.expose)
         .filter(|it| it.protocol.is_some() && !it.has_destinations)
         .flat_map(|group| {
-            both(group.fast_rules, ADMIT, |it| {
+            both(group.fast_rules, cache::ADMIT, |it| {
                 group.matches(it, Some(is_local(it)))
             })
         })
