@@ -66,6 +66,14 @@ fn an_edge_host_tracks_neither_visitors_nor_its_own_connections() {
 }
 
 #[test]
+fn exposing_ephemeral_ports_leaves_the_hosts_own_connections_working() {
+    let mut site = edge();
+    site.apply("expose: [{ports: [32768-65535], from: [10.77.0.4]}]", "");
+    assert!(reaches(&site.node.namespace, "10.77.0.5:81"));
+    assert!(site.admits(&site.operator, 40000) && !site.admits(&site.neighbour, 40000));
+}
+
+#[test]
 fn being_untracked_admits_nothing() {
     let mut site = edge();
     site.guard.files.bpf = "off";

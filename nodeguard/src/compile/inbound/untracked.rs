@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use config::guard::Protocol::{self, Tcp, Udp};
-use config::guard::{PortRange, Role};
+use config::guard::{Expose, PortRange, Role};
 use config::ports;
 
 use super::super::sets::datum;
@@ -51,7 +51,14 @@ impl Untracked {
                     && it.can_be_untracked()
                     && it.track.unwrap_or(!is_edge) == is_tracked
             });
-            Vec::from_iter(entries.flat_map(|it| it.ports.iter().copied()))
+            Vec::from_iter(entries.flat_map(|entry| {
+                // The host's own connections use ephemeral ports too, and their replies come from any source.
+                if is_tracked || entry.track.is_some() || is_open_to_all(entry, policy) {
+                    entry.ports.clone()
+                } else {
+                    without(&entry.ports, around.ephemeral_ports.as_slice())
+                }
+            }))
         };
         let mut tcp = exposed(Tcp, false);
         // A Service may lead to a node's SSH port, which takes NAT. That matters less than a lockout.
@@ -301,6 +308,16 @@ fn is_public(family: usize) -> Match {
         [DESTINATION[family], Field::Protocol, Field::DestinationPort],
         pair!("ways_public")[family],
     )
+}
+
+fn is_open_to_all(entry: &Expose, policy: &Policy) -> bool {
+    let is_open = |own| {
+        entry
+            .from
+            .iter()
+            .any(|range| range.prefix() == 0 && range.contains(own))
+    };
+    policy.own_addresses().all(is_open)
 }
 
 fn contains(ranges: &[PortRange], port: u16) -> bool {
