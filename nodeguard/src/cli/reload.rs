@@ -36,10 +36,21 @@ pub(super) fn confirm(daemon: &DaemonArgs) -> anyhow::Result<u8> {
 fn request(daemon: &DaemonArgs, question: Question, on_failure: &str) -> anyhow::Result<u8> {
     let runtime = daemon.runtime();
     match ask(&runtime, question)? {
-        None => bail!(
-            "the daemon is not running: no control socket is listening in {}",
-            runtime.display()
-        ),
+        None => {
+            let has_unknown_runtime = daemon.runtime.is_none()
+                && daemon.config.config.exists()
+                && crate::load::load_config(&daemon.config.config).is_err();
+            if has_unknown_runtime {
+                bail!(
+                    "{} is invalid, so the daemon's socket is unknown: run `nodeguard check`",
+                    daemon.config.config.display()
+                );
+            }
+            bail!(
+                "the daemon is not running: no control socket is listening in {}",
+                runtime.display()
+            )
+        }
         Some(Answer::Reloaded { summary }) => {
             output::print(&format!("ok: {summary}\n"))?;
             Ok(OK)
