@@ -131,7 +131,7 @@ async fn connect_with(
         if wanted == Wanted::Http1 {
             buffers::limit_unread(&tcp).map_err(ConnectError::Tcp)?;
         }
-        presence::watch(&tcp, wanted, timeout).map_err(ConnectError::Tcp)?;
+        presence::watch(&tcp).map_err(ConnectError::Tcp)?;
         let Some(tls) = tls else {
             return Ok(Stream::Plain(tcp));
         };

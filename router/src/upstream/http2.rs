@@ -5,6 +5,7 @@
 //! bound; beyond it requests wait in line for a stream, as long as they would for a connection.
 
 mod connection;
+mod shared_stream;
 #[cfg(test)]
 mod tests;
 mod window;

@@ -16,7 +16,6 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-use super::connect::Wanted;
 use super::stream::Stream;
 use crate::tcp_info::TcpInfo;
 
@@ -40,18 +39,12 @@ pub(crate) fn patience(connect: Duration) -> Duration {
 }
 
 /// Has the kernel notice that the host of a new connection is gone.
-pub(super) fn watch(tcp: &TcpStream, wanted: Wanted, connect: Duration) -> io::Result<()> {
-    let socket = SockRef::from(tcp);
-    match wanted {
-        Wanted::Http1 => socket.set_tcp_keepalive(
-            &TcpKeepalive::new()
-                .with_time(PROBED_AFTER)
-                .with_interval(PROBED_EVERY)
-                .with_retries(PROBES),
-        ),
-        // It probes by frames of its own, and has flow control of its own: a window of zero is a fault.
-        Wanted::Http2 => socket.set_tcp_user_timeout(Some(patience(connect))),
-    }
+pub(super) fn watch(tcp: &TcpStream) -> io::Result<()> {
+    let probes = TcpKeepalive::new()
+        .with_time(PROBED_AFTER)
+        .with_interval(PROBED_EVERY)
+        .with_retries(PROBES);
+    SockRef::from(tcp).set_tcp_keepalive(&probes)
 }
 
 /// Whether an error of a connection says that the host is gone, rather than that it has closed.
@@ -88,7 +81,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let tcp = TcpStream::connect(address).await.unwrap();
-        watch(&tcp, Wanted::Http1, PATIENCE).unwrap();
+        watch(&tcp).unwrap();
         assert!(SockRef::from(&tcp).keepalive().unwrap());
         let mut info = TcpInfo::of(&tcp).unwrap();
         assert!(!is_unacknowledged(&info, Duration::ZERO));

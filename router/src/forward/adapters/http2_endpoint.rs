@@ -23,6 +23,11 @@ use crate::http1::target;
 use crate::upstream::{Active, Http2Lease};
 use crate::worker::MOST_BYTES;
 
+/// An acknowledgement this soon after a request may be for earlier data.
+const ACK_DELAY: Duration = Duration::from_millis(100);
+/// About as long as TCP keepalive takes on a connection that has nothing to retransmit.
+const MAX_SILENCE: Duration = Duration::from_secs(20);
+
 pub(in crate::forward) struct Http2Endpoint {
     /// Absent if the connection ended before the request was on it.
     stream: Option<(ResponseFuture, SendStream<Bytes>)>,
@@ -32,9 +37,10 @@ pub(in crate::forward) struct Http2Endpoint {
     pending: Bytes,
     /// Nothing follows `pending`.
     has_ended: bool,
-    /// When the endpoint last took a part of `pending`.
-    taken_at: Option<Instant>,
+    /// When the head or a part of `pending` was last sent.
+    sent_at: Instant,
     kind: RequestKind,
+    is_repeatable: bool,
     reached: Reached,
     /// After the streams, so that nobody takes the place before they have ended.
     lease: Http2Lease,
@@ -95,7 +101,7 @@ impl Peer for Http2Endpoint {
             let data = self.pending.split_to(room.min(self.pending.len()));
             let is_last = self.has_ended && self.pending.is_empty();
             out.send_data(data, is_last).map_err(|_| Closed)?;
-            self.taken_at = Some(Instant::now());
+            self.sent_at = Instant::now();
         }
         Poll::Ready(Ok(()))
     }
@@ -109,7 +115,7 @@ impl Peer for Http2Endpoint {
     }
 
     fn idle_time(&self) -> Option<Duration> {
-        self.taken_at.map(|it| it.elapsed())
+        Some(self.sent_at.elapsed())
     }
 }
 
@@ -133,8 +139,9 @@ impl<'a> Endpoint<'a> for Http2Endpoint {
             body: None,
             pending: Bytes::new(),
             has_ended,
-            taken_at: None,
+            sent_at: Instant::now(),
             kind: request.facts.kind,
+            is_repeatable: request.facts.is_repeatable,
             reached: Reached::Unknown,
             lease,
         })
@@ -200,9 +207,16 @@ impl<'a> Endpoint<'a> for Http2Endpoint {
         self.reached
     }
 
-    /// The connection probes its host by itself.
-    fn is_lost(&self, _: Duration) -> bool {
-        false
+    /// The unacknowledged bytes may be other streams'. A request that arrived before the silence waits longer,
+    /// unless another endpoint can take it.
+    fn is_lost(&self, timeout: Duration) -> bool {
+        if self.is_repeatable {
+            return self.lease.place.is_unacknowledged(timeout);
+        }
+        let since_arrival = self.sent_at.elapsed().saturating_sub(ACK_DELAY);
+        self.lease
+            .place
+            .is_unacknowledged(since_arrival.min(MAX_SILENCE).max(timeout))
     }
 
     /// h2 cannot shrink the window of one stream.

@@ -14,6 +14,7 @@ use h2::client::{Builder, Connection as Driver, ResponseFuture, SendRequest};
 use http::Request;
 
 use super::Line;
+use super::shared_stream::SharedStream;
 use super::window::Window;
 use crate::limits::Account;
 use crate::settings::Settings;
@@ -38,8 +39,9 @@ const CLOGGED_AFTER: u64 = 1_000;
 
 /// A connection to which the endpoint has said how many streams it allows.
 pub(super) struct Opened {
+    stream: Weak<RefCell<Stream>>,
     requests: SendRequest<Bytes>,
-    driver: Driver<Stream, Bytes>,
+    driver: Driver<SharedStream, Bytes>,
     keepalive: Keepalive,
     window: Window,
     descriptor: Descriptor,
@@ -48,6 +50,7 @@ pub(super) struct Opened {
 
 /// A connection that takes requests. It is closed once it is dropped and they have ended.
 pub(super) struct Connection {
+    stream: Weak<RefCell<Stream>>,
     number: u64,
     requests: RefCell<SendRequest<Bytes>>,
     /// Streams that the endpoint allows at once.
@@ -101,6 +104,7 @@ pub(super) async fn open(
     let opening = async {
         let stream = connect(endpoint, Wanted::Http2, patience).await?;
         let window = Window::new(round_trip(stream.tcp()), account);
+        let stream = Rc::new(RefCell::new(stream));
         let failed = |error| ConnectError::Tcp(io::Error::other(error));
         let (requests, mut driver) = Builder::new()
             .enable_push(false)
@@ -112,7 +116,7 @@ pub(super) async fn open(
             // Streams that clients have left are no reason to close the connection for all.
             .max_local_error_reset_streams(None)
             .initial_max_send_streams(0)
-            .handshake(stream)
+            .handshake(SharedStream(Rc::clone(&stream)))
             .await
             .map_err(failed)?;
         let keepalive = Keepalive::new(window.bytes, settings, timers);
@@ -130,6 +134,7 @@ pub(super) async fn open(
         })
         .await?;
         Ok(Opened {
+            stream: Rc::downgrade(&stream),
             requests,
             driver,
             keepalive,
@@ -148,6 +153,7 @@ impl Opened {
     pub(super) fn start(self, number: u64, line: &Rc<Line>, timers: &Timers) -> Rc<Connection> {
         let descriptor = Rc::new(self.descriptor);
         let connection = Rc::new(Connection {
+            stream: self.stream,
             number,
             requests: RefCell::new(self.requests),
             allowed: Cell::new(self.driver.max_concurrent_send_streams()),
@@ -176,7 +182,7 @@ impl Opened {
 }
 
 async fn drive(
-    mut driver: Driver<Stream, Bytes>,
+    mut driver: Driver<SharedStream, Bytes>,
     mut keepalive: Keepalive,
     connection: Weak<Connection>,
     line: Rc<Line>,
@@ -235,7 +241,7 @@ impl Connection {
     }
 
     /// Notes what the endpoint has said. True if who waits for a stream should look again.
-    fn learn(&self, driver: &Driver<Stream, Bytes>, ended: bool) -> bool {
+    fn learn(&self, driver: &Driver<SharedStream, Bytes>, ended: bool) -> bool {
         let before = self.allowed.replace(driver.max_concurrent_send_streams());
         let mut cx = Context::from_waker(Waker::noop());
         let ready = self.requests.borrow_mut().poll_ready(&mut cx);
@@ -269,6 +275,12 @@ impl Place {
         // A clone of its own, which waits for no other request's stream.
         let mut requests = self.connection.requests.borrow().clone();
         requests.send_request(request, bodyless)
+    }
+
+    /// See [`Stream::is_unacknowledged`].
+    pub(crate) fn is_unacknowledged(&self, time: Duration) -> bool {
+        let stream = self.connection.stream.upgrade();
+        stream.is_some_and(|it| it.borrow().is_unacknowledged(time))
     }
 
     /// Notes whether the request's body waits for the endpoint to take more of it.
@@ -320,11 +332,10 @@ impl Keepalive {
         }
     }
 
-    /// Ready if the last probe is still unacknowledged when the next is due. If the endpoint's host is
-    /// gone, the kernel reports that sooner.
+    /// Ready if the last probe is still unacknowledged when the next is due.
     fn poll(
         &mut self,
-        driver: &mut Driver<Stream, Bytes>,
+        driver: &mut Driver<SharedStream, Bytes>,
         busy: bool,
         cx: &mut Context<'_>,
     ) -> Poll<()> {
