@@ -11,7 +11,7 @@ use crate::worker::MOST_BYTES;
 
 /// The client's body, as each attempt reads it.
 pub(super) struct RequestBody {
-    /// What the client has sent, until that exceeds an HTTP/2 endpoint's usual first window or the response begins.
+    /// What the client has sent, until the endpoint has taken more than HTTP/2's usual first window or the response begins.
     copy: Option<BytesMut>,
     /// The next piece is the copy.
     is_rewound: bool,
@@ -86,7 +86,7 @@ impl RequestBody {
             return Poll::Ready(Err(Failure::BODY_TOO_LARGE));
         }
         match &mut self.copy {
-            Some(copy) if self.bytes <= MOST_BYTES as u64 => copy.extend_from_slice(payload),
+            Some(copy) if copy.len() <= MOST_BYTES => copy.extend_from_slice(payload),
             copy => *copy = None,
         }
         self.is_complete = piece.is_end();
