@@ -128,8 +128,8 @@ pub fn request_head(
 /// Passes on the fields of a request that came by HTTP/2, or that goes by HTTP/2, under the policy
 /// of [`request_head`].
 ///
-/// Framing fields are left out; [`request_framing`] writes them. HTTP/1 gets Host first and the
-/// cookies in one field (RFC 9113 section 8.2.3); the caller writes the request line before and the
+/// Framing fields are left out; [`request_framing`] writes them. Cookies go into one field
+/// (RFC 9113 section 8.2.3). HTTP/1 gets Host first; the caller writes the request line before and the
 /// empty line after. For an HTTP/1 head give [`RequestHead::end_to_end_fields`].
 pub fn request_fields<'a, S: FieldSink>(
     fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
@@ -144,7 +144,7 @@ pub fn request_fields<'a, S: FieldSink>(
     let mut te_trailers = false;
     for (name, value) in fields {
         match names::classify(name) {
-            Name::Other if S::HTTP1 && name.eq_ignore_ascii_case(b"cookie") => cookies.push(value),
+            Name::Other if name.eq_ignore_ascii_case(b"cookie") => cookies.push(value),
             Name::Other | Name::Expect => sink.field(name, value),
             Name::Te => te_trailers |= lists_trailers(value),
             Name::Forwarding(_) if fwd.trusted && way.keep(name, value) => sink.field(name, value),
