@@ -28,8 +28,11 @@ use crate::limits::Limit;
 use crate::limits::buffers::RECEIVE_BYTES;
 use crate::upstream::{self, Admitted};
 
-/// Informational responses to one request, beyond which they count as a flood.
-const MOST_INFORMATIONAL: u8 = 16;
+/// Informational responses to one request. Beyond these, more than one a second count as a flood.
+const MOST_INFORMATIONAL: u64 = 16;
+
+/// How long an upload may stall after its response has ended. As NGINX's `lingering_timeout`.
+const LATE_UPLOAD_IDLE: Duration = Duration::from_secs(5);
 
 /// Why a request was not forwarded to its end.
 pub(super) enum Failed {
@@ -50,7 +53,7 @@ pub(super) struct Exchange<'a, C> {
     transfer: Transfer<'a>,
     /// Of the final head, once the client has been given it.
     status: Option<u16>,
-    informational: u8,
+    informational: u64,
 }
 
 impl<'a, C: Downstream> Exchange<'a, C> {
@@ -152,6 +155,9 @@ impl<'a, C: Downstream> Exchange<'a, C> {
             }
             let Err(failure) = result else {
                 self.report(&endpoint, None, false);
+                if !self.upload.is_done() && self.is_upload_wanted() {
+                    poll_fn(|cx| self.poll_late_upload(&mut endpoint, cx)).await;
+                }
                 endpoint.release();
                 return Ok(Ok(()));
             };
@@ -279,6 +285,25 @@ impl<'a, C: Downstream> Exchange<'a, C> {
         self.poll_deadline(Some(endpoint), cx).map(Err)
     }
 
+    /// An endpoint may accept a request before it has read the body. The end of a gRPC response ends the call.
+    fn is_upload_wanted(&self) -> bool {
+        matches!(self.status, Some(200..300)) && !self.request.facts.is_grpc
+    }
+
+    /// Ready when the upload ends or stalls. The response is complete, so neither is a failure.
+    #[cold]
+    fn poll_late_upload(
+        &mut self,
+        endpoint: &mut impl Endpoint<'a>,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
+        self.download.flush(self.client, cx);
+        if self.poll_upload(endpoint, cx).is_err() || self.upload.is_done() {
+            return Poll::Ready(());
+        }
+        self.poll_deadline(Some(endpoint), cx).map(drop)
+    }
+
     fn poll_upload(
         &mut self,
         endpoint: &mut impl Endpoint<'a>,
@@ -330,7 +355,14 @@ impl<'a, C: Downstream> Exchange<'a, C> {
     ) -> Result<(), Failure> {
         while let Some(room) = self.download.room(self.client, cx) {
             let edits = self.log.edits.as_deref();
-            let polled = endpoint.poll_head(room, cx, |head| self.client.send_head(head, edits));
+            // h2 would queue any number of them for a client that does not read.
+            let skips_informational = C::IS_MULTIPLEXED && self.informational >= MOST_INFORMATIONAL;
+            let polled = endpoint.poll_head(room, cx, |head| {
+                if skips_informational && head.status() < 200 {
+                    return Ok(());
+                }
+                self.client.send_head(head, edits)
+            });
             let Poll::Ready(status) = polled? else {
                 self.download.flush(self.client, cx);
                 break;
@@ -343,7 +375,7 @@ impl<'a, C: Downstream> Exchange<'a, C> {
                 break;
             }
             self.informational += 1;
-            if self.informational > MOST_INFORMATIONAL {
+            if self.informational > MOST_INFORMATIONAL + self.log.age().as_secs() {
                 return Err(Failure::UpstreamProtocol("upstream-informational-flood"));
             }
         }
@@ -387,6 +419,7 @@ impl<'a, C: Downstream> Exchange<'a, C> {
         let timeouts = self.request.settings.timeouts();
         let timeout = match awaited {
             _ if self.is_tunnel() => timeouts.upgraded_idle,
+            _ if self.download.has_ended && endpoint.is_some() => LATE_UPLOAD_IDLE,
             // A gRPC call may be as silent as a watch, in either direction.
             Awaited::Client if C::IS_MULTIPLEXED && E::IS_MULTIPLEXED => timeouts.response_idle,
             Awaited::Endpoint if E::IS_MULTIPLEXED && self.status.is_some() => {

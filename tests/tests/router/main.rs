@@ -43,6 +43,7 @@ mod tenant_limits;
 mod tls;
 mod tls_endpoints;
 mod two_routers;
+mod unusual_endpoints;
 mod upgrade;
 mod upstream_answers;
 mod virtual_address;
