@@ -290,9 +290,11 @@ impl Pools {
 
     /// Whether an endpoint of an HTTP/1.1 upstream also accepts HTTP/2 by ALPN. The connection stays in the pool.
     pub(crate) async fn offers_http2(&self, gate: &Rc<Gate>, settings: &Settings) -> bool {
-        self.http2(gate, settings, &mut Tried::default())
-            .await
-            .is_ok()
+        match self.http2(gate, settings, &mut Tried::default()).await {
+            Ok(_) => true,
+            // A refused or closed connection says nothing about the protocol, and the request retries it.
+            Err(error) => matches!(error.last, Some(ConnectError::Tcp(_))),
+        }
     }
 
     /// Keeps a connection whose last exchange ended cleanly.

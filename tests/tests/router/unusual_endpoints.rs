@@ -120,3 +120,28 @@ fn progress_reports_are_no_flood() {
     client.send(post(HOST, 0)).unwrap();
     client.take_through(b"HTTP/1.1 204").unwrap();
 }
+
+/// NGINX does this when it reloads just after accepting a connection.
+#[test]
+fn a_connection_that_starts_with_goaway_is_replaced() {
+    const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
+    const GOAWAY: &[u8] = &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    const OK: &[u8] = &[0, 0, 1, 1, 5, 0, 0, 0, 1, 0x88];
+    /// The type, flags and stream of a first request without a body.
+    const HEADERS: &[u8] = &[1, 5, 0, 0, 0, 1];
+    let edge = both_protocols("first-goaway");
+    let _backend = Backend::start(edge.port(9002), |it| {
+        if it.index == 0 {
+            it.send([SETTINGS, GOAWAY].concat())?;
+        } else {
+            it.send(SETTINGS)?;
+            it.through(HEADERS)?;
+            it.send(OK)?;
+        }
+        it.until_closed()
+    })
+    .unwrap();
+    let _router = edge.start().unwrap();
+    let response = edge.connect(HTTP2).unwrap().exchange(post(HTTP2, 0));
+    assert_eq!(response.unwrap().status, 200);
+}

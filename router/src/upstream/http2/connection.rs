@@ -240,12 +240,16 @@ impl Connection {
         self.blocked.get() > 0 && now >= self.flowed.get() + CLOGGED_AFTER
     }
 
+    fn refuses_requests(&self) -> bool {
+        let mut cx = Context::from_waker(Waker::noop());
+        let ready = self.requests.borrow_mut().poll_ready(&mut cx);
+        matches!(ready, Poll::Ready(Err(_)))
+    }
+
     /// Notes what the endpoint has said. True if who waits for a stream should look again.
     fn learn(&self, driver: &Driver<SharedStream, Bytes>, ended: bool) -> bool {
         let before = self.allowed.replace(driver.max_concurrent_send_streams());
-        let mut cx = Context::from_waker(Waker::noop());
-        let ready = self.requests.borrow_mut().poll_ready(&mut cx);
-        let over = ended || matches!(ready, Poll::Ready(Err(_)));
+        let over = ended || self.refuses_requests();
         let newly_over = over && !self.over.replace(over);
         newly_over || self.allowed.get() > before
     }
@@ -274,7 +278,12 @@ impl Place {
     ) -> Result<(ResponseFuture, SendStream<Bytes>), h2::Error> {
         // A clone of its own, which waits for no other request's stream.
         let mut requests = self.connection.requests.borrow().clone();
-        requests.send_request(request, bodyless)
+        let sent = requests.send_request(request, bodyless);
+        // A retry may come before the connection's task has run, and must not get this connection again.
+        if sent.is_err() && self.connection.refuses_requests() {
+            self.connection.over.set(true);
+        }
+        sent
     }
 
     /// See [`Stream::is_unacknowledged`].
