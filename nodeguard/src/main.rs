@@ -4,6 +4,8 @@
 
 use std::process::ExitCode;
 
+linking::capabilities!(DefaultDeny, NetworkPolicy, EdgeRole);
+
 fn main() -> ExitCode {
     linking::disable_nss_modules();
     nodeguard::cli::main(version::with_commit!())

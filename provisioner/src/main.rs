@@ -4,6 +4,8 @@
 
 use std::process::ExitCode;
 
+linking::capabilities!(Oidc, Platform);
+
 fn main() -> ExitCode {
     linking::disable_nss_modules();
     provisioner::cli::main(version::with_commit!())

@@ -5,6 +5,8 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+linking::capabilities!(MutualTls);
+
 fn main() -> ExitCode {
     linking::disable_nss_modules();
     router::cli::main(version::with_commit!())

@@ -4,6 +4,8 @@
 
 use std::process::ExitCode;
 
+linking::capabilities!(Oidc);
+
 fn main() -> ExitCode {
     linking::disable_nss_modules();
     agent::cli::main()

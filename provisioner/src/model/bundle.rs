@@ -4,9 +4,9 @@
 //! official releases, and [`create`] out of those that somebody has downloaded.
 
 mod archive;
+mod capabilities;
 mod checked;
 mod create;
-mod features;
 mod fetch;
 mod image;
 mod layers;

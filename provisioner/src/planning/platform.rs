@@ -16,6 +16,7 @@ use anyhow::{Context as _, Result, ensure};
 use config::broker::parse_settings;
 use config::cluster::ClusterSpec;
 use config::platform::PlatformSpec;
+use linking::capability::Capability;
 
 use super::survey::{Wanted, facts};
 use super::{planner, preflight};
@@ -80,7 +81,7 @@ impl WantedPlatform {
         let bundle = Bundle::open(path)?;
         ensure!(
             bundle.item("provisioner").is_some()
-                && !bundle.binary_lacks("provisioner", Record::PATH),
+                && !bundle.binary_lacks("provisioner", Capability::Platform),
             "the Gatehouse binaries in {} are too old for edge hosts: create a new bundle",
             path.display()
         );
@@ -91,7 +92,7 @@ impl WantedPlatform {
             .map(|it| (it.name.clone(), it.version.clone()));
         let mut stack = Stack::choose(&spec.edge, &versions.collect())
             .map_err(|it| anyhow::anyhow!(it.join("\n")))?;
-        stack.supports_edge_role = bundle.supports_edge_role();
+        stack.supports_edge_role = !bundle.binary_lacks("nodeguard", Capability::EdgeRole);
         let router_ca = spec
             .broker
             .value

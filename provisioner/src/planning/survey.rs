@@ -16,6 +16,7 @@ use agent::isolation::Isolation;
 use anyhow::{Context as _, Result, bail};
 use config::cluster::{ClusterSpec, IngressController};
 use config::guard::InboundMode;
+use linking::capability::Capability;
 pub(crate) use sick_workers::Assessment;
 
 use crate::host::environment::Event;
@@ -137,9 +138,10 @@ impl Wanted {
             )
         })?;
         stack.has_old_binaries = bundle.has_old_binaries();
-        stack.supports_network_policy = !bundle.binary_lacks("nodeguard", "NetworkPolicies");
-        stack.supports_edge_role = bundle.supports_edge_role();
-        if spec.oidc.is_some() && bundle.binary_lacks(stack.agent(), "openid-configuration") {
+        stack.supports_network_policy =
+            !bundle.binary_lacks("nodeguard", Capability::NetworkPolicy);
+        stack.supports_edge_role = !bundle.binary_lacks("nodeguard", Capability::EdgeRole);
+        if spec.oidc.is_some() && bundle.binary_lacks(stack.agent(), Capability::Oidc) {
             bail!(
                 "the Gatehouse binaries in {} are too old for `oidc`: create a new bundle",
                 place.display()

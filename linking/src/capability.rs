@@ -1,0 +1,87 @@
+//! What a binary supports, declared in an ELF note. `readelf -p .note.gatehouse BINARY` prints it.
+//!
+//! The provisioner reads the note, because it can neither run a bundle's binaries nor trust their version.
+
+/// The note's owner.
+pub const OWNER: &[u8] = b"Gatehouse";
+
+/// A feature that the provisioner configures only if the bundle's binary has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Capability {
+    /// The node guard blocks unlisted traffic, and can require a tunnel.
+    DefaultDeny,
+    /// The node guard enforces NetworkPolicies.
+    NetworkPolicy,
+    /// The node guard has the role `edge`, and exposes any protocol.
+    EdgeRole,
+    /// The registrar announces routes with a client certificate.
+    MutualTls,
+    /// The agent relays an OIDC provider's keys.
+    Oidc,
+    /// The provisioner runs on edge hosts.
+    Platform,
+}
+
+impl Capability {
+    /// Its name in the note. Released binaries contain it, so it must never change.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::DefaultDeny => "default-deny",
+            Self::NetworkPolicy => "network-policy",
+            Self::EdgeRole => "edge-role",
+            Self::MutualTls => "mutual-tls",
+            Self::Oidc => "oidc",
+            Self::Platform => "platform",
+        }
+    }
+}
+
+/// An ELF note whose descriptor is a list of NUL-terminated names.
+#[repr(C)]
+pub struct Note {
+    owner_bytes: u32,
+    names_bytes: u32,
+    kind: u32,
+    owner: [u8; 12],
+    names: [u8; 128],
+}
+
+impl Note {
+    /// Does not compile if the names are too long.
+    #[must_use]
+    pub const fn new(mut capabilities: &[Capability]) -> Self {
+        let (mut owner, mut names) = ([0; _], [0; _]);
+        append(&mut owner, OWNER);
+        let mut free = names.as_mut_slice();
+        while let [first, rest @ ..] = capabilities {
+            free = append(free, first.name().as_bytes());
+            capabilities = rest;
+        }
+        Self {
+            owner_bytes: OWNER.len() as u32 + 1,
+            names_bytes: names.len() as u32,
+            kind: 1,
+            owner,
+            names,
+        }
+    }
+}
+
+/// Returns what is left of a zeroed buffer after the text and its NUL.
+const fn append<'a>(buffer: &'a mut [u8], text: &[u8]) -> &'a mut [u8] {
+    buffer.split_at_mut(text.len()).0.copy_from_slice(text);
+    buffer.split_at_mut(text.len() + 1).1
+}
+
+/// Declares these variants of [`Capability`], in a binary's `main.rs`.
+#[macro_export]
+macro_rules! capabilities {
+    ($($name:ident),+) => {
+        // SAFETY: the section is read-only data that no code runs or writes, and `Note` has the layout of an ELF note.
+        #[unsafe(link_section = ".note.gatehouse")]
+        #[used]
+        static CAPABILITIES: $crate::capability::Note =
+            $crate::capability::Note::new(&[$($crate::capability::Capability::$name),+]);
+    };
+}
