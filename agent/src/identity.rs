@@ -54,7 +54,7 @@ impl Identity {
             && let Some((other, _)) = masters.find(|(_, it)| it.id != its.id)
         {
             return Err(anyhow!(
-                "{one} and {other} belong to different clusters that are both named {}: check their addresses in cluster.yaml",
+                "{one} and {other} belong to different clusters that are both named {}: check their addresses",
                 self.name
             ));
         }
@@ -82,7 +82,7 @@ impl Identity {
             return Ok(());
         };
         Err(anyhow!(
-            "the host belongs to {other}: check its address in cluster.yaml. To reuse it, remove it from that cluster or reinstall it"
+            "the host belongs to {other}: check its address. To reuse it, remove it from that cluster or reinstall it"
         ))
     }
 

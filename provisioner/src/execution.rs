@@ -22,6 +22,7 @@ use crate::host::environment::Event;
 use crate::host::site::{KeyStore, Site};
 use crate::model::error::Error;
 use crate::model::plan::{Action, Change, Plan, Step, names};
+use crate::model::target::Remedy;
 use crate::phases::{
     addons, etcd, guard, ingress, maintenance, nodes, platform, registry, removal, sizes, volumes,
     wireguard,
@@ -155,7 +156,10 @@ fn advise(site: &Site<'_>, step: &Step, error: Error) -> Error {
         return error;
     };
     let log = site.ssh_line(host, &format!("journalctl --unit {unit}"));
-    let mut advice = format!("  full log: {log}\n  to resume: provisioner apply");
+    let mut advice = format!(
+        "  full log: {log}\n  to resume: {}",
+        site.advise(Remedy::Apply)
+    );
     if !change.replaced.is_empty() {
         let links = change.replaced.iter();
         let links: Vec<String> = links

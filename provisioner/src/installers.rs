@@ -13,7 +13,7 @@ use crate::host::site::Site;
 use crate::model::pki::rotation::Step as Rotation;
 use crate::model::plan::action::AddonChange;
 use crate::model::plan::{Phase, View};
-use crate::model::problem::Problem;
+use crate::model::problem::{Problem, messages};
 use crate::model::render::addons::Addon;
 use crate::model::stack::Stack;
 
@@ -49,10 +49,8 @@ impl Installer {
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     pub(crate) version: String,
-    pub(crate) problems: Vec<String>,
-    /// Those among them that are the tenant's to fix.
-    #[serde(skip)]
-    pub(crate) of_tenant: Vec<String>,
+    #[serde(serialize_with = "messages")]
+    pub(crate) problems: Vec<Problem>,
     /// Days until the certificate expires with which it signs others, if it has one.
     pub(crate) issuer_days: Option<i64>,
 }

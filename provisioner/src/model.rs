@@ -6,9 +6,11 @@
 pub(crate) mod catalog;
 pub(crate) mod input;
 pub(crate) mod parallel;
+pub(crate) mod target;
+pub(crate) mod untrusted;
+
 pub(crate) mod problem;
 pub mod stack;
-pub(crate) mod untrusted;
 
 pub(crate) mod error;
 pub mod render;

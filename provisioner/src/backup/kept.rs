@@ -114,7 +114,8 @@ pub(crate) fn take(
         None => {
             warn(format!(
                 "the pre-change snapshot on {master} was saved without its keys, so the current \
-                 keys are used: check the backup with `provisioner backup verify`"
+                 keys are used: check the backup with `{}`",
+                site.environment.target.command("backup verify")
             ));
             read_keys(site, master)?
         }

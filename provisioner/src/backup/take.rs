@@ -167,7 +167,7 @@ fn check_size(plan: Plan, bytes: u64) -> Result<()> {
     if plan == Plan::Single && bytes > MAX_SINGLE_SNAPSHOT_BYTES {
         bail!(
             "the snapshot has {bytes} bytes, and the limit for a single host is 8 GiB: delete \
-             objects, then run `provisioner etcd defragment`"
+             objects, then defragment etcd"
         );
     }
     Ok(())

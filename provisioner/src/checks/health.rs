@@ -17,31 +17,26 @@ pub(crate) mod webhooks;
 use anyhow::{Context as _, Result};
 
 use crate::model::plan::View;
+use crate::model::problem::{Code, Owner, Problem};
 
 /// A certificate that ends sooner is told of.
 pub(crate) const SOON_DAYS: i64 = 30;
 
-/// Runs a check on a master whose API server answers. A check that cannot run has not passed.
-pub(crate) fn check(
-    view: &View<'_>,
-    problems: impl FnOnce(&str) -> Result<Vec<String>>,
-) -> Vec<String> {
-    let master = view.cluster.api_master.as_deref();
-    or_unchecked(master.context("no API server responds").and_then(problems))
+/// A master whose API server responds.
+pub(crate) fn api_master<'a>(view: &'a View<'_>) -> Result<&'a str> {
+    view.cluster
+        .api_master
+        .as_deref()
+        .context("no API server responds")
 }
 
-/// As [`check`], for a check of the tenant's objects: what it finds is also added to `of_tenant`.
-pub(crate) fn check_tenant(
-    view: &View<'_>,
-    of_tenant: &mut Vec<String>,
-    problems: impl FnOnce(&str) -> Result<Vec<String>>,
-) -> Vec<String> {
-    check(view, |master| {
-        problems(master).inspect(|it| of_tenant.extend_from_slice(it))
-    })
+/// As [`or_unchecked`], for a check that finds one kind of problem.
+pub(crate) fn found(code: Code, owner: Owner, messages: Result<Vec<String>>) -> Vec<Problem> {
+    let problem = |what| code.problem(what).owned_by(owner);
+    or_unchecked(messages.map(|all| all.into_iter().map(problem).collect()))
 }
 
-/// The problems that a check found, or the reason why it could not run.
-pub(crate) fn or_unchecked(found: Result<Vec<String>>) -> Vec<String> {
-    found.unwrap_or_else(|error| vec![format!("not checked: {error:#}")])
+/// The problems that a check found. A check that cannot run has not passed.
+pub(crate) fn or_unchecked(found: Result<Vec<Problem>>) -> Vec<Problem> {
+    found.unwrap_or_else(|error| vec![Code::NotChecked.problem(format!("not checked: {error:#}"))])
 }

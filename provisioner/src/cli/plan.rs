@@ -11,7 +11,8 @@ use super::ordered::{self, ORDERED};
 use super::{CHANGES, ClusterArgs, FAILED, OK};
 use crate::cli::progress::told;
 use crate::model::plan::shown;
-use crate::operations::{self, Departures, Plan, Preview, Problem, Wanted};
+use crate::model::problem::Code;
+use crate::operations::{self, Departures, Error, Plan, Preview, Problem, Wanted};
 use crate::planning::survey::read_spec;
 use crate::service;
 
@@ -116,11 +117,16 @@ pub(super) fn run(args: &PlanArgs) -> Result<u8> {
         ..
     } = match preview(args) {
         Err(error) if args.json => {
-            let problem = Problem {
-                host: args.cluster.spec.file.display().to_string(),
-                what: format!("{error:#}"),
-                fatal: true,
+            let code = match error.downcast_ref() {
+                Some(Error::Invalid(_)) => Code::Configuration,
+                Some(Error::Unreachable(_)) => Code::HostUnreachable,
+                _ => Code::NotChecked,
             };
+            let problem = code.at(
+                args.cluster.spec.file.display().to_string(),
+                true,
+                format!("{error:#}"),
+            );
             output::print(&format!("{:#}\n", json!({"problems": [problem]})))?;
             return Err(error);
         }

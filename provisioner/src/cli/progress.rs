@@ -104,10 +104,10 @@ impl Display {
 /// Problems for people.
 pub(crate) fn told(problems: &[Problem]) -> String {
     let mut text = String::new();
-    for Problem { host, what, fatal } in problems {
-        let kind = if *fatal { "error" } else { "warning" };
+    for problem in problems {
+        let kind = if problem.fatal { "error" } else { "warning" };
         // Writing to a String cannot fail.
-        let _ = writeln!(text, "{kind}: {}: {}", line(host), line(what));
+        let _ = writeln!(text, "{kind}: {problem}");
     }
     text
 }

@@ -7,6 +7,7 @@ use clap::Args;
 use daemon::output;
 
 use super::{ClusterArgs, FAILED, OK, ordered};
+use crate::model::problem::{Owner, Problem};
 use crate::model::untrusted;
 use crate::operations::status::{Checked, HostStatus};
 use crate::operations::{self, Status, StatusOptions};
@@ -55,34 +56,34 @@ pub(super) fn hosts(hosts: &[HostStatus]) -> String {
             &mut text,
             host.system.as_ref().map(ToString::to_string).as_slice(),
         );
-        indented(&mut text, &host.problems);
+        indented(
+            &mut text,
+            &Vec::from_iter(host.problems.iter().map(|it| it.what.clone())),
+        );
     }
     text
 }
 
 fn for_people(status: &Status) -> String {
     let mut text = hosts(&status.hosts);
-    let own = |subject: &str, lines: &[String]| {
-        Vec::from_iter(
-            lines
-                .iter()
-                .filter(|it| !status.is_tenants(subject, it))
-                .cloned(),
-        )
-    };
     let etcd = &status.etcd;
     section(
         &mut text,
         "etcd",
         &etcd.summary(),
-        &own("etcd", &etcd.details()),
+        &[etcd.details(), of_operator(&etcd.problems)].concat(),
     );
     if let Some(backups) = &status.backups {
-        section(&mut text, "backups", &backups.summary(), &backups.problems);
+        section(
+            &mut text,
+            "backups",
+            &backups.summary(),
+            &of_operator(&backups.problems),
+        );
     }
     let volumes = &status.volumes;
     if !volumes.items.is_empty() || !volumes.problems.is_empty() {
-        let problems = own("volumes", &volumes.problems);
+        let problems = of_operator(&volumes.problems);
         let count = format!("{} in use", volumes.items.len());
         section(
             &mut text,
@@ -118,7 +119,7 @@ fn for_people(status: &Status) -> String {
         let Some(Checked { problems }) = checked else {
             continue;
         };
-        let own = own(name, problems);
+        let own = of_operator(problems);
         section(&mut text, name, summary(healthy, problems, &own), &own);
     }
     let routers = &status.routers;
@@ -128,7 +129,7 @@ fn for_people(status: &Status) -> String {
         true => "every router serves the cluster",
         false => "not all checked",
     };
-    let problems = own("routers", &routers.problems);
+    let problems = of_operator(&routers.problems);
     section(
         &mut text,
         "routers",
@@ -141,7 +142,7 @@ fn for_people(status: &Status) -> String {
             .issuer_days
             .map_or("-".to_owned(), |days| days.to_string());
         let summary = format!("{}  certificates {days} days", addon.version);
-        section(&mut text, name, &summary, &own(name, &addon.problems));
+        section(&mut text, name, &summary, &of_operator(&addon.problems));
     }
     if !status.domains.is_empty() {
         let ready = status
@@ -170,7 +171,13 @@ fn for_people(status: &Status) -> String {
     text
 }
 
-fn summary<'a>(healthy: &'a str, problems: &[String], of_platform: &[String]) -> &'a str {
+/// The tenant's problems have a section of their own.
+pub(super) fn of_operator(problems: &[Problem]) -> Vec<String> {
+    let own = problems.iter().filter(|it| it.owner == Owner::Operator);
+    own.map(|it| it.what.clone()).collect()
+}
+
+fn summary<'a>(healthy: &'a str, problems: &[Problem], of_platform: &[String]) -> &'a str {
     match (problems, of_platform) {
         ([], _) => healthy,
         (_, []) => "see the tenant's problems",

@@ -13,6 +13,7 @@ use crate::host::state_home::StateDirectory;
 use crate::model::error::Error;
 use crate::model::plan::{Plan, Step};
 use crate::model::problem::Problem;
+use crate::model::target::Target;
 
 /// Receives progress. Steps on different hosts call it from different threads.
 pub type EventSink<'a> = Box<dyn Fn(&Event<'_>) + Send + Sync + 'a>;
@@ -39,6 +40,8 @@ pub struct Removal<'a> {
 
 /// The surroundings of one operation.
 pub struct Environment<'a> {
+    /// What the operation acts on, which decides the wording of advice.
+    pub target: Target,
     /// How hosts are reached.
     pub transport: Box<dyn Transport + 'a>,
     /// The time source of every wait.
@@ -64,6 +67,7 @@ impl<'a> Environment<'a> {
     #[must_use]
     pub fn new(transport: impl Transport + 'a, holder: String, state: StateDirectory) -> Self {
         Self {
+            target: Target::Cluster,
             transport: Box::new(transport),
             clock: Box::new(SystemClock),
             holder,

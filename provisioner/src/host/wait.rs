@@ -55,10 +55,10 @@ impl<'a> Wait<'a> {
     }
 
     /// Checks until there are no obstacles. Returns those that are left at the timeout.
-    pub(crate) fn remaining(
+    pub(crate) fn remaining<T: ToString>(
         self,
-        mut obstacles: impl FnMut() -> Result<Vec<String>>,
-    ) -> Result<Vec<String>> {
+        mut obstacles: impl FnMut() -> Result<Vec<T>>,
+    ) -> Result<Vec<T>> {
         let Self {
             environment,
             host,
@@ -84,7 +84,7 @@ impl<'a> Wait<'a> {
                 let text = &format!(
                     "waiting for {what} ({} s){}",
                     elapsed.as_secs(),
-                    listed(&found)
+                    listed(&Vec::from_iter(found.iter().map(T::to_string)))
                 );
                 environment.emit(&Event::Progress { host, text });
             }

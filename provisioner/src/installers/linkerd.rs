@@ -26,7 +26,7 @@ use crate::model::pki::mesh::Anchors;
 use crate::model::pki::rotation::Step as Rotation;
 use crate::model::plan::action::AddonChange as Change;
 use crate::model::plan::{Action, Phase, Plan, Step, View};
-use crate::model::problem::Problem;
+use crate::model::problem::{Code, Problem};
 use crate::model::render::addons::linkerd::ADDON;
 use crate::model::render::ingress;
 use crate::phases::{addons, rollout};
@@ -64,16 +64,16 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(330);
 
 fn preflight(view: &View<'_>) -> Vec<Problem> {
     let version = view.stack.versions.get("linkerd");
-    vec![Problem {
-        host: "Linkerd".to_owned(),
-        what: format!(
+    vec![Code::Version.at(
+        "Linkerd",
+        false,
+        format!(
             "{} is an edge release: there has been no open-source stable release since \
              February 2024. Each release supports only some Kubernetes versions; this one \
              needs 1.31 or newer",
             version.map_or("it", String::as_str)
         ),
-        fatal: false,
-    }]
+    )]
 }
 
 fn plan(phase: &Phase, view: &View<'_>, plan: &mut Plan) {

@@ -16,6 +16,7 @@ use crate::host::site::{KeyStore, Site};
 use crate::model::error::Error;
 use crate::model::pki::rotation::{self, Step};
 use crate::model::plan::{Plan, View, isolation};
+use crate::model::target::Remedy;
 use crate::phases::etcd::defragment::Defragmentation;
 use crate::phases::{etcd, volumes};
 use crate::planning::planner;
@@ -152,7 +153,8 @@ impl<'a> Reconciler<'a> {
                 skipped,
                 is_rest_done: setbacks.as_ref().is_some_and(Setbacks::is_rest_done),
                 message: format!(
-                    "{left}\nEverything else is done. Fix the above, then run: provisioner apply"
+                    "{left}\nEverything else is done. Fix the above, then {}",
+                    self.site.advise(Remedy::Retry)
                 ),
             }),
             Err(error) if left.is_empty() => Err(error),
@@ -282,10 +284,12 @@ impl<'a> Reconciler<'a> {
             inventory()?;
             site.add(&leaving)
                 .and_then(|()| site.lock("apply", options.force_lock))
-                .context(
-                    "cannot reset a removed host (if it is gone for good, use `--abandon HOST` to \
-                     remove it without a reset)",
-                )?;
+                .with_context(|| {
+                    format!(
+                        "cannot reset a removed host (if it is gone for good, {})",
+                        site.advise(Remedy::Abandon)
+                    )
+                })?;
             let journal = match &mut journal {
                 Some(journal) => journal,
                 None => journal.insert(Journal::begin(
@@ -297,11 +301,11 @@ impl<'a> Reconciler<'a> {
                 renew_before = None;
             }
         }
-        Err(Error::StepFailed(
-            "the hosts still do not match the cluster file: run `provisioner plan` to see the \
-             remaining steps"
-                .to_owned(),
-        ))
+        Err(Error::StepFailed(format!(
+            "the hosts still do not match the {} file: {} to see the remaining steps",
+            environment.target.noun(),
+            site.advise(Remedy::Run("plan"))
+        )))
     }
 }
 
@@ -370,7 +374,12 @@ pub(super) fn report_unfinished_run(wanted: &Wanted, environment: &Environment<'
 
 fn make_anew(anew: Anew, site: &Site<'_>, keys: &KeyStore, view: &mut View<'_>) -> Result<()> {
     if !matches!(anew, Anew::Nothing) && view.known.shared.is_empty() {
-        bail!("no master has the cluster's CAs and keys: run `provisioner apply` first");
+        bail!(
+            "no {} has the {}'s CAs and keys: {} first",
+            view.target.master(),
+            view.target.noun(),
+            site.advise(Remedy::Apply)
+        );
     }
     let name = &site.spec.name;
     match anew {

@@ -12,6 +12,7 @@ use crate::model::error::Error;
 use crate::model::pki::rotation::Step;
 use crate::model::plan::View;
 use crate::model::render;
+use crate::model::target::Remedy;
 use crate::phases::{addons, authorities};
 use crate::planning::survey::Wanted;
 
@@ -45,8 +46,10 @@ pub fn finish_ca_rotation(wanted: &Wanted, environment: &Environment<'_>) -> Res
     let mut site = Site::connect(&wanted.spec, Some(&wanted.bundle), environment)?;
     site.lock_skipping_workers("apply", false)?;
     if !inspected(wanted, &site, |_, view| Ok(is_replacing(view)))? {
-        let message = "no CA rotation is in progress: run `provisioner certs rotate-ca` first";
-        return Err(Error::Invalid(message.to_owned()));
+        let start = site.advise(Remedy::Run("certs rotate-ca"));
+        return Err(Error::Invalid(format!(
+            "no CA rotation is in progress: {start} first"
+        )));
     }
     environment.propose(&Proposal::FinishCaRotation)?;
     report_unfinished_run(wanted, environment);

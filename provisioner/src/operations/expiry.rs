@@ -12,6 +12,7 @@ use crate::model::error::Error;
 use crate::model::pki;
 use crate::model::plan::View;
 use crate::model::render;
+use crate::model::target::{Remedy, Target};
 use crate::planning::survey::Wanted;
 
 const DAY: i64 = 24 * 60 * 60;
@@ -70,7 +71,9 @@ fn certificates(view: &View<'_>) -> Vec<HostCertificate> {
     for seen in &view.hosts {
         let host = &seen.host.name;
         let authorities = seen.facts.authorities.iter();
-        held.extend(authorities.map(|(authority, ends)| of_authority(host, *authority, ends, now)));
+        held.extend(
+            authorities.map(|(authority, ends)| of_authority(host, *authority, ends, view)),
+        );
         for component in render::components(&view.context(seen)) {
             for wanted in component.certificates {
                 let fact = seen.facts.certificates.get(&wanted.stem);
@@ -88,14 +91,24 @@ fn certificates(view: &View<'_>) -> Vec<HostCertificate> {
     held
 }
 
-fn of_authority(host: &str, authority: Authority, ends: &[i64], now: i64) -> HostCertificate {
-    let first = ends.first().copied();
+fn of_authority(
+    host: &str,
+    authority: Authority,
+    ends: &[i64],
+    view: &View<'_>,
+) -> HostCertificate {
+    let (first, now) = (ends.first().copied(), view.known.now);
+    let run = |arguments| view.target.advise(Remedy::Run(arguments));
     let problem = match first {
-        _ if ends.len() > 1 => Some("is being rotated: run `provisioner certs rotate-ca --finish`"),
-        Some(end) if end <= now => Some("has expired"),
-        Some(end) if end - now <= AUTHORITY_SOON => {
-            Some("expires soon: run `provisioner certs rotate-ca`")
-        }
+        _ if ends.len() > 1 => Some(format!(
+            "is being rotated: {}",
+            run("certs rotate-ca --finish")
+        )),
+        Some(end) if end <= now => Some("has expired".to_owned()),
+        Some(end) if end - now <= AUTHORITY_SOON => Some(match view.target {
+            Target::Platform => "expires soon".to_owned(),
+            _ => format!("expires soon: {}", run("certs rotate-ca")),
+        }),
         _ => None,
     };
     HostCertificate {
@@ -104,7 +117,7 @@ fn of_authority(host: &str, authority: Authority, ends: &[i64], now: i64) -> Hos
         common_name: None,
         names: Vec::new(),
         ends: first,
-        problem: problem.map(str::to_owned),
+        problem,
     }
 }
 

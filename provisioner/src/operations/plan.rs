@@ -8,7 +8,7 @@ use crate::host::site::Site;
 use crate::model::catalog::VolumeBackup;
 use crate::model::error::Error;
 use crate::model::plan::{Plan, View};
-use crate::model::problem::Problem;
+use crate::model::problem::{Code, Problem};
 use crate::phases::etcd::defragment::Defragmentation;
 use crate::planning::survey::{Found, Wanted};
 
@@ -72,11 +72,7 @@ impl Preview {
             .iter()
             .any(|it| unreachable.contains_key(&it.name))
         {
-            let problem = |(host, what)| Problem {
-                host,
-                what,
-                fatal: true,
-            };
+            let problem = |(host, what)| Code::HostUnreachable.at(host, true, what);
             return Self {
                 plan: Plan::default(),
                 problems: unreachable.clone().into_iter().map(problem).collect(),

@@ -25,7 +25,7 @@ use crate::model::error::Error;
 pub use crate::model::plan::action::PlatformBackup;
 use crate::model::plan::action::PlatformChange;
 use crate::model::plan::{Action, Plan, View};
-use crate::model::problem::Problem;
+use crate::model::problem::{Code, Problem};
 use crate::model::render::platform::{Platform, Store};
 use crate::phases::platform::{self as phases, Extras};
 pub use crate::planning::platform::WantedPlatform;
@@ -139,11 +139,7 @@ fn unused_options(options: &Options, view: &View<'_>, plan: &Plan) -> Vec<Proble
     let skipped = skipped.map(|it| (it, "`--skip` has no effect: the routers do not change"));
     abandoned
         .chain(skipped)
-        .map(|(name, what)| Problem {
-            host: name.clone(),
-            what: what.to_owned(),
-            fatal: false,
-        })
+        .map(|(name, what)| Code::Configuration.at(name.clone(), false, what))
         .collect()
 }
 

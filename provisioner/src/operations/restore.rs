@@ -20,6 +20,7 @@ use crate::host::site::Site;
 use crate::model::error::Error;
 use crate::model::plan::View;
 use crate::model::problem::Problem;
+use crate::model::target::Remedy;
 use crate::phases::record;
 use crate::planning::survey::{Found, Wanted};
 
@@ -54,10 +55,13 @@ pub fn restore(
 ) -> Result<(), Error> {
     let (file, identity) = (options.backup, options.identity);
     let backup = restore::check(file, identity, &wanted.spec.name).map_err(Error::invalid)?;
-    let mut site = Site::connect_masters(&wanted.spec, Some(&wanted.bundle), environment).context(
-        "a restore needs every master in the cluster file; remove a dead master from the file \
-         and pass it to --abandon",
-    )?;
+    let mut site = Site::connect_masters(&wanted.spec, Some(&wanted.bundle), environment)
+        .with_context(|| {
+            format!(
+                "a restore needs every master; if one is dead, {}",
+                environment.target.advise(Remedy::Abandon)
+            )
+        })?;
     site.lock("restore", false)?;
     let found = wanted.look(&site)?;
     let view = options.departures.view(wanted, &found);
@@ -147,9 +151,10 @@ pub fn restore(
             environment.notice("The volumes are not restored yet. Fix the reported problems, then run the restore again.");
             return Err(error.clone());
         }
-        environment.notice(
-            "The backup is restored. Fix the reported problems, then run `provisioner apply`.",
-        );
+        environment.notice(&format!(
+            "The backup is restored. Fix the reported problems, then {}.",
+            environment.target.advise(Remedy::Apply)
+        ));
     }
     if matches!(end, Ok(_) | Err(Error::Incomplete { .. })) {
         volumes
@@ -171,7 +176,7 @@ fn problems(wanted: &Wanted, found: &Found, view: &View<'_>, backup: &Backup) ->
     // The workers, which could take volumes, are not inspected yet.
     after.cluster.provided = None;
     let mut problems = checks::mismatches(manifest, &backup.cluster, &wanted.spec);
-    problems.extend(checks::blockers(&after, wanted.plan(&after, found).1));
+    problems.extend(checks::blockers(wanted.plan(&after, found).1));
     problems
 }
 

@@ -13,10 +13,11 @@ use crate::host::site::Site;
 use crate::installers::{self, Report};
 use crate::model::error::Error;
 use crate::model::plan::{Seen, View, names};
+use crate::model::problem::{Code, Owner, Problem, messages};
 use crate::model::render;
 use crate::model::state::ClusterState;
 use crate::model::state::domains::Domain;
-use crate::model::untrusted;
+use crate::model::target::Remedy;
 use crate::planning::preflight;
 use crate::planning::survey::Wanted;
 
@@ -47,6 +48,8 @@ pub struct Status {
     pub platform_healthy: bool,
     /// Mistakes in the tenant's own objects, in the form of [`Status::problems`].
     pub tenant_problems: Vec<String>,
+    /// Every problem. Those with domains, webhooks and OIDC do not affect `healthy`.
+    pub problems: Vec<Problem>,
     /// The hosts that could not be inspected.
     #[serde(skip)]
     pub unreachable: Vec<String>,
@@ -76,23 +79,21 @@ impl Status {
     /// Every problem, as one line that starts with its host or subject.
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
-        self.lines(|_| true)
+        self.of_sections().iter().map(Problem::to_string).collect()
     }
 
     /// The problems that are not the tenant's.
     #[must_use]
     pub fn platform_problems(&self) -> Vec<String> {
-        let mut problems = self.problems();
-        problems.retain(|it| !self.tenant_problems.contains(it));
-        problems
+        self.lines(Owner::Operator)
     }
 
-    /// Whether a problem of this subject is among [`Status::tenant_problems`].
-    pub(crate) fn is_tenants(&self, subject: &str, problem: &str) -> bool {
-        self.tenant_problems.contains(&line(subject, problem))
+    fn lines(&self, owner: Owner) -> Vec<String> {
+        let owned = self.problems.iter().filter(|it| it.owner == owner);
+        owned.map(Problem::to_string).collect()
     }
 
-    fn lines(&self, is_wanted: impl Fn(&String) -> bool) -> Vec<String> {
+    fn of_sections(&self) -> Vec<Problem> {
         let hosts = self
             .hosts
             .iter()
@@ -112,12 +113,9 @@ impl Status {
                 .iter()
                 .map(|(name, it)| (*name, Some(&it.problems))),
         );
-        let mut lines = Vec::new();
-        for (subject, problems) in subjects {
-            let wanted = problems.into_iter().flatten().filter(|it| is_wanted(it));
-            lines.extend(wanted.map(|it| line(subject, it)));
-        }
-        lines
+        subjects
+            .flat_map(|(subject, problems)| problems.into_iter().flatten().map(|it| it.on(subject)))
+            .collect()
     }
 
     /// The days until the first certificate expires, among those that were reported.
@@ -128,10 +126,6 @@ impl Status {
             .chain(self.installed.values().filter_map(|it| it.issuer_days))
             .min()
     }
-}
-
-fn line(subject: &str, problem: &str) -> String {
-    format!("{subject}: {}", untrusted::line(problem))
 }
 
 /// A worker's node, according to the API.
@@ -152,15 +146,16 @@ fn health_keys<S: Serializer>(healthy: &bool, serializer: S) -> Result<S::Ok, S:
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Checked {
-    pub(crate) problems: Vec<String>,
+    #[serde(serialize_with = "messages")]
+    pub(crate) problems: Vec<Problem>,
 }
 
 #[derive(Debug, Serialize)]
 pub(crate) struct HostStatus {
     pub(crate) name: String,
     pub(crate) role: &'static str,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) problems: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "messages")]
+    pub(crate) problems: Vec<Problem>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) components: BTreeMap<&'static str, String>,
     /// Days until the first of its certificates ends.
@@ -189,33 +184,32 @@ pub fn status(
     let hosts = of_hosts(&view, &unreachable);
     let etcd = health::etcd::Report::of(&view);
     let backups = health::backups::Report::of(&site, &view);
+    let pings = health::api_master(&view).and_then(|it| health::network::problems(&site, it));
     let network = Checked {
-        problems: health::check(&view, |master| health::network::problems(&site, master)),
+        problems: health::found(Code::PodNetwork, Owner::Operator, pings),
     };
-    let mut of_tenant = vec![health::etcd::LIVE_DATA.to_owned()];
-    let ingress = (!view.stack.ingress.is_empty()).then(|| Checked {
-        problems: health::check_tenant(&view, &mut of_tenant, |master| {
-            health::ingresses::problems(&site, master, &view)
-        }),
+    let ingress = (!view.stack.ingress.is_empty()).then(|| {
+        let rejected =
+            health::api_master(&view).and_then(|it| health::ingresses::problems(&site, it, &view));
+        Checked {
+            problems: health::found(Code::Ingress, Owner::Tenant, rejected),
+        }
     });
     let addons = Checked {
-        problems: health::addons::problems(&view, &mut of_tenant),
+        problems: health::addons::problems(&view),
     };
     let edge = site
         .edge
         .as_ref()
         .filter(|_| view.spec.components.registrar);
-    let mut routes = edge.map(|edge| Checked {
-        problems: health::or_unchecked(health::routes::problems(&site, edge)),
+    let ingress_owner = Owner::tenant_if(health::addons::has_tenant_broken_ingress(&view));
+    let routes = edge.map(|edge| {
+        let mut problems =
+            health::or_unchecked(health::routes::problems(&site, edge, ingress_owner));
+        let mutual_tls = health::mutual_tls::problems(&site, &view);
+        problems.extend(health::found(Code::MutualTls, ingress_owner, mutual_tls));
+        Checked { problems }
     });
-    let has_broken_ingress = health::addons::has_tenant_broken_ingress(&view);
-    if let Some(routes) = &mut routes {
-        let problems = health::or_unchecked(health::mutual_tls::problems(&site, &view));
-        if has_broken_ingress {
-            of_tenant.extend_from_slice(&problems);
-        }
-        routes.problems.extend(problems);
-    }
     let installed = installers::enabled(view.spec, view.stack)
         .map(|it| (it.name(), (it.status)(&site, &view)))
         .collect();
@@ -237,12 +231,18 @@ pub fn status(
         notices: Vec::new(),
         platform_healthy: false,
         tenant_problems: Vec::new(),
+        problems: Vec::new(),
         unreachable: unreachable.into_keys().collect(),
         cluster: view.cluster.clone(),
-        routers: reach::Report::of(view.spec, options.router_ca.as_deref(), environment),
+        routers: reach::Report::of(
+            view.spec,
+            options.router_ca.as_deref(),
+            ingress_owner,
+            environment,
+        ),
         etcd,
         backups,
-        volumes: health::volumes::Report::of(&view, &mut of_tenant),
+        volumes: health::volumes::Report::of(&view),
         hosts,
         domains: health::domains::checked(&site, &view, &found.domains),
         isolation: health::isolation::Report::of(&view),
@@ -255,41 +255,34 @@ pub fn status(
     status.notices.extend(preflight::host_notices(&view));
     status.notices.extend(health::mutual_tls::notices(&view));
     status.notices.extend(health::network_policy::notice(&view));
-    of_tenant.extend(health::network_policy::of_tenant(&view));
     status.notices.extend(status.isolation.notices(&view));
     status.notices.extend_from_slice(&status.volumes.notices);
     status.notices.extend((!view.stack.has_storage()).then(|| {
         "claims get no volumes on demand, and backups have no volumes: use a bundle with restic"
             .to_owned()
     }));
-    of_tenant.extend(
-        status
-            .installed
-            .values()
-            .flat_map(|it| it.of_tenant.clone()),
-    );
-    let apps = render::registrar::apps_pattern(view.spec);
-    status.tenant_problems =
-        status.lines(|it| of_tenant.contains(it) || has_broken_ingress && it.contains(&apps));
-    status.tenant_problems.extend(
-        status
-            .domains
-            .iter()
-            .filter_map(Domain::message)
-            .map(|it| line("domains", &it)),
-    );
-    if let Some(master) = &view.cluster.api_master {
-        let webhooks = health::or_unchecked(health::webhooks::problems(&site, master));
-        status
-            .tenant_problems
-            .extend(webhooks.iter().map(|it| line("webhooks", it)));
-        let oidc = health::or_unchecked(health::oidc::problems(&site, master, view.stack));
-        status
-            .tenant_problems
-            .extend(oidc.iter().map(|it| line("oidc", it)));
-    }
+    status.problems = status.of_sections();
+    status.healthy = status.problems.is_empty();
     status.platform_healthy = status.platform_problems().is_empty();
-    status.healthy = status.problems().is_empty();
+    let domains = status.domains.iter().filter_map(Domain::message).collect();
+    let mut of_tenant = vec![("domains", Code::Domain, Ok(domains))];
+    if let Some(master) = &view.cluster.api_master {
+        let webhooks = health::webhooks::problems(&site, master);
+        let oidc = health::oidc::problems(&site, master, view.stack);
+        of_tenant.extend([
+            ("webhooks", Code::Webhook, webhooks),
+            ("oidc", Code::Oidc, oidc),
+        ]);
+    }
+    for (subject, code, messages) in of_tenant {
+        // The tenant's objects can also keep these checks from running.
+        for problem in health::found(code, Owner::Tenant, messages) {
+            status
+                .problems
+                .push(problem.on(subject).owned_by(Owner::Tenant));
+        }
+    }
+    status.tenant_problems = status.lines(Owner::Tenant);
     Ok(status)
 }
 
@@ -301,7 +294,7 @@ pub(super) fn of_hosts(view: &View<'_>, unreachable: &BTreeMap<String, String>) 
             hosts.push(HostStatus {
                 name: host.name.clone(),
                 role: role.as_str(),
-                problems: vec![format!("unreachable: {reason}")],
+                problems: vec![Code::HostUnreachable.problem(format!("unreachable: {reason}"))],
                 components: BTreeMap::new(),
                 certificate_days: None,
                 cpus: 0,
@@ -322,7 +315,8 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>) -> HostStatus {
         let state = seen.facts.units.get(unit);
         let state = state.map_or("missing", |unit| unit.state.as_str());
         if state != "active" {
-            problems.push(format!("{} is {state}", names::standard(component.name)));
+            let name = names::standard(component.name);
+            problems.push(Code::Component.problem(format!("{name} is {state}")));
         }
         components.insert(component.name, state.to_owned());
     }
@@ -333,16 +327,20 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>) -> HostStatus {
         match view.cluster.node(&seen.host.name) {
             Some(node) if node.vacated => {
                 problems.push(
-                    "the node is cordoned by an unfinished drain: run `provisioner apply`"
-                        .to_owned(),
+                    Code::Node
+                        .problem("the node is cordoned by an unfinished drain")
+                        .with_remedy(&view.target, Remedy::Apply),
                 );
             }
             Some(node) if node.ready => {}
-            Some(_) => problems.push("the node is NotReady".to_owned()),
+            Some(_) => problems.push(Code::Node.problem("the node is NotReady")),
             None if view.cluster.nodes.is_none() => {
-                problems.push("the node's state is unknown: no API server responds".to_owned());
+                problems.push(
+                    Code::ApiUnavailable
+                        .problem("the node's state is unknown: no API server responds"),
+                );
             }
-            None => problems.push("the node is not registered in Kubernetes".to_owned()),
+            None => problems.push(Code::Node.problem("the node is not registered in Kubernetes")),
         }
     }
     let ends = seen.facts.certificates.values().map(|it| it.not_after);
@@ -355,9 +353,8 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>) -> HostStatus {
             true => "has expired".to_owned(),
             false => format!("expires in {days} days"),
         };
-        problems.push(format!(
-            "a certificate {state}: run `provisioner apply` to renew it"
-        ));
+        let problem = Code::CertificateExpiry.problem(format!("a certificate {state}"));
+        problems.push(problem.with_remedy(&view.target, Remedy::Apply));
     }
     let machine = &seen.facts.machine;
     HostStatus {
@@ -383,7 +380,9 @@ mod tests {
 
     #[test]
     fn json_has_the_standard_and_the_old_keys() {
+        let down = Code::Addon.problem("down").owned_by(Owner::Tenant);
         let status = Status {
+            problems: vec![down.on("linkerd")],
             domains: Vec::new(),
             healthy: true,
             nodes: BTreeMap::new(),
@@ -418,8 +417,7 @@ mod tests {
                 "linkerd",
                 Report {
                     version: "edge".to_owned(),
-                    problems: vec!["down".to_owned()],
-                    of_tenant: Vec::new(),
+                    problems: vec![down],
                     issuer_days: Some(9),
                 },
             )]
@@ -431,6 +429,8 @@ mod tests {
         let json = serde_json::to_value(status).unwrap();
         assert_eq!(json["linkerd"]["issuer_days"], 9);
         assert_eq!(json["linkerd"]["problems"][0], "down");
+        assert_eq!(json["problems"][0]["code"], "addon");
+        assert_eq!(json["problems"][0]["owner"], "tenant");
         assert_eq!(json["healthy"], true);
         assert_eq!(json["well"], true);
         assert_eq!(json["etcd"]["responding"], 2);

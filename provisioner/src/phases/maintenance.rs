@@ -12,6 +12,7 @@ use crate::host::wait::unless;
 use crate::model::plan::action::Maintenance;
 use crate::model::plan::{Action, Plan, Seen, Step, View};
 use crate::model::render::{self, platform, registrar};
+use crate::model::target::Remedy;
 use crate::model::untrusted;
 
 const PHASE: Phase = Phase::named("maintenance", &[]);
@@ -28,15 +29,19 @@ pub(crate) fn plan(view: &View<'_>, only: &BTreeSet<String>, always_reboots: boo
         .iter()
         .find(|name| view.spec.hosts().all(|it| it.1.name != **name))
     {
-        bail!("the cluster file has no host {name}");
+        bail!("the {} file has no host {name}", view.target.noun());
     }
+    let (apply, status) = (
+        view.target.advise(Remedy::Apply),
+        view.target.command("status"),
+    );
     ensure!(
         view.leaving.is_empty(),
-        "a host has yet to be removed: run `provisioner apply` first"
+        "a host has yet to be removed: {apply} first"
     );
     if let Some(seen) = view.hosts.iter().find(|it| it.is_half_changed()) {
         bail!(
-            "a change to {} is unfinished, and may not survive a reboot: run `provisioner apply` first",
+            "a change to {} is unfinished, and may not survive a reboot: {apply} first",
             seen.host.name
         );
     }
@@ -54,7 +59,7 @@ pub(crate) fn plan(view: &View<'_>, only: &BTreeSet<String>, always_reboots: boo
     };
     ensure!(
         unhealthy.len() < 2 && unhealthy.iter().all(can_resume),
-        "not healthy: {}. See `provisioner status`, and run `provisioner apply` first",
+        "not healthy: {}. See `{status}`, and {apply} first",
         Vec::from_iter(unhealthy.iter().map(|it| it.host.name.as_str())).join(", ")
     );
     let mut hosts = Vec::from_iter(view.hosts.iter().filter_map(|it| Some((it, reason(it)?))));

@@ -23,6 +23,7 @@ use crate::model::render::ingress_certificate::SERVER_NAME;
 use crate::model::render::registrar;
 use crate::model::stack::mutual_tls::{MutualTls, Stage, announces_ingress};
 use crate::model::state::mutual_tls::{RECORD, Router, Routers};
+use crate::model::target::Remedy;
 use crate::model::untrusted;
 
 /// How long routers may take to follow the workers. A registrar that cannot replace its announcement waits 60 s for it to expire.
@@ -267,7 +268,7 @@ fn unreachable(
             let (name, error) = (&worker.name, untrusted::line(&error?));
             Some(format!(
                 "the router at {url} cannot reach {name} by mutual TLS ({error}): check that `routers` lists its address and \
-                 that firewalls pass TCP {INGRESS_HTTPS}, and run `provisioner apply`"
+                 that firewalls pass TCP {INGRESS_HTTPS}, and {}", site.advise(Remedy::Apply)
             ))
         }));
     }

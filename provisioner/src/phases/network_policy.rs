@@ -5,7 +5,7 @@ use config::cluster::ClusterSpec;
 use super::{Phase, addons};
 use crate::model::kube::{self, Selection, Summary};
 use crate::model::plan::{Action, Change, Plan, Step, View};
-use crate::model::problem::Problem;
+use crate::model::problem::{Code, Problem};
 use crate::model::render::addons::network_policies::MANIFEST;
 use crate::model::render::network_policy::{NAME, UNIT, removal};
 use crate::model::render::{Context, MANAGED, nodeguard};
@@ -47,11 +47,7 @@ fn tenants_policies() -> Selection<Summary> {
 /// An older binary could neither update nor remove the rules, which would leave new pods without a network.
 pub(crate) fn problem(view: &View<'_>) -> Option<Problem> {
     let is_needed = view.stack.network_policy || view.workers().any(|it| it.facts.runs_own(UNIT));
-    (is_needed && !view.stack.supports_network_policy).then(|| Problem {
-        host: "the bundle".to_owned(),
-        what: "its node guard cannot enforce NetworkPolicies: create a new bundle, or first apply `networks.policies: false` with the installed one".to_owned(),
-        fatal: true,
-    })
+    (is_needed && !view.stack.supports_network_policy).then(|| Code::Bundle.at("the bundle", true, "its node guard cannot enforce NetworkPolicies: create a new bundle, or first apply `networks.policies: false` with the installed one"))
 }
 
 /// The steps before those of the workers, which install the daemon.

@@ -15,7 +15,8 @@ use crate::model::kube;
 use crate::model::plan::action::VolumeChange;
 use crate::model::plan::placement::{self, Origin, Placement, Transfer};
 use crate::model::plan::{Action, Plan, Step, View};
-use crate::model::problem::Problem;
+use crate::model::problem::{Code, Problem};
+use crate::model::target::Remedy;
 
 const IS_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 
@@ -81,13 +82,7 @@ pub(super) fn departure(
 pub(crate) fn problems(view: &View<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (host, placement) in placement::departures(view) {
-        let mut report = |fatal, what| {
-            problems.push(Problem {
-                host: host.clone(),
-                what,
-                fatal,
-            })
-        };
+        let mut report = |fatal, what| problems.push(Code::Volume.at(host.clone(), fatal, what));
         let saved = placement.claims();
         let left = placement::volumes(view)
             .filter(|it| it.node == host && !placement::is_given_up(view, it));
@@ -113,15 +108,9 @@ pub(crate) fn problems(view: &View<'_>) -> Vec<Problem> {
         .filter(|it| view.backup.is_some() && view.abandoned.contains(&it.node))
     {
         if view.peers.iter().all(|it| it.name != volume.node) {
-            let what = format!(
-                "it has left already: use `provisioner restore --claim {}`",
-                volume.claim()
-            );
-            problems.push(Problem {
-                host: volume.node.clone(),
-                what,
-                fatal: false,
-            });
+            let restore = format!("restore --claim {}", volume.claim());
+            let problem = Code::Volume.at(&volume.node, false, "it has left already");
+            problems.push(problem.with_remedy(&view.target, Remedy::Run(&restore)));
         }
     }
     problems
@@ -192,7 +181,8 @@ fn confirm_empty(site: &Site<'_>, host: &str, given_up: &[String]) -> Result<()>
         let (claim, node) = (volume.claim(), &volume.node);
         ensure!(
             node != host,
-            "it now has the volume of {claim}: run `provisioner apply` again"
+            "it now has the volume of {claim}: {}",
+            site.advise(Remedy::Retry)
         );
         // An interrupted move has left its old copy here.
         if own

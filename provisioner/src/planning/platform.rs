@@ -27,7 +27,7 @@ use crate::model::error::Error;
 use crate::model::input::read_as;
 use crate::model::pki;
 use crate::model::plan::{Action, Plan, View};
-use crate::model::problem::Problem;
+use crate::model::problem::{Code, Problem};
 use crate::model::render::platform::{
     BROKER_ADMIN, BROKER_PORT, BUNDLES, Platform, REGISTRY_PORT, ROUTER_ADMIN, Record, Source,
 };
@@ -190,6 +190,7 @@ impl WantedPlatform {
             items,
             found.now_ms / 1000,
         );
+        view.target.clone_from(&site.environment.target);
         view.identity.clone_from(&site.identity);
         // No tenant is root on an edge host, so their list of hosts can be trusted.
         view.inventory = [
@@ -227,11 +228,11 @@ impl WantedPlatform {
             let damages = self
                 .bundle
                 .verify_those(|_| true, &site.environment.state.checked());
-            problems.extend(damages.iter().map(|it| Problem {
-                host: "the bundle".to_owned(),
-                what: it.to_string(),
-                fatal: true,
-            }));
+            problems.extend(
+                damages
+                    .iter()
+                    .map(|it| Code::Bundle.at("the bundle", true, it.to_string())),
+            );
         }
         problems
     }

@@ -13,11 +13,11 @@ pub(crate) use blame::unfit;
 use config::ports;
 use config::roles::Role;
 pub(crate) use host::{notices as host_notices, problems as host_problems, setup_query};
-pub(crate) use workloads::{SILENT_API, obstacles};
+pub(crate) use workloads::obstacles;
 
 use crate::installers;
 use crate::model::plan::{Seen, View};
-use crate::model::problem::Problem;
+use crate::model::problem::{Code, Problem};
 use crate::model::render;
 use crate::model::state::records;
 use crate::phases;
@@ -28,11 +28,7 @@ pub(crate) fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
     let mut problems = Vec::new();
     for seen in &view.hosts {
         let mut wrong = |fatal: bool, what: String| {
-            problems.push(Problem {
-                host: seen.host.name.clone(),
-                what,
-                fatal,
-            });
+            problems.push(Code::HostRequirement.at(&seen.host.name, fatal, what));
         };
         host::machine(seen, now_ms, &mut wrong);
         host::taken_ports(view, seen, &mut wrong);
@@ -44,32 +40,32 @@ pub(crate) fn problems(view: &View<'_>, now_ms: i64) -> Vec<Problem> {
         let (name, role, address) = (&was.name, was.role.as_str(), was.address);
         let what = format!(
             "the cluster has the {role} {name} at {address}: a host cannot change its name or \
-             role, or take another host's address. Remove it from the cluster file, apply, and \
+             role, or take another host's address. Remove it from the file, apply, and \
              add it again"
         );
-        let fatal = true;
-        problems.push(Problem { host, what, fatal });
+
+        problems.push(Code::HostList.at(host, true, what));
     }
     for record in view.between_addresses() {
-        problems.push(Problem {
-            host: record.name.clone(),
-            what: format!(
+        problems.push(Code::HostList.at(
+            &record.name,
+            false,
+            format!(
                 "it still has its old address {}, and uses it to reach the other hosts: once no \
                  steps are left, remove that address and apply again",
                 record.address
             ),
-            fatal: false,
-        });
+        ));
     }
     for phases::record::Changed { field, was, is } in phases::record::changed(view) {
-        problems.push(Problem {
-            host: "cluster.yaml".to_owned(),
-            what: format!(
+        problems.push(Code::Configuration.at(
+            view.target.file(),
+            true,
+            format!(
                 "`{field}` is {is}, but the cluster was created with {was}, and it cannot be \
                  changed: restore the old value"
             ),
-            fatal: true,
-        });
+        ));
     }
     problems.extend(isolation::problems(view));
     problems.extend(versions::problems(view));

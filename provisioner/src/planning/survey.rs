@@ -27,7 +27,7 @@ use crate::model::error::Error;
 use crate::model::input::read_as;
 use crate::model::pki;
 use crate::model::plan::{Action, Plan, Step, View, isolation, view};
-use crate::model::problem::Problem;
+use crate::model::problem::{Code, Owner, Problem};
 use crate::model::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::model::stack::{self, Stack};
 use crate::model::state;
@@ -35,6 +35,7 @@ use crate::model::state::Record;
 use crate::model::state::domains::Domain;
 use crate::model::state::mutual_tls::{Decision, Routers};
 use crate::model::state::registry::Held;
+use crate::model::target::Target;
 use crate::phases::{addons, guard, ingress, network_policy, volumes};
 use crate::planning::planner;
 use crate::planning::preflight;
@@ -59,6 +60,7 @@ pub struct Wanted {
 /// What is.
 pub(crate) struct Found {
     pub domains: Vec<Domain>,
+    target: Target,
     stack: Stack,
     facts: BTreeMap<String, Facts>,
     registry: Option<Held>,
@@ -297,6 +299,7 @@ impl Wanted {
             bail!("the bundle lacks {missing}, the cluster's current ingress controller");
         }
         let mut found = Found {
+            target: site.environment.target.clone(),
             domains,
             stack,
             facts,
@@ -333,10 +336,10 @@ impl Wanted {
                 .domains
                 .iter()
                 .filter_map(Domain::message)
-                .map(|what| Problem {
-                    host: "domains".to_owned(),
-                    what,
-                    fatal: false,
+                .map(|what| {
+                    Code::Domain
+                        .at("domains", false, what)
+                        .owned_by(Owner::Tenant)
                 }),
         );
         let bytes = |item: &str| self.bundle.item(item).map_or(0, |it| it.bytes);
@@ -379,11 +382,7 @@ impl Wanted {
             Action::Manifest(manifest) => addons::complete(manifest, &self.bundle).err(),
             _ => None,
         })?;
-        Some(Problem {
-            host: "the bundle".to_owned(),
-            what: format!("{error:#}"),
-            fatal: true,
-        })
+        Some(Code::Bundle.at("the bundle", true, format!("{error:#}")))
     }
 
     /// What is wrong with the bundle, if anything has to be sent from it: before the first host is changed.
@@ -401,11 +400,7 @@ impl Wanted {
             .verify_those(|it| sent.contains(&it.name), checked);
         damages
             .into_iter()
-            .map(|damage| Problem {
-                host: "the bundle".to_owned(),
-                what: damage.to_string(),
-                fatal: true,
-            })
+            .map(|damage| Code::Bundle.at("the bundle", true, damage.to_string()))
             .collect()
     }
 
@@ -416,6 +411,7 @@ impl Wanted {
         let items = self.items.clone();
         let facts = &found.facts;
         let mut view = View::new(&self.spec, &found.stack, &self.images, facts, items, now);
+        view.target.clone_from(&found.target);
         view.registry.clone_from(&found.registry);
         view.router_sources.clone_from(&found.router_sources);
         view.mutual_tls.clone_from(&found.mutual_tls);

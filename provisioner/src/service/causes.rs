@@ -6,8 +6,8 @@ use broker::model::failure::{Failure, FailureKind};
 
 use super::advice;
 use crate::model::plan::Action;
+use crate::model::problem::Code;
 use crate::operations::{Error, Event};
-use crate::planning::preflight::SILENT_API;
 
 /// What an operation's events say about its error.
 #[derive(Default)]
@@ -20,6 +20,8 @@ pub(super) struct Causes {
     /// The hosts and files that failed the preflight checks.
     failed: BTreeSet<String>,
     unfit: Vec<String>,
+    /// Only the API failed them, which may pass by itself.
+    is_api_down: bool,
 }
 
 impl Causes {
@@ -37,6 +39,7 @@ impl Causes {
             Event::PreflightFailed { blockers, unfit } => {
                 self.failed = blockers.iter().map(|it| it.host.clone()).collect();
                 self.unfit = unfit.to_vec();
+                self.is_api_down = blockers.iter().all(|it| it.code == Code::ApiUnavailable);
             }
             _ => {}
         }
@@ -56,7 +59,7 @@ impl Causes {
             Error::Preflight(_) if self.failed.is_subset(&self.unreachable) => {
                 of(FailureKind::Unreachable).on(self.failed.clone())
             }
-            Error::Preflight(_) if self.failed.iter().eq([SILENT_API]) => of(FailureKind::Step),
+            Error::Preflight(_) if self.is_api_down => of(FailureKind::Step),
             Error::Preflight(_) => of(FailureKind::Invalid).on(self.unfit.clone()),
             Error::Locked(_) => of(FailureKind::Locked),
             Error::Unreachable(_) => of(FailureKind::Unreachable).on(self.unreachable.clone()),
@@ -83,16 +86,11 @@ impl Causes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operations::Problem;
 
     #[test]
     fn a_dead_worker_is_not_blamed_for_the_failed_check_of_a_spare_or_a_bundle() {
-        let failure = |place: &str, unfit: &[String]| {
-            let blockers = &[Problem {
-                host: place.to_owned(),
-                what: String::new(),
-                fatal: true,
-            }];
+        let failure = |code, place: &str, unfit: &[String]| {
+            let blockers = &[Code::at(code, place, true, "")];
             let mut causes = Causes::default();
             causes.note(&Event::Unreachable("dead"));
             causes.note(&Event::Unreachable("off"));
@@ -100,9 +98,15 @@ mod tests {
             let failure = causes.failure("shop", &Error::Preflight(blockers.to_vec()));
             format!("{:?} {}", failure.kind, failure.nodes.join(" "))
         };
-        assert_eq!(failure("off", &[]), "Unreachable off");
-        assert_eq!(failure("spare", &["spare".to_owned()]), "Invalid spare");
-        assert_eq!(failure("the bundle", &[]), "Invalid ");
-        assert_eq!(failure(SILENT_API, &[]), "Step ");
+        assert_eq!(
+            failure(Code::HostUnreachable, "off", &[]),
+            "Unreachable off"
+        );
+        assert_eq!(
+            failure(Code::HostRequirement, "spare", &["spare".to_owned()]),
+            "Invalid spare"
+        );
+        assert_eq!(failure(Code::Bundle, "the bundle", &[]), "Invalid ");
+        assert_eq!(failure(Code::ApiUnavailable, "the cluster", &[]), "Step ");
     }
 }

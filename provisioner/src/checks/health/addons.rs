@@ -1,14 +1,16 @@
 //! Whether cluster DNS and the ingress controller exist and have pods.
 
 use crate::model::plan::View;
+use crate::model::problem::{Code, Owner, Problem};
 use crate::model::render::{self, Manifest};
+use crate::model::target::Remedy;
 use crate::phases::addons::{self, drift};
 
-/// One message for each add-on that is incomplete or down. One that the tenant's edit has broken is also added to `of_tenant`.
+/// One problem for each add-on that is incomplete or down.
 #[must_use]
-pub(crate) fn problems(view: &View<'_>, of_tenant: &mut Vec<String>) -> Vec<String> {
+pub(crate) fn problems(view: &View<'_>) -> Vec<Problem> {
     let Some(live) = &view.cluster.objects else {
-        return vec!["unknown: no API server responds".to_owned()];
+        return vec![Code::ApiUnavailable.problem("unknown: no API server responds")];
     };
     let mut problems = Vec::new();
     for manifest in render::manifests(view.spec, view.stack, view.images) {
@@ -24,16 +26,19 @@ pub(crate) fn problems(view: &View<'_>, of_tenant: &mut Vec<String>) -> Vec<Stri
                     .any(|kind| it.starts_with(kind))
         });
         if !missing.is_empty() {
-            problems.push(format!(
-                "{name} lacks {}: run `provisioner apply`",
-                missing.join(", ")
-            ));
+            let what = format!("{name} lacks {}", missing.join(", "));
+            problems.push(
+                Code::Addon
+                    .problem(what)
+                    .with_remedy(&view.target, Remedy::Apply),
+            );
         }
         for workload in drift.down {
-            let mut problem = format!("{name} is down: {workload} has no available pod");
+            let mut problem =
+                Code::Addon.problem(format!("{name} is down: {workload} has no available pod"));
             if let Some(edited) = breaking_edits(view, &manifest) {
-                problem += &format!(" after changes to {edited}");
-                of_tenant.push(problem.clone());
+                problem.what += &format!(" after changes to {edited}");
+                problem.owner = Owner::Tenant;
             }
             problems.push(problem);
         }

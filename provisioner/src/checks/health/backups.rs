@@ -7,7 +7,9 @@ use serde::Serialize;
 
 use crate::host::site::Site;
 use crate::model::plan::View;
+use crate::model::problem::{Code, Problem, messages};
 use crate::model::render::backup::{FOLDER, STAMP, TIMER};
+use crate::model::target::{Remedy, Target};
 
 /// Covers the timer's first delay and the time that a backup takes.
 const GRACE_SECONDS: u64 = 900;
@@ -18,7 +20,8 @@ pub(crate) struct Report {
     /// Seconds since the last one; `None`: none is known.
     pub age_seconds: Option<u64>,
     /// Empty if they are on schedule.
-    pub problems: Vec<String>,
+    #[serde(serialize_with = "messages")]
+    pub problems: Vec<Problem>,
 }
 
 /// What one master knows, in seconds before now by its own clock.
@@ -37,7 +40,7 @@ impl Report {
         let masters: Vec<String> = site.masters().map(str::to_owned).collect();
         let ages = site.on_all(&masters, |master| ask(site, master));
         let answers: Vec<_> = masters.iter().map(String::as_str).zip(ages).collect();
-        Some(judge(&answers, every))
+        Some(judge(&answers, every, &view.target))
     }
 
     /// One line.
@@ -82,7 +85,7 @@ fn parse(answer: &str) -> Option<Ages> {
 }
 
 /// Two periods may pass: the lead can move to a master whose timer has just fired.
-fn judge(answers: &[(&str, Option<Ages>)], every: Duration) -> Report {
+fn judge(answers: &[(&str, Option<Ages>)], every: Duration, target: &Target) -> Report {
     const ADVICE: &str = "see `journalctl --unit gatehouse-backup` on etcd's leader";
     let limit = every.as_secs().saturating_mul(2) + GRACE_SECONDS;
     let known = || answers.iter().filter_map(|it| it.1);
@@ -105,11 +108,14 @@ fn judge(answers: &[(&str, Option<Ages>)], every: Duration) -> Report {
             "no backup has succeeded in {}: {ADVICE}",
             span(age)
         )),
-        (None, None) => Some("no master has the backup timer: run `provisioner apply`".to_owned()),
+        (None, None) => Some(format!(
+            "no master has the backup timer: {}",
+            target.advise(Remedy::Apply)
+        )),
     };
     Report {
         age_seconds,
-        problems: problem.into_iter().collect(),
+        problems: Vec::from_iter(problem.map(|what| Code::BackupOverdue.problem(what))),
     }
 }
 
@@ -134,9 +140,11 @@ mod tests {
         let ages =
             |answer: &str| parse(&answer.split(", ").map(line).collect::<Vec<_>>().join("\n"));
         let answers: Vec<_> = answers.iter().map(|it| ("m1", ages(it))).collect();
-        judge(&answers, Duration::from_secs(86_400))
+        judge(&answers, Duration::from_secs(86_400), &Target::Cluster)
             .problems
-            .concat()
+            .into_iter()
+            .map(|it| it.what)
+            .collect()
     }
 
     #[test]

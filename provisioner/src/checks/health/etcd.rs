@@ -3,7 +3,8 @@
 use serde::{Serialize, Serializer};
 
 use crate::model::plan::{Seen, View};
-use crate::model::state::etcd::Alarm;
+use crate::model::problem::{Code, Owner, Problem, messages};
+use crate::model::target::{Remedy, Target};
 use crate::model::untrusted;
 use crate::phases::etcd;
 use crate::phases::etcd::defragment::{is_full_of_live_data, is_nearly_full};
@@ -26,7 +27,8 @@ pub(crate) struct Report {
     /// The database of each master that was reached.
     pub databases: Vec<Database>,
     /// Empty if it is healthy.
-    pub problems: Vec<String>,
+    #[serde(serialize_with = "messages")]
+    pub problems: Vec<Problem>,
 }
 
 /// `answering` is the key of earlier releases.
@@ -58,12 +60,16 @@ impl Database {
         }
     }
 
-    fn problem(&self, can_shrink: bool) -> Option<String> {
+    fn problem(&self, can_shrink: bool, target: &Target) -> Option<Problem> {
         let host = &self.host;
         match self.size_bytes.zip(self.quota_bytes) {
-            None => Some(format!("the size or quota of the database on {host} is unknown")),
+            None => Some(Code::NotChecked.problem(format!(
+                "the size or quota of the database on {host} is unknown"
+            ))),
             Some((size, quota)) => (can_shrink && is_nearly_full(size, quota)).then(|| {
-                format!("the database on {host} is close to its quota: run `provisioner etcd defragment`")
+                Code::EtcdSize
+                    .problem(format!("the database on {host} is close to its quota"))
+                    .with_remedy(target, Remedy::Run("etcd defragment"))
             }),
         }
     }
@@ -99,21 +105,40 @@ impl Report {
         let has_status = databases.iter().any(|it| it.size_bytes.is_some());
 
         let mut problems = Vec::new();
-        problems.extend(etcd::conflict(view).map(|it| format!("{}: {}", it.host, it.what)));
+        problems.extend(etcd::conflict(view).map(|it| it.code.problem(it.to_string())));
         if voters == 0 {
-            problems.push("no master returns the member list: run `provisioner apply`".to_owned());
+            problems.push(
+                Code::EtcdMembers
+                    .problem(format!(
+                        "no {} returns the member list",
+                        view.target.master()
+                    ))
+                    .with_remedy(&view.target, Remedy::Apply),
+            );
         } else if answering < voters {
-            problems.push("not every member responds: run `provisioner apply`".to_owned());
+            problems.push(
+                Code::EtcdMembers
+                    .problem("not every member responds")
+                    .with_remedy(&view.target, Remedy::Apply),
+            );
         }
         let can_shrink = !is_full_of_live_data(view);
         problems.extend(
             alarms
                 .iter()
                 .filter(|it| can_shrink || !it.is_no_space())
-                .map(Alarm::advice),
+                .map(|it| it.problem(&view.target)),
         );
-        problems.extend(databases.iter().filter_map(|it| it.problem(can_shrink)));
-        problems.extend((!can_shrink).then(|| LIVE_DATA.to_owned()));
+        problems.extend(
+            databases
+                .iter()
+                .filter_map(|it| it.problem(can_shrink, &view.target)),
+        );
+        problems.extend((!can_shrink).then(|| {
+            Code::EtcdSize
+                .problem(LIVE_DATA)
+                .owned_by(Owner::tenant_if(view.platform.is_none()))
+        }));
         Self {
             voters,
             answering,
@@ -135,7 +160,7 @@ impl Report {
         }
     }
 
-    /// A line for each database whose size is known, then the problems.
+    /// A line for each database whose size is known.
     #[must_use]
     pub(crate) fn details(&self) -> Vec<String> {
         let size = |it: &Database| {
@@ -144,7 +169,6 @@ impl Report {
             let host = &it.host;
             Some(format!("{host}: {size} of {quota} MiB, {used} MiB in use"))
         };
-        let sizes = self.databases.iter().filter_map(size);
-        sizes.chain(self.problems.iter().cloned()).collect()
+        self.databases.iter().filter_map(size).collect()
     }
 }

@@ -36,7 +36,7 @@ pub(crate) fn problems(site: &Site<'_>, master: &str, view: &View<'_>) -> Result
             protections.push(Protection {
                 prefixes,
                 equivalent: None,
-                advice: "run `provisioner apply` to update the controller",
+                advice: "the next apply updates the controller",
             });
         }
     }

@@ -7,8 +7,10 @@ use config::guard::InboundMode;
 use serde::Serialize;
 
 use crate::model::plan::{Seen, View, difference, isolation};
+use crate::model::problem::{Code, Problem};
 use crate::model::render::{nodeguard, wireguard};
 use crate::model::state::isolation::{guard, keys, tunnel};
+use crate::model::target::Remedy;
 use crate::phases;
 
 /// How many audited flows are shown; `nodeguard status` has the rest.
@@ -85,7 +87,7 @@ impl Report {
                  `firewall.expose`, then set `firewall.mode: enforce`"
                     .to_owned(),
             ),
-            _ => Some("not every node guard enforces default deny: run `provisioner apply`".to_owned()),
+            _ => Some(format!("not every node guard enforces default deny: {}", view.target.advise(Remedy::Apply))),
         };
         let tables = view.hosts.iter().filter_map(|seen| {
             let warning = guard(seen.facts)?.conntrack_warning()?;
@@ -100,7 +102,7 @@ impl Report {
 }
 
 /// What is wrong with one host's guard and tunnel.
-pub(crate) fn problems(view: &View<'_>, seen: &Seen<'_>) -> Vec<String> {
+pub(crate) fn problems(view: &View<'_>, seen: &Seen<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     if view.spec.components.nodeguard && seen.facts.has_own(nodeguard::UNIT) {
         problems.extend(guard_problem(view, seen));
@@ -111,8 +113,9 @@ pub(crate) fn problems(view: &View<'_>, seen: &Seen<'_>) -> Vec<String> {
         );
         if change.is_some_and(|it| !it.write.is_empty()) {
             problems.push(
-                "the node guard's list of nodes and routers is stale: run `provisioner apply`"
-                    .to_owned(),
+                Code::Firewall
+                    .problem("the node guard's list of nodes and routers is stale")
+                    .with_remedy(&view.target, Remedy::Apply),
             );
         }
     }
@@ -120,12 +123,11 @@ pub(crate) fn problems(view: &View<'_>, seen: &Seen<'_>) -> Vec<String> {
     problems
 }
 
-fn guard_problem(view: &View<'_>, seen: &Seen<'_>) -> Option<String> {
+fn guard_problem(view: &View<'_>, seen: &Seen<'_>) -> Option<Problem> {
     let Some(guard) = guard(seen.facts) else {
-        return Some(
-            "the node guard does not report whether it enforces: see `nodeguard status` there"
-                .to_owned(),
-        );
+        return Some(Code::Firewall.problem(
+            "the node guard does not report whether it enforces: see `nodeguard status` there",
+        ));
     };
     let fault = guard.fault().or_else(|| {
         let enforces = guard
@@ -134,40 +136,48 @@ fn guard_problem(view: &View<'_>, seen: &Seen<'_>) -> Option<String> {
         let is_weaker = isolation::current(view)?.firewall == InboundMode::Enforce && !enforces;
         is_weaker.then(|| "the node guard does not enforce default deny".to_owned())
     });
-    Some(fault? + ": run `provisioner apply`")
+    Some(
+        Code::Firewall
+            .problem(fault?)
+            .with_remedy(&view.target, Remedy::Apply),
+    )
 }
 
-fn tunnel_problem(view: &View<'_>, seen: &Seen<'_>) -> Option<String> {
+fn tunnel_problem(view: &View<'_>, seen: &Seen<'_>) -> Option<Problem> {
     let current = isolation::current(view).filter(|it| it.stage != Stage::Off)?;
     let Some(report) = tunnel(seen.facts) else {
-        return Some(format!(
+        return Some(Code::Wireguard.problem(format!(
             "WireGuard reports no tunnel: see the journal of {}",
             wireguard::UNIT
-        ));
+        )));
     };
     if !phases::wireguard::known_keys(view).contains_key(&seen.host.name) {
         let (state, unit) = (wireguard::STATE, wireguard::UNIT);
-        return Some(format!(
+        return Some(Code::Wireguard.problem(format!(
             "it has another host's WireGuard key: delete {state}/private.key, restart {unit}, and apply"
-        ));
+        )));
     }
     let mut stored = view
         .masters()
         .filter_map(|it| keys(it.facts)?.remove(&seen.host.name));
     if stored.any(|it| it != report.public_key) {
         return Some(
-            "its WireGuard key has changed, which cuts it off: run `provisioner apply`".to_owned(),
+            Code::Wireguard
+                .problem("its WireGuard key has changed, which cuts it off")
+                .with_remedy(&view.target, Remedy::Apply),
         );
     }
     if report.is_bypassed {
         let table = wireguard::TABLE;
-        return Some(format!(
+        return Some(Code::Wireguard.problem(format!(
             "a routing rule sends traffic for other nodes past WireGuard: in `ip rule`, move it after that of table {table}"
-        ));
+        )));
     }
     if view.isolation == Some(current) && phases::wireguard::is_stale(view, seen) {
         return Some(
-            "WireGuard's list of peers and keys is stale: run `provisioner apply`".to_owned(),
+            Code::Wireguard
+                .problem("WireGuard's list of peers and keys is stale")
+                .with_remedy(&view.target, Remedy::Apply),
         );
     }
     let peers = view.hosts.iter().map(|it| it.host.name.as_str());
@@ -175,6 +185,8 @@ fn tunnel_problem(view: &View<'_>, seen: &Seen<'_>) -> Option<String> {
         Vec::from_iter(peers.filter(|it| *it != seen.host.name && !report.connected.contains(*it)));
     let (names, port) = (missing.join(", "), wireguard::PORT);
     (!missing.is_empty()).then(|| {
-        format!("no WireGuard handshake with {names}: check that UDP {port} is open between them")
+        Code::Wireguard.problem(format!(
+            "no WireGuard handshake with {names}: check that UDP {port} is open between them"
+        ))
     })
 }

@@ -6,6 +6,7 @@ use crate::host::site::Site;
 use crate::model::plan::View;
 use crate::model::stack::mutual_tls::Stage;
 use crate::model::state::mutual_tls::Router;
+use crate::model::target::Remedy;
 use crate::phases::mutual_tls;
 
 /// One message for each router or route that cannot get in.
@@ -24,7 +25,8 @@ pub(crate) fn problems(site: &Site<'_>, view: &View<'_>) -> Result<Vec<String>> 
         for (url, router) in &routers.0 {
             match router {
                 Router::TooOld => problems.push(format!(
-                    "the router at {url} is too old for mutual TLS: upgrade it, or set `edge.mutual_tls: false` and run `provisioner apply`"
+                    "the router at {url} is too old for mutual TLS: upgrade it, or set `edge.mutual_tls: false` and {}",
+                    site.advise(Remedy::Apply)
                 )),
                 Router::Unknown(error) if routers.ready().next().is_none() => problems.push(format!("mutual TLS is not checked: {error}")),
                 _ => {}
@@ -44,8 +46,8 @@ pub(crate) fn notices(view: &View<'_>) -> Vec<String> {
     }
     let reason = decision
         .obstacle
-        .as_deref()
-        .unwrap_or("run `provisioner apply`");
+        .clone()
+        .unwrap_or_else(|| view.target.advise(Remedy::Apply));
     match stage {
         Stage::Off | Stage::Listening => vec![format!(
             "mutual TLS is off, so routers use plain HTTP on port 31380: {reason}"

@@ -12,7 +12,9 @@ use config::net::IpRange;
 use crate::host::site::Site;
 use crate::model::kube::{self, Pod};
 use crate::model::plan::{Seen, View};
+use crate::model::problem::{Code, Problem};
 use crate::model::render::{self, ingress, wireguard};
+use crate::model::target::Remedy;
 use crate::model::untrusted;
 
 /// How long flannel and pods may take to settle after a change.
@@ -81,12 +83,20 @@ pub(crate) fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
 }
 
 /// The sysctls of a host that break the pod network. A single host has no other to ping it.
-pub(crate) fn sysctl_problems(view: &View<'_>, seen: &Seen<'_>) -> Vec<String> {
+pub(crate) fn sysctl_problems(view: &View<'_>, seen: &Seen<'_>) -> Vec<Problem> {
     let components = render::components(&view.context(seen));
-    let problems = components.iter().flat_map(|it| it.sysctls).filter_map(|&(name, wanted)| {
-        let value = seen.facts.sysctls.get(name).filter(|it| *it != wanted)?;
-        Some(format!("the sysctl {name} is {value}, and the pod network needs {wanted}: run `provisioner apply`"))
-    });
+    let problems = components
+        .iter()
+        .flat_map(|it| it.sysctls)
+        .filter_map(|&(name, wanted)| {
+            let value = seen.facts.sysctls.get(name).filter(|it| *it != wanted)?;
+            let what = format!("the sysctl {name} is {value}, and the pod network needs {wanted}");
+            Some(
+                Code::PodNetwork
+                    .problem(what)
+                    .with_remedy(&view.target, Remedy::Apply),
+            )
+        });
     problems.collect()
 }
 

@@ -1,30 +1,25 @@
 //! Whether a worker's NetworkPolicy rules are up to date.
 
 use crate::model::plan::{Seen, View};
+use crate::model::problem::{Code, Owner, Problem};
 use crate::model::render::network_policy::{NAME, UNIT};
 use crate::model::untrusted;
 
 /// A stopped unit and an API outage are reported elsewhere.
-pub(crate) fn problem(view: &View<'_>, seen: &Seen<'_>) -> Option<String> {
+pub(crate) fn problem(view: &View<'_>, seen: &Seen<'_>) -> Option<Problem> {
     let output = seen
         .facts
         .commands
         .get(NAME)
         .filter(|_| seen.facts.is_active(UNIT) && view.cluster.nodes.is_some())?;
     (output.status != Some(0)).then(|| {
-        format!(
+        let what = format!(
             "NetworkPolicies are out of date, and new pods have no network: {}",
             untrusted::line(&[&*output.stdout, &output.stderr].concat())
-        )
+        );
+        let owner = Owner::tenant_if(what.contains("port ranges"));
+        Code::NetworkPolicy.problem(what).owned_by(owner)
     })
-}
-
-/// The problems that are the tenant's: its policies exceed the limit.
-pub(crate) fn of_tenant(view: &View<'_>) -> Vec<String> {
-    view.workers()
-        .filter_map(|it| problem(view, it))
-        .filter(|it| it.contains("port ranges"))
-        .collect()
 }
 
 pub(crate) fn notice(view: &View<'_>) -> Option<String> {

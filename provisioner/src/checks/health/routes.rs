@@ -8,40 +8,60 @@ use registry_client::types::{Instance, Route};
 
 use crate::host::edge::Edge;
 use crate::host::site::Site;
+use crate::model::problem::{Code, Owner, Problem};
 use crate::model::render::registrar;
+use crate::model::target::{Remedy, Target};
 use crate::phases::registry;
 
 /// How long a registrar that has just started may take to check its endpoint and announce it.
 const GRACE: Duration = Duration::from_secs(12);
 
-/// One message for each route that a host does not announce, or announces with other settings than `edge` has.
+/// One problem for each route that a host does not announce, or announces with other settings than `edge` has.
+/// `ingress` owns those of the ingress's route.
 ///
 /// # Errors
 /// If the registry does not answer.
-pub(crate) fn problems(site: &Site<'_>, edge: &Edge) -> Result<Vec<String>> {
-    let spec = site.spec;
+pub(crate) fn problems(site: &Site<'_>, edge: &Edge, ingress: Owner) -> Result<Vec<Problem>> {
+    let (spec, target) = (site.spec, &site.environment.target);
     site.poll(&spec.name, "the hosts to announce their routes", GRACE)
         .remaining(|| {
-            let mut problems = missing(spec, &registry::instances(edge, &spec.name)?);
+            let mut problems = missing(
+                spec,
+                &registry::instances(edge, &spec.name)?,
+                target,
+                ingress,
+            );
             let routes = edge.ask(async |client| client.routes(Some(&spec.name)).await)?;
-            problems.extend(outdated(spec, &routes));
+            problems.extend(outdated(spec, &routes, target));
             Ok(problems)
         })
 }
 
-fn missing(spec: &ClusterSpec, instances: &[Instance]) -> Vec<String> {
+fn missing(
+    spec: &ClusterSpec,
+    instances: &[Instance],
+    target: &Target,
+    ingress: Owner,
+) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (role, host) in spec.hosts() {
-        let api = role.is_master().then(|| registrar::api_name(spec));
+        let api = role
+            .is_master()
+            .then(|| (registrar::api_name(spec), Owner::Operator));
         let apps = (role.is_worker() && spec.components.ingress != Ingress::Off)
-            .then(|| registrar::apps_pattern(spec));
+            .then(|| (registrar::apps_pattern(spec), ingress));
         let announced = instances.iter().find(|it| it.instance == host.name);
-        for route in api.into_iter().chain(apps) {
+        for (route, owner) in api.into_iter().chain(apps) {
             if !announced.is_some_and(|it| it.hosts.contains(&route)) {
                 let (name, unit) = (&host.name, registrar::UNIT);
-                problems.push(format!(
-                    "{name} does not announce {route}: run `provisioner apply`, or see `journalctl -u {unit}` there"
-                ));
+                let what =
+                    format!("{name} does not announce {route} (see `journalctl -u {unit}` there)");
+                problems.push(
+                    Code::Route
+                        .at("routes", false, what)
+                        .owned_by(owner)
+                        .with_remedy(target, Remedy::Apply),
+                );
             }
         }
     }
@@ -49,7 +69,7 @@ fn missing(spec: &ClusterSpec, instances: &[Instance]) -> Vec<String> {
 }
 
 /// A registrar from an older bundle rejects the `edge` settings, and goes on announcing the route without them.
-fn outdated(spec: &ClusterSpec, routes: &[Route]) -> Vec<String> {
+fn outdated(spec: &ClusterSpec, routes: &[Route], target: &Target) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (field, rule, wanted) in [
         ("api", registrar::api_name(spec), &spec.edge.api),
@@ -63,10 +83,15 @@ fn outdated(spec: &ClusterSpec, routes: &[Route]) -> Vec<String> {
         for source in
             ours.filter(|it| it.passthrough != wanted.passthrough || it.policy != wanted.policy)
         {
-            problems.push(format!(
-                "{} announces {rule} with other settings than `edge.{field}`: run `provisioner apply` with a bundle that has the current router",
+            let what = format!(
+                "{} announces {rule} with other settings than `edge.{field}`, which need a bundle with the current router",
                 source.source
-            ));
+            );
+            problems.push(
+                Code::Route
+                    .at("routes", false, what)
+                    .with_remedy(target, Remedy::Apply),
+            );
         }
     }
     problems
@@ -92,11 +117,29 @@ mod tests {
             instance("h1", "api-acme.k8s.example.org"),
             instance("h11", "*-apps-acme.k8s.example.org"),
         ];
-        assert!(missing(&spec(&[1], &[11]), &instances).is_empty());
-        let problems = missing(&spec(&[1], &[11, 12]), &instances[1..]);
-        assert_eq!(problems.len(), 2);
         assert!(
-            problems[0].starts_with("h1 does not announce api-acme."),
+            missing(
+                &spec(&[1], &[11]),
+                &instances,
+                &Target::Cluster,
+                Owner::Tenant
+            )
+            .is_empty()
+        );
+        let problems = missing(
+            &spec(&[1], &[11, 12]),
+            &instances[1..],
+            &Target::Cluster,
+            Owner::Tenant,
+        );
+        assert_eq!(
+            Vec::from_iter(problems.iter().map(|it| it.owner)),
+            [Owner::Operator, Owner::Tenant]
+        );
+        assert!(
+            problems[0]
+                .what
+                .starts_with("h1 does not announce api-acme."),
             "{problems:?}"
         );
     }
@@ -111,12 +154,12 @@ mod tests {
         });
         let mut routes: [Route; 1] = [serde_json::from_value(route).unwrap()];
         let mut spec = spec(&[1], &[11]);
-        assert!(outdated(&spec, &routes).is_empty());
+        assert!(outdated(&spec, &routes, &Target::Cluster).is_empty());
         spec.edge.api.policy = RoutePolicy::allowing(&["192.0.2.0/24".parse().unwrap()]);
-        assert_eq!(outdated(&spec, &routes).len(), 1);
+        assert_eq!(outdated(&spec, &routes, &Target::Cluster).len(), 1);
         routes[0].sources[0].policy = spec.edge.api.policy.clone();
-        assert!(outdated(&spec, &routes).is_empty());
+        assert!(outdated(&spec, &routes, &Target::Cluster).is_empty());
         spec.edge.api.passthrough = true;
-        assert_eq!(outdated(&spec, &routes).len(), 1);
+        assert_eq!(outdated(&spec, &routes, &Target::Cluster).len(), 1);
     }
 }

@@ -15,6 +15,8 @@ use crate::backup::volumes::OVER_QUOTA;
 use crate::model::pki::DAY;
 use crate::model::plan::View;
 use crate::model::plan::placement::{self, Origin, Placer, Transfer};
+use crate::model::problem::{Code, Owner, Problem, messages};
+use crate::model::target::Remedy;
 use crate::model::untrusted;
 
 /// A failed backup becomes a problem when the last good one is this old. Until then, the next may succeed.
@@ -26,7 +28,8 @@ const CLOCK_SKEW_SECONDS: i64 = 10;
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
     pub items: Vec<Item>,
-    pub problems: Vec<String>,
+    #[serde(serialize_with = "messages")]
+    pub problems: Vec<Problem>,
     /// Recent restores and failed backups.
     #[serde(skip)]
     pub notices: Vec<String>,
@@ -49,8 +52,7 @@ pub(crate) struct Item {
 }
 
 impl Report {
-    /// Adds the problems that are the tenant's to `of_tenant`.
-    pub(crate) fn of(view: &View<'_>, of_tenant: &mut Vec<String>) -> Self {
+    pub(crate) fn of(view: &View<'_>) -> Self {
         let inventories = BTreeMap::from_iter(
             view.workers()
                 .filter_map(|it| Some((&it.host.name, it.inventory()?))),
@@ -64,7 +66,7 @@ impl Report {
             let inventory = inventories
                 .get(&volume.node)
                 .filter(|it| !is_new || it.is_mounted(&volume.location));
-            report.add(view, volume, inventory, of_tenant);
+            report.add(view, volume, inventory);
             let transfer = match view.cluster.is_up(Role::Worker, &volume.node) {
                 Some(true) => (!is_unmounted(volume, inventory))
                     .then(|| Transfer::new(volume, Origin::Worker)),
@@ -94,57 +96,49 @@ impl Report {
                 let text = format!(
                     "a pod on {node} uses {name}, whose PersistentVolume was deleted: copy its files to a new claim"
                 );
-                of_tenant.push(text.clone());
-                report.problems.push(text);
+                report
+                    .problems
+                    .push(Code::Volume.problem(text).owned_by(Owner::Tenant));
             }
         }
         if view.cluster.nodes.is_some() && view.cluster.provided.is_none() {
-            report.problems.push("no API server lists them".to_owned());
+            report
+                .problems
+                .push(Code::ApiUnavailable.problem("no API server lists them"));
         }
         report
     }
 
-    fn add(
-        &mut self,
-        view: &View<'_>,
-        volume: &Volume,
-        inventory: Option<&Inventory>,
-        of_tenant: &mut Vec<String>,
-    ) {
+    fn add(&mut self, view: &View<'_>, volume: &Volume, inventory: Option<&Inventory>) {
         let (claim, node) = (volume.claim(), &volume.node);
         let age = |key| volume.time(key).map(|it| (view.known.now - it).max(0));
-        let mut problem = |is_tenants: bool, text: String| {
-            of_tenant.extend(is_tenants.then(|| text.clone()));
-            self.problems.push(text);
-        };
         if is_missing(volume, inventory) || view.peers.iter().all(|it| it.name != *node) {
-            problem(
-                true,
-                format!(
-                    "{claim} has lost its data on {node}: use `provisioner restore --claim`, or delete the claim"
-                ),
+            let restore = view.target.command("restore --claim");
+            let what = format!(
+                "{claim} has lost its data on {node}: use `{restore}`, or delete the claim"
             );
+            self.problems
+                .push(Code::Volume.problem(what).owned_by(Owner::Tenant));
         } else if volume.annotation(HELD).is_some() {
-            problem(
-                false,
-                format!("{claim} is stopped by an unfinished transfer: run `provisioner apply`"),
-            );
+            let problem =
+                Code::Volume.problem(format!("{claim} is stopped by an unfinished transfer"));
+            self.problems
+                .push(problem.with_remedy(&view.target, Remedy::Apply));
         } else if is_unmounted(volume, inventory) {
-            problem(
-                false,
-                format!(
-                    "{claim} is not mounted: see `journalctl --unit gatehouse-storage` on {node}"
-                ),
+            let what = format!(
+                "{claim} is not mounted: see `journalctl --unit gatehouse-storage` on {node}"
             );
+            self.problems.push(Code::Volume.problem(what));
         } else if let Some(error) = volume.annotation(BACKUP_ERROR) {
-            match error.contains(OVER_QUOTA) || age(BACKED_UP).is_none_or(|it| it > STALE_SECONDS) {
-                true => problem(
-                    error.contains(OVER_QUOTA),
-                    format!(
-                        "the last backup of {claim} failed: {}",
-                        untrusted::line(error)
-                    ),
-                ),
+            let owner = Owner::tenant_if(error.contains(OVER_QUOTA));
+            let what = format!(
+                "the last backup of {claim} failed: {}",
+                untrusted::line(error)
+            );
+            match owner == Owner::Tenant || age(BACKED_UP).is_none_or(|it| it > STALE_SECONDS) {
+                true => self
+                    .problems
+                    .push(Code::VolumeBackup.problem(what).owned_by(owner)),
                 false => self.notices.push(format!(
                     "the last backup of {claim} failed, so its newest is older than the cluster's"
                 )),

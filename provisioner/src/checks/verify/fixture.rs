@@ -16,6 +16,7 @@ use crate::host::site::{self, Kube, Site};
 use crate::model::kube::{self, Event, Selection, Summary};
 use crate::model::render::{images, registrar, volumes};
 use crate::model::stack::Stack;
+use crate::model::target::Remedy;
 
 /// How long pods may take to start.
 const START: Duration = Duration::from_secs(60);
@@ -272,11 +273,14 @@ impl<'a> Fixture<'a> {
         let events = self
             .kube()
             .list(&kube::events().namespace(&self.namespace).field(&selector))?;
-        let silent = "its kubelet reports nothing; check `provisioner status`";
+        let silent = format!(
+            "its kubelet reports nothing; {}",
+            self.site.advise(Remedy::Run("status"))
+        );
         Ok(events
             .into_iter()
             .max_by_key(Event::order)
-            .map_or(silent.to_owned(), |it| it.message))
+            .map_or(silent, |it| it.message))
     }
 
     fn load(&self, worker: &str) -> Result<()> {

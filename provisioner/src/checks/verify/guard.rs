@@ -12,6 +12,7 @@ use super::fixture::Fixture;
 use super::{inside, none};
 use crate::host::site;
 use crate::model::render::nodeguard;
+use crate::model::target::Remedy;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// What `nodeguard status` exits with while isolated ports are closed.
@@ -72,8 +73,8 @@ pub(super) fn closed_ports(fixture: &Fixture<'_>) -> Result<String> {
         if !CLOSED.contains(&status.status) {
             let name = &host.name;
             failures.push(format!(
-                "the node guard on {name} is not enforcing: see `nodeguard status` there, or run \
-                 `provisioner apply`"
+                "the node guard on {name} is not enforcing: see `nodeguard status` there, or {}",
+                site.advise(Remedy::Apply)
             ));
         }
     }

@@ -17,6 +17,7 @@ use super::none;
 use super::objects::{PORT, PROBE};
 use crate::host::site::{self, Site};
 use crate::model::kube;
+use crate::model::target::Remedy;
 use crate::phases::record;
 
 /// Nothing listens here, so a reset shows that unlisted ports are open.
@@ -80,8 +81,9 @@ pub(super) fn reaches_only_what_is_listed(fixture: &Fixture<'_>) -> Result<Strin
         match check() {
             Ok(reached) if reached.is_empty() => None,
             Ok(reached) => Some(format!(
-                "a neighbour of {} reaches {reached}: run `provisioner apply`",
-                host.name
+                "a neighbour of {} reaches {reached}: {}",
+                host.name,
+                site.advise(Remedy::Apply)
             )),
             Err(error) => Some(format!("{} is not checked: {error:#}", host.name)),
         }

@@ -8,6 +8,7 @@ use super::image::BINARY;
 use super::objects::{MESH_CLIENT, MESH_SERVER, PROBE};
 use super::router::{Response, Router};
 use crate::model::render::registrar::api_name;
+use crate::model::target::Remedy;
 
 /// Larger than the controllers' default limit of 1 MiB.
 const UPLOAD_MIB: usize = 8;
@@ -161,9 +162,11 @@ pub(super) fn tls(fixture: &Fixture<'_>, router: &Router) -> Result<String> {
 pub(super) fn grpc(fixture: &Fixture<'_>, router: &Router) -> Result<String> {
     fixture.require(INGRESSES)?;
     let [.., host] = fixture.hosts();
-    let advice =
-        "gRPC needs HTTP/2 to the ingress: upgrade the routers, and run `provisioner apply`";
-    let Response { status, body } = router.grpc(&host).context(advice)?;
+    let advice = format!(
+        "gRPC needs HTTP/2 to the ingress: upgrade the routers, and {}",
+        fixture.site.advise(Remedy::Apply)
+    );
+    let Response { status, body } = router.grpc(&host).context(advice.clone())?;
     ensure!(
         body == "0",
         "{status} from {host}, without grpc-status 0; {advice}"

@@ -12,6 +12,7 @@ use super::router::{HTTPS, Response, Router};
 use crate::host::environment::Environment;
 use crate::host::site;
 use crate::host::wait::Wait;
+use crate::model::problem::{Code, Owner, Problem, messages};
 use crate::model::render::registrar::{api_name, apps_pattern};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -22,7 +23,8 @@ const GRACE: Duration = Duration::from_secs(5);
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
     /// Routers that respond, and do not serve the cluster.
-    pub problems: Vec<String>,
+    #[serde(serialize_with = "messages")]
+    pub problems: Vec<Problem>,
     /// Routers that this machine cannot reach.
     pub unreachable: Vec<String>,
     /// Checks that a setting rules out, such as an allow list.
@@ -45,10 +47,16 @@ enum Verdict {
 
 impl Report {
     /// Checks all routers at once. With `ca`, their certificates for the API must be valid by that PEM or the system's CAs.
-    pub(crate) fn of(spec: &ClusterSpec, ca: Option<&str>, environment: &Environment<'_>) -> Self {
+    /// `ingress` owns the problems of the ingress's route.
+    pub(crate) fn of(
+        spec: &ClusterSpec,
+        ca: Option<&str>,
+        ingress: Owner,
+        environment: &Environment<'_>,
+    ) -> Self {
         let mut all = Self::default();
         for one in site::all(&spec.routers, |it| {
-            Self::of_router(spec, it, ca, environment)
+            Self::of_router(spec, it, ca, ingress, environment)
         }) {
             all.problems.extend(one.problems);
             all.unreachable.extend(one.unreachable);
@@ -61,6 +69,7 @@ impl Report {
         spec: &ClusterSpec,
         router: &guard::Router,
         ca: Option<&str>,
+        ingress: Owner,
         environment: &Environment<'_>,
     ) -> Self {
         let (name, mut report) = (&router.name, Self::default());
@@ -98,15 +107,22 @@ impl Report {
             route.check(spec, *address, ca, environment)
         });
         for ((address, route), verdict) in requests.into_iter().zip(verdicts) {
+            let owner = match route {
+                Route::Api => Owner::Operator,
+                Route::Apps => ingress,
+            };
             let route = route.name(spec);
             match verdict {
                 Verdict::Served => {}
                 Verdict::Skipped(reason) => report
                     .skipped
                     .push(format!("{route} through {name}: {reason}")),
-                Verdict::Failed(cause) => report.problems.push(format!(
-                    "{name} at {address} does not serve {route}: {cause}"
-                )),
+                Verdict::Failed(cause) => {
+                    let what = format!("{name} at {address} does not serve {route}: {cause}");
+                    report
+                        .problems
+                        .push(Code::Router.problem(what).owned_by(owner));
+                }
             }
         }
         report
@@ -286,10 +302,11 @@ mod tests {
         let report = Report::of(
             &spec,
             None,
+            Owner::Operator,
             &crate::host::scripted::environment(|_, _| unreachable!()),
         );
         assert!(report.unreachable[0].starts_with(&format!("a is unreachable at {closed}")));
         assert_eq!(report.skipped, ["b has `listeners: []`"]);
-        assert_eq!(report.problems, [""; 0]);
+        assert_eq!(report.problems, []);
     }
 }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use config::platform::PlatformSpec;
 use serde_json::json;
 
-use crate::cli::status::{hosts, section};
+use crate::cli::status::{hosts, of_operator, section};
 use crate::operations::platform::PlatformStatus;
 
 pub(super) fn for_platform(text: &str) -> String {
@@ -32,7 +32,12 @@ pub(super) fn for_platform(text: &str) -> String {
 pub(super) fn status(status: &PlatformStatus) -> String {
     let mut text = hosts(&status.hosts);
     match &status.etcd {
-        Some(etcd) => section(&mut text, "etcd", &etcd.summary(), &etcd.details()),
+        Some(etcd) => section(
+            &mut text,
+            "etcd",
+            &etcd.summary(),
+            &[etcd.details(), of_operator(&etcd.problems)].concat(),
+        ),
         None => section(&mut text, "store", "embedded in the router", &[]),
     }
     let fleet = status.fleet.as_ref().map(|it| {
@@ -45,7 +50,7 @@ pub(super) fn status(status: &PlatformStatus) -> String {
         &mut text,
         "broker",
         &format!("on {}{}", status.broker, fleet.unwrap_or_default()),
-        &status.broker_problems,
+        &of_operator(&status.broker_problems),
     );
     text
 }
@@ -83,7 +88,7 @@ pub(super) fn applied(spec: &PlatformSpec, has_changed: bool, status: &PlatformS
         status
             .broker_problems
             .iter()
-            .map(|it| format!("  warning: {it}\n")),
+            .map(|it| format!("  warning: {}\n", it.what)),
     );
     text
 }

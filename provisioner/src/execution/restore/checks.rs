@@ -9,11 +9,10 @@ use config::cluster::ClusterSpec;
 
 use crate::backup::archive::Manifest;
 use crate::model::plan::{Seen, View};
-use crate::model::problem::Problem;
+use crate::model::problem::{Code, Problem};
 use crate::model::render::etcd::{DATA, WAL};
 use crate::model::stack::{numbers, steps};
 use crate::model::state::ClusterState;
-use crate::phases::record;
 
 /// Room for the write-ahead log that etcd preallocates, and for the running cluster meanwhile.
 const SPARE_BYTES: u64 = 256 << 20;
@@ -43,11 +42,7 @@ pub(crate) fn mismatches(manifest: &Manifest, saved: &str, spec: &ClusterSpec) -
             }
         }
     }
-    let problem = |what| Problem {
-        host: "cluster.yaml".to_owned(),
-        what,
-        fatal: true,
-    };
+    let problem = |what| Code::Configuration.at("cluster.yaml", true, what);
     found.into_iter().map(problem).collect()
 }
 
@@ -98,10 +93,8 @@ pub(crate) fn after<'a>(view: &View<'a>, facts: &'a [Facts]) -> View<'a> {
 /// Those of preflight's problems that will stop `apply` after the restore. The step from the cluster's current version does not
 /// count: the backup's version replaces it.
 #[must_use]
-pub(crate) fn blockers(view: &View<'_>, mut problems: Vec<Problem>) -> Vec<Problem> {
-    let wanted = view.spec.version.minor;
-    let step = record::reached(view).and_then(|it| steps::kubernetes(it, wanted));
-    problems.retain(|it| it.fatal && !step.as_ref().is_some_and(|step| it.what.contains(step)));
+pub(crate) fn blockers(mut problems: Vec<Problem>) -> Vec<Problem> {
+    problems.retain(|it| it.fatal && it.code != Code::UpgradePath);
     problems
 }
 

@@ -11,8 +11,14 @@ use super::{Site, refuse};
 use crate::host::environment::{Environment, Event};
 use crate::model::bundle::Bundle;
 use crate::model::error::Error;
+use crate::model::target::Remedy;
 
 impl<'a> Site<'a> {
+    /// The remedy, as worded for the operation's target.
+    pub(crate) fn advise(&self, remedy: Remedy<'_>) -> String {
+        self.environment.target.advise(remedy)
+    }
+
     /// What an operator types to run a command on a host as root.
     pub(crate) fn ssh_line(&self, host: &Host, command: &str) -> String {
         self.environment.transport.ssh_line(host, command)
@@ -79,7 +85,8 @@ impl<'a> Site<'a> {
         if unreachable.len() == spec.masters.len() {
             let reasons = Vec::from_iter(unreachable.into_values()).join("; ");
             bail!(Error::Unreachable(format!(
-                "no master is reachable: {reasons}"
+                "no {} is reachable: {reasons}",
+                environment.target.master()
             )));
         }
         Ok(site)

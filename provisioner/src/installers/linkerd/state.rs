@@ -13,8 +13,9 @@ use crate::host::site::Site;
 use crate::installers::Report;
 use crate::model::kube::{self, Selection, Summary, Workload};
 use crate::model::plan::View;
-use crate::model::render::ingress;
+use crate::model::problem::Code;
 use crate::model::state::{Masters, QUERY_SECONDS};
+use crate::model::target::Remedy;
 use crate::phases::addons;
 
 /// Linkerd's state in the cluster. `None`: no API server reports it.
@@ -93,29 +94,28 @@ fn issuer() -> Selection<Summary> {
 
 pub(super) fn status(site: &Site<'_>, view: &View<'_>) -> Report {
     let state = State::of(view);
-    let mut of_tenant = Vec::new();
+
     let mut problems = match state.not_ready {
         Some(names) => names
             .iter()
-            .map(|it| format!("{it} has pods that are not ready"))
-            .chain(
-                state
-                    .missing
-                    .iter()
-                    .map(|it| format!("{it} is missing: run `provisioner apply`")),
-            )
-            .chain(health::check_tenant(view, &mut of_tenant, |master| {
-                proxies::problems(site, master)
+            .map(|it| Code::Addon.problem(format!("{it} has pods that are not ready")))
+            .chain(state.missing.iter().map(|it| {
+                Code::Addon
+                    .problem(format!("{it} is missing"))
+                    .with_remedy(&view.target, Remedy::Apply)
             }))
+            .chain(health::or_unchecked(proxies::problems(site, view)))
             .collect(),
-        None => vec!["state unknown: no API server responds".to_owned()],
+        None => vec![Code::ApiUnavailable.problem("state unknown: no API server responds")],
     };
-    of_tenant.retain(|it| !it.starts_with(&format!("pod {}/", ingress::NAME)));
+
     let end = state.issuer_end;
     let issuer_days = end.map(|end| (end - view.known.now) / 86_400);
     if issuer_days.is_some_and(|days| days < health::SOON_DAYS) {
         problems.push(
-            "the issuer certificate expires soon: run `provisioner apply` to renew it".to_owned(),
+            Code::CertificateExpiry
+                .problem("the issuer certificate expires soon")
+                .with_remedy(&view.target, Remedy::Apply),
         );
     }
     Report {
@@ -126,7 +126,7 @@ pub(super) fn status(site: &Site<'_>, view: &View<'_>) -> Report {
             .cloned()
             .unwrap_or_default(),
         problems,
-        of_tenant,
+
         issuer_days,
     }
 }

@@ -128,7 +128,7 @@ pub(crate) fn wireguard_notice(view: &View<'_>) -> Option<String> {
         let goal = if at.wireguard { "on" } else { "off" };
         return Some(match &laggards(view, at)[..] {
             [] => format!(
-                "WireGuard is not {goal} yet: `provisioner apply` switches it in up to three rounds"
+                "WireGuard is not {goal} yet: the next apply switches it in up to three rounds"
             ),
             hosts => format!(
                 "WireGuard is not {goal} yet: the switch waits for {}",

@@ -22,10 +22,13 @@ use crate::model::stack::Stack;
 use crate::model::state::etcd::LocalMember;
 use crate::model::state::mutual_tls::Decision;
 use crate::model::state::{ClusterState, Record, Seen, records, registry};
+use crate::model::target::Target;
 
 /// What should be, beside what is.
 #[derive(Clone, Debug)]
 pub(crate) struct View<'a> {
+    /// What advice is worded for.
+    pub target: Target,
     /// What should be.
     pub spec: &'a ClusterSpec,
     /// What it is made of.
@@ -114,6 +117,7 @@ impl<'a> View<'a> {
             })
         });
         let mut view = Self {
+            target: Target::Cluster,
             spec,
             stack,
             images,

@@ -15,8 +15,7 @@ pub fn kubernetes(from: u16, to: u16) -> Option<String> {
     (to < from).then(|| {
         format!(
             "cannot downgrade from 1.{from} to 1.{to}, which may not read the newer data: to \
-             roll back, restore a backup from before the upgrade (`provisioner backup create \
-             --pre-change`, `provisioner restore`)"
+             roll back, restore a backup from before the upgrade (`backup create --pre-change`, then `restore`)"
         )
     })
 }

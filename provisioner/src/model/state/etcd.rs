@@ -8,8 +8,10 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::Masters;
+use crate::model::problem::{Code, Problem};
 use crate::model::render::etcd::{QUOTA_VARIABLE, UNIT, etcdctl};
 use crate::model::render::flannel;
+use crate::model::target::{Remedy, Target};
 
 /// Holds the version of etcd's users and roles once authentication is on.
 pub(crate) const ACCOUNTS_KEY: &str = "/gatehouse/accounts";
@@ -248,15 +250,25 @@ impl Alarm {
 
     /// What it means and what to do.
     #[must_use]
-    pub(crate) fn advice(&self) -> String {
-        let action = match self.is_no_space() {
-            true => "its database has reached the quota. Run `provisioner etcd defragment`",
-            false => {
-                "its members' data is inconsistent. Restore a backup with `provisioner restore`"
-            }
+    pub(crate) fn problem(&self, target: &Target) -> Problem {
+        let (code, cause, remedy) = if self.is_no_space() {
+            (
+                Code::EtcdSize,
+                "its database has reached the quota",
+                Remedy::Run("etcd defragment"),
+            )
+        } else {
+            (
+                Code::EtcdData,
+                "its members' data is inconsistent",
+                Remedy::Restore,
+            )
         };
-        let kind = &self.kind;
-        format!("etcd has raised the {kind} alarm and rejects writes: {action}")
+        let what = format!(
+            "etcd has raised the {} alarm and rejects writes, because {cause}",
+            self.kind
+        );
+        code.at("etcd", false, what).with_remedy(target, remedy)
     }
 }
 

@@ -14,8 +14,10 @@ use crate::host::site::Site;
 use crate::model::error::Error;
 use crate::model::pki::LIFETIME;
 use crate::model::plan::Seen;
+use crate::model::problem::{Code, Problem, messages};
 use crate::model::render::platform::{Platform, words};
 use crate::model::state::isolation::guard;
+use crate::model::target::{Remedy, Target};
 use crate::model::untrusted;
 use crate::operations::status::{HostStatus, of_hosts};
 use crate::phases::platform::{FLEET, fleet_query};
@@ -34,19 +36,19 @@ pub struct PlatformStatus {
     pub(crate) broker: String,
     /// `None` if the broker does not respond.
     pub(crate) fleet: Option<Totals>,
-    pub(crate) broker_problems: Vec<String>,
+    #[serde(serialize_with = "messages")]
+    pub(crate) broker_problems: Vec<Problem>,
+    /// Every problem.
+    pub problems: Vec<Problem>,
 }
 
 impl PlatformStatus {
     /// What keeps the edge hosts from serving.
-    fn problems(&self) -> Vec<String> {
-        let hosts = self.hosts.iter().flat_map(|host| {
-            host.problems
-                .iter()
-                .map(|it| format!("{}: {it}", host.name))
-        });
-        hosts
-            .chain(self.etcd.iter().flat_map(|it| it.problems.clone()))
+    fn of_hosts(&self) -> Vec<Problem> {
+        let hosts = self.hosts.iter().map(|it| (it.name.as_str(), &it.problems));
+        let sections = hosts.chain(self.etcd.iter().map(|it| ("etcd", &it.problems)));
+        sections
+            .flat_map(|(name, problems)| problems.iter().map(|it| it.on(name)))
             .collect()
     }
 }
@@ -73,9 +75,8 @@ pub(super) fn wait(wanted: &WantedPlatform, site: &Site<'_>) -> Result<PlatformS
     let mut status = None;
     site.poll(&site.spec.name, "the routers to serve", TIMEOUT)
         .require(|| {
-            Ok(status
-                .insert(inspect(wanted, site, &BTreeMap::new())?)
-                .problems())
+            let status = status.insert(inspect(wanted, site, &BTreeMap::new())?);
+            Ok(status.of_hosts().iter().map(Problem::to_string).collect())
         })?;
     Ok(status.expect("a wait that succeeds has made an attempt"))
 }
@@ -123,6 +124,11 @@ fn inspect(
             .filter(|it| it.paused)
             .map(|_| "the fleet is paused: run `provisioner fleet resume` on its host".to_owned()),
     );
+    let mut broker_problems = Vec::from_iter(
+        broker_problems
+            .into_iter()
+            .map(|it| Code::Broker.at("broker", false, it)),
+    );
     let expiries = broker
         .into_iter()
         .flat_map(|it| it.facts.authorities.values().flatten());
@@ -130,10 +136,17 @@ fn inspect(
         expiries
             .min()
             .filter(|it| **it < view.known.now + LIFETIME)
-            .map(|_| "the platform's CAs expire within a year".to_owned()),
+            .map(|_| {
+                Code::CertificateExpiry.at(
+                    "broker",
+                    false,
+                    "the platform's CAs expire within a year",
+                )
+            }),
     );
     let etcd = platform.has_etcd.then(|| health::etcd::Report::of(&view));
-    let status = PlatformStatus {
+    let mut status = PlatformStatus {
+        problems: Vec::new(),
         healthy: false,
         hosts,
         etcd,
@@ -141,23 +154,35 @@ fn inspect(
         fleet: fleet.map(|it| it.totals),
         broker_problems,
     };
-    Ok(PlatformStatus {
-        healthy: status.problems().is_empty() && status.broker_problems.is_empty(),
-        ..status
-    })
+    status.problems = [status.of_hosts(), status.broker_problems.clone()].concat();
+    status.healthy = status.problems.is_empty();
+    Ok(status)
 }
 
-fn problems(platform: &Platform, seen: &Seen<'_>) -> Vec<String> {
+fn problems(platform: &Platform, seen: &Seen<'_>) -> Vec<Problem> {
     let mut problems = match seen.facts.answer("probe") {
-        Some(lines) => lines.lines().map(untrusted::line).collect(),
-        None => vec!["its router could not be checked".to_owned()],
+        Some(lines) => lines
+            .lines()
+            .map(|it| Code::Router.problem(untrusted::line(it)))
+            .collect(),
+        None => vec![Code::NotChecked.problem("its router could not be checked")],
     };
-    problems.extend(seen.is_half_changed().then(|| "a change is unfinished, and may not survive a reboot: correct the file, and run `provisioner platform apply`".to_owned()));
-    problems.extend(guard(seen.facts).and_then(|it| it.conntrack_warning()));
+    let apply = |code: Code, what| {
+        code.problem(what)
+            .with_remedy(&Target::Platform, Remedy::Apply)
+    };
+    if seen.is_half_changed() {
+        let what =
+            "a change is unfinished, and may not survive a reboot; check the file for its cause";
+        problems.push(apply(Code::Component, what));
+    }
+    let conntrack = guard(seen.facts).and_then(|it| it.conntrack_warning());
+    problems.extend(conntrack.map(|it| Code::Firewall.problem(it)));
     if !platform.record.routers.contains(&seen.host.address) {
-        problems.push(
-            "not every cluster admits its router yet: run `provisioner platform apply`".to_owned(),
-        );
+        problems.push(apply(
+            Code::Router,
+            "not every cluster admits its router yet",
+        ));
     }
     problems
 }

@@ -11,6 +11,7 @@ use crate::host::site::Site;
 use crate::model::plan::View;
 use crate::model::render::etcd::STATE;
 use crate::model::state::etcd::{Alarm, LocalMember, STILL_FULL, Status};
+use crate::model::target::Remedy;
 
 /// How long one member may take to compact, or to defragment.
 const TIMEOUT_SECONDS: u64 = 900;
@@ -52,13 +53,14 @@ impl Defragmentation {
     /// etcd is in a state that defragmentation would make worse.
     pub(crate) fn plan(view: &View<'_>) -> Result<Self> {
         if let Some(conflict) = super::conflict(view) {
-            bail!("{}: {}", conflict.host, conflict.what);
+            bail!("{conflict}");
         }
         let list = view.cluster.etcd.members();
-        let list = list.context("etcd does not respond on any master: run `provisioner apply`")?;
+        let apply = view.target.advise(Remedy::Apply);
+        let list = list.with_context(|| format!("no etcd member responds: {apply}"))?;
         let alarms = view.cluster.etcd.alarms();
         if let Some(alarm) = alarms.iter().find(|it| !it.is_no_space()) {
-            bail!("{}", alarm.advice());
+            bail!("{}", alarm.problem(&view.target).what);
         }
         let has_alarm = alarms.iter().any(Alarm::is_no_space);
         let mut up: Vec<(&str, &Status, Option<u64>)> = view
@@ -79,8 +81,7 @@ impl Defragmentation {
         let missing = voters.find(|it| !up.iter().any(|up| up.1.header.member_id == it.id));
         if let Some(member) = missing.filter(|_| !has_alarm) {
             bail!(
-                "etcd member {} does not respond, and pausing another could lose the quorum: run \
-                 `provisioner apply` first",
+                "etcd member {} does not respond, and pausing another could lose the quorum: {apply} first",
                 member.name
             );
         }

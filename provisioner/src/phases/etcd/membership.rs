@@ -12,6 +12,7 @@ use crate::host::site::{KeyStore, Site};
 use crate::model::render::etcd::{UNIT, access, etcdctl, etcdctl_at, peer_url};
 use crate::model::render::flannel;
 use crate::model::state::etcd::{ACCOUNTS_KEY, Member, Report, STATUS};
+use crate::model::target::Remedy;
 use crate::phases::removal;
 
 /// How long a learner may take to catch up.
@@ -39,9 +40,12 @@ pub(crate) fn run(site: &Site<'_>, keys: &KeyStore, host: &str, change: &Change)
             site.run(host, &line, "").map(drop)
         }
         Change::ReadKeys => keys.keyring(site).map(drop),
-        Change::Wake => wait_for_member(site, host).context(
-            "etcd has no quorum. If most members have lost their data, restore a backup with `provisioner restore`",
-        ),
+        Change::Wake => wait_for_member(site, host).with_context(|| {
+            format!(
+                "etcd has no quorum. If most members have lost their data, {}",
+                site.advise(Remedy::Restore)
+            )
+        }),
         Change::Join => join(site, host),
         Change::Promote => promote(site, host),
         Change::Move { id } => move_member(site, host, *id),
@@ -130,7 +134,10 @@ fn join(site: &Site<'_>, host: &str) -> Result<()> {
     let own = peer_url(site.host(host)?.address);
     // The plan may be older than an attempt that was cut off.
     if members.iter().any(|it| it.peers.contains(&own)) {
-        bail!("{host} has joined etcd since this plan was made: run `provisioner apply` again");
+        bail!(
+            "{host} has joined etcd since this plan was made: {}",
+            site.advise(Remedy::Retry)
+        );
     }
     wait_for_voters(site, &via)?;
     // What an earlier membership left would keep it from joining.

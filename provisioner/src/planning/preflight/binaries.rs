@@ -6,7 +6,7 @@ use agent::facts::Facts;
 
 use crate::model::bundle::{Item, Linkage};
 use crate::model::plan::{Action, Plan, View};
-use crate::model::problem::Problem;
+use crate::model::problem::{Code, Problem};
 use crate::model::stack;
 
 const QUERY: &str = "shared-libraries";
@@ -35,13 +35,15 @@ pub(crate) fn problems(
             };
             for item in items.iter().filter(|it| sent.contains(&it.name)) {
                 let obstacle = obstacle(item, linkage.get(&*item.name), seen.facts);
-                problems.extend(obstacle.map(|it| Problem {
-                    host: step.host.clone(),
-                    what: format!(
-                        "the bundle's {} cannot start here, because it {it}",
-                        item.name
-                    ),
-                    fatal: true,
+                problems.extend(obstacle.map(|it| {
+                    Code::Bundle.at(
+                        &step.host,
+                        true,
+                        format!(
+                            "the bundle's {} cannot start here, because it {it}",
+                            item.name
+                        ),
+                    )
                 }));
             }
         }

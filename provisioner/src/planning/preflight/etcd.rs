@@ -6,15 +6,12 @@ use agent::layout;
 
 use super::Problem;
 use crate::model::plan::{Seen, View};
+use crate::model::problem::Code;
 use crate::model::render::etcd::DATA;
 use crate::phases;
 
 pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
-    let conflict = phases::etcd::conflict(view).map(|it| Problem {
-        host: it.host,
-        what: it.what,
-        fatal: true,
-    });
+    let conflict = phases::etcd::conflict(view);
     let problems = [lost_keys(view), lost_etcd(view), conflict];
     let problems = problems.into_iter().chain([alarm(view), unknown(view)]);
     problems.flatten().collect()
@@ -22,21 +19,18 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
 
 /// Not fatal: renewing certificates needs no write to etcd.
 fn alarm(view: &View<'_>) -> Option<Problem> {
-    Some(Problem {
-        host: "etcd".to_owned(),
-        what: view.cluster.etcd.alarms().first()?.advice(),
-        fatal: false,
-    })
+    Some(view.cluster.etcd.alarms().first()?.problem(&view.target))
 }
 
 /// Without the leases, a host that changes its address would lose its pods' subnet.
 fn unknown(view: &View<'_>) -> Option<Problem> {
     let master = view.masters().find(|it| view.etcd_on(it).responds())?;
-    view.cluster.etcd.leases.is_none().then(|| Problem {
-        host: master.host.name.clone(),
-        what: "etcd runs but did not list flannel's subnets, so they are unknown: try again"
-            .to_owned(),
-        fatal: !view.moving.is_empty(),
+    view.cluster.etcd.leases.is_none().then(|| {
+        Code::NotChecked.at(
+            &master.host.name,
+            !view.moving.is_empty(),
+            "etcd runs but did not list flannel's subnets, so they are unknown: try again",
+        )
     })
 }
 
@@ -54,15 +48,17 @@ fn lost_keys(view: &View<'_>) -> Option<Problem> {
         .map(|shared| layout::shared(*shared))
         .filter(|path| !seen.facts.files.contains_key(*path))
         .collect();
-    Some(Problem {
-        host: seen.host.name.clone(),
-        what: format!(
-            "it has etcd data, but no master has all of the cluster's keys; missing on this \
+    Some(Code::EtcdData.at(
+        &seen.host.name,
+        true,
+        format!(
+            "it has etcd data, but no {} has all of the {}'s keys; missing on this \
              host: {}. Restore them from a backup, or reset the host if the data is not needed",
+            view.target.master(),
+            view.target.noun(),
             missing.join(", ")
         ),
-        fatal: true,
-    })
+    ))
 }
 
 /// Where all masters leave that may have etcd's data, nobody is left to join. Who is still joining may have half of them.
@@ -71,12 +67,12 @@ fn lost_etcd(view: &View<'_>) -> Option<Problem> {
     let there = |seen: &Seen<'_>| {
         phases::etcd::data::has_data(seen.facts) && !view.etcd_on(seen).is_joining
     };
-    (!view.masters().any(there)).then(|| Problem {
-        host: old.name.clone(),
-        what:
-            "it was removed from the cluster file, but no other master has the etcd data: add it \
-             back until the new masters have joined"
-                .to_owned(),
-        fatal: true,
+    (!view.masters().any(there)).then(|| {
+        Code::EtcdData.at(
+            &old.name,
+            true,
+            "it was removed from the file, but no other master has the etcd data: add it \
+             back until the new masters have joined",
+        )
     })
 }

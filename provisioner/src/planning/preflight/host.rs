@@ -22,6 +22,7 @@ pub(super) use self::machine::MOST_SKEW_MS;
 pub(super) use self::machine::{machine, taken_ports};
 use super::Problem;
 use crate::model::plan::{Action, Plan, Seen, Step, View, reserved};
+use crate::model::problem::Code;
 use crate::model::render;
 
 /// What a host with these components is asked for these checks.
@@ -53,7 +54,7 @@ pub(crate) fn problems(
         let host = Host::new(view, seen, plan);
         let mut wrong = |fatal: bool, what: String| {
             let host = seen.host.name.clone();
-            problems.push(Problem { host, what, fatal });
+            problems.push(Code::HostRequirement.at(host, fatal, what));
         };
         host.check_installation(item_bytes, &mut wrong);
         network::check(&host, &mut wrong);

@@ -6,17 +6,11 @@ use config::guard::{Expose, InboundMode, Protocol};
 
 use super::Problem;
 use crate::model::plan::{View, isolation};
+use crate::model::problem::Code;
 use crate::model::render::wireguard::ARP_FILTER;
 
 pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let mut report = |host: &str, fatal, what| {
-        problems.push(Problem {
-            host: host.to_owned(),
-            what,
-            fatal,
-        })
-    };
     let spec = view.spec;
     let mut removed = isolation::removed_routers(view);
     for (source, url) in isolation::blocked_routers(view) {
@@ -25,13 +19,13 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             "the router at {url} connects from {source}, which `routers` no longer lists: correct the address or, to retire that \
              router, remove it from `registry.addresses` too"
         );
-        report("cluster.yaml", true, what);
+        problems.push(Code::Firewall.at("cluster.yaml", true, what));
     }
     for address in removed {
         let what = format!(
             "`routers` no longer lists {address}, so the node guards will block it: make sure that no router still uses it"
         );
-        report("cluster.yaml", false, what);
+        problems.push(Code::Firewall.at("cluster.yaml", false, what));
     }
     let Some(wanted) = view.isolation else {
         let is_needed = spec.firewall != Firewall::default()
@@ -39,27 +33,27 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             || spec.networks.wireguard == Some(true)
             || isolation::current(view)
                 .is_some_and(|it| it != Isolation::settled(InboundMode::Audit, false));
-        report("the bundle", is_needed, isolation::OLD_BINARIES.to_owned());
+        problems.push(Code::Bundle.at("the bundle", is_needed, isolation::OLD_BINARIES));
         return problems;
     };
     if !view.stack.supports_edge_role && !spec.firewall.expose.iter().all(Expose::is_basic) {
         let what = "its node guard is too old for `to`, `track` and protocols without ports in `firewall.expose`: create a new bundle";
-        report("the bundle", true, what.to_owned());
+        problems.push(Code::Bundle.at("the bundle", true, what));
     }
     let is_planned = |place| view.sick.iter().all(|it| it.host.name != place);
     for (place, fix) in isolation::obstacles(view) {
         if wanted.wireguard && is_planned(place) {
-            report(
+            problems.push(Code::Wireguard.at(
                 place,
                 true,
                 format!("for WireGuard it {fix}; otherwise set `networks.wireguard: false`"),
-            );
+            ));
         }
     }
     if let Some(notice) = isolation::wireguard_notice(view)
         && (spec.networks.wireguard != Some(false) || wanted.is_switching())
     {
-        report("the cluster", false, notice);
+        problems.push(Code::Wireguard.at("the cluster", false, notice));
     }
     for seen in &view.hosts {
         if wanted.wireguard
@@ -79,7 +73,11 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             let what = format!(
                 "{ARP_FILTER} is on, which breaks ARP between hosts with WireGuard: {action}"
             );
-            report(&seen.host.name, !is_replaced && wanted.is_switching(), what);
+            problems.push(Code::Wireguard.at(
+                &seen.host.name,
+                !is_replaced && wanted.is_switching(),
+                what,
+            ));
         }
         let is_exposed = |port: &&u16| {
             spec.firewall
@@ -93,17 +91,17 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             let what = format!(
                 "`firewall.expose` includes its SSH port {port}, which bypasses `firewall.ssh_from`: leave that port out"
             );
-            report(&seen.host.name, false, what);
+            problems.push(Code::Firewall.at(&seen.host.name, false, what));
         }
         if let Some(client) = isolation::unlisted_ssh_client(view, seen) {
             let what = format!(
                 "this SSH connection comes from {client}, which the firewall would block: add it to `firewall.ssh_from`"
             );
-            report(
+            problems.push(Code::Firewall.at(
                 &seen.host.name,
                 wanted.firewall == InboundMode::Enforce,
                 what,
-            );
+            ));
         }
     }
     problems

@@ -6,6 +6,7 @@ use config::cluster::IngressController;
 
 use super::Problem;
 use crate::model::plan::View;
+use crate::model::problem::Code;
 use crate::model::stack::{at, ingress, steps};
 use crate::phases::record;
 
@@ -16,28 +17,21 @@ const NEWEST_CHECKED: u16 = 37;
 
 pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let mut wrong = |host: &str, fatal: bool, what: String| {
-        problems.push(Problem {
-            host: host.to_owned(),
-            what,
-            fatal,
-        });
-    };
     let wanted = view.spec.version;
     let reached = record::reached(view);
     if let Some(reason) = reached.and_then(|it| steps::kubernetes(it, wanted.minor)) {
-        wrong(
+        problems.push(Code::UpgradePath.at(
             "cluster.yaml",
             true,
             format!("`version` is {wanted}: {reason}"),
-        );
+        ));
     }
     if wanted.minor > NEWEST_CHECKED {
         let what = format!(
             "Kubernetes {wanted} is newer than 1.{NEWEST_CHECKED}, the newest version that this \
              provisioner knows: try it on a spare cluster first, or use a newer provisioner"
         );
-        wrong("cluster.yaml", false, what);
+        problems.push(Code::Version.at("cluster.yaml", false, what));
     }
     if let Some(version) = view.stack.versions.get("etcd")
         && !steps::etcd_restores(version)
@@ -49,7 +43,7 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             link.is_some() && link == item.map(FileFact::Link).as_ref()
         });
         let what = format!("etcd {version} cannot restore backups: use 3.5.26 or newer");
-        wrong("the bundle", !is_installed, what);
+        problems.push(Code::Version.at("the bundle", !is_installed, what));
     }
     if view
         .stack
@@ -58,14 +52,14 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     {
         let what = "flannel before 0.28.9 misses changes to other hosts after etcd is compacted: use \
              0.28.9 or newer";
-        wrong("the bundle", false, what.to_owned());
+        problems.push(Code::Version.at("the bundle", false, what));
     }
     let retired = IngressController::IngressNginx;
     if view.stack.ingress.contains(&retired) && wanted.minor > ingress::NEWEST_FOR_INGRESS_NGINX {
         let what = format!(
             "ingress-nginx does not support Kubernetes {wanted}: switch with `components: {{ingress: f5}}`"
         );
-        wrong("cluster.yaml", false, what);
+        problems.push(Code::Version.at("cluster.yaml", false, what));
     }
     for seen in &view.hosts {
         let host = &seen.host.name;
@@ -75,11 +69,11 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             .as_ref()
             .zip(view.stack.versions.get("etcd"));
         if let Some(reason) = change.and_then(|(from, to)| steps::etcd(&from.version, to)) {
-            wrong(host, true, format!("its etcd: {reason}"));
+            problems.push(Code::Version.at(host, true, format!("its etcd: {reason}")));
         }
         let is_old = seen.role.is_worker() && seen.facts.machine.cgroups == 1;
         if is_old && wanted.minor >= WITHOUT_CGROUP_V1 && !view.spec.allow_cgroup_v1 {
-            wrong(
+            problems.push(Code::HostRequirement.at(
                 host,
                 true,
                 format!(
@@ -87,7 +81,7 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
                      with cgroup v2 (systemd.unified_cgroup_hierarchy=1), or set \
                      `allow_cgroup_v1: true`"
                 ),
-            );
+            ));
         }
     }
     problems

@@ -2,22 +2,15 @@
 
 use super::Problem;
 use crate::model::plan::{Action, Plan, Step, View};
+use crate::model::problem::{Code, Owner};
 use crate::phases::nodes;
-
-/// The subject of the problem that no API server responds, which may pass by itself.
-pub(crate) const SILENT_API: &str = "the cluster";
 
 /// What may keep a plan's steps from succeeding: pods that leave a node as their disruption budgets allow.
 #[must_use]
 pub(crate) fn obstacles(view: &View<'_>, plan: &Plan) -> Vec<Problem> {
     if view.is_api_unknown() && plan.is_empty() {
-        return vec![Problem {
-            host: SILENT_API.to_owned(),
-            what: "no API server reports the nodes and add-ons, so they cannot be checked: see `provisioner status` and the \
-                   journal of kube-apiserver on the masters"
-                .to_owned(),
-            fatal: true,
-        }];
+        return vec![Code::ApiUnavailable.at("the cluster", true, format!("no API server reports the nodes and add-ons, so they cannot be checked: see `{}` and the \
+                 journal of kube-apiserver on the masters", view.target.command("status")))];
     }
     let drains = |step: &&Step| {
         matches!(
@@ -36,11 +29,11 @@ pub(crate) fn obstacles(view: &View<'_>, plan: &Plan) -> Vec<Problem> {
         "it must be drained, but these PodDisruptionBudgets currently allow no evictions: {}",
         budgets.join(", ")
     );
-    vec![Problem {
-        host: first.host.clone(),
-        what,
-        fatal: false,
-    }]
+    vec![
+        Code::DrainBlocked
+            .at(&first.host, false, what)
+            .owned_by(Owner::Tenant),
+    ]
 }
 
 /// Not fatal: the plan may be what mends it.
@@ -49,13 +42,11 @@ pub(super) fn silent_api(view: &View<'_>) -> Option<Problem> {
         .masters()
         .find(|it| it.facts.is_active("kube-apiserver.service"))?;
     let open = &view.cluster.unanswered;
-    (!open.is_empty()).then(|| Problem {
-        host: master.host.name.clone(),
-        what: format!(
+    (!open.is_empty()).then(|| {
+        Code::ApiUnavailable.at(&master.host.name, false, format!(
             "its API server is running, but no API server lists the cluster's {}: the steps that \
              depend on them are planned once one does",
             open.join(", ")
-        ),
-        fatal: false,
+        ))
     })
 }

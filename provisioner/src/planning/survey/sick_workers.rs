@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::plan::{Plan, View};
-use crate::model::problem::Problem;
+use crate::model::problem::{Code, Problem};
 use crate::model::state::records;
 use crate::phases::record;
 
@@ -61,11 +61,11 @@ pub(crate) fn assess(
         });
         problems.extend(sick);
     }
-    problems.extend(skipped.iter().map(|(host, reason)| Problem {
-        host: host.clone(),
-        what: reason.clone(),
-        fatal: true,
-    }));
+    problems.extend(
+        skipped
+            .iter()
+            .map(|(host, reason)| Code::HostUnreachable.at(host.clone(), true, reason.clone())),
+    );
     Assessment {
         plan: steps,
         problems,

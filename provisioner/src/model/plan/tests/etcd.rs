@@ -10,6 +10,7 @@ use crate::backup::kept;
 use crate::checks::health::etcd::{LIVE_DATA, Report};
 use crate::execution::restore::checks;
 use crate::model::plan::Action;
+use crate::model::problem::{Code, Owner};
 use crate::model::render::etcd::{DATA, MEMBER, SEALED, WAL};
 use crate::phases::etcd::Change;
 use crate::phases::etcd::defragment::Defragmentation;
@@ -116,7 +117,7 @@ fn masters_that_disagree_about_etcd_are_left_alone() {
         assert!(refusals.contains(expected), "{expected}: {refusals}");
         assert_eq!(changes(&mut world), [], "{expected}");
         let report = report(&mut world);
-        assert!(report.problems[0].contains(expected), "{report:?}");
+        assert!(report.problems[0].what.contains(expected), "{report:?}");
         assert!(report.answering <= report.voters, "{report:?}");
     }
 }
@@ -183,7 +184,7 @@ fn restore_blockers(world: &mut World, subject: &str) -> Vec<String> {
             .map(|it| checks::foresee(it.facts, &manifest));
         let foreseen: Vec<Facts> = foreseen.collect();
         let after = checks::after(view, &foreseen);
-        let blockers = checks::blockers(&after, preflight::problems(&after, 0));
+        let blockers = checks::blockers(preflight::problems(&after, 0));
         let texts = blockers.into_iter().map(|it| it.what);
         texts.filter(|it| it.contains(subject)).collect()
     })
@@ -270,18 +271,26 @@ fn all_but_the_newest_two_old_data_directories_are_pruned() {
 fn status_names_alarms_and_a_nearly_full_database() {
     let mut world = cluster();
     let healthy = report(&mut world);
-    assert_eq!(healthy.problems, [""; 0]);
+    assert_eq!(healthy.problems, []);
     assert_eq!(healthy.alarms, Some(Vec::new()));
     assert_eq!(healthy.details()[0], "h1: 1 of 2048 MiB, 0 MiB in use");
 
     world.tamper = Box::new(raise("memberID:2 alarm:NOSPACE "));
     let full = report(&mut world);
     assert_eq!(full.alarms.unwrap(), ["NOSPACE"]);
-    assert!(full.problems[0].contains("provisioner etcd defragment"));
+    assert!(
+        full.problems[0]
+            .what
+            .contains("provisioner etcd defragment")
+    );
 
     let small = "Environment=A=b ETCD_QUOTA_BACKEND_BYTES=1200000\n";
     world.tamper = Box::new(|_, facts| answer(facts, "etcd-environment", small));
-    assert!(report(&mut world).problems[0].contains("close to its quota"));
+    assert!(
+        report(&mut world).problems[0]
+            .what
+            .contains("close to its quota")
+    );
 }
 
 #[test]
@@ -367,7 +376,11 @@ fn an_automatic_defragmentation_that_freed_too_little_is_not_repeated_at_once() 
             }
         });
         let due = world.look(&spec(&MASTERS, &[11]), |view| Defragmentation::due(view));
-        let found = (due.is_some(), report(&mut world).problems == [LIVE_DATA]);
+        let found = (
+            due.is_some(),
+            report(&mut world).problems
+                == [Code::EtcdSize.problem(LIVE_DATA).owned_by(Owner::Tenant)],
+        );
         assert_eq!(
             found,
             (is_due, is_tenants),

@@ -9,7 +9,7 @@ use super::{settle, told};
 use crate::execution::Setbacks;
 use crate::model::pki::DAY;
 use crate::model::plan::{Action, Plan, View};
-use crate::model::problem::Problem;
+use crate::model::problem::Code;
 use crate::phases::record;
 use crate::planning::planner;
 use crate::planning::preflight;
@@ -149,11 +149,8 @@ fn a_deleted_node_and_deleted_images_come_back() {
 fn assessed(world: &mut World, workers: &[u8], sick: &str) -> Assessment {
     let plan = |view: &View<'_>| {
         let sick = view.hosts.iter().filter(|it| it.host.name == sick);
-        let problems = sick.map(|it| Problem {
-            host: it.host.name.clone(),
-            what: "swap is enabled".to_owned(),
-            fatal: true,
-        });
+        let problems =
+            sick.map(|it| Code::HostRequirement.at(&it.host.name, true, "swap is enabled"));
         (planner::plan(view), problems.collect())
     };
     world.look(&spec(&[1], workers), |view| {

@@ -116,12 +116,16 @@ fn apply_without(master: &str, world: &mut World, spec: &ClusterSpec) -> String 
 }
 
 fn problems_of_h12(world: &mut World, spec: &ClusterSpec) -> Vec<String> {
-    world.look(spec, |view| {
-        health::isolation::problems(
-            view,
-            view.hosts.iter().find(|it| it.host.name == "h12").unwrap(),
-        )
-    })
+    world
+        .look(spec, |view| {
+            health::isolation::problems(
+                view,
+                view.hosts.iter().find(|it| it.host.name == "h12").unwrap(),
+            )
+        })
+        .into_iter()
+        .map(|it| it.what)
+        .collect()
 }
 
 fn is_refused(world: &mut World, spec: &ClusterSpec, text: &str) -> bool {
@@ -263,7 +267,7 @@ fn a_cloned_host_does_not_take_the_tunnel_of_its_original() {
         health::isolation::problems(view, &view.hosts[2])
     });
     assert!(
-        problems[0].contains("another host's WireGuard key"),
+        problems[0].what.contains("another host's WireGuard key"),
         "{problems:?}"
     );
 }

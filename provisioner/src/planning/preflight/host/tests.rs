@@ -305,6 +305,6 @@ fn status_names_what_puts_a_running_host_at_risk() {
             assert!(notices.contains(start), "{notices}");
         }
         let problems = crate::checks::health::network::sysctl_problems(view, &view.hosts[1]);
-        assert!(problems[0].contains("ip_forward is 0"), "{problems:?}");
+        assert!(problems[0].what.contains("ip_forward is 0"), "{problems:?}");
     });
 }
