@@ -12,13 +12,13 @@ mod init;
 mod kubeconfig;
 mod lock;
 mod maintain;
-mod ordered;
 mod plan;
 mod platform;
 mod pool;
 mod progress;
 mod reset;
 mod restore;
+mod scope;
 mod serve;
 mod status;
 mod terminal;
@@ -33,7 +33,7 @@ use config::cluster::ClusterSpec;
 use daemon::cli::Documents;
 use daemon::output;
 
-use self::ordered::ORDERED;
+use self::scope::Scope;
 use crate::model::input::read_as;
 use crate::operations::{Environment, Error, Wanted};
 use crate::service;
@@ -174,10 +174,11 @@ struct WithCluster<T: Args> {
 impl<T: Args> WithCluster<T> {
     fn run(
         &self,
+        scope: Scope<'_>,
         command: fn(&T, &ClusterSpec, &Environment<'_>) -> anyhow::Result<u8>,
     ) -> anyhow::Result<u8> {
-        let spec = self.cluster.read()?.0;
-        let environment = self.cluster.environment()?;
+        let spec = self.cluster.read(scope)?.0;
+        let environment = self.cluster.environment(scope)?;
         command(&self.command, &spec, &environment)
     }
 }
@@ -208,8 +209,8 @@ struct ClusterArgs {
 
 impl SpecArgs {
     /// The cluster file, and its text.
-    fn read(&self) -> anyhow::Result<(ClusterSpec, String)> {
-        match ORDERED.get().map(|it| &it.target) {
+    fn read(&self, scope: Scope<'_>) -> anyhow::Result<(ClusterSpec, String)> {
+        match scope.ordered().map(|it| &it.target) {
             Some(target) => Ok((service::parse(&target.file, target)?, target.file.clone())),
             None => read_as(&self.file, |text, file| {
                 Ok((ClusterSpec::parse(text, file)?, text.to_owned()))
@@ -219,8 +220,8 @@ impl SpecArgs {
 }
 
 impl ClusterArgs {
-    fn wanted(&self) -> Result<Wanted, Error> {
-        match ORDERED.get() {
+    fn wanted(&self, scope: Scope<'_>) -> Result<Wanted, Error> {
+        match scope.ordered() {
             Some(ordered) => service::wanted(&ordered.target).map_err(Error::invalid),
             None => {
                 daemon::output::warn(
@@ -246,41 +247,41 @@ fn exit_code<T>(result: Result<T, Error>) -> anyhow::Result<u8> {
 pub fn main(version: &'static str) -> ExitCode {
     let end = match daemon::cli::parse::<Cli>(version).command {
         Command::Host(command) => return command.run(),
-        command => execute(command),
+        command => execute(command, Scope::Cluster),
     };
     match end {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
-            output::fail("provisioner", &ordered::advice(&format!("{error:#}")));
+            output::fail("provisioner", &format!("{error:#}"));
             ExitCode::from(FAILED)
         }
     }
 }
 
-fn execute(command: Command) -> anyhow::Result<u8> {
+fn execute(command: Command, scope: Scope<'_>) -> anyhow::Result<u8> {
     match command {
         Command::Init(args) => init::init(&args),
         Command::Check(args) => init::check(&args),
-        Command::Plan(args) => plan::run(&args),
-        Command::Apply(args) => apply::run(&args),
-        Command::Status(args) => status::run(&args),
-        Command::Verify(args) => verify::run(&args),
-        Command::Reset(args) => reset::reset(&args),
-        Command::Destroy(args) => reset::destroy(&args),
+        Command::Plan(args) => plan::run(&args, scope),
+        Command::Apply(args) => apply::run(&args, scope),
+        Command::Status(args) => status::run(&args, scope),
+        Command::Verify(args) => verify::run(&args, scope),
+        Command::Reset(args) => reset::reset(&args, scope),
+        Command::Destroy(args) => reset::destroy(&args, scope),
         Command::Documents(args) => args.write::<Cli>().map(|()| OK).map_err(Into::into),
-        Command::Kubeconfig(args) => args.run(kubeconfig::run),
-        Command::Credentials(args) => args.run(credentials::run),
+        Command::Kubeconfig(args) => args.run(scope, kubeconfig::run),
+        Command::Credentials(args) => args.run(scope, credentials::run),
         Command::Serve(args) => serve::run(&args),
         Command::Pool(args) => pool::run(&args),
-        Command::Lock(args) => lock::run(&args),
-        Command::Maintain(args) => maintain::run(&args),
+        Command::Lock(args) => lock::run(&args, scope),
+        Command::Maintain(args) => maintain::run(&args, scope),
         Command::Platform(args) => platform::run(&args),
         Command::Fleet(args) => fleet::run(&args),
         Command::Bundle(args) => bundle::run(&args),
-        Command::Certs(args) => certs::run(&args),
-        Command::Backup(args) => backup::run(&args),
-        Command::Restore(args) => restore::run(&args),
-        Command::Etcd(args) => etcd::run(&args),
+        Command::Certs(args) => certs::run(&args, scope),
+        Command::Backup(args) => backup::run(&args, scope),
+        Command::Restore(args) => restore::run(&args, scope),
+        Command::Etcd(args) => etcd::run(&args, scope),
         Command::Host(_) => unreachable!("`main` runs these itself"),
     }
 }

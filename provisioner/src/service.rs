@@ -1,6 +1,5 @@
 //! The broker's driver: runs the provisioner's operations for `provisioner serve`.
 
-pub(crate) mod advice;
 mod causes;
 mod report;
 mod session;

@@ -4,6 +4,7 @@ use anyhow::Result;
 use clap::Args;
 
 use super::plan::{DepartureArgs, RescueArgs};
+use super::scope::Scope;
 use super::terminal::approver;
 use super::{ClusterArgs, exit_code};
 use crate::model::plan::Approval;
@@ -28,12 +29,12 @@ pub(super) struct ApplyArgs {
     accept_answers: bool,
 }
 
-pub(super) fn run(args: &ApplyArgs) -> Result<u8> {
-    let wanted = args.departures.wanted(&args.cluster)?;
-    let mut environment = args.cluster.spec.interruptible(true)?;
-    environment.approve = approver(&wanted.spec, Approval::default(), args.yes);
+pub(super) fn run(args: &ApplyArgs, scope: Scope<'_>) -> Result<u8> {
+    let wanted = args.departures.wanted(&args.cluster, scope)?;
+    let mut environment = args.cluster.spec.interruptible(scope, true)?;
+    environment.approve = approver(scope, &wanted.spec, Approval::default(), args.yes);
     let options = ApplyOptions {
-        departures: args.rescue.add_to(args.departures.departures())?,
+        departures: args.rescue.add_to(args.departures.departures(scope))?,
         force_lock: args.force_lock,
         accept_response_changes: args.accept_answers,
         is_unattended: false,

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, bail};
 use clap::{Args, Subcommand};
 use daemon::output;
 
+use super::scope::Scope;
 use super::{ClusterArgs, FAILED, OK};
 use crate::backup::destination;
 use crate::model::bundle::Bundle;
@@ -99,11 +100,11 @@ pub(super) struct BackupFile {
     pub(super) cluster: ClusterArgs,
 }
 
-pub(super) fn run(args: &BackupArgs) -> Result<u8> {
+pub(super) fn run(args: &BackupArgs, scope: Scope<'_>) -> Result<u8> {
     match &args.command {
-        BackupCommand::Create(args) => create(args),
+        BackupCommand::Create(args) => create(args, scope),
         BackupCommand::Verify(args) => {
-            let spec = args.cluster.spec.read()?.0;
+            let spec = args.cluster.spec.read(scope)?.0;
             let bundle = args.cluster.bundle.clone().or(spec.bundle.clone());
             let bundle =
                 bundle.context("verification needs the etcd from a bundle: use --bundle")?;
@@ -154,8 +155,8 @@ pub(super) fn run(args: &BackupArgs) -> Result<u8> {
     }
 }
 
-fn create(args: &CreateArgs) -> Result<u8> {
-    let (spec, text) = args.cluster.spec.read()?;
+fn create(args: &CreateArgs, scope: Scope<'_>) -> Result<u8> {
+    let (spec, text) = args.cluster.spec.read(scope)?;
     let recipients = read_as(&args.recipients, |text, _| Ok(text.to_owned()))?;
     let recipients = Recipients::parse(&recipients, &args.recipients.display().to_string())?;
     let has_destination = args.output.is_some() || args.folder.is_some() || args.to_command;
@@ -168,7 +169,7 @@ fn create(args: &CreateArgs) -> Result<u8> {
         is_here: args.here.is_some(),
         ..args.cluster.spec.clone()
     };
-    let environment = cluster.interruptible(false)?;
+    let environment = cluster.interruptible(scope, false)?;
     let mut stdout = io::stdout();
     let options = BackupOptions {
         spec_text: &text,

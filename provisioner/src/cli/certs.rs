@@ -10,8 +10,9 @@ use daemon::prometheus::{Kind, Page};
 use daemon::timestamp::{date, from_unix_seconds};
 use daemon::{output, table};
 
+use super::scope::Scope;
 use super::terminal::{agreed, approver};
-use super::{ClusterArgs, FAILED, OK, exit_code, ordered};
+use super::{ClusterArgs, FAILED, OK, exit_code};
 use crate::model::plan::Approval;
 use crate::operations::{self, Environment, Error, HostCertificate, Wanted};
 
@@ -84,12 +85,12 @@ struct ChangeArgs {
     yes: bool,
 }
 
-pub(super) fn run(args: &CertsArgs) -> Result<u8> {
+pub(super) fn run(args: &CertsArgs, scope: Scope<'_>) -> Result<u8> {
     match &args.command {
-        CertsCommand::Status(args) => status(args),
+        CertsCommand::Status(args) => status(args, scope),
         CertsCommand::Renew(change) => {
             let question = "Every component restarts, one master at a time.";
-            change.ask_and_run(question, operations::renew)
+            change.ask_and_run(scope, question, operations::renew)
         }
         CertsCommand::RotateCa {
             finish: false,
@@ -97,11 +98,12 @@ pub(super) fn run(args: &CertsArgs) -> Result<u8> {
         } => {
             let question = "Every component restarts, one master at a time, to trust the new CAs as well as \
                  the old ones.";
-            let end = change.ask_and_run(question, operations::start_ca_rotation)?;
+            let end = change.ask_and_run(scope, question, operations::start_ca_rotation)?;
             if end == OK {
-                output::complain(&ordered::advice(
+                output::complain(&format!(
                     "The new CAs are trusted, but sign nothing yet. Restart the pods that use \
-                     the Kubernetes API, then run:\n  provisioner certs rotate-ca --finish\n",
+                     the Kubernetes API, then run:\n  {}\n",
+                    scope.target().command("certs rotate-ca --finish")
                 ));
             }
             Ok(end)
@@ -109,10 +111,10 @@ pub(super) fn run(args: &CertsArgs) -> Result<u8> {
         CertsCommand::RotateCa {
             finish: true,
             change,
-        } => change.run(operations::finish_ca_rotation),
+        } => change.run(scope, operations::finish_ca_rotation),
         CertsCommand::RotateEncryption(change) => {
             let question = "The API servers restart three times, one master at a time.";
-            change.ask_and_run(question, operations::rotate_encryption)
+            change.ask_and_run(scope, question, operations::rotate_encryption)
         }
     }
 }
@@ -120,24 +122,25 @@ pub(super) fn run(args: &CertsArgs) -> Result<u8> {
 type Operation = fn(&Wanted, &Environment<'_>) -> Result<(), Error>;
 
 impl ChangeArgs {
-    fn ask_and_run(&self, question: &str, operation: Operation) -> Result<u8> {
+    fn ask_and_run(&self, scope: Scope<'_>, question: &str, operation: Operation) -> Result<u8> {
         if !self.yes && !agreed(question)? {
             return Ok(FAILED);
         }
-        self.run(operation)
+        self.run(scope, operation)
     }
 
-    fn run(&self, operation: Operation) -> Result<u8> {
-        let wanted = self.cluster.wanted()?;
-        let mut environment = self.cluster.spec.interruptible(true)?;
-        environment.approve = approver(&wanted.spec, Approval::of_harmless_steps(), self.yes);
+    fn run(&self, scope: Scope<'_>, operation: Operation) -> Result<u8> {
+        let wanted = self.cluster.wanted(scope)?;
+        let mut environment = self.cluster.spec.interruptible(scope, true)?;
+        environment.approve =
+            approver(scope, &wanted.spec, Approval::of_harmless_steps(), self.yes);
         exit_code(operation(&wanted, &environment))
     }
 }
 
-fn status(args: &StatusArgs) -> Result<u8> {
-    let wanted = args.cluster.wanted()?;
-    let environment = args.cluster.spec.environment()?;
+fn status(args: &StatusArgs, scope: Scope<'_>) -> Result<u8> {
+    let wanted = args.cluster.wanted(scope)?;
+    let environment = args.cluster.spec.environment(scope)?;
     let status = operations::certificate_status(&wanted, &environment)?;
     let (held, unreachable) = (status.certificates, status.unreachable);
     if let Some(file) = &args.metrics {
@@ -147,7 +150,7 @@ fn status(args: &StatusArgs) -> Result<u8> {
     if args.json {
         output::print(&(serde_json::to_string_pretty(&held)? + "\n"))?;
     } else {
-        output::print(&ordered::advice(&shown(&held)))?;
+        output::print(&shown(&held))?;
     }
     for (host, reason) in &unreachable {
         output::complain(&format!("{host} is unreachable: {reason}\n"));

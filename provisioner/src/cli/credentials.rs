@@ -13,7 +13,6 @@ use daemon::timestamp::rfc3339_seconds;
 use daemon::{output, table};
 
 use super::kubeconfig::FileArgs;
-use super::ordered;
 use crate::operations::Environment;
 use crate::operations::credentials::accounts::undone;
 use crate::operations::credentials::{
@@ -124,14 +123,14 @@ pub(super) fn hand_out(
         || "all namespaces".to_owned(),
         |namespace| format!("namespace {namespace}"),
     );
-    output::complain(&ordered::advice(&format!(
-        "{} has the role {} in {place} of {} until {}\nTo revoke it earlier: provisioner \
-         credentials revoke {0}\n",
+    output::complain(&format!(
+        "{} has the role {} in {place} of {} until {}\nTo revoke it earlier: {} {0}\n",
         access.name,
         access.role.name(),
         cluster.name,
-        issued.expires
-    )));
+        issued.expires,
+        environment.target.command("credentials revoke")
+    ));
     Ok(0)
 }
 

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use clap::{Args, Subcommand};
 
+use super::scope::Scope;
 use super::terminal::approver;
 use super::{ClusterArgs, exit_code};
 use crate::model::plan::Approval;
@@ -29,10 +30,10 @@ enum EtcdCommand {
     },
 }
 
-pub(super) fn run(args: &EtcdArgs) -> Result<u8> {
+pub(super) fn run(args: &EtcdArgs, scope: Scope<'_>) -> Result<u8> {
     let EtcdCommand::Defragment { cluster, yes } = &args.command;
-    let wanted = cluster.wanted()?;
-    let mut environment = cluster.spec.environment()?;
-    environment.approve = approver(&wanted.spec, Approval::of_harmless_steps(), *yes);
+    let wanted = cluster.wanted(scope)?;
+    let mut environment = cluster.spec.environment(scope)?;
+    environment.approve = approver(scope, &wanted.spec, Approval::of_harmless_steps(), *yes);
     exit_code(operations::defragment(&wanted, &environment))
 }

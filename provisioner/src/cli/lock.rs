@@ -4,6 +4,7 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 use daemon::output;
 
+use super::scope::Scope;
 use super::{FAILED, OK, SpecArgs};
 use crate::operations;
 
@@ -26,10 +27,10 @@ enum LockCommand {
     Break(SpecArgs),
 }
 
-pub(super) fn run(args: &LockArgs) -> Result<u8> {
+pub(super) fn run(args: &LockArgs, scope: Scope<'_>) -> Result<u8> {
     let (LockCommand::Show(cluster) | LockCommand::Break(cluster)) = &args.command;
-    let spec = cluster.read()?.0;
-    let environment = cluster.environment()?;
+    let spec = cluster.read(scope)?.0;
+    let environment = cluster.environment(scope)?;
     let held = match args.command {
         LockCommand::Show(_) => operations::locks(&spec, &environment)?,
         LockCommand::Break(_) => operations::break_locks(&spec, &environment)?,

@@ -5,6 +5,7 @@ use clap::Args;
 use config::broker::Window;
 use daemon::output;
 
+use super::scope::Scope;
 use super::terminal::approver;
 use super::{ClusterArgs, exit_code};
 use crate::model::plan::Approval;
@@ -56,10 +57,10 @@ impl RollArgs {
     }
 }
 
-pub(super) fn run(args: &MaintainArgs) -> Result<u8> {
-    let wanted = args.cluster.wanted()?;
-    let mut environment = args.cluster.spec.interruptible(true)?;
-    environment.approve = approver(&wanted.spec, Approval::default(), args.roll.yes);
+pub(super) fn run(args: &MaintainArgs, scope: Scope<'_>) -> Result<u8> {
+    let wanted = args.cluster.wanted(scope)?;
+    let mut environment = args.cluster.spec.interruptible(scope, true)?;
+    environment.approve = approver(scope, &wanted.spec, Approval::default(), args.roll.yes);
     args.roll
         .run(|it| operations::maintain(&wanted, it, &environment))
 }

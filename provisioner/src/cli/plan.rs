@@ -7,9 +7,9 @@ use clap::Args;
 use daemon::output;
 use serde_json::json;
 
-use super::ordered::{self, ORDERED};
+use super::scope::Scope;
 use super::{CHANGES, ClusterArgs, FAILED, OK};
-use crate::cli::progress::told;
+use crate::cli::progress::{converged, told};
 use crate::model::plan::shown;
 use crate::model::problem::Code;
 use crate::operations::{self, Departures, Error, Plan, Preview, Problem, Wanted};
@@ -80,8 +80,8 @@ impl RescueArgs {
 
 impl DepartureArgs {
     /// Reads the cluster file, the bundle and the earlier file.
-    pub(super) fn wanted(&self, cluster: &ClusterArgs) -> Result<Wanted> {
-        let wanted = cluster.wanted()?;
+    pub(super) fn wanted(&self, cluster: &ClusterArgs, scope: Scope<'_>) -> Result<Wanted> {
+        let wanted = cluster.wanted(scope)?;
         let Some(file) = &self.previous else {
             return Ok(wanted);
         };
@@ -97,8 +97,8 @@ impl DepartureArgs {
         Ok(wanted.with_previous(&earlier)?)
     }
 
-    pub(super) fn departures(&self) -> Departures {
-        if let Some(ordered) = ORDERED.get() {
+    pub(super) fn departures(&self, scope: Scope<'_>) -> Departures {
+        if let Some(ordered) = scope.ordered() {
             return service::departures(&ordered.target);
         }
         Departures {
@@ -109,13 +109,13 @@ impl DepartureArgs {
     }
 }
 
-pub(super) fn run(args: &PlanArgs) -> Result<u8> {
+pub(super) fn run(args: &PlanArgs, scope: Scope<'_>) -> Result<u8> {
     let Preview {
         plan,
         problems,
         is_complete,
         ..
-    } = match preview(args) {
+    } = match preview(args, scope) {
         Err(error) if args.json => {
             let code = match error.downcast_ref() {
                 Some(Error::Invalid(_)) => Code::Configuration,
@@ -132,11 +132,18 @@ pub(super) fn run(args: &PlanArgs) -> Result<u8> {
         }
         assessed => assessed?,
     };
-    report(&plan.with_deferred(), &problems, is_complete, args.json)
+    report(
+        scope,
+        &plan.with_deferred(),
+        &problems,
+        is_complete,
+        args.json,
+    )
 }
 
 /// Prints a plan, and returns the exit code.
 pub(super) fn report(
+    scope: Scope<'_>,
     plan: &Plan,
     problems: &[Problem],
     is_complete: bool,
@@ -152,9 +159,11 @@ pub(super) fn report(
         let text = json!({"problems": problems, key: plan.steps});
         output::print(&format!("{text:#}\n"))?;
     } else {
-        output::complain(&ordered::advice(&told(problems)));
-        if !plan.is_empty() || !is_fatal {
-            output::print(&super::platform::advice(&shown(plan)))?;
+        output::complain(&told(problems));
+        if !plan.is_empty() {
+            output::print(&shown(plan))?;
+        } else if !is_fatal {
+            output::print(&converged(&scope.target(), 0))?;
         }
     }
     Ok(match () {
@@ -164,12 +173,12 @@ pub(super) fn report(
     })
 }
 
-fn preview(args: &PlanArgs) -> Result<Preview> {
-    let wanted = args.departures.wanted(&args.cluster)?;
-    let environment = args.cluster.spec.environment()?;
+fn preview(args: &PlanArgs, scope: Scope<'_>) -> Result<Preview> {
+    let wanted = args.departures.wanted(&args.cluster, scope)?;
+    let environment = args.cluster.spec.environment(scope)?;
     Ok(operations::plan(
         &wanted,
-        &args.rescue.add_to(args.departures.departures())?,
+        &args.rescue.add_to(args.departures.departures(scope))?,
         &environment,
     )?)
 }

@@ -5,7 +5,6 @@ mod text;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
@@ -16,6 +15,7 @@ use daemon::files::Lint;
 use daemon::output;
 
 use super::maintain::RollArgs;
+use super::scope::Scope;
 use super::terminal::approver;
 use super::{FAILED, OK, SpecArgs, exit_code};
 use crate::checks::verify::edge_host;
@@ -24,8 +24,6 @@ use crate::model::plan::Approval;
 use crate::operations::Environment;
 use crate::operations::backup::Recipients;
 use crate::operations::platform::{self, Options, PlatformBackup, WantedPlatform, renewal};
-
-static IS_RUNNING: AtomicBool = AtomicBool::new(false);
 
 #[derive(Debug, Args)]
 pub(super) struct PlatformArgs {
@@ -148,8 +146,13 @@ impl PlatformArgs {
             ssh_config: self.ssh_config.clone(),
             is_here: false,
         }
-        .interruptible(true)?;
-        environment.approve = approver(&wanted.spec().edge, Approval::default(), yes);
+        .interruptible(Scope::Platform, true)?;
+        environment.approve = approver(
+            Scope::Platform,
+            &wanted.spec().edge,
+            Approval::default(),
+            yes,
+        );
         Ok((wanted, environment))
     }
 
@@ -169,13 +172,12 @@ impl PlatformArgs {
 }
 
 pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
-    IS_RUNNING.store(true, Ordering::Relaxed);
     let lines = match &args.command {
         Command::Init(init) => vec![init.write(&args.file)?],
         Command::Plan { change, json } => {
             let (wanted, environment) = args.open(false)?;
             let (plan, problems) = platform::plan(&wanted, &change.options(), &environment)?;
-            return super::plan::report(&plan, &problems, true, *json);
+            return super::plan::report(Scope::Platform, &plan, &problems, true, *json);
         }
         Command::Apply(apply) => return args.apply(apply, None),
         Command::Restore {
@@ -194,11 +196,11 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
         Command::Status { json } => {
             let (wanted, environment) = args.open(false)?;
             let status = platform::status(&wanted, &environment)?;
-            output::print(&advice(&if *json {
+            output::print(&if *json {
                 serde_json::to_string_pretty(&status)? + "\n"
             } else {
                 text::status(&status)
-            }))?;
+            })?;
             return Ok(if status.healthy { OK } else { FAILED });
         }
         Command::Password { account } => {
@@ -240,17 +242,4 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
     };
     output::print(&String::from_iter(lines.into_iter().map(|it| it + "\n")))?;
     Ok(OK)
-}
-
-pub(super) fn is_running() -> bool {
-    IS_RUNNING.load(Ordering::Relaxed)
-}
-
-/// While one of these commands runs, messages of the code that it shares with clusters name its own file and commands.
-pub(super) fn advice(text: &str) -> String {
-    if is_running() {
-        text::for_platform(text)
-    } else {
-        text.to_owned()
-    }
 }

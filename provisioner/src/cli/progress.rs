@@ -13,12 +13,14 @@ use daemon::output;
 use self::live::Live;
 use crate::host::environment::{CancelToken, Event};
 use crate::model::error::Error;
-use crate::model::plan::{Plan, Step, shown};
+use crate::model::plan::Step;
 use crate::model::problem::Problem;
+use crate::model::target::Target;
 use crate::model::untrusted::line;
 
 /// Shows progress on standard error, and the result on standard output.
 pub(crate) struct Display {
+    target: Target,
     /// `None`: nobody looks.
     live: Option<Live>,
     /// When the step began that a host is at.
@@ -28,8 +30,9 @@ pub(crate) struct Display {
 impl Display {
     /// `live`: standard error is a terminal.
     #[must_use]
-    pub(crate) fn new(live: bool, cancel: &CancelToken) -> Self {
+    pub(crate) fn new(target: Target, live: bool, cancel: &CancelToken) -> Self {
         Self {
+            target,
             live: live.then(|| Live::new(cancel)),
             busy: Mutex::default(),
         }
@@ -46,10 +49,7 @@ impl Display {
             Event::RoundFinished => self.live.iter().for_each(Live::close),
             Event::Converged { rounds } => {
                 // The hosts are changed already, whether or not that can be reported.
-                let _ = output::print(&match rounds {
-                    0 => shown(&Plan::default()),
-                    _ => "Done: every host matches the cluster file.\n".to_owned(),
-                });
+                let _ = output::print(&converged(&self.target, rounds));
             }
             Event::Notice(text) => self.line(text),
             // The error reports these.
@@ -99,6 +99,14 @@ impl Display {
         // Whole values are put in and taken out.
         self.busy.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+pub(crate) fn converged(target: &Target, rounds: usize) -> String {
+    let outcome = if rounds == 0 { "Nothing to do" } else { "Done" };
+    format!(
+        "{outcome}: every host matches the {} file.\n",
+        target.noun()
+    )
 }
 
 /// Problems for people.

@@ -3,6 +3,7 @@
 use anyhow::{Result, bail};
 use clap::Args;
 
+use super::scope::Scope;
 use super::terminal::agreed;
 use super::{FAILED, OK, SpecArgs};
 use crate::operations::{self, DestroyOptions, Destroyed};
@@ -32,7 +33,7 @@ pub(super) struct DestroyArgs {
 }
 
 /// One host, whatever state it is in.
-pub(super) fn reset(args: &ResetArgs) -> Result<u8> {
+pub(super) fn reset(args: &ResetArgs, scope: Scope<'_>) -> Result<u8> {
     let spec = read_spec(&args.cluster.file)?;
     if spec.hosts().all(|(_, host)| host.name != args.host) {
         bail!(
@@ -48,12 +49,12 @@ pub(super) fn reset(args: &ResetArgs) -> Result<u8> {
     if !args.yes && !agreed(&question)? {
         return Ok(FAILED);
     }
-    let environment = args.cluster.interruptible(true)?;
+    let environment = args.cluster.interruptible(scope, true)?;
     Ok(code(&operations::reset(&spec, &args.host, &environment)?))
 }
 
 /// All hosts. No API server and no etcd has to answer for it.
-pub(super) fn destroy(args: &DestroyArgs) -> Result<u8> {
+pub(super) fn destroy(args: &DestroyArgs, scope: Scope<'_>) -> Result<u8> {
     let spec = read_spec(&args.cluster.file)?;
     let question = format!(
         "This destroys the cluster {} and all its data on {} hosts.",
@@ -63,7 +64,7 @@ pub(super) fn destroy(args: &DestroyArgs) -> Result<u8> {
     if !args.yes && !agreed(&question)? {
         return Ok(FAILED);
     }
-    let environment = args.cluster.interruptible(true)?;
+    let environment = args.cluster.interruptible(scope, true)?;
     let options = DestroyOptions {
         skip_unreachable: args.skip_unreachable,
         skip_locked_workers: false,

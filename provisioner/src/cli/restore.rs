@@ -5,8 +5,8 @@ use clap::Args;
 
 use super::backup::{BackupFile, required_volumes};
 use super::exit_code;
-use super::ordered::ORDERED;
 use super::plan::DepartureArgs;
+use super::scope::Scope;
 use super::terminal::approver;
 use crate::model::plan::Approval;
 use crate::operations::{self, Departures, RestoreOptions, RestoredVolumes};
@@ -31,16 +31,16 @@ pub(super) struct RestoreArgs {
     claim: Vec<String>,
 }
 
-pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
+pub(super) fn run(args: &RestoreArgs, scope: Scope<'_>) -> Result<u8> {
     let BackupFile {
         backup,
         identity,
         cluster,
         volume_directory,
     } = &args.from;
-    let wanted = args.departures.wanted(cluster)?;
-    let mut environment = cluster.spec.interruptible(true)?;
-    environment.approve = approver(&wanted.spec, Approval::of_harmless_steps(), args.yes);
+    let wanted = args.departures.wanted(cluster, scope)?;
+    let mut environment = cluster.spec.interruptible(scope, true)?;
+    environment.approve = approver(scope, &wanted.spec, Approval::of_harmless_steps(), args.yes);
     let volume_directory = volume_directory.as_deref();
     if !args.claim.is_empty() {
         let volumes = required_volumes(backup, identity, volume_directory)?;
@@ -56,10 +56,10 @@ pub(super) fn run(args: &RestoreArgs) -> Result<u8> {
         identity,
         departures: Departures {
             // The broker may have replaced hosts since the backup.
-            abandon_all: ORDERED.get().is_some(),
-            ..args.departures.departures()
+            abandon_all: scope.ordered().is_some(),
+            ..args.departures.departures(scope)
         },
-        revoked: ORDERED.get().map(|it| &it.revoked),
+        revoked: scope.ordered().map(|it| &it.revoked),
         skip_verify: args.skip_verify,
         volumes: args.volumes,
         volume_directory,

@@ -6,7 +6,8 @@ use anyhow::Result;
 use clap::Args;
 use daemon::output;
 
-use super::{ClusterArgs, FAILED, OK, ordered};
+use super::scope::Scope;
+use super::{ClusterArgs, FAILED, OK};
 use crate::model::problem::{Owner, Problem};
 use crate::model::untrusted;
 use crate::operations::status::{Checked, HostStatus};
@@ -21,15 +22,15 @@ pub(super) struct StatusArgs {
     json: bool,
 }
 
-pub(super) fn run(args: &StatusArgs) -> Result<u8> {
-    let wanted = args.cluster.wanted()?;
-    let environment = args.cluster.spec.environment()?;
+pub(super) fn run(args: &StatusArgs, scope: Scope<'_>) -> Result<u8> {
+    let wanted = args.cluster.wanted(scope)?;
+    let environment = args.cluster.spec.environment(scope)?;
     let status = operations::status(&wanted, &StatusOptions::default(), &environment)?;
     let text = match args.json {
         true => serde_json::to_string_pretty(&status)? + "\n",
         false => for_people(&status),
     };
-    output::print(&ordered::advice(&text))?;
+    output::print(&text)?;
     Ok(if status.healthy { OK } else { FAILED })
 }
 

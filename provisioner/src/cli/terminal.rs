@@ -9,9 +9,9 @@ use config::cluster::ClusterSpec;
 use daemon::output;
 
 use super::SpecArgs;
-use super::ordered::{self, ORDERED};
-use crate::cli::progress::{Display, told};
-use crate::host::environment::{Approver, CancelToken, Environment, Event, Proposal};
+use super::scope::Scope;
+use crate::cli::progress::Display;
+use crate::host::environment::{Approver, CancelToken, Environment, Proposal};
 use crate::host::remote::{Client, Executable};
 use crate::host::state_home::StateDirectory;
 use crate::model::plan::{Approval, shown};
@@ -21,13 +21,17 @@ const DEFRAGMENT: &str = "Each etcd member pauses in turn, and so does the API s
 
 impl SpecArgs {
     /// For a command that a signal may kill at any moment. Progress is printed as plain lines.
-    pub(super) fn environment(&self) -> Result<Environment<'static>> {
-        self.environment_with(false, CancelToken::default())
+    pub(super) fn environment<'a>(&self, scope: Scope<'a>) -> Result<Environment<'a>> {
+        self.environment_with(scope, false, CancelToken::default())
     }
 
     /// For a command that stops in an orderly way at the first SIGINT or SIGTERM. The second one exits at once.
     /// `is_live`: draw progress bars if standard error is a terminal.
-    pub(super) fn interruptible(&self, is_live: bool) -> Result<Environment<'static>> {
+    pub(super) fn interruptible<'a>(
+        &self,
+        scope: Scope<'a>,
+        is_live: bool,
+    ) -> Result<Environment<'a>> {
         let interrupted = Arc::new(AtomicBool::new(false));
         for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
             // In this order: the first signal finds the flag unset.
@@ -38,33 +42,37 @@ impl SpecArgs {
             )?;
             signal_hook::flag::register(signal, Arc::clone(&interrupted))?;
         }
-        self.environment_with(is_live && io::stderr().is_terminal(), interrupted.into())
+        self.environment_with(
+            scope,
+            is_live && io::stderr().is_terminal(),
+            interrupted.into(),
+        )
     }
 
-    fn environment_with(&self, is_live: bool, cancel: CancelToken) -> Result<Environment<'static>> {
+    fn environment_with<'a>(
+        &self,
+        scope: Scope<'a>,
+        is_live: bool,
+        cancel: CancelToken,
+    ) -> Result<Environment<'a>> {
         let executable =
             Executable::agent().context("read the agent, which is uploaded to the hosts")?;
         let client = Client {
             executable: Arc::new(executable),
-            ssh_config: ORDERED
-                .get()
+            ssh_config: scope
+                .ordered()
                 .map_or(&self.ssh_config, |it| &it.ssh_config)
                 .clone(),
             is_here: self.is_here,
         };
-        let display = Display::new(is_live, &cancel);
+        let display = Display::new(scope.target(), is_live, &cancel);
         let mut environment = Environment {
             cancel,
-            events: Box::new(move |event| match event {
-                Event::Notice(text) => display.show(&Event::Notice(&ordered::advice(text))),
-                Event::Problems(problems) if super::platform::is_running() => {
-                    output::complain(&ordered::advice(&told(problems)))
-                }
-                event => display.show(event),
-            }),
+            events: Box::new(move |event| display.show(event)),
+            target: scope.target(),
             ..Environment::new(client, holder(), StateDirectory::of_user())
         };
-        if let Some(ordered) = ORDERED.get() {
+        if let Some(ordered) = scope.ordered() {
             environment.state.clone_from(&ordered.state);
             // Plans then show a pending resize as the broker's do.
             environment.resize = Some(Box::new(|_| bail!("only the broker resizes its hosts")));
@@ -81,13 +89,18 @@ fn holder() -> String {
 }
 
 /// Prints every plan, and asks for confirmation unless `yes` or `approval` covers it.
-pub(super) fn approver(spec: &ClusterSpec, approval: Approval, yes: bool) -> Approver<'static> {
+pub(super) fn approver<'a>(
+    scope: Scope<'a>,
+    spec: &ClusterSpec,
+    approval: Approval,
+    yes: bool,
+) -> Approver<'a> {
     let (cluster, approval) = (spec.name.clone(), Mutex::new(approval));
     Box::new(move |proposal| {
         let question = match *proposal {
             Proposal::Plan(plan) => {
-                ORDERED.get().map_or(Ok(()), |it| it.check(plan))?;
-                output::print(&super::platform::advice(&shown(plan)))?;
+                scope.ordered().map_or(Ok(()), |it| it.check(plan))?;
+                output::print(&shown(plan))?;
                 let mut approval = approval.lock().unwrap_or_else(PoisonError::into_inner);
                 approval.question(plan).map(str::to_owned)
             }

@@ -8,6 +8,7 @@ use clap::Args;
 use daemon::{output, table};
 use serde_json::json;
 
+use super::scope::Scope;
 use super::{ClusterArgs, FAILED, OK};
 use crate::operations::{self, Check, Outcome, VerifyOptions};
 
@@ -26,9 +27,9 @@ pub(super) struct VerifyArgs {
     json: bool,
 }
 
-pub(super) fn run(args: &VerifyArgs) -> Result<u8> {
-    let wanted = args.cluster.wanted()?;
-    let mut environment = args.cluster.spec.interruptible(false)?;
+pub(super) fn run(args: &VerifyArgs, scope: Scope<'_>) -> Result<u8> {
+    let wanted = args.cluster.wanted(scope)?;
+    let mut environment = args.cluster.spec.interruptible(scope, false)?;
     if args.json {
         environment.events = Box::new(|_| {});
     }

@@ -168,7 +168,7 @@ fn begin(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
             join_and_promote(phase, view, plan, seen);
             continue;
         }
-        let reason = "no master has etcd data";
+        let reason = &format!("no {} has etcd data", view.target.master());
         let what = "bootstrap a new etcd cluster";
         plan.steps
             .push(step(phase, &seen.host.name, what, reason, Change::Begin));
@@ -208,7 +208,10 @@ fn change_members(phase: &Phase, view: &View<'_>, plan: &mut Plan, members: &[Me
     }
     for record in &view.leaving {
         if let Some(own) = entry(members, record.address).filter(|it| is_lost(view, record, it)) {
-            let reason = "it is not in the cluster file and is not a healthy voting member";
+            let reason = &format!(
+                "it is not in the {} file and is not a healthy voting member",
+                view.target.noun()
+            );
             plan.steps.push(forget(phase, &record.name, own.id, reason));
         }
     }
@@ -290,7 +293,10 @@ pub(super) fn departure(phase: &Phase, view: &View<'_>, record: &Record) -> Opti
         id: own.id,
         lost: false,
     };
-    let (what, reason) = ("remove its etcd member", "it is not in the cluster file");
+    let (what, reason) = (
+        "remove its etcd member",
+        &format!("it is not in the {} file", view.target.noun()),
+    );
     Some(step(phase, &record.name, what, reason, change))
 }
 

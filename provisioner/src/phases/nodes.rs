@@ -132,7 +132,7 @@ pub(super) fn return_step(phase: &Phase, host: &str) -> Step {
 }
 
 pub(crate) fn plan_departures(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
-    let reason = "it is not in the cluster file";
+    let reason = &format!("it is not in the {} file", view.target.noun());
     let placements = placement::departures(view);
     for record in &view.leaving {
         let name = &record.name;
@@ -159,8 +159,10 @@ pub(crate) fn plan_departures(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
         plan.steps.extend(etcd::departure(phase, view, record));
         if !abandoned {
             let reset = step("reset the host", Action::Reset(record.role));
-            plan.steps
-                .push(reset.interrupting("all cluster components on it, and deletes their data"));
+            plan.steps.push(reset.interrupting(&format!(
+                "all {} components on it, and deletes their data",
+                view.target.noun()
+            )));
         }
     }
 }

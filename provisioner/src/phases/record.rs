@@ -139,7 +139,11 @@ pub(crate) fn changed(view: &View<'_>) -> Vec<Changed> {
 /// Everybody who is or was there.
 pub(crate) fn plan_arrivals(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
     let text = serde_json::to_string(&view.identity).expect("an identity is plain text");
-    let stored = component("cluster identity", identity::path(), &text);
+    let name = match view.platform {
+        Some(_) => "platform identity",
+        None => "cluster identity",
+    };
+    let stored = component(name, identity::path(), &text);
     for seen in view.masters() {
         plan.component(phase, view, seen, stored.clone());
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use broker::model::failure::{Failure, FailureKind};
 
-use super::advice;
 use crate::model::plan::Action;
 use crate::model::problem::Code;
 use crate::operations::{Error, Event};
@@ -45,7 +44,7 @@ impl Causes {
         }
     }
 
-    pub(super) fn failure(&self, cluster: &str, error: &Error) -> Failure {
+    pub(super) fn failure(&self, error: &Error) -> Failure {
         if let Some(refusal) = &self.refusal {
             return refusal.clone();
         }
@@ -53,7 +52,7 @@ impl Causes {
             (Error::Incomplete { .. }, Some(blocked)) => blocked,
             _ => error,
         };
-        let of = |kind| Failure::new(kind, advice::for_ordered(cluster, &error.to_string()));
+        let of = |kind| Failure::new(kind, error.to_string());
         match error {
             Error::Invalid(_) => of(FailureKind::Invalid),
             Error::Preflight(_) if self.failed.is_subset(&self.unreachable) => {
@@ -95,7 +94,7 @@ mod tests {
             causes.note(&Event::Unreachable("dead"));
             causes.note(&Event::Unreachable("off"));
             causes.note(&Event::PreflightFailed { blockers, unfit });
-            let failure = causes.failure("shop", &Error::Preflight(blockers.to_vec()));
+            let failure = causes.failure(&Error::Preflight(blockers.to_vec()));
             format!("{:?} {}", failure.kind, failure.nodes.join(" "))
         };
         assert_eq!(

@@ -7,7 +7,6 @@ use broker::model::record::Drift;
 use config::cluster::ClusterSpec;
 use config::roles::Role;
 
-use super::advice;
 use crate::operations::{Preview, Status};
 
 /// `files`: the target's cluster file, and its previous one.
@@ -53,17 +52,12 @@ pub(super) fn of<'a>(
     problems.extend(
         blockers
             .iter()
-            .map(|it| format!("cannot be repaired: {}: {}", it.host, it.what)),
+            .map(|it| format!("cannot be repaired: {it}")),
     );
-    let advised = |lines: &[String]| {
-        lines
-            .iter()
-            .map(|it| advice::for_ordered(&target.name, it))
-            .collect()
-    };
+
     Report {
-        problems: advised(&problems),
-        tenant_problems: advised(&status.tenant_problems),
+        problems,
+        tenant_problems: status.tenant_problems.clone(),
         certificate_days: status.certificate_days(),
         workers_down: cluster.nodes.is_some().then(|| down(Role::Worker)),
         masters_down: down(Role::Master),

@@ -7,7 +7,7 @@ use broker::model::failure::Failure;
 
 use super::causes::Causes;
 use super::{Provisioner, Workspace};
-use crate::operations::{Client, Environment, Error, Event, Proposal, RemovalGate};
+use crate::operations::{self, Client, Environment, Error, Event, Proposal, RemovalGate};
 
 pub(super) struct Session<'a> {
     client: Client,
@@ -66,6 +66,7 @@ impl<'a> Session<'a> {
             Ok(verdict.inspect_err(|it| held().causes.refusal = Some(it.clone()))?)
         });
         let environment = Environment {
+            target: operations::Target::Ordered(self.cluster.to_owned()),
             cancel: Arc::clone(context.cancelled()).into(),
             events: Box::new(|event| {
                 log(self.cluster, event);
@@ -86,7 +87,7 @@ impl<'a> Session<'a> {
             confirm_removal: self.confirms_removals.then_some(gate),
             ..Environment::new(self.client, holder, self.workspace.state.clone())
         };
-        operation(&environment).map_err(|error| held().causes.failure(self.cluster, &error))
+        operation(&environment).map_err(|error| held().causes.failure(&error))
     }
 }
 

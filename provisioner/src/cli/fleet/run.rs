@@ -14,11 +14,24 @@ use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _};
 use config::broker::BrokerConfig;
 
 use super::owner::become_owner;
-use crate::cli::ordered::{ORDERED, Ordered};
+use crate::cli::scope::{Ordered, Scope};
 use crate::cli::{Cli, execute};
 use crate::operations::credentials::Revoked;
-use crate::service::advice::COMMANDS;
 use crate::service::{self, Workspace};
+
+const COMMANDS: [&str; 11] = [
+    "status",
+    "maintain",
+    "plan",
+    "verify",
+    "kubeconfig",
+    "credentials",
+    "certs",
+    "etcd",
+    "backup",
+    "restore",
+    "lock",
+];
 
 /// Options whose values only the broker may choose, by their IDs.
 const RESERVED: [&str; 7] = [
@@ -93,13 +106,14 @@ pub(super) fn run(args: &RunArgs, config: &BrokerConfig) -> Result<u8> {
         prefix: Binding::CREDENTIAL_PREFIX,
         except: client.credentials(&target.name)?,
     };
-    ORDERED.get_or_init(|| Ordered {
+    let ordered = Ordered {
         target,
         ssh_config: workspace.ssh_config.clone(),
         state: workspace.state.clone(),
         revoked,
-    });
-    match (execute(Cli::from_arg_matches(&matches)?.command), user) {
+    };
+    let command = Cli::from_arg_matches(&matches)?.command;
+    match (execute(command, Scope::Ordered(&ordered)), user) {
         (Err(error), Some(user)) if format!("{error:#}").contains("Permission denied (os") => {
             bail!(
                 "{error:#}\nThe command runs as {user}: use a path that this user can access, or redirect standard output"

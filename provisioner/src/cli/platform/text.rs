@@ -8,27 +8,6 @@ use serde_json::json;
 use crate::cli::status::{hosts, of_operator, section};
 use crate::operations::platform::PlatformStatus;
 
-pub(super) fn for_platform(text: &str) -> String {
-    let terms = [
-        ("provisioner apply", "provisioner platform apply"),
-        ("provisioner status", "provisioner platform status"),
-        (
-            "with `provisioner restore`",
-            "on new hosts with `provisioner platform restore`",
-        ),
-        (", or start over with `provisioner destroy`", ""),
-        ("cluster file", "platform file"),
-        ("in cluster.yaml", "in the platform file"),
-        ("cluster identity", "platform identity"),
-        ("all cluster components", "all components"),
-        (", and requests to this API server", ""),
-        ("no master ", "no edge host "),
-    ];
-    terms
-        .iter()
-        .fold(text.to_owned(), |text, (old, new)| text.replace(old, new))
-}
-
 pub(super) fn status(status: &PlatformStatus) -> String {
     let mut text = hosts(&status.hosts);
     match &status.etcd {

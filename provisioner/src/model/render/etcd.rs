@@ -168,7 +168,10 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         unit: Some(UNIT),
         // Its health is asked for once it has a vote: a learner tells nobody.
         ready: Some(Probe::Command(etcdctl(&["endpoint", "status"]))),
-        interrupts: Some("this etcd member, and requests to this API server"),
+        interrupts: Some(match context.platform {
+            Some(_) => "this etcd member",
+            None => "this etcd member, and requests to this API server",
+        }),
         leaves: vec![Trace::Folder(STATE.to_owned())],
         ..empty("etcd")
     };

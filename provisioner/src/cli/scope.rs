@@ -1,21 +1,42 @@
-//! The ordered cluster that stands in for `cluster.yaml` while `provisioner fleet run` runs a command.
+//! What a command acts on, and what the broker adds for an ordered cluster.
 
 use std::path::PathBuf;
-use std::sync::OnceLock;
 
 use anyhow::{Result, bail};
-use broker::driver::Target;
+use broker::driver;
 
 use crate::model::plan::Action;
 use crate::operations::credentials::Revoked;
-use crate::operations::{Plan, StateDirectory, Step};
-use crate::service::advice;
+use crate::operations::{Plan, StateDirectory, Step, Target};
 
-/// A process runs one command, so it is set at most once.
-pub(super) static ORDERED: OnceLock<Ordered> = OnceLock::new();
+/// A [`Target`], with what the command line needs to reach it.
+#[derive(Clone, Copy)]
+pub(super) enum Scope<'a> {
+    Cluster,
+    Ordered(&'a Ordered),
+    Platform,
+}
 
+impl<'a> Scope<'a> {
+    pub(super) fn target(self) -> Target {
+        match self {
+            Self::Cluster => Target::Cluster,
+            Self::Ordered(ordered) => Target::Ordered(ordered.target.name.clone()),
+            Self::Platform => Target::Platform,
+        }
+    }
+
+    pub(super) fn ordered(self) -> Option<&'a Ordered> {
+        match self {
+            Self::Ordered(ordered) => Some(ordered),
+            Self::Cluster | Self::Platform => None,
+        }
+    }
+}
+
+/// Stands in for `cluster.yaml` in `provisioner fleet run`.
 pub(super) struct Ordered {
-    pub(super) target: Target,
+    pub(super) target: driver::Target,
     pub(super) ssh_config: Option<PathBuf>,
     pub(super) state: StateDirectory,
     /// The credentials of its deleted bindings.
@@ -35,13 +56,5 @@ impl Ordered {
             }
             None => Ok(()),
         }
-    }
-}
-
-/// A message, with the commands that work for the cluster at hand.
-pub(super) fn advice(text: &str) -> String {
-    match ORDERED.get() {
-        Some(ordered) => advice::for_ordered(&ordered.target.name, text),
-        None => super::platform::advice(text),
     }
 }
