@@ -7,5 +7,3 @@ pub(crate) mod preflight;
 pub(crate) mod planner;
 
 pub(crate) mod survey;
-
-pub(crate) mod platform;

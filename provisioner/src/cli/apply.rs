@@ -37,7 +37,7 @@ pub(super) fn run(args: &ApplyArgs, scope: Scope<'_>) -> Result<u8> {
         departures: args.rescue.add_to(args.departures.departures(scope))?,
         force_lock: args.force_lock,
         accept_response_changes: args.accept_answers,
-        is_unattended: false,
+        ..ApplyOptions::default()
     };
     exit_code(operations::apply(&wanted, &options, &environment))
 }

@@ -21,9 +21,9 @@ use super::{FAILED, OK, SpecArgs, exit_code};
 use crate::checks::verify::edge_host;
 use crate::model::input::read_as;
 use crate::model::plan::Approval;
-use crate::operations::Environment;
 use crate::operations::backup::Recipients;
-use crate::operations::platform::{self, Options, PlatformBackup, WantedPlatform, renewal};
+use crate::operations::platform::{self, Options, PlatformBackup, renewal};
+use crate::operations::{self, ApplyOptions, Departures, Environment, Wanted};
 
 #[derive(Debug, Args)]
 pub(super) struct PlatformArgs {
@@ -124,48 +124,47 @@ struct ApplyArgs {
 }
 
 impl ChangeArgs {
-    fn options(&self) -> Options {
-        Options {
-            abandon: self.abandon.iter().cloned().collect(),
-            skip: self.skip.clone(),
-            new_passwords: self.new_password.clone(),
-            ..Options::default()
+    fn options(&self) -> ApplyOptions {
+        ApplyOptions {
+            departures: Departures {
+                abandon: self.abandon.iter().cloned().collect(),
+                ..Departures::default()
+            },
+            platform: Options {
+                skip: self.skip.clone(),
+                new_passwords: self.new_password.clone(),
+                backup: None,
+            },
+            ..ApplyOptions::default()
         }
     }
 }
 
 impl PlatformArgs {
-    fn open(&self, yes: bool) -> Result<(WantedPlatform, Environment<'static>)> {
+    fn open(&self, yes: bool) -> Result<(Wanted, Environment<'static>)> {
         let spec = read_as(&self.file, PlatformSpec::parse)?;
         let lint = Lint::of::<PlatformSpec>(&self.file);
         ensure!(lint.files.is_empty(), "{}", lint.files.join("\n"));
         output::warn(&lint.values);
-        let wanted = WantedPlatform::new(spec)?;
+        let wanted = Wanted::platform(spec)?;
         let mut environment = SpecArgs {
             file: self.file.clone(),
             ssh_config: self.ssh_config.clone(),
             is_here: false,
         }
         .interruptible(Scope::Platform, true)?;
-        environment.approve = approver(
-            Scope::Platform,
-            &wanted.spec().edge,
-            Approval::default(),
-            yes,
-        );
+        environment.approve = approver(Scope::Platform, &wanted.spec, Approval::default(), yes);
         Ok((wanted, environment))
     }
 
     fn apply(&self, args: &ApplyArgs, backup: Option<PlatformBackup>) -> Result<u8> {
         let (wanted, environment) = self.open(args.yes)?;
-        let options = Options {
-            backup,
-            force_lock: args.force_lock,
-            ..args.change.options()
-        };
-        let result = platform::apply(&wanted, &options, &environment);
-        if let Ok((has_changed, status)) = &result {
-            output::print(&text::applied(wanted.spec(), *has_changed, status))?;
+        let mut options = args.change.options();
+        (options.platform.backup, options.force_lock) = (backup, args.force_lock);
+        let result = operations::apply(&wanted, &options, &environment);
+        if result.is_ok() {
+            let status = platform::status(&wanted, &environment)?;
+            output::print(&text::next_steps(&wanted.source()?.spec, &status))?;
         }
         exit_code(result)
     }
@@ -209,7 +208,7 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
         }
         Command::Maintain(roll) => {
             let (wanted, environment) = args.open(roll.yes)?;
-            return roll.run(|it| platform::maintain(&wanted, it, &environment));
+            return roll.run(|it| operations::maintain(&wanted, it, &environment));
         }
         Command::Backup { recipients, output } => {
             ensure!(

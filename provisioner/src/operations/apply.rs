@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result, bail};
 use config::roles::Role;
 
-use super::Departures;
 use super::credentials::{Revoked, accounts};
+use super::{Departures, platform};
 use crate::checks::health;
 use crate::execution::journal::Journal;
 use crate::execution::{self, Setbacks};
@@ -38,6 +38,8 @@ pub struct ApplyOptions {
     /// Also defragment a full etcd, and add and remove hosts although a dead worker cannot be repaired. If a plan is declined,
     /// propose its [harmless part](Plan::harmless_part).
     pub is_unattended: bool,
+    /// Those for the platform.
+    pub platform: platform::Options,
 }
 
 /// The result of [`apply`].
@@ -60,7 +62,7 @@ pub(super) enum Anew {
     Encryption(Step),
 }
 
-/// Makes the hosts match the spec, then checks the pod network.
+/// Makes the hosts match the spec, then waits until they serve.
 ///
 /// # Errors
 /// Any [`Error`]. A worker that already belongs to the cluster and fails, or whose drain is blocked, is skipped, which ends in
@@ -73,8 +75,16 @@ pub fn apply(
     let mut reconciler = Reconciler::connect(wanted, options.clone(), environment)?;
     let applied = reconciler.run(Anew::Nothing)?;
     // Not after a rotation or a restore, which it must not cut short.
-    health::network::wait(&reconciler.site).context("all changes are applied")?;
+    wait_until_serving(wanted, &reconciler.site).context("all changes are applied")?;
     Ok(applied)
+}
+
+/// Waits for the platform's routers, or for a cluster's pod network.
+pub(super) fn wait_until_serving(wanted: &Wanted, site: &Site<'_>) -> Result<()> {
+    match wanted.platform {
+        Some(_) => platform::status::wait(wanted, site),
+        None => health::network::wait(site),
+    }
 }
 
 /// Locked hosts, which an operation reconciles once or in several stages.
@@ -95,7 +105,10 @@ impl<'a> Reconciler<'a> {
         environment: &'a Environment<'a>,
     ) -> Result<Self> {
         report_unfinished_run(wanted, environment);
-        let (mut site, unreachable) = Site::reach(&wanted.spec, Some(&wanted.bundle), environment)?;
+        let (mut site, unreachable) = match wanted.platform {
+            Some(_) => (platform::connect(wanted, environment)?, BTreeMap::new()),
+            None => Site::reach(&wanted.spec, Some(&wanted.bundle), environment)?,
+        };
         if let Err(error) = site.skip_workers(&unreachable) {
             if site.masters().any(|it| !unreachable.contains_key(it)) {
                 let found = site
@@ -184,6 +197,7 @@ impl<'a> Reconciler<'a> {
         for round in 0..MOST_ROUNDS {
             let found = wanted.look(site)?;
             let mut view = options.departures.view(wanted, &found);
+            options.platform.prepare(&mut view, environment)?;
             view.accepts_answers = options.accept_response_changes;
             view.skip(|host| site.is_skipped(host));
             if options.is_unattended
@@ -211,6 +225,10 @@ impl<'a> Reconciler<'a> {
             view.known.renew_before = view.known.renew_before.max(renew_before);
             let known_before = site.skipped();
             let mut assessment = wanted.assess(&mut view, &found, &known_before);
+            if round == 0 {
+                let unused = options.platform.unused(&view, &assessment.plan);
+                assessment.problems.extend(unused);
+            }
             if matches!(requested, Anew::Authorities(_)) {
                 // A worker that misses a step would be cut off by the next.
                 assessment.expendable.clear();
@@ -229,7 +247,7 @@ impl<'a> Reconciler<'a> {
             }
             if assessment.is_blocked() {
                 environment.notice(&match journal {
-                    None if only_lacks_room(&view, &assessment) => {
+                    None if view.platform.is_some() || only_lacks_room(&view, &assessment) => {
                         "Nothing was changed.".to_owned()
                     }
                     None => update_peer_lists(site, &view, options),
@@ -297,6 +315,7 @@ impl<'a> Reconciler<'a> {
                 )?),
             };
             execution::execute(site, &keys, &plan, journal, setbacks)?;
+            options.platform.consume(&plan);
             if !plan.is_partial {
                 renew_before = None;
             }

@@ -7,14 +7,16 @@ use anyhow::Result;
 use config::broker::Window;
 use daemon::timestamp::{from_unix_seconds, rfc3339, unix_millis};
 
-use crate::checks::health;
+use super::apply::wait_until_serving;
+use super::platform::installed;
 use crate::execution::journal::Journal;
 use crate::execution::{self, Setbacks};
 use crate::host::environment::{Environment, Proposal};
 use crate::host::site::{KeyStore, Site};
 use crate::model::error::Error;
-use crate::model::plan::{Plan, View};
+use crate::model::plan::Plan;
 use crate::phases::maintenance;
+use crate::phases::platform::wait_for_rollouts;
 use crate::planning::survey::Wanted;
 
 /// Options of [`maintain`].
@@ -40,18 +42,10 @@ pub fn maintain(
     let mut site = Site::connect(&wanted.spec, Some(&wanted.bundle), environment)?;
     site.lock("maintain", false)?;
     let found = wanted.look(&site)?;
-    roll(&site, &wanted.view(&found), options, || {
-        health::network::wait(&site)
-    })
-}
-
-/// `check` must pass after each host.
-pub(super) fn roll(
-    site: &Site<'_>,
-    view: &View<'_>,
-    options: &MaintainOptions,
-    check: impl Fn() -> Result<()>,
-) -> Result<usize, Error> {
+    let (site, view) = (&site, &wanted.view(&found));
+    if wanted.platform.is_some() {
+        wait_for_rollouts(site, &installed(view)?.broker.name)?;
+    }
     let skipped = || {
         site.skipped()
             .into_iter()
@@ -80,7 +74,7 @@ pub(super) fn roll(
                 &journal,
                 &mut Setbacks::default(),
             )?;
-            Ok::<_, Error>(check()?)
+            Ok::<_, Error>(wait_until_serving(wanted, site)?)
         };
         let left = Vec::from_iter(hosts[index..].iter().map(|it| it[0].host.as_str())).join(",");
         run().map_err(|it| it.followed_by(&format!("Hosts that are not done: {left}")))?;

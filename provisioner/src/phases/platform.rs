@@ -6,8 +6,6 @@
 mod broker;
 mod pool;
 
-use std::collections::BTreeMap;
-
 use agent::component::{Component, Content, File};
 use anyhow::Result;
 
@@ -16,7 +14,7 @@ use super::{CLOSING, Phase, authorities, bundle, etcd, guard, nodes, record};
 use crate::backup::platform::{self as archive, REGISTRY_FILE, SNAPSHOT};
 use crate::host::site::Site;
 use crate::model::bundle::MANIFEST;
-use crate::model::plan::action::{PlatformBackup, PlatformChange as Change};
+use crate::model::plan::action::PlatformChange as Change;
 use crate::model::plan::{Action, Plan, Step, View};
 use crate::model::render::platform::{
     BROKER_UNIT, Platform, ROUTER_UNIT, Record, STORE_CONFIG, Store,
@@ -46,21 +44,10 @@ pub(crate) fn queries() -> impl Iterator<Item = (String, Vec<String>)> {
         .map(|(name, it)| (name.to_owned(), vec!["sh".to_owned(), "-c".to_owned(), it]))
 }
 
-/// What the operator adds to `platform.yaml` for one run.
-#[derive(Default)]
-pub(crate) struct Extras {
-    pub backup: Option<PlatformBackup>,
-    /// The backup's CAs, by path.
-    pub keys: BTreeMap<String, String>,
-    /// Clusters that need not admit a new router.
-    pub skip: Vec<String>,
-}
-
 /// The plan for a view that has a [`View::platform`].
-pub(crate) fn plan(view: &View<'_>, extras: &Extras) -> Plan {
+pub(crate) fn plan(view: &View<'_>) -> Plan {
     let mut it = Planner {
         view: view.clone(),
-        extras,
         plan: Plan::default(),
     };
     record::plan_arrivals(&Phase::named("record", &[]), view, &mut it.plan);
@@ -94,7 +81,7 @@ pub(crate) fn plan(view: &View<'_>, extras: &Extras) -> Plan {
 struct Planner<'a> {
     /// Its record is that after the steps so far.
     view: View<'a>,
-    extras: &'a Extras,
+
     plan: Plan,
 }
 
@@ -154,7 +141,7 @@ impl Planner<'_> {
     fn keys(&mut self) {
         let mut component = authorities::component();
         for File { path, content, .. } in &mut component.files {
-            if let Some(text) = self.extras.keys.get(path) {
+            if let Some(text) = self.view.extras.keys.get(path) {
                 *content = Content::Text(text.clone());
             }
         }
@@ -176,6 +163,7 @@ impl Planner<'_> {
             ..
         } = self.platform();
         if let Some(backup) = self
+            .view
             .extras
             .backup
             .clone()
@@ -348,7 +336,7 @@ impl Planner<'_> {
         let platform = self.platform();
         if platform.record.routers != platform.router_addresses() {
             let change = Change::RollOut {
-                skip: self.extras.skip.clone(),
+                skip: self.view.extras.skip.clone(),
                 is_restored: platform.record.is_restoring,
             };
             self.step(

@@ -59,6 +59,9 @@ fn needs_the_api(phase: &Phase) -> bool {
 /// The plan for what is seen.
 #[must_use]
 pub(crate) fn plan(view: &View<'_>) -> Plan {
+    if view.platform.is_some() {
+        return crate::phases::platform::plan(view);
+    }
     let is_api_unknown = view.is_api_unknown();
     let mut plan = Plan {
         is_partial: is_api_unknown || etcd::is_asleep(view),

@@ -1,16 +1,18 @@
 //! Looks at everything that a plan is made from: the files here, the hosts, the registry.
 
 mod domains;
-pub(super) mod facts;
+mod facts;
+pub(crate) mod platform;
 mod retry;
 pub(crate) mod sick_workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::SystemTime;
 
-use agent::facts::Facts;
+use agent::facts::{Facts, Query};
 use agent::identity::Identity;
 use agent::isolation::Isolation;
 use anyhow::{Context as _, Result, bail};
@@ -28,6 +30,7 @@ use crate::model::input::read_as;
 use crate::model::pki;
 use crate::model::plan::{Action, Plan, Step, View, isolation, view};
 use crate::model::problem::{Code, Owner, Problem};
+use crate::model::render::platform::{Platform, Source};
 use crate::model::render::{self, CgroupDriver, Context, Peer, Texts};
 use crate::model::stack::{self, Stack};
 use crate::model::state;
@@ -40,9 +43,9 @@ use crate::phases::{addons, guard, ingress, network_policy, volumes};
 use crate::planning::planner;
 use crate::planning::preflight;
 
-/// What should be, and what it is made of.
+/// What a cluster or the platform should be, and what it is made of.
 pub struct Wanted {
-    /// `cluster.yaml`.
+    /// `cluster.yaml`, or the edge hosts of `platform.yaml`.
     pub spec: ClusterSpec,
     /// Everything that is installed.
     pub bundle: Bundle,
@@ -55,6 +58,8 @@ pub struct Wanted {
     peers: Vec<Peer>,
     /// The hosts of an earlier `cluster.yaml` that the operator has named.
     previous: Vec<Record>,
+    /// The rest of `platform.yaml`.
+    pub(crate) platform: Option<Arc<Source>>,
 }
 
 /// What is.
@@ -71,6 +76,7 @@ pub(crate) struct Found {
     now_ms: i64,
     checked: Checked,
     has_resizer: bool,
+    platform: Option<Platform>,
 }
 
 impl Wanted {
@@ -149,22 +155,10 @@ impl Wanted {
                 place.display()
             );
         }
-        let items = bundle
-            .items()
-            .iter()
-            .map(|item| (item.name.clone(), item.sha256.clone()))
-            .collect();
-        let images = bundle.images();
         let wanted = Self {
-            peers: render::peers(&spec),
-            previous: Vec::new(),
-            linkage: bundle.linkage(),
-            spec,
             texts,
-            bundle,
-            stack,
-            items,
-            images,
+            images: bundle.images(),
+            ..Self::of(spec, bundle, stack)
         };
         let missing = wanted.missing_items(&wanted.stack);
         if !missing.is_empty() {
@@ -175,6 +169,24 @@ impl Wanted {
             );
         }
         Ok(wanted)
+    }
+
+    fn of(spec: ClusterSpec, bundle: Bundle, stack: Stack) -> Self {
+        let items = bundle.items().iter();
+        Self {
+            items: items
+                .map(|it| (it.name.clone(), it.sha256.clone()))
+                .collect(),
+            peers: render::peers(&spec),
+            linkage: bundle.linkage(),
+            images: BTreeMap::new(),
+            texts: Texts::default(),
+            previous: Vec::new(),
+            platform: None,
+            spec,
+            bundle,
+            stack,
+        }
     }
 
     /// Also knows the hosts of an earlier spec, so that those that were removed since can be drained and reset.
@@ -249,6 +261,9 @@ impl Wanted {
     /// # Errors
     /// If a master or the registry does not answer.
     pub(crate) fn look(&self, site: &Site<'_>) -> Result<Found> {
+        if self.platform.is_some() {
+            return self.look_at_platform(site, &BTreeMap::new());
+        }
         // Which of them the cluster has is asked at the same time.
         let any = Stack {
             ingress: stack::ingress::ALL.to_vec(),
@@ -271,14 +286,14 @@ impl Wanted {
             Some(edge) if self.spec.components.registrar => Some(Held::of(edge, &self.spec.name)?),
             _ => None,
         };
-        let now_ms = daemon::timestamp::unix_millis(SystemTime::now());
-        let facts = facts::ask(site, &queries)?;
+        let mut found = self.ask(site, &queries)?;
+        let facts = &found.facts;
         let current = facts.values().find_map(state::addons::current_of);
-        let mut stack = self.stack_of(current.or_else(|| ingress::installed(&facts)));
+        let mut stack = self.stack_of(current.or_else(|| ingress::installed(facts)));
         let mutual_tls = Decision::new(
             &self.spec,
             stack.has_old_binaries,
-            &facts,
+            facts,
             Routers::ask(site),
         );
         stack.mutual_tls.clone_from(&mutual_tls.now);
@@ -286,7 +301,7 @@ impl Wanted {
             .values()
             .find_map(|it| serde_json::from_str(it.answer(state::records::QUERY)?).ok());
         stack.network_policy = network_policy::is_enabled(&self.spec, &stack, records.as_ref());
-        let domains = domains::check(site, registry.as_ref(), &facts)?;
+        let domains = domains::check(site, registry.as_ref(), facts)?;
         stack.domains.extend(
             domains
                 .iter()
@@ -298,28 +313,37 @@ impl Wanted {
             let missing = missing.join(", ");
             bail!("the bundle lacks {missing}, the cluster's current ingress controller");
         }
-        let mut found = Found {
-            target: site.environment.target.clone(),
+        found = Found {
             domains,
             stack,
-            facts,
             registry,
-            router_sources: BTreeMap::new(),
             mutual_tls,
-            identity: site.identity.clone(),
-            inventory: [
-                &self.previous[..],
-                &inventory::read(&site.environment.state.inventory(&site.identity))?,
-            ]
-            .concat(),
-            now_ms,
-            checked: site.environment.state.checked(),
-            has_resizer: site.environment.resize.is_some(),
+            ..found
         };
         if !isolation::removed_routers(&self.view(&found)).is_empty() {
             found.router_sources = guard::router_sources(site);
         }
         Ok(found)
+    }
+
+    fn ask(&self, site: &Site<'_>, queries: &BTreeMap<String, Query>) -> Result<Found> {
+        let environment = site.environment;
+        let known = inventory::read(&environment.state.inventory(&site.identity))?;
+        Ok(Found {
+            now_ms: daemon::timestamp::unix_millis(SystemTime::now()),
+            facts: facts::ask(site, queries)?,
+            target: environment.target.clone(),
+            stack: self.stack.clone(),
+            identity: site.identity.clone(),
+            inventory: [&self.previous[..], &known].concat(),
+            checked: environment.state.checked(),
+            has_resizer: environment.resize.is_some(),
+            domains: Vec::new(),
+            registry: None,
+            router_sources: BTreeMap::new(),
+            mutual_tls: Decision::default(),
+            platform: None,
+        })
     }
 
     /// What has to be done, and everything that speaks against it.
@@ -395,9 +419,11 @@ impl Wanted {
         if sent.is_empty() {
             return Vec::new();
         }
-        let damages = self
-            .bundle
-            .verify_those(|it| sent.contains(&it.name), checked);
+        // The broker gets the whole bundle.
+        let damages = self.bundle.verify_those(
+            |it| self.platform.is_some() || sent.contains(&it.name),
+            checked,
+        );
         damages
             .into_iter()
             .map(|damage| Code::Bundle.at("the bundle", true, damage.to_string()))
@@ -419,6 +445,11 @@ impl Wanted {
         view.texts.clone_from(&self.texts);
         view.identity.clone_from(&found.identity);
         view.inventory.clone_from(&found.inventory);
+        view.platform.clone_from(&found.platform);
+        if self.platform.is_some() {
+            // No tenant is root on an edge host, so their list of hosts can be trusted.
+            view.inventory.extend_from_slice(&view.leaving);
+        }
         view
     }
 }

@@ -34,18 +34,15 @@ pub(super) fn status(status: &PlatformStatus) -> String {
     text
 }
 
-/// The result of `apply`, the DNS records, and how to order.
-pub(super) fn applied(spec: &PlatformSpec, has_changed: bool, status: &PlatformStatus) -> String {
+/// The DNS records, and how to order.
+pub(super) fn next_steps(spec: &PlatformSpec, status: &PlatformStatus) -> String {
     let (zone, catalog, account) = (
         &spec.edge.dns.zone,
         &spec.catalog.value,
         &spec.accounts[0].name,
     );
-    let mut text = format!(
-        "{}: every host matches the platform file.\n",
-        if has_changed { "Done" } else { "Nothing to do" }
-    );
-    text += "\nDNS needs these records, or the same with the hosts' public addresses:\n";
+    let mut text =
+        "\nDNS needs these records, or the same with the hosts' public addresses:\n".to_owned();
     for host in &spec.edge.masters {
         let _ = writeln!(
             text,

@@ -12,6 +12,7 @@ use agent::layout;
 use config::cluster::{ClusterSpec, Host};
 use serde_json::Value;
 
+use super::action::PlatformBackup;
 use super::difference::Known;
 use super::{isolation, reserved};
 use crate::model::catalog::VolumeBackup;
@@ -77,6 +78,24 @@ pub(crate) struct View<'a> {
     pub known: Known,
     /// Set if the hosts are the platform's edge hosts.
     pub platform: Option<Platform>,
+    pub extras: Extras,
+}
+
+/// What the operator adds to `platform.yaml` for one run.
+#[derive(Clone, Default)]
+pub(crate) struct Extras {
+    pub backup: Option<PlatformBackup>,
+    /// The backup's CAs, by path.
+    pub keys: BTreeMap<String, String>,
+    /// Clusters that need not admit a new router.
+    pub skip: Vec<String>,
+}
+
+/// Never its keys.
+impl std::fmt::Debug for Extras {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Extras").finish_non_exhaustive()
+    }
 }
 
 impl<'a> View<'a> {
@@ -141,6 +160,7 @@ impl<'a> View<'a> {
             router_sources: BTreeMap::new(),
             mutual_tls: Decision::default(),
             platform: None,
+            extras: Extras::default(),
             known: Known {
                 items,
                 shared,

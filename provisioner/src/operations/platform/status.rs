@@ -7,7 +7,7 @@ use anyhow::Result;
 use broker::fleet::{Fleet, Totals};
 use serde::Serialize;
 
-use super::{WantedPlatform, installed};
+use super::{Wanted, installed};
 use crate::checks::health;
 use crate::host::environment::Environment;
 use crate::host::site::Site;
@@ -57,11 +57,8 @@ impl PlatformStatus {
 ///
 /// # Errors
 /// If no reachable host has the platform.
-pub fn status(
-    wanted: &WantedPlatform,
-    environment: &Environment<'_>,
-) -> Result<PlatformStatus, Error> {
-    let (site, unreachable) = Site::reach(&wanted.spec().edge, None, environment)?;
+pub fn status(wanted: &Wanted, environment: &Environment<'_>) -> Result<PlatformStatus, Error> {
+    let (site, unreachable) = Site::reach(&wanted.spec, None, environment)?;
     let reasons = String::from_iter(
         unreachable
             .iter()
@@ -71,18 +68,16 @@ pub fn status(
 }
 
 /// Waits until the edge hosts serve.
-pub(super) fn wait(wanted: &WantedPlatform, site: &Site<'_>) -> Result<PlatformStatus> {
-    let mut status = None;
+pub(crate) fn wait(wanted: &Wanted, site: &Site<'_>) -> Result<()> {
     site.poll(&site.spec.name, "the routers to serve", TIMEOUT)
         .require(|| {
-            let status = status.insert(inspect(wanted, site, &BTreeMap::new())?);
+            let status = inspect(wanted, site, &BTreeMap::new())?;
             Ok(status.of_hosts().iter().map(Problem::to_string).collect())
-        })?;
-    Ok(status.expect("a wait that succeeds has made an attempt"))
+        })
 }
 
 fn inspect(
-    wanted: &WantedPlatform,
+    wanted: &Wanted,
     site: &Site<'_>,
     unreachable: &BTreeMap<String, String>,
 ) -> Result<PlatformStatus> {
@@ -90,7 +85,7 @@ fn inspect(
         "/usr/local/bin/provisioner platform probe {}",
         site.spec.dns.zone
     ));
-    let found = wanted.look(
+    let found = wanted.look_at_platform(
         site,
         &[
             ("probe".to_owned(), probe),
@@ -98,7 +93,8 @@ fn inspect(
         ]
         .into(),
     )?;
-    let (view, platform) = installed(wanted, site, &found)?;
+    let view = wanted.view(&found);
+    let platform = installed(&view)?;
     let mut hosts = of_hosts(&view, unreachable);
     for (status, seen) in hosts.iter_mut().zip(&view.hosts) {
         status.problems.extend(problems(&platform, seen));

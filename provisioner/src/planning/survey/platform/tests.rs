@@ -12,10 +12,10 @@ use config::router::RouterConfig;
 use super::*;
 use crate::backup::platform::Header;
 use crate::model::plan::action::{PlatformBackup, PlatformChange as Change};
-use crate::model::plan::{Known, Step, difference};
+use crate::model::plan::{Action, Known, Step, difference};
 use crate::model::render::platform::{BROKER_UNIT, ROUTER_UNIT};
 use crate::model::state::records;
-use crate::phases::platform::{self as phases, Extras};
+use crate::phases::platform::{self as phases};
 
 #[derive(Clone, Default)]
 struct World {
@@ -32,7 +32,7 @@ fn source(hosts: &[u8]) -> Arc<Source> {
             .iter()
             .map(|it| format!("  - {{name: e{it}, address: 10.0.0.{it}}}\n")),
     );
-    let text = include_str!("../../../../config/examples/platform.yaml")
+    let text = include_str!("../../../../../config/examples/platform.yaml")
         .replace("  - {name: edge-1, address: 10.0.0.11}\n", &edge);
     let text = format!(
         "{text}firewall: {{expose: [{{protocol: 89, from: [10.0.8.0/24]}}], internal_devices: [br-*]}}\n"
@@ -72,7 +72,8 @@ impl World {
         );
         let items = ["router", "provisioner", "nodeguard", "etcd", "etcdctl"]
             .map(|it| (it.to_owned(), sha256::of(it)));
-        let mut view = View::new(spec, &stack, &NO_IMAGES, &facts, items.into(), 0);
+        let images = BTreeMap::new();
+        let mut view = View::new(spec, &stack, &images, &facts, items.into(), 0);
         (view.inventory, view.abandoned) = (view.leaving.clone(), self.abandoned.clone());
         let keys =
             BTreeMap::from(Shared::ALL.map(|it| (layout::shared(it).to_owned(), String::new())));
@@ -86,17 +87,11 @@ impl World {
         let mut record = state::starting_record(&mut view, source, header.as_ref())?;
         record.change(|it| state::complete_secrets(it, &source.spec, || "key".to_owned()));
         view.platform = Some(state::platform(&view, source, record));
-        let backup = header.map(|_| PlatformBackup {
+        view.extras.backup = header.map(|_| PlatformBackup {
             file: "file".into(),
             identity: "key".into(),
         });
-        let plan = phases::plan(
-            &view,
-            &Extras {
-                backup,
-                ..Extras::default()
-            },
-        );
+        let plan = planner::plan(&view);
         plan.steps
             .iter()
             .take(count)

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use agent::facts::Facts;
 use agent::sha256;
@@ -18,51 +17,33 @@ use config::cluster::ClusterSpec;
 use config::platform::PlatformSpec;
 use linking::capability::Capability;
 
-use super::survey::{Wanted, facts};
-use super::{planner, preflight};
-use crate::host::inventory;
+use super::{Found, Wanted};
 use crate::host::site::Site;
 use crate::model::bundle::{Bundle, MANIFEST};
 use crate::model::error::Error;
 use crate::model::input::read_as;
 use crate::model::pki;
-use crate::model::plan::{Action, Plan, View};
-use crate::model::problem::{Code, Problem};
+use crate::model::plan::View;
 use crate::model::render::platform::{
     BROKER_ADMIN, BROKER_PORT, BUNDLES, Platform, REGISTRY_PORT, ROUTER_ADMIN, Record, Source,
 };
 use crate::model::stack::Stack;
 use crate::phases;
+use crate::planning::{planner, preflight};
 
 /// As deep as certbot's directories. It also ends a loop of links.
 const MAX_DEPTH: usize = 2;
 
-static NO_IMAGES: BTreeMap<String, String> = BTreeMap::new();
-
-/// `platform.yaml`, and everything that it names.
-pub struct WantedPlatform {
-    pub(crate) source: Arc<Source>,
-    /// That of the last release, which the edge hosts run.
-    pub(crate) bundle: Bundle,
-    stack: Stack,
-}
-
-/// What the edge hosts have reported.
-pub(crate) struct Found {
-    facts: BTreeMap<String, Facts>,
-    now_ms: i64,
-}
-
-impl WantedPlatform {
-    /// Reads the files that `spec` names, and the bundles' manifests.
+impl Wanted {
+    /// Reads the files that `spec` names, and the bundles' manifests. The edge hosts run the last release's bundle.
     ///
     /// # Errors
     /// The first file that cannot be used.
-    pub fn new(spec: PlatformSpec) -> Result<Self, Error> {
-        Self::read(spec).map_err(Error::invalid)
+    pub fn platform(spec: PlatformSpec) -> Result<Self, Error> {
+        Self::read_platform(spec).map_err(Error::invalid)
     }
 
-    fn read(spec: PlatformSpec) -> Result<Self> {
+    fn read_platform(spec: PlatformSpec) -> Result<Self> {
         let (mut files, mut bundles, catalog) = (BTreeMap::new(), Vec::new(), &spec.catalog.value);
         spec.uploads()
             .try_for_each(|it| read_upload(&it.from, &it.to, 0, &mut files))?;
@@ -101,43 +82,47 @@ impl WantedPlatform {
             .map(pki::read_ca)
             .transpose()?
             .unwrap_or_default();
-        Ok(Self {
-            source: Arc::new(Source {
-                spec,
-                files,
-                bundles,
-                router_ca,
-            }),
-            bundle,
-            stack,
-        })
+        let mut wanted = Self::of(spec.edge.clone(), bundle, stack);
+        wanted.platform = Some(Arc::new(Source {
+            spec,
+            files,
+            bundles,
+            router_ca,
+        }));
+        Ok(wanted)
     }
 
-    /// The parsed file.
-    #[must_use]
-    pub fn spec(&self) -> &PlatformSpec {
-        &self.source.spec
+    /// For the operations that only the platform has.
+    pub(crate) fn source(&self) -> Result<&Arc<Source>> {
+        self.platform
+            .as_ref()
+            .context("this operation needs a platform file")
     }
 
     /// Inspects the connected hosts, and runs these further queries there.
-    pub(crate) fn look(
+    pub(crate) fn look_at_platform(
         &self,
         site: &Site<'_>,
         more: &BTreeMap<String, Vec<String>>,
     ) -> Result<Found> {
         let connected = site.masters().filter(|it| site.host(it).is_ok());
-        let blank = Found {
-            facts: connected
-                .map(|it| (it.to_owned(), Facts::default()))
-                .collect(),
-            now_ms: 0,
-        };
-        let mut view = self.view(site, &blank)?;
+        let blank = connected
+            .map(|it| (it.to_owned(), Facts::default()))
+            .collect();
+        let source = self.source()?;
+        let mut view = View::new(
+            &self.spec,
+            &self.stack,
+            &self.images,
+            &blank,
+            self.items.clone(),
+            0,
+        );
         let mut queries = BTreeMap::new();
         for seen in view.hosts.clone() {
             // Each host is asked as if it had every component.
             view.platform = Some(Platform {
-                source: Arc::clone(&self.source),
+                source: Arc::clone(source),
                 record: Record::default(),
                 has_etcd: true,
                 broker: seen.host.clone(),
@@ -154,87 +139,21 @@ impl WantedPlatform {
                 ROUTER_ADMIN.port(),
                 BROKER_ADMIN.port(),
             ];
-            query.files.extend(
-                self.source
-                    .bundles
-                    .iter()
-                    .map(|it| format!("{it}/{MANIFEST}")),
-            );
+            query
+                .files
+                .extend(source.bundles.iter().map(|it| format!("{it}/{MANIFEST}")));
             query.commands.extend(phases::platform::queries());
             query.commands.extend(more.clone());
             query
                 .commands
-                .extend(preflight::binaries::query(&self.bundle.linkage()));
+                .extend(preflight::binaries::query(&self.linkage));
             queries.insert(seen.host.name.clone(), query);
         }
-        let now_ms = daemon::timestamp::unix_millis(SystemTime::now());
-        Ok(Found {
-            facts: facts::ask(site, &queries)?,
-            now_ms,
-        })
-    }
-
-    /// A view without its [`View::platform`], which [`state`] decides.
-    pub(crate) fn view<'a>(&'a self, site: &Site<'_>, found: &'a Found) -> Result<View<'a>> {
-        let items = self
-            .bundle
-            .items()
-            .iter()
-            .map(|it| (it.name.clone(), it.sha256.clone()))
-            .collect();
-        let mut view = View::new(
-            &self.spec().edge,
-            &self.stack,
-            &NO_IMAGES,
-            &found.facts,
-            items,
-            found.now_ms / 1000,
-        );
-        view.target.clone_from(&site.environment.target);
-        view.identity.clone_from(&site.identity);
-        // No tenant is root on an edge host, so their list of hosts can be trusted.
-        view.inventory = [
-            inventory::read(&site.environment.state.inventory(&site.identity))?,
-            view.leaving.clone(),
-        ]
-        .concat();
-        Ok(view)
-    }
-
-    /// The preflight checks.
-    pub(crate) fn problems(
-        &self,
-        site: &Site<'_>,
-        view: &View<'_>,
-        found: &Found,
-        plan: &Plan,
-    ) -> Vec<Problem> {
-        let mut problems = preflight::problems(view, found.now_ms);
-        problems.extend(preflight::members::problems(view));
-        problems.extend(preflight::host_problems(view, plan, &|item| {
-            self.bundle.item(item).map_or(0, |it| it.bytes)
-        }));
-        problems.extend(preflight::binaries::problems(
-            view,
-            plan,
-            self.bundle.items(),
-            &self.bundle.linkage(),
-        ));
-        if plan
-            .steps
-            .iter()
-            .any(|it| matches!(it.action, Action::Send(_)))
-        {
-            let damages = self
-                .bundle
-                .verify_those(|_| true, &site.environment.state.checked());
-            problems.extend(
-                damages
-                    .iter()
-                    .map(|it| Code::Bundle.at("the bundle", true, it.to_string())),
-            );
-        }
-        problems
+        let mut found = self.ask(site, &queries)?;
+        let view = self.view(&found);
+        let record = state::recorded(&view)?.unwrap_or_default();
+        found.platform = Some(state::platform(&view, source, record));
+        Ok(found)
     }
 }
 
