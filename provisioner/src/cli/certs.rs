@@ -65,9 +65,9 @@ enum CertsCommand {
 }
 
 #[derive(Debug, Args)]
-struct StatusArgs {
+pub(super) struct StatusArgs<F: Args = ClusterArgs> {
     #[command(flatten)]
-    cluster: ClusterArgs,
+    cluster: F,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -87,7 +87,11 @@ struct ChangeArgs {
 
 pub(super) fn run(args: &CertsArgs, scope: Scope<'_>) -> Result<u8> {
     match &args.command {
-        CertsCommand::Status(args) => status(args, scope),
+        CertsCommand::Status(args) => status(
+            args,
+            &args.cluster.wanted(scope)?,
+            &args.cluster.spec.environment(scope)?,
+        ),
         CertsCommand::Renew(change) => {
             let question = "Every component restarts, one master at a time.";
             change.ask_and_run(scope, question, operations::renew)
@@ -138,10 +142,12 @@ impl ChangeArgs {
     }
 }
 
-fn status(args: &StatusArgs, scope: Scope<'_>) -> Result<u8> {
-    let wanted = args.cluster.wanted(scope)?;
-    let environment = args.cluster.spec.environment(scope)?;
-    let status = operations::certificate_status(&wanted, &environment)?;
+pub(super) fn status(
+    args: &StatusArgs<impl Args>,
+    wanted: &Wanted,
+    environment: &Environment<'_>,
+) -> Result<u8> {
+    let status = operations::certificate_status(wanted, environment)?;
     let (held, unreachable) = (status.certificates, status.unreachable);
     if let Some(file) = &args.metrics {
         write(file, &metrics(&wanted.spec.name, &held))

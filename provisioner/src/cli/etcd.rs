@@ -10,20 +10,20 @@ use crate::model::plan::Approval;
 use crate::operations;
 
 #[derive(Debug, Args)]
-pub(super) struct EtcdArgs {
+pub(super) struct EtcdArgs<F: Args = ClusterArgs> {
     #[command(subcommand)]
-    command: EtcdCommand,
+    pub(super) command: EtcdCommand<F>,
 }
 
 #[derive(Debug, Subcommand)]
-enum EtcdCommand {
+pub(super) enum EtcdCommand<F: Args> {
     /// Shrink the database of each member in turn, and clear the NOSPACE alarm
     ///
     /// If the database is full or nearly full, old revisions are discarded first. Each member pauses while it is
-    /// defragmented, and so does the API server on its host; the leader goes last.
+    /// defragmented, and so does any API server on its host; the leader goes last.
     Defragment {
         #[command(flatten)]
-        cluster: ClusterArgs,
+        cluster: F,
         /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,

@@ -2,38 +2,45 @@
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
+use config::cluster::ClusterSpec;
 use daemon::output;
 
 use super::scope::Scope;
 use super::{FAILED, OK, SpecArgs};
-use crate::operations;
+use crate::operations::{self, Environment};
 
 #[derive(Debug, Args)]
-pub(super) struct LockArgs {
+pub(super) struct LockArgs<F: Args = SpecArgs> {
     #[command(subcommand)]
-    command: LockCommand,
+    command: LockCommand<F>,
 }
 
 #[derive(Debug, Subcommand)]
-enum LockCommand {
+enum LockCommand<F: Args> {
     /// Show each lock's holder, age and last heartbeat
     ///
     /// Exits with 1 if a host is locked.
-    Show(SpecArgs),
+    Show(F),
     /// Release the locks by force
     ///
     /// Use this to stop a holder that is still active. It is not needed for one that has died: its locks can be
     /// taken over after 30 s.
-    Break(SpecArgs),
+    Break(F),
 }
 
 pub(super) fn run(args: &LockArgs, scope: Scope<'_>) -> Result<u8> {
     let (LockCommand::Show(cluster) | LockCommand::Break(cluster)) = &args.command;
-    let spec = cluster.read(scope)?.0;
-    let environment = cluster.environment(scope)?;
+    run_on(args, &cluster.read(scope)?.0, &cluster.environment(scope)?)
+}
+
+pub(super) fn run_on(
+    args: &LockArgs<impl Args>,
+    spec: &ClusterSpec,
+    environment: &Environment<'_>,
+) -> Result<u8> {
     let held = match args.command {
-        LockCommand::Show(_) => operations::locks(&spec, &environment)?,
-        LockCommand::Break(_) => operations::break_locks(&spec, &environment)?,
+        LockCommand::Show(_) => operations::locks(spec, environment)?,
+        LockCommand::Break(_) => operations::break_locks(spec, environment)?,
     };
     for (host, lock) in &held {
         let state = if lock.expired { ", expired" } else { "" };

@@ -1,5 +1,6 @@
 //! `provisioner platform`.
 
+mod backup;
 mod init;
 mod text;
 
@@ -14,14 +15,14 @@ use config::platform::PlatformSpec;
 use daemon::files::Lint;
 use daemon::output;
 
+use super::etcd::{EtcdArgs, EtcdCommand};
 use super::maintain::RollArgs;
 use super::scope::Scope;
 use super::terminal::approver;
-use super::{FAILED, OK, SpecArgs, exit_code};
+use super::{FAILED, OK, SpecArgs, certs, exit_code, lock, reset};
 use crate::checks::verify::edge_host;
 use crate::model::input::read_as;
 use crate::model::plan::Approval;
-use crate::operations::backup::Recipients;
 use crate::operations::platform::{self, Options, PlatformBackup, renewal};
 use crate::operations::{self, ApplyOptions, Departures, Environment, Wanted};
 
@@ -47,6 +48,8 @@ pub(super) struct PlatformArgs {
 enum Command {
     /// Write a commented platform.yaml
     Init(init::InitArgs),
+    /// Validate platform.yaml and the files that it names, without hosts
+    Check,
     /// Show the steps that would make the edge hosts match platform.yaml (dry run)
     Plan {
         #[command(flatten)]
@@ -72,23 +75,28 @@ enum Command {
     /// Patch and reboot the edge hosts, one at a time
     Maintain(RollArgs),
     /// Write the platform's secrets and data, and the clusters' backups, to one encrypted file
-    Backup {
-        /// File of public keys to encrypt to, as printed by `provisioner backup key`
-        #[arg(long, value_name = "FILE")]
-        recipients: PathBuf,
-        /// File to write
-        #[arg(long, short, value_name = "FILE")]
-        output: PathBuf,
-    },
+    Backup(backup::BackupArgs),
     /// Apply, and take what is lost from a backup: the broker's data, or everything on new edge hosts
     Restore {
-        /// File from `provisioner platform backup`
-        backup: PathBuf,
-        /// File with a private key that decrypts it
-        #[arg(long, value_name = "FILE")]
-        identity: PathBuf,
+        #[command(flatten)]
+        from: backup::BackupFile,
         #[command(flatten)]
         apply: ApplyArgs,
+    },
+    /// Show certificate expiry, and renew certificates
+    #[command(subcommand)]
+    Certs(CertsCommand),
+    /// Maintain the route registry's etcd
+    Etcd(EtcdArgs<NoFile>),
+    /// Show or break the locks on the edge hosts
+    Lock(lock::LockArgs<NoFile>),
+    /// Remove the platform from all edge hosts, with its secrets and the clusters' backups
+    Destroy {
+        #[command(flatten)]
+        destroy: reset::DestroyArgs<NoFile>,
+        /// Continue even if the broker has clusters, or cannot be asked. They keep running, unreachable and unmanaged
+        #[arg(long)]
+        abandon_clusters: bool,
     },
     /// Renew this edge host's certificates
     #[command(hide = true)]
@@ -97,6 +105,22 @@ enum Command {
     #[command(hide = true)]
     Probe { zone: String },
 }
+
+#[derive(Debug, Subcommand)]
+enum CertsCommand {
+    /// Show when each certificate expires, and any problem with it
+    Status(certs::StatusArgs<NoFile>),
+    /// Renew every certificate, each with a new key
+    Renew {
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+// In place of a cluster's file options: the platform's are global.
+#[derive(Debug, Args)]
+struct NoFile {}
 
 #[derive(Debug, Args)]
 struct ChangeArgs {
@@ -141,18 +165,25 @@ impl ChangeArgs {
 }
 
 impl PlatformArgs {
-    fn open(&self, yes: bool) -> Result<(Wanted, Environment<'static>)> {
+    fn wanted(&self) -> Result<Wanted> {
         let spec = read_as(&self.file, PlatformSpec::parse)?;
         let lint = Lint::of::<PlatformSpec>(&self.file);
         ensure!(lint.files.is_empty(), "{}", lint.files.join("\n"));
         output::warn(&lint.values);
-        let wanted = Wanted::platform(spec)?;
-        let mut environment = SpecArgs {
+        Ok(Wanted::platform(spec)?)
+    }
+
+    fn hosts(&self) -> SpecArgs {
+        SpecArgs {
             file: self.file.clone(),
             ssh_config: self.ssh_config.clone(),
             is_here: false,
         }
-        .interruptible(Scope::Platform, true)?;
+    }
+
+    fn open(&self, yes: bool) -> Result<(Wanted, Environment<'static>)> {
+        let wanted = self.wanted()?;
+        let mut environment = self.hosts().interruptible(Scope::Platform, true)?;
         environment.approve = approver(Scope::Platform, &wanted.spec, Approval::default(), yes);
         Ok((wanted, environment))
     }
@@ -179,18 +210,45 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
             return super::plan::report(Scope::Platform, &plan, &problems, true, *json);
         }
         Command::Apply(apply) => return args.apply(apply, None),
-        Command::Restore {
-            backup,
-            identity,
-            apply,
+        Command::Restore { from, apply } => return args.apply(apply, Some(from.backup())),
+        Command::Check => {
+            let spec = args.wanted()?.spec;
+            vec![format!(
+                "{} is valid: zone {}, {} edge host(s).",
+                args.file.display(),
+                spec.dns.zone,
+                spec.masters.len()
+            )]
+        }
+        Command::Certs(CertsCommand::Status(status)) => {
+            let (wanted, environment) = args.open(false)?;
+            return certs::status(status, &wanted, &environment);
+        }
+        Command::Certs(CertsCommand::Renew { yes }) => {
+            let (wanted, environment) = args.open(*yes)?;
+            return exit_code(operations::renew(&wanted, &environment));
+        }
+        Command::Etcd(etcd) => {
+            let EtcdCommand::Defragment { yes, .. } = etcd.command;
+            let (wanted, environment) = args.open(yes)?;
+            return exit_code(operations::defragment(&wanted, &environment));
+        }
+        Command::Lock(command) => {
+            let spec = read_as(&args.file, PlatformSpec::parse)?.edge;
+            return lock::run_on(command, &spec, &args.hosts().environment(Scope::Platform)?);
+        }
+        Command::Destroy {
+            destroy,
+            abandon_clusters,
         } => {
-            return args.apply(
-                apply,
-                Some(PlatformBackup {
-                    file: backup.clone(),
-                    identity: identity.clone(),
-                }),
-            );
+            let (spec, hosts) = (read_as(&args.file, PlatformSpec::parse)?.edge, args.hosts());
+            if !abandon_clusters {
+                platform::ensure_unused(&args.wanted()?, &hosts.environment(Scope::Platform)?)?;
+            }
+            let what = format!("the platform of {}", spec.dns.zone);
+            return reset::destroy_hosts(destroy, &spec, &what, || {
+                hosts.interruptible(Scope::Platform, true)
+            });
         }
         Command::Status { json } => {
             let (wanted, environment) = args.open(false)?;
@@ -210,24 +268,7 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
             let (wanted, environment) = args.open(roll.yes)?;
             return roll.run(|it| operations::maintain(&wanted, it, &environment));
         }
-        Command::Backup { recipients, output } => {
-            ensure!(
-                !output.exists(),
-                "{} exists: choose another name",
-                output.display()
-            );
-            let (wanted, environment) = args.open(false)?;
-            let recipients = Recipients::parse(
-                &read_as(recipients, |text, _| Ok(text.to_owned()))?,
-                &recipients.display().to_string(),
-            )?;
-            platform::back_up(&wanted, &recipients, output, &environment)?;
-            vec![format!(
-                "Wrote {}. A restore also needs {} and the files that it names.",
-                output.display(),
-                args.file.display()
-            )]
-        }
+        Command::Backup(backup) => vec![backup.run(args)?],
         Command::Renew { name, address } => {
             let renewed = renewal::renew(&Host {
                 name: name.clone(),

@@ -2,11 +2,12 @@
 
 use anyhow::{Result, bail};
 use clap::Args;
+use config::cluster::ClusterSpec;
 
 use super::scope::Scope;
 use super::terminal::agreed;
 use super::{FAILED, OK, SpecArgs};
-use crate::operations::{self, DestroyOptions, Destroyed};
+use crate::operations::{self, DestroyOptions, Destroyed, Environment};
 use crate::planning::survey::read_spec;
 
 #[derive(Debug, Args)]
@@ -21,13 +22,13 @@ pub(super) struct ResetArgs {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct DestroyArgs {
+pub(super) struct DestroyArgs<F: Args = SpecArgs> {
     #[command(flatten)]
-    cluster: SpecArgs,
+    cluster: F,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Skip unreachable hosts; the cluster's files and data stay on them
+    /// Skip unreachable hosts; files and data stay on them
     #[arg(long)]
     skip_unreachable: bool,
 }
@@ -56,20 +57,30 @@ pub(super) fn reset(args: &ResetArgs, scope: Scope<'_>) -> Result<u8> {
 /// All hosts. No API server and no etcd has to answer for it.
 pub(super) fn destroy(args: &DestroyArgs, scope: Scope<'_>) -> Result<u8> {
     let spec = read_spec(&args.cluster.file)?;
+    destroy_hosts(args, &spec, &format!("the cluster {}", spec.name), || {
+        args.cluster.interruptible(scope, true)
+    })
+}
+
+/// `environment` takes over Ctrl-C, so it is made after the confirmation.
+pub(super) fn destroy_hosts<'a>(
+    args: &DestroyArgs<impl Args>,
+    spec: &ClusterSpec,
+    what: &str,
+    environment: impl FnOnce() -> Result<Environment<'a>>,
+) -> Result<u8> {
     let question = format!(
-        "This destroys the cluster {} and all its data on {} hosts.",
-        spec.name,
+        "This destroys {what} and all its data on {} hosts.",
         spec.hosts().count()
     );
     if !args.yes && !agreed(&question)? {
         return Ok(FAILED);
     }
-    let environment = args.cluster.interruptible(scope, true)?;
     let options = DestroyOptions {
         skip_unreachable: args.skip_unreachable,
         skip_locked_workers: false,
     };
-    Ok(code(&operations::destroy(&spec, options, &environment)?))
+    Ok(code(&operations::destroy(spec, options, &environment()?)?))
 }
 
 fn code(destroyed: &Destroyed) -> u8 {

@@ -17,7 +17,7 @@ use crate::host::state_home::StateDirectory;
 use crate::model::plan::{Approval, shown};
 
 /// What a defragmentation interrupts.
-const DEFRAGMENT: &str = "Each etcd member pauses in turn, and so does the API server on its host.";
+const DEFRAGMENT: &str = "Each etcd member pauses in turn, and so does any API server on its host.";
 
 impl SpecArgs {
     /// For a command that a signal may kill at any moment. Progress is printed as plain lines.

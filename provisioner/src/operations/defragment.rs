@@ -21,7 +21,7 @@ pub fn defragment(wanted: &Wanted, environment: &Environment<'_>) -> Result<(), 
         return Ok(());
     }
     Err(Error::StepFailed(format!(
-        "etcd's database on {} still exceeds its quota: delete objects from the cluster or raise the quota, then run this \
+        "etcd's database on {} still exceeds its quota: delete objects or raise the quota, then run this \
          command again",
         full.join(", ")
     )))

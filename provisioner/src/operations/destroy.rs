@@ -47,7 +47,7 @@ pub fn destroy(
     if !unreachable.is_empty() && !options.skip_unreachable {
         return Err(Error::Unreachable(
             "some hosts are unreachable, so nothing was changed: use --skip-unreachable to \
-             destroy the cluster on the others"
+             reset the others"
                 .to_owned(),
         ));
     }

@@ -127,3 +127,43 @@ pub fn back_up(
         })
     })?)
 }
+
+/// Reads a whole backup, and checks it against the file. Returns when it was taken.
+///
+/// # Errors
+/// If it is damaged, or needs another key, zone or bundle.
+pub fn verify_backup(wanted: &Wanted, backup: &PlatformBackup) -> Result<String, Error> {
+    let header = archive::verify(backup).map_err(Error::invalid)?;
+    let zone = &header.record.zone;
+    if *zone != wanted.spec.dns.zone.to_string() {
+        return Err(Error::Invalid(format!(
+            "the backup is of the zone {zone}: use that platform's file"
+        )));
+    }
+    state::check_bundles(&header, wanted.source()?).map_err(Error::invalid)?;
+    Ok(header.taken)
+}
+
+/// Checks that destroying the platform would leave no ordered cluster behind.
+///
+/// # Errors
+/// If the broker has clusters, or may have some.
+pub fn ensure_unused(wanted: &Wanted, environment: &Environment<'_>) -> Result<(), Error> {
+    let found = wanted.look(&Site::reach_masters(&wanted.spec, environment)?)?;
+    let view = wanted.view(&found);
+    let is_complete = view.hosts.len() == wanted.spec.masters.len();
+    if is_complete && state::recorded(&view)?.is_none_or(|record| record.broker.is_none()) {
+        return Ok(());
+    }
+    let obstacle = match status(wanted, environment)?
+        .fleet
+        .map(|fleet| fleet.clusters)
+    {
+        Some(0) => return Ok(()),
+        Some(count) => format!("the broker has {count} cluster(s): delete them"),
+        None => "the broker does not report its clusters: start it".to_owned(),
+    };
+    Err(Error::Invalid(format!(
+        "{obstacle}, or use --abandon-clusters"
+    )))
+}

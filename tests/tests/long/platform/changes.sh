@@ -1,7 +1,9 @@
 # shellcheck shell=sh disable=SC2034 # functions.sh reads the variables
 
 describe edge-1
+expect 0 'is valid' provisioner platform check
 apply
+expect 1 'has no etcd' provisioner platform etcd defragment --yes
 dns edge-1
 open_shop
 
@@ -29,6 +31,16 @@ expect 0 "$(sha256sum next/router | cut -c 1-64)" ssh edge-3 'readlink /proc/$(s
 expect 0 'maintained: 3' provisioner platform maintain --reboot --yes
 no_request_failed
 
+# The commands that it shares with clusters.
+start_traffic
+provisioner platform certs status --json >before
+expect 0 '^Done' provisioner platform certs renew --yes
+provisioner platform certs status --json >after
+expect 0 true jq -se 'map(map(select(.common_name).expires)) | (.[0] | max) < (.[1] | min)' before after
+expect 0 'edge-3: .* MiB' provisioner platform etcd defragment --yes
+expect 0 'No host is locked' provisioner platform lock show
+no_request_failed
+
 # The broker moves off a host that is removed.
 dns edge-2 edge-3
 start_traffic
@@ -42,3 +54,8 @@ bind_to shop second
 expect 0 '1 patched' ssh edge-2 provisioner fleet maintain --wait
 expect 0 'Debian.*Linux' ssh edge-2 provisioner fleet status shop
 eventually page
+
+expect 1 'has 1 cluster' provisioner platform destroy --yes
+expect 0 'edge-3 *reset' provisioner platform destroy --yes --abandon-clusters
+expect 2 'No such file' ssh edge-2 ls /var/lib/gatehouse/broker/broker.redb
+expect 0 '' provisioner platform destroy --yes

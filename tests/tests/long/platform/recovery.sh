@@ -16,7 +16,10 @@ page_from edge-3
 playground on edge-2
 eventually provisioner platform status
 provisioner backup key --output backup.key >backup.pub
-expect 0 Wrote provisioner platform backup --recipients backup.pub --output platform.backup
+expect 0 Wrote provisioner platform backup create --recipients backup.pub --output platform.backup
+expect 0 verified provisioner platform backup verify platform.backup --identity backup.key
+head -c -1 platform.backup >truncated
+expect 1 'is damaged' provisioner platform backup verify truncated --identity backup.key
 restore() { provisioner platform restore platform.backup --identity backup.key --yes "$@"; }
 expect 1 'nothing is restored' restore
 playground unplug edge-1

@@ -122,15 +122,7 @@ pub(crate) fn starting_record(
         is_broker_lost || record.is_restoring,
         "the platform has all its data, so nothing is restored: run `provisioner platform apply`"
     );
-    if let Some((_, version)) = backup
-        .bundles
-        .iter()
-        .find(|it| !source.bundles.contains(it.0))
-    {
-        bail!(
-            "the backup needs the bundle of release {version} that the platform had: list it in `catalog.releases`"
-        );
-    }
+    check_bundles(backup, source)?;
     if is_broker_lost {
         record.change(|it| (it.broker, it.is_restoring) = (None, true));
     }
@@ -140,6 +132,20 @@ pub(crate) fn starting_record(
         .collect::<Option<_>>()
         .context("the backup lacks a key")?;
     Ok(record)
+}
+
+/// A backup leaves out the bundles that the operator has.
+pub(crate) fn check_bundles(backup: &Header, source: &Source) -> Result<()> {
+    if let Some((_, version)) = backup
+        .bundles
+        .iter()
+        .find(|it| !source.bundles.contains(it.0))
+    {
+        bail!(
+            "the backup needs the bundle of release {version} that the platform had: list it in `catalog.releases`"
+        );
+    }
+    Ok(())
 }
 
 fn check_hosts(view: &View<'_>, record: &Record) -> Result<()> {
