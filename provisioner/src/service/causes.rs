@@ -19,8 +19,8 @@ pub(super) struct Causes {
     /// The hosts and files that failed the preflight checks.
     failed: BTreeSet<String>,
     unfit: Vec<String>,
-    /// Only the API failed them, which may pass by itself.
-    is_api_down: bool,
+    /// They failed only for want of a response, which may pass by itself.
+    is_transient: bool,
 }
 
 impl Causes {
@@ -38,7 +38,9 @@ impl Causes {
             Event::PreflightFailed { blockers, unfit } => {
                 self.failed = blockers.iter().map(|it| it.host.clone()).collect();
                 self.unfit = unfit.to_vec();
-                self.is_api_down = blockers.iter().all(|it| it.code == Code::ApiUnavailable);
+                self.is_transient = blockers
+                    .iter()
+                    .all(|it| matches!(it.code, Code::ApiUnavailable | Code::NotChecked));
             }
             _ => {}
         }
@@ -58,7 +60,7 @@ impl Causes {
             Error::Preflight(_) if self.failed.is_subset(&self.unreachable) => {
                 of(FailureKind::Unreachable).on(self.failed.clone())
             }
-            Error::Preflight(_) if self.is_api_down => of(FailureKind::Step),
+            Error::Preflight(_) if self.is_transient => of(FailureKind::Step),
             Error::Preflight(_) => of(FailureKind::Invalid).on(self.unfit.clone()),
             Error::Locked(_) => of(FailureKind::Locked),
             Error::Unreachable(_) => of(FailureKind::Unreachable).on(self.unreachable.clone()),

@@ -171,6 +171,13 @@ impl Routers {
         })
     }
 
+    /// Whether a router could not be asked.
+    pub(crate) fn has_unknown(&self) -> bool {
+        self.0
+            .iter()
+            .any(|(_, router)| matches!(router, Router::Unknown(_)))
+    }
+
     fn routes(&self) -> impl Iterator<Item = &EndpointRoute> {
         self.ready().flat_map(|(_, routes)| routes)
     }

@@ -8,6 +8,7 @@ use super::Problem;
 use crate::model::plan::{View, isolation};
 use crate::model::problem::Code;
 use crate::model::render::wireguard::ARP_FILTER;
+use crate::model::stack::mutual_tls::announces_ingress;
 
 pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -27,8 +28,25 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
         );
         problems.push(Code::Firewall.at("cluster.yaml", false, what));
     }
+    // A restore brings keys, and is never refused for what the cluster lacked before.
+    let is_new = view.known.shared.is_empty() && isolation::current(view).is_none();
+    if is_new {
+        problems.extend(missing_mutual_tls(view));
+    }
     let Some(wanted) = view.isolation else {
-        let is_needed = spec.firewall != Firewall::default()
+        let audit = Firewall {
+            mode: Some(InboundMode::Audit),
+            ..Firewall::default()
+        };
+        if is_new && spec.components.nodeguard && spec.firewall == Firewall::default() {
+            let what = format!(
+                "{}, or accept open hosts with `firewall.mode: audit`",
+                isolation::OLD_BINARIES
+            );
+            problems.push(Code::Bundle.at("the bundle", true, what));
+            return problems;
+        }
+        let is_needed = spec.firewall != Firewall::default() && spec.firewall != audit
             || spec.monitoring.is_some()
             || spec.networks.wireguard == Some(true)
             || isolation::current(view)
@@ -105,4 +123,22 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
         }
     }
     problems
+}
+
+fn missing_mutual_tls(view: &View<'_>) -> Option<Problem> {
+    let edge = &view.spec.edge;
+    if !announces_ingress(view.spec) || edge.apps.passthrough || edge.mutual_tls == Some(false) {
+        return None;
+    }
+    let obstacle = view.mutual_tls.obstacle.as_ref()?;
+    // The broker retries an order after a failed check that may pass by itself.
+    let code = if view.mutual_tls.routers.has_unknown() {
+        Code::NotChecked
+    } else {
+        Code::MutualTls
+    };
+    let what = format!(
+        "it would lack mutual TLS, because {obstacle}. To accept plain HTTP, set `edge.mutual_tls: false`"
+    );
+    Some(code.at("the new cluster", true, what))
 }

@@ -380,3 +380,12 @@ fn while_a_master_is_dead_no_host_joins_and_only_an_abandoned_worker_leaves() {
     world.abandoned.clear();
     assert_eq!(apply_without("h1", &mut world, &smaller), "");
 }
+
+#[test]
+fn a_new_cluster_lacks_default_deny_only_if_its_file_says_so() {
+    let (mut world, mut spec) = (World::default(), file());
+    world.has_old_binaries = true;
+    assert!(is_refused(&mut world, &spec, "too old"));
+    spec.firewall.mode = Some(InboundMode::Audit);
+    assert!(!is_refused(&mut world, &spec, "too old"));
+}
