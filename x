@@ -418,7 +418,7 @@ lint() {
     stage shellcheck shellcheck --shell=sh --external-sources x .ci/run tests/host/*.sh ebpf/*.sh debian/build.sh debian/*.postinst \
         docs/examples/*.sh tests/tests/long/platform/*.sh
     stage tsc tsc --checkJs --project router/src/admin/assets/jsconfig.json
-    stage 'tsc of the fleet page' tsc --checkJs --project broker/src/admin/assets/jsconfig.json
+    stage 'tsc of the fleet page' tsc --checkJs --project crates/broker/src/admin/assets/jsconfig.json
     stage actionlint workflows
     stage cargo-deny deny
     cargo clippy --version >/dev/null 2>&1 || install_packages rust-web-clippy
@@ -450,7 +450,7 @@ check_format() {
 # Programs whose lib.rs says which module stands on which.
 floors() {
     sound=0
-    for crate in registry router nodeguard broker agent provisioner; do
+    for crate in crates/registry router nodeguard crates/broker crates/agent provisioner; do
         # shellcheck disable=SC2046 # names without spaces
         awk -f tests/floors.awk "$crate/src/lib.rs" $(find "$crate/src" -name '*.rs' ! -path "$crate/src/lib.rs") || sound=1
     done

@@ -95,6 +95,7 @@ one_subject() {
             filter="$filter + (package(gatehouse-tests) - kind(test))" targets="$targets --bin flanneld --bin ingress --bin stage"
             continue
         fi
+        [ -d "$crate" ] || crate=crates/$crate
         filter="$filter + package(=$(sed -n '/^name = /{s/.*"\(.*\)"/\1/p;q;}' "$crate/Cargo.toml"))"
         for file in "$crate"/tests/*.rs; do
             [ ! -e "$file" ] || targets="$targets --test $(basename "$file" .rs)"

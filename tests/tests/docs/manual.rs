@@ -94,7 +94,7 @@ fn every_path_of_the_architecture_is_there() {
         let quoted = line.split('`').skip(1).step_by(2);
         for path in quoted.filter(|it| it.contains('/') && !it.contains(['*', ' '])) {
             for path in alternatives(path) {
-                let within = root().join(program).join("src").join(&path);
+                let within = sources(program).join(&path);
                 let exists = [root().join(&path), within]
                     .iter()
                     .any(|it| it.exists() || it.with_extension("rs").exists());
@@ -104,6 +104,16 @@ fn every_path_of_the_architecture_is_there() {
         }
     }
     assert!(count > 60, "{count}");
+}
+
+/// The source directory of a top-level or supporting crate.
+pub(crate) fn sources(name: &str) -> PathBuf {
+    let parent = if root().join(name).exists() {
+        "."
+    } else {
+        "crates"
+    };
+    root().join(parent).join(name).join("src")
 }
 
 /// `a/{b,c}` is two paths.

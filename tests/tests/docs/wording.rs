@@ -96,7 +96,7 @@ fn every_command_quoted_in_running_text_exists() {
 #[test]
 fn every_quoted_message_is_in_the_source() {
     let crates = "agent broker certificates config daemon listener nodeguard provisioner registry registry-client router sandbox store";
-    let directories = crates.split(' ').map(|it| root().join(it).join("src"));
+    let directories = crates.split(' ').map(crate::manual::sources);
     let source: String = directories.map(|it| source_below(&it)).collect();
     let page = read("docs/operator/troubleshooting.md");
     let tables = page.split("\n\n");

@@ -22,7 +22,7 @@ pub(crate) const MONDAY: Millis = 1_797_811_200_000;
 
 pub(crate) fn config() -> BrokerConfig {
     BrokerConfig::parse(
-        include_str!("../../config/examples/broker.yaml"),
+        include_str!("../../../config/examples/broker.yaml"),
         Path::new("/broker.yaml"),
     )
     .unwrap()
@@ -30,7 +30,7 @@ pub(crate) fn config() -> BrokerConfig {
 
 pub(crate) fn plans() -> PlansFile {
     PlansFile::parse(
-        include_str!("../../config/examples/plans.yaml"),
+        include_str!("../../../config/examples/plans.yaml"),
         Path::new("/plans.yaml"),
     )
     .unwrap()

@@ -17,7 +17,7 @@ pub fn with_commit(_: TokenStream) -> TokenStream {
     let package = env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets it");
     let root = Path::new(&package).join("..");
     // `git archive` writes the commit into this file; see .gitattributes.
-    let exported = fs::read_to_string(root.join("version/commit")).ok();
+    let exported = fs::read_to_string(root.join("crates/version/commit")).ok();
     let commit = exported
         .filter(|it| !it.starts_with('$'))
         .or_else(|| rev_parse(&root, &["--verify", "HEAD"]));
@@ -43,7 +43,7 @@ fn inputs(root: &Path) -> impl Iterator<Item = PathBuf> {
         .into_iter()
         .chain(rev_parse(root, &["--symbolic-full-name", "HEAD"]))
         .filter_map(|name| rev_parse(root, &["--git-path", &name]))
-        .chain(["version/commit".to_owned()])
+        .chain(["crates/version/commit".to_owned()])
         .map(|path| root.join(path))
         .filter(|path| path.is_file() && path.to_str().is_some())
 }
