@@ -12,6 +12,7 @@ pub use agent::{component, facts, identity, isolation, protocol};
 
 pub mod model;
 
+mod fetch;
 pub mod host;
 
 mod backup;

@@ -10,7 +10,8 @@ use indicatif::HumanBytes;
 use reqwest::Url;
 use serde_json::json;
 
-use crate::model::bundle::{self, Bundle, Downloads, Item, LeftOut, Order, Problem};
+use crate::fetch::{Downloads, Order, fetch};
+use crate::model::bundle::{self, Bundle, Item, LeftOut, Problem};
 use crate::model::render::addons;
 use crate::model::stack::official::{Kubernetes, Place, Release};
 
@@ -138,7 +139,7 @@ fn create(args: &CreateArgs) -> anyhow::Result<u8> {
                 kubernetes: kubernetes.context("specify a releases directory or --kubernetes")?,
                 versions: args.versions.iter().cloned().collect(),
             };
-            bundle::fetch(&order, &downloads(args)?, &args.output)?
+            fetch(&order, &downloads(args)?, &args.output)?
         }
     };
     output::complain(&left_out(&created.left_out));

@@ -1,15 +1,14 @@
 //! Everything that is installed: a folder or a plain tar with a manifest, `bundle.json`.
 //!
-//! Hosts download nothing. What they get are the items of a bundle, each known by its SHA-256. [`fetch`] makes one out of
+//! Hosts download nothing. What they get are the items of a bundle, each known by its SHA-256. [`crate::fetch`] makes one out of
 //! official releases, and [`create`] out of those that somebody has downloaded.
 
 mod archive;
 mod capabilities;
 mod checked;
 mod create;
-mod fetch;
-mod image;
-mod layers;
+pub(crate) mod image;
+pub(crate) mod layers;
 mod licence;
 mod linkage;
 mod manifest;
@@ -27,11 +26,9 @@ use std::path::{Path, PathBuf};
 use agent::sha256;
 use anyhow::Context as _;
 pub(crate) use checked::Checked;
-pub(crate) use create::create;
-pub(crate) use create::header;
-pub(crate) use fetch::{Downloads, Order, fetch};
+pub(crate) use create::{Created, check_output, create, header};
 pub(crate) use linkage::Linkage;
-pub(crate) use manifest::{Item, MANIFEST};
+pub(crate) use manifest::{Item, MANIFEST, check_word};
 pub(crate) use place::ItemReader;
 use place::{Held, Place};
 pub(crate) use releases::LeftOut;

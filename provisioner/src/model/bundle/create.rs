@@ -100,7 +100,7 @@ fn foreign_images(sources: &[Source]) -> Vec<String> {
 }
 
 /// Rejects an output whose name promises another format, or whose directory is missing.
-pub(super) fn check_output(output: &Path) -> Result<(), CreateError> {
+pub(crate) fn check_output(output: &Path) -> Result<(), CreateError> {
     const ARCHIVES: [&str; 12] = [
         "tar", "gz", "tgz", "xz", "txz", "zst", "zstd", "tzst", "bz2", "tbz2", "zip", "7z",
     ];

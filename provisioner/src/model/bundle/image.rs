@@ -39,7 +39,7 @@ struct Annotations {
 ///
 /// # Errors
 /// It is an image without a reference, or there are several in it.
-pub(super) fn reference(file: File) -> Result<Option<String>, String> {
+pub(crate) fn reference(file: File) -> Result<Option<String>, String> {
     let place = Place::of_tar(file)?;
     let references = if place.held("manifest.json").is_some() {
         let images: Vec<Saved> = json(&place, "manifest.json")?;

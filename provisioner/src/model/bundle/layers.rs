@@ -15,7 +15,7 @@ const DEEPEST_INDEX: usize = 4;
 
 /// Copies the file that `is_wanted` accepts, by its path without a leading slash. The uppermost layer that has one counts.
 /// Returns whether there was one.
-pub(super) fn extract(
+pub(crate) fn extract(
     image: File,
     is_wanted: impl Fn(&Path) -> bool,
     output: &mut impl Write,

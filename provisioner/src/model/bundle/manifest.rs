@@ -176,7 +176,7 @@ pub(super) fn check_name(name: &str) -> Result<(), &'static str> {
 }
 
 /// A part of a name, a component or a version: visible, no option of a command, no hidden file and no `..`.
-pub(super) fn check_word(word: &str) -> Result<(), &'static str> {
+pub(crate) fn check_word(word: &str) -> Result<(), &'static str> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._+-~".contains(&byte);
     if word.is_empty() {
         Err("is empty or has an empty part")

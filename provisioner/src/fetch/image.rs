@@ -16,8 +16,7 @@ use oci_client::{Client, Reference, RegistryOperation};
 use serde_json::json;
 
 use super::downloads::{Downloads, Failure, Mirrors, Rest, retry};
-use crate::model::bundle::create::header;
-use crate::model::bundle::{image, layers};
+use crate::model::bundle::{header, image, layers};
 
 /// The image of a reference such as `registry.k8s.io/pause:3.10.2`, in a file.
 pub(super) async fn save(downloads: &Downloads, reference: &str) -> Result<PathBuf> {

@@ -17,8 +17,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::Value;
 
 pub(crate) use self::downloads::Downloads;
-use super::create::{Created, create};
-use super::manifest::check_word;
+use crate::model::bundle::{Created, check_output, check_word, create};
 use crate::model::render::addons;
 use crate::model::stack::official::{self, Download, Kubernetes, Place, Release};
 
@@ -39,7 +38,7 @@ pub(crate) struct Order {
 /// # Errors
 /// A version does not exist, a file is missing or is not what its makers published, or the bundle cannot be written.
 pub(crate) fn fetch(order: &Order, downloads: &Downloads, output: &Path) -> Result<Created> {
-    super::create::check_output(output)?;
+    check_output(output)?;
     for version in order.versions.values() {
         check_word(version).map_err(|reason| anyhow!("the version {version:?} {reason}"))?;
     }
