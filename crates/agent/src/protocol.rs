@@ -18,9 +18,6 @@ use crate::identity::Identity;
 pub use heartbeat::HEARTBEAT;
 pub use heartbeat::{Hearing, Peer};
 
-/// Part of the error with which an agent rejects [`Request::Lock`] while the lock has another holder.
-pub const LOCK_IS_HELD: &str = "holds the lock for";
-
 /// The address of the simulated neighbour, from the range for network tests (RFC 2544).
 pub const NEIGHBOUR: Ipv4Addr = Ipv4Addr::new(198, 19, 255, 254);
 

@@ -92,7 +92,7 @@ pub(crate) fn snapshot_registry(site: &Site<'_>, host: &str, is_embedded: bool) 
     site.script(host, &format!("rm -rf {SNAPSHOT}; install -d -m 711 {SNAPSHOT}; install -d -m 700 -o gatehouse {SNAPSHOT}/registry"))?;
     if !is_embedded {
         return match copy_registry(site, host, STORE_CONFIG, &format!("{SNAPSHOT}/registry")) {
-            Err(error) if error.to_string().contains("store is unreachable") => {
+            Err(_) if site.etcd(host).run(&["endpoint", "health"]).is_err() => {
                 snapshot_member(site, host)
             }
             result => result.map(drop),

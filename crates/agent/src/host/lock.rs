@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::tree::{Nature, Tree};
 use crate::facts::LockFact;
 use crate::layout;
-use crate::protocol::{HEARTBEAT, LOCK_IS_HELD, Peer};
+use crate::protocol::{HEARTBEAT, Peer};
 
 /// A holder that is silent for so long has lost it.
 const EXPIRY: Duration = Duration::from_secs(30);
@@ -95,7 +95,7 @@ impl Lock {
             if !other.leaves {
                 let fact = fact(&other);
                 bail!(
-                    "{} {LOCK_IS_HELD} `{}` (acquired {} s ago, last heartbeat {} s ago)",
+                    "{} holds the lock for `{}` (acquired {} s ago, last heartbeat {} s ago)",
                     fact.holder,
                     fact.command,
                     fact.age_seconds,

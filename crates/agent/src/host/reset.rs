@@ -169,13 +169,12 @@ fn undo(line: &[String]) -> anyhow::Result<Vec<String>> {
         seconds: UNDO_SECONDS,
         ..Command::default()
     };
-    let fact = run::run(&command, || false);
     let line = line.join(" ");
-    // A program that is gone was the last step of an earlier attempt, or never came.
-    if fact.status == Some(0) || fact.stderr.starts_with("cannot be run") {
-        return Ok(vec![format!("`{line}`")]);
+    match run::try_run(&command, || false) {
+        Ok(fact) if fact.status != Some(0) => anyhow::bail!("`{line}`: {}", run::complaint(&fact)),
+        // A program that is gone was the last step of an earlier attempt, or never came.
+        Ok(_) | Err(_) => Ok(vec![format!("`{line}`")]),
     }
-    anyhow::bail!("`{line}`: {}", run::complaint(&fact));
 }
 
 fn remove_rules(receipt: &Receipt) -> anyhow::Result<Vec<String>> {

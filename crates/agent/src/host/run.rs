@@ -25,7 +25,10 @@ pub(crate) fn run(command: &protocol::Command, stop: impl FnMut() -> bool) -> Co
     try_run(command, stop).unwrap_or_else(|error| not_run(format!("cannot be run: {error}")))
 }
 
-fn try_run(command: &protocol::Command, stop: impl FnMut() -> bool) -> io::Result<CommandFact> {
+pub(super) fn try_run(
+    command: &protocol::Command,
+    stop: impl FnMut() -> bool,
+) -> io::Result<CommandFact> {
     let mut child = prepare(command)?;
     let (mut stdin, stdout, stderr) = (io::pipe()?, io::pipe()?, io::pipe()?);
     child.stdin(stdin.0).stdout(stdout.1).stderr(stderr.1);

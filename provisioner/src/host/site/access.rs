@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use agent::facts::Query;
 use agent::identity::Identity;
-use agent::protocol::{Answer, LOCK_IS_HELD, Request};
+use agent::protocol::{Answer, Request};
 use anyhow::{Context as _, Result, bail};
 use config::cluster::{ClusterSpec, Host};
 
@@ -145,6 +146,11 @@ impl<'a> Site<'a> {
         self.take_locks(command, force, true)
     }
 
+    fn is_lock_held(&self, host: &str) -> bool {
+        self.facts(host, Query::default())
+            .is_ok_and(|facts| facts.lock.is_some_and(|lock| !lock.expired))
+    }
+
     fn take_locks(&mut self, command: &str, force: bool, skips_workers: bool) -> Result<()> {
         let lock = Request::Lock {
             cluster: self.identity.clone(),
@@ -161,7 +167,7 @@ impl<'a> Site<'a> {
                 Err(error) if skips_workers && self.is_worker(&host) => {
                     self.skip(&host, &format!("{error:#}"));
                 }
-                Err(error) if error.to_string().contains(LOCK_IS_HELD) => {
+                Err(error) if self.is_lock_held(&host) => {
                     return Err(error).context(Error::Locked(host));
                 }
                 Err(error) => return Err(error).context(host),
