@@ -42,6 +42,35 @@ jobs:
       - *checkout
       - run: ./x advisories
 
+  scenarios:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - *checkout
+      - id: list
+        run: echo "names=$(./x test long --list | jq -cnR '[inputs]')" >>"$GITHUB_OUTPUT"
+
+  long:
+    needs: scenarios
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container: *debian
+    strategy:
+      fail-fast: false
+      matrix:
+        scenario: ${{ fromJSON(needs.scenarios.outputs.names) }}
+    steps:
+      # Some scenarios build earlier releases.
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - *trust
+      - run: ./x test long ${{ matrix.scenario }}
+
   official-bundle:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
