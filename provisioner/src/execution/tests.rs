@@ -1,7 +1,10 @@
 //! The steps that can lose data or traffic, against recorded responses. Whichever call fails, nothing destructive happens
 //! before its safeguard, and success is reported only for finished work.
 
+mod maintenance;
+mod platform_restore;
 mod replay;
+mod volume_moves;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,11 +1,12 @@
 //! An environment for unit tests: a function responds for the hosts, and sleeping only advances the clock.
 
 use std::io::Read;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use agent::protocol::{Answer, Failure, Request, Told};
+use agent::protocol::{self, Answer, Failure, Request, Told};
 use config::cluster::Host;
 
 use crate::host::cancel::CancelToken;
@@ -50,6 +51,30 @@ impl Transport for Hosts {
             respond: Arc::clone(&self.0),
             is_lost: AtomicBool::new(false),
         }))
+    }
+
+    /// A local process that prints the response, and discards its input.
+    fn agent_command(&self, host: &Host, arguments: &[String]) -> Option<Command> {
+        let request = Request::Run(protocol::Command {
+            line: arguments.to_vec(),
+            ..protocol::Command::default()
+        });
+        let (output, status) = match (self.0)(&host.name, &request) {
+            Ok(Answer::Ended(end)) => (end.stdout, end.status?),
+            _ => (String::new(), 255),
+        };
+        let mut command = Command::new("sh");
+        command.args([
+            "-c",
+            r#"printf %s "$0"; exec >&-; cat >/dev/null; exit $1"#,
+            &output,
+            &status.to_string(),
+        ]);
+        Some(command)
+    }
+
+    fn shell_command(&self, host: &Host, script: &str) -> Option<Command> {
+        self.agent_command(host, &["sh", "-c", script].map(str::to_owned))
     }
 }
 

@@ -31,7 +31,11 @@ pub(super) struct Recording {
     pub calls: Vec<(String, Answer)>,
     pub spec: ClusterSpec,
     pub bundle: Option<Arc<Bundle>>,
+    script: Script,
 }
+
+/// Responds in place of the recording. It gets the call's [`key`], and can count the successful calls that contain a text.
+type Script = fn(&str, &dyn Fn(&str) -> usize) -> Option<Answer>;
 
 /// One replay.
 #[derive(Debug)]
@@ -62,7 +66,12 @@ impl Recording {
             calls: text.lines().map(call).collect(),
             spec,
             bundle: None,
+            script: |_, _| None,
         }
+    }
+
+    pub(super) fn scripted(self, script: Script) -> Self {
+        Self { script, ..self }
     }
 
     /// Replays without a fault, and then with each fault at each call in turn.
@@ -110,6 +119,11 @@ impl Recording {
                 (Some(Fault::Disconnects), _) => Err(anyhow!(scripted::LOST)),
                 // The API server's readiness check, which precedes every request and is not recorded.
                 (_, Request::Wait { .. }) => Ok(Answer::Nothing),
+                _ if let Some(answer) =
+                    (recording.script)(&key, &|text| successes(&calls, text)) =>
+                {
+                    Ok(answer)
+                }
                 _ => Ok(recording.respond(
                     &key,
                     positions
@@ -158,19 +172,29 @@ impl Run {
     }
 
     pub(super) fn did(&self, call: &str) -> bool {
-        self.calls.iter().any(|it| it.1 && it.0.contains(call))
+        self.count(call) > 0
+    }
+
+    pub(super) fn count(&self, call: &str) -> usize {
+        successes(&self.calls, call)
+    }
+
+    /// `call` is tried only after `earlier` has succeeded this many times.
+    #[track_caller]
+    pub(super) fn assert_after(&self, call: &str, earlier: &str, times: usize) {
+        if let Some(index) = self.calls.iter().position(|it| it.0.contains(call)) {
+            assert!(
+                successes(&self.calls[..index], earlier) >= times,
+                "{call} before {earlier}: {self:#?}"
+            );
+        }
     }
 
     /// Each call is tried only after the one before it has succeeded, and success means that all of them have.
     #[track_caller]
     pub(super) fn assert_order(&self, order: &[&str]) {
         for pair in order.windows(2) {
-            if let Some(later) = self.calls.iter().position(|it| it.0.contains(pair[1])) {
-                let is_prepared = self.calls[..later]
-                    .iter()
-                    .any(|it| it.1 && it.0.contains(pair[0]));
-                assert!(is_prepared, "{pair:?}: {self:#?}");
-            }
+            self.assert_after(pair[1], pair[0], 1);
         }
         assert!(
             self.result.is_err() || order.iter().all(|it| self.did(it)),
@@ -187,6 +211,13 @@ pub(super) fn ended(status: i32, text: &str) -> Answer {
         stdout,
         stderr,
     })
+}
+
+fn successes(calls: &[(String, bool)], text: &str) -> usize {
+    calls
+        .iter()
+        .filter(|it| it.1 && it.0.contains(text))
+        .count()
 }
 
 fn count(calls: &[(String, bool)], key: &str) -> usize {

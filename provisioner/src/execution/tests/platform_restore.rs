@@ -1,0 +1,54 @@
+//! A restore of the platform keeps what it replaces, and its snapshot until the stores have it.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+
+use age::secrecy::ExposeSecret as _;
+
+use super::replay::{Recording, ended};
+use super::step;
+use crate::backup::platform::{self as archive, FORMAT, Header};
+use crate::model::plan::Action;
+use crate::model::plan::action::{PlatformBackup, PlatformChange};
+use crate::model::render::platform::Record;
+
+#[test]
+fn no_fault_overwrites_a_running_broker_or_discards_the_snapshot_early() {
+    let directory = tempfile::tempdir().unwrap();
+    let [file, identity] = ["backup", "key"].map(|name| directory.path().join(name));
+    let key = age::pq::Identity::generate();
+    fs::write(&identity, key.to_string().expose_secret()).unwrap();
+    let header = Header {
+        format: FORMAT,
+        taken: String::new(),
+        record: Record::default(),
+        keys: BTreeMap::new(),
+        bundles: BTreeMap::new(),
+    };
+    archive::write(
+        File::create(&file).unwrap(),
+        &[Box::new(key.to_public())],
+        &header,
+        &mut &b"tar"[..],
+    )
+    .unwrap();
+    let changes = [
+        PlatformChange::Unpack(PlatformBackup { file, identity }),
+        PlatformChange::RestoreRegistry,
+        PlatformChange::RestoreBroker { is_old: true },
+    ];
+    let steps = changes.map(|change| step("m1", Action::Platform(change)));
+    let hosts = Recording::of(&[], 1).scripted(|_, _| Some(ended(0, "")));
+    for run in hosts.with_each_fault(|site| steps.iter().try_for_each(|step| step(site))) {
+        run.assert_order(&[
+            "Stop gatehouse-broker",
+            "leases.json",
+            "tar -C / -x",
+            "registry copy",
+            "broker.redb.old",
+            "store restore",
+            "store accept --yes",
+            "m1: rm -rf",
+        ]);
+    }
+}
