@@ -64,13 +64,15 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    struct Feed(TicketFeed);
+    struct Feed(Vec<TicketFeed>);
 
     impl Publish for Feed {
         fn routes(&mut self, _: RegistryUpdate) {}
 
         fn tickets(&mut self, secrets: Option<&TicketSecrets>, fresh: bool) {
-            self.0.tickets(secrets, fresh);
+            for feed in &self.0 {
+                feed.tickets(secrets, fresh);
+            }
         }
 
         fn reachable(&mut self, _: bool) {}
@@ -85,16 +87,18 @@ mod tests {
         let store = Embedded::open(folder.path()).await.unwrap();
         let registry = Arc::new(RouteRegistry::new(Store::Embedded(store)));
         let metrics = Arc::new(Metrics::new(SystemTime::UNIX_EPOCH));
+        let mut feeds = Vec::new();
         let routers = [(); 2].map(|()| {
             let tickets = SharedTickets::new(HOUR);
             let (due, rotation) = rotation(HOUR);
             let feed = TicketFeed::new(tickets.clone(), due, Arc::clone(&metrics));
-            let follower = Follower::new(Arc::clone(&registry), Feed(feed), HOUR, None);
-            tokio::spawn(follower.run());
+            feeds.push(feed);
             let registry = Arc::clone(&registry);
             tokio::spawn(async move { rotation.run(&registry).await });
             tickets
         });
+        // They share one view, in which a second follower could find nothing new.
+        tokio::spawn(Follower::new(Arc::clone(&registry), Feed(feeds), HOUR, None).run());
         for epoch in 1..=3 {
             let both = async {
                 while routers.iter().any(|it| it.epoch() != Some(epoch)) {
