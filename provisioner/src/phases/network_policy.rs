@@ -47,7 +47,10 @@ fn tenants_policies() -> Selection<Summary> {
 /// An older binary could neither update nor remove the rules, which would leave new pods without a network.
 pub(crate) fn problem(view: &View<'_>) -> Option<Problem> {
     let is_needed = view.stack.network_policy || view.workers().any(|it| it.facts.runs_own(UNIT));
-    (is_needed && !view.stack.supports_network_policy).then(|| Code::Bundle.at("the bundle", true, "its node guard cannot enforce NetworkPolicies: create a new bundle, or first apply `networks.policies: false` with the installed one"))
+    let what = "its node guard cannot enforce NetworkPolicies: create a new bundle, or \
+        first apply `networks.policies: false` with the installed one";
+    (is_needed && !view.stack.supports_network_policy)
+        .then(|| Code::Bundle.at("the bundle", true, what))
 }
 
 /// The steps before those of the workers, which install the daemon.

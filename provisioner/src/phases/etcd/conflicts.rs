@@ -106,7 +106,12 @@ fn lost_data(view: &View<'_>) -> Option<Problem> {
         return None;
     }
     let seen = view.masters().find(|seen| has_run(seen.facts))?;
-    Some(Code::EtcdData.at(&seen.host.name, true, format!(
-            "etcd has run here, but no {} has a write-ahead log in {DATA}. Mount or move the data back, {}, or destroy the {} and start over", view.target.master(), view.target.advise(Remedy::Restore), view.target.noun()
-        )))
+    let target = &view.target;
+    let (master, noun) = (target.master(), target.noun());
+    let what = format!(
+        "etcd has run here, but no {master} has a write-ahead log in {DATA}. Mount or move the \
+         data back, {}, or destroy the {noun} and start over",
+        target.advise(Remedy::Restore)
+    );
+    Some(Code::EtcdData.at(&seen.host.name, true, what))
 }

@@ -9,8 +9,12 @@ use crate::phases::nodes;
 #[must_use]
 pub(crate) fn obstacles(view: &View<'_>, plan: &Plan) -> Vec<Problem> {
     if view.is_api_unknown() && plan.is_empty() {
-        return vec![Code::ApiUnavailable.at("the cluster", true, format!("no API server reports the nodes and add-ons, so they cannot be checked: see `{}` and the \
-                 journal of kube-apiserver on the masters", view.target.command("status")))];
+        let what = format!(
+            "no API server reports the nodes and add-ons, so they cannot be checked: see `{}` \
+             and the journal of kube-apiserver on the masters",
+            view.target.command("status")
+        );
+        return vec![Code::ApiUnavailable.at("the cluster", true, what)];
     }
     let drains = |step: &&Step| {
         matches!(
