@@ -1,4 +1,4 @@
-//! The README's first commands, as they are typed, by somebody who is not root. Needs root, for a network namespace.
+//! The router's first commands, as they are typed, by somebody who is not root. Needs root, for a network namespace.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -14,9 +14,9 @@ const BEFORE: &str = "set -e\nPATH=$1:$PATH\ntrap 'kill $(jobs -p); wait' EXIT\n
 
 #[test]
 fn the_quick_start_leads_to_a_page() {
-    let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../README.md");
-    let readme = fs::read_to_string(readme).unwrap();
-    let block = readme.split("\n```").find(|it| it.contains("router init"));
+    let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/getting-started/install.md");
+    let guide = fs::read_to_string(guide).unwrap();
+    let block = guide.split("\n```").find(|it| it.contains("router init"));
     let lines: Vec<&str> = block.unwrap().lines().skip(1).collect();
     let [install, steps @ .., page] = &lines[..] else {
         panic!("{lines:?}");
