@@ -5,6 +5,7 @@ mod linkerd;
 
 use std::collections::BTreeMap;
 
+use agent::call::Call;
 use anyhow::{Context as _, Result};
 use config::cluster::ClusterSpec;
 use serde::Serialize;
@@ -27,7 +28,7 @@ pub(crate) struct Installer {
     /// Plans its installation, or its removal: this also runs while the add-on is disabled.
     pub(crate) phase: Phase,
     /// The commands whose output it needs from the masters, by name.
-    pub(crate) queries: fn() -> BTreeMap<String, Vec<String>>,
+    pub(crate) queries: fn() -> BTreeMap<String, Call>,
     /// Its preflight checks.
     pub(crate) preflight: fn(&View<'_>) -> Vec<Problem>,
     /// Runs a step that it planned.

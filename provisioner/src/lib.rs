@@ -8,7 +8,7 @@
 
 #![forbid(unsafe_code)]
 
-pub use agent::{component, facts, identity, isolation, protocol};
+pub use agent::{call, component, facts, identity, isolation, protocol};
 
 pub mod model;
 

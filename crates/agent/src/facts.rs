@@ -5,10 +5,12 @@ mod system;
 
 use std::collections::BTreeMap;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::setup::{Place, Proxy, Route, Setup, SetupQuery};
 pub use self::system::{Condition, SysctlSetting, System};
+use crate::call::Call;
 use crate::component::Authority;
 use crate::layout;
 
@@ -28,8 +30,8 @@ pub struct Query {
     pub sysctls: Vec<String>,
     /// Ports on which somebody may listen.
     pub ports: Vec<u16>,
-    /// Read-only commands whose output is wanted, by a name for each. One that is not installed yet has no output.
-    pub commands: BTreeMap<String, Vec<String>>,
+    /// Read-only calls, by name.
+    pub commands: BTreeMap<String, Call>,
     /// What preflight wants to know.
     pub setup: Option<SetupQuery>,
 }
@@ -68,6 +70,12 @@ impl Facts {
     pub fn answer(&self, question: &str) -> Option<&str> {
         let answer = self.commands.get(question)?;
         (answer.status == Some(0)).then_some(&answer.stdout)
+    }
+
+    /// The same, parsed as JSON.
+    #[must_use]
+    pub fn json<T: DeserializeOwned>(&self, question: &str) -> Option<T> {
+        serde_json::from_str(self.answer(question)?).ok()
     }
 
     /// Whether a unit runs.

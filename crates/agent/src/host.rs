@@ -4,6 +4,7 @@
 //! Everything may be asked again after it was broken off: files are there whole or not at all, and what is made is noted
 //! in a receipt before it is made.
 
+pub(crate) mod call;
 mod facts;
 mod files;
 pub(crate) mod get;
@@ -176,6 +177,7 @@ impl Agent {
                 let stop = || self.lock.as_ref().is_some_and(Lock::is_lost);
                 return Ok(Answer::Ended(run::run(&command, stop)));
             }
+            Request::Call(call, seconds) => return Ok(Answer::Ended(call::make(&call, seconds))),
             Request::Unit { name, action } => {
                 self.may_change()?;
                 let stop = || self.lock.as_ref().is_some_and(Lock::is_lost);

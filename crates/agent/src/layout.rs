@@ -12,6 +12,10 @@ pub const STATE: &str = "/var/lib/gatehouse";
 pub const RUNTIME: &str = "/run/gatehouse";
 /// Units.
 pub const UNITS: &str = "/etc/systemd/system";
+/// The kubeconfig of the cluster's administrator, on a master.
+pub const ADMIN_KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
+/// The certificate and key of etcd's administrator, without `.crt` and `.key`.
+pub const ETCD_ADMIN: &str = "/etc/etcd/pki/root";
 
 /// The registrar's configuration.
 pub const REGISTRAR_CONFIG: &str = "/etc/gatehouse/registrar.yaml";

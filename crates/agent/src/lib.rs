@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 pub mod binary;
+pub mod call;
 pub mod component;
 pub mod isolation;
 pub mod sha256;

@@ -11,6 +11,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
+use crate::call::Call;
 use crate::component::{Probe, Trace};
 use crate::facts::{Facts, Query};
 use crate::identity::Identity;
@@ -66,6 +67,8 @@ pub enum Request {
     Leaves(Vec<Trace>),
     /// Run a command.
     Run(Command),
+    /// Make a call, within this many seconds.
+    Call(Call, u64),
     /// Bring a unit into a state, by its files of now.
     Unit {
         /// `etcd.service`
@@ -199,7 +202,7 @@ pub enum Answer {
     Owner(Option<Identity>),
     /// Of [`Request::Lacks`].
     Lacks(Vec<String>),
-    /// Of [`Request::Run`], which succeeds whatever the command ends with.
+    /// Of [`Request::Run`] and [`Request::Call`], which succeed whatever the status is.
     Ended(crate::facts::CommandFact),
     /// Of [`Request::Ask`], [`Request::Read`] and [`Request::Piece`].
     Text(String),

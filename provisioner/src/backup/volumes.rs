@@ -22,7 +22,7 @@ use self::index::Index;
 pub use self::index::Retention;
 use super::restic::Restic;
 use crate::host::remote::Pipe;
-use crate::host::site::Site;
+use crate::host::site::{Refusal, Site};
 use crate::model::bundle::Bundle;
 use crate::model::catalog::{Catalog, Entry, Source, VolumeBackup};
 use crate::model::kube;
@@ -244,10 +244,10 @@ impl<'a> Run<'a> {
                 && let Err(error) = self
                     .site
                     .kube()
-                    .patch("persistentvolume", None, name, &patch)
+                    .patch("persistentvolumes", None, name, &patch)
             {
                 // Any other error would repeat, perhaps slowly.
-                is_accepted = error.to_string().contains("(NotFound)");
+                is_accepted = Refusal::status(&error) == Some(404);
                 self.site.environment.notice(&format!(
                     "warning: `status` will not show the backup of {claim}: {error:#}"
                 ));

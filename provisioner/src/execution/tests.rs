@@ -112,7 +112,7 @@ fn the_mark_stays_until_the_node_takes_pods_and_an_ingress() {
     for run in Recording::of(&["uncordon"], 1)
         .with_each_fault(step("w2", Action::Node(NodeChange::Return)))
     {
-        run.assert_order(&["get nodes", UNCORDON, "w2: Start"]);
+        run.assert_order(&["list /api/v1/nodes", UNCORDON, "w2: Start"]);
         assert!(
             !run.did(UNMARK) || run.did(UNCORDON) && run.did(r#"without-ingress":null"#),
             "{run:#?}"
@@ -140,7 +140,7 @@ fn a_promotion_ends_only_when_the_new_voter_is_healthy() {
     for run in Recording::of(&["etcd-promote"], 2)
         .with_each_fault(step("m2", Action::Etcd(EtcdChange::Promote)))
     {
-        run.assert_order(&["member list", "https://192.0.2.2:2379"]);
+        run.assert_order(&["Etcd(Members)", "https://192.0.2.2:2379"]);
     }
 }
 

@@ -17,6 +17,7 @@ use agent::protocol::{Answer, NewFile, Request, Told};
 use anyhow::{Context as _, Result, anyhow, bail};
 use config::cluster::{ClusterSpec, Host};
 
+pub(crate) use self::commands::Refusal;
 pub(crate) use self::etcd::Etcd;
 pub(crate) use self::keys::KeyStore;
 pub(crate) use self::kube::{Kube, Token};

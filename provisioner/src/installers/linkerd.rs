@@ -56,6 +56,7 @@ const DEPLOYMENTS: &str = "linkerd-deployments";
 const ANCHORS: &str = "gatehouse-mesh";
 /// Where a master keeps the issuer's key while Linkerd's command line reads it. In memory.
 const FOLDER: &str = "/run/gatehouse-mesh";
+const CRDS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 /// The issuer is renewed this long before it ends. Linkerd warns 60 days before.
 const SOON: i64 = 65 * 24 * 60 * 60;
 
@@ -297,7 +298,7 @@ fn install(site: &Site<'_>, arguments: &[String], anchors: &Anchors) -> Result<(
 /// The cluster's CRDs of the Gateway API. Those that Linkerd installed have a value.
 fn gateway_definitions(site: &Site<'_>) -> Result<Vec<Summary>> {
     let mut all = site.kube().list(&kube::values(
-        "crds",
+        CRDS,
         &["metadata", "annotations", "linkerd.io/created-by"],
     ))?;
     all.retain(|it| it.name.ends_with(".gateway.networking.k8s.io"));
@@ -351,13 +352,13 @@ fn remove(site: &Site<'_>) -> Result<()> {
     // `linkerd uninstall` deletes what has this label, and the tenant's routes would go with their CRDs.
     let unlabel = json!({"metadata": {"labels": {LABEL: null}}});
     for definition in gateway_definitions(site)? {
-        site.kube().patch("crd", None, &definition.name, &unlabel)?;
+        site.kube().patch(CRDS, None, &definition.name, &unlabel)?;
     }
     let program = layout::program("linkerd");
     let kubeconfig = format!("--kubeconfig={}", crate::model::render::admin::KUBECONFIG);
     let objects = site.run(&master, &[&program, "uninstall", &kubeconfig], "")?;
     site.kube().delete_listed(&objects)?;
-    let slow = kube::names("namespaces,crds").label(&selector);
+    let slow = kube::names(&format!("namespaces,{CRDS}")).label(&selector);
     site.kube().wait_until_gone(
         &slow,
         site.poll(&master, "Linkerd to be deleted", EXIT_TIMEOUT),

@@ -1,10 +1,11 @@
-//! Kubernetes objects as types, and the `kubectl` arguments that select them. Pure: [`Kube`](crate::host::site::Kube) runs them.
+//! Kubernetes objects as types, and selections of them. Pure: [`Kube`](crate::host::site::Kube) makes the requests.
 //!
 //! The types have only the fields that the provisioner reads. Tenants control most of their text.
 
 mod objects;
 mod rows;
 
+use agent::call::{Call, List};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -13,7 +14,6 @@ pub(crate) use self::objects::{
     Data, Event, Ingress, Lease, Node, Service, WebhookConfiguration, Workload,
 };
 pub(crate) use self::rows::{Pod, Summary};
-use crate::model::render::admin::kubectl;
 
 /// Some objects of one type. It covers all namespaces unless one is set.
 pub(crate) struct Selection<T> {
@@ -21,11 +21,11 @@ pub(crate) struct Selection<T> {
     namespace: Option<String>,
     labels: Vec<String>,
     fields: Vec<String>,
-    /// The value of `--output`, and its parser.
-    format: (String, Parser<T>),
+    /// The [columns](List::columns), and the parser of the output.
+    format: Format<T>,
 }
 
-type Parser<T> = fn(&str) -> Option<Vec<T>>;
+type Format<T> = (Vec<String>, fn(&str) -> Option<Vec<T>>);
 
 pub(crate) fn nodes() -> Selection<Node> {
     objects("nodes")
@@ -36,7 +36,7 @@ pub(crate) fn pods() -> Selection<Pod> {
 }
 
 pub(crate) fn deployments() -> Selection<Workload> {
-    objects("deployments")
+    objects("deployments.apps")
 }
 
 pub(crate) fn services() -> Selection<Service> {
@@ -44,14 +44,14 @@ pub(crate) fn services() -> Selection<Service> {
 }
 
 pub(crate) fn ingresses() -> Selection<Ingress> {
-    objects("ingresses")
+    objects("ingresses.networking.k8s.io")
 }
 
 pub(crate) fn events() -> Selection<Event> {
     objects("events")
 }
 
-/// Whole objects of these kinds, which commas separate.
+/// Whole objects of these resources, each with its API group: `pods,deployments.apps`.
 pub(crate) fn objects<T: DeserializeOwned>(kinds: &str) -> Selection<T> {
     #[derive(Deserialize)]
     struct List<T> {
@@ -59,7 +59,7 @@ pub(crate) fn objects<T: DeserializeOwned>(kinds: &str) -> Selection<T> {
     }
     // serde's error is dropped because it may quote a secret.
     let parse = |text: &str| Some(serde_json::from_str::<List<T>>(text).ok()?.items);
-    Selection::new(kinds, ("json".to_owned(), parse))
+    Selection::new(kinds, (Vec::new(), parse))
 }
 
 /// Only the names and the deletion state of objects.
@@ -74,12 +74,27 @@ pub(crate) fn values(kinds: &str, path: &[&str]) -> Selection<Summary> {
 
 /// The Services that have a ready endpoint, as `NAMESPACE/NAME`.
 pub(crate) fn ready_services() -> Selection<String> {
-    Selection::new("endpointslices", rows::ready_services())
+    Selection::new("endpointslices.discovery.k8s.io", rows::ready_services())
 }
 
 /// The disruption budgets that allow no eviction now, as `NAMESPACE/NAME`.
 pub(crate) fn blocking_budgets() -> Selection<String> {
-    Selection::new("poddisruptionbudgets", rows::blocking_budgets())
+    Selection::new("poddisruptionbudgets.policy", rows::blocking_budgets())
+}
+
+/// The URL path of a resource's collection.
+pub(crate) fn path(resource: &str, namespace: Option<&str>) -> String {
+    let scope = String::from_iter(namespace.map(|name| format!("/namespaces{}", segment(name))));
+    match resource.split_once('.') {
+        Some((plural, group)) => format!("/apis/{group}/v1{scope}/{plural}"),
+        None => format!("/api/v1{scope}/{resource}"),
+    }
+}
+
+/// A slash and a name, which may come from a tenant. No valid name has the characters that are replaced.
+pub(crate) fn segment(name: &str) -> String {
+    let is_invalid = |it: char| !it.is_ascii_alphanumeric() && !".-".contains(it);
+    format!("/{}", name.replace(is_invalid, "_"))
 }
 
 /// Objects as the input of kubectl.
@@ -88,7 +103,7 @@ pub(crate) fn list_text(objects: &[Value]) -> String {
 }
 
 impl<T> Selection<T> {
-    fn new(kinds: &str, format: (String, Parser<T>)) -> Self {
+    fn new(kinds: &str, format: Format<T>) -> Self {
         Self {
             kinds: kinds.to_owned(),
             namespace: None,
@@ -141,16 +156,18 @@ impl<T> Selection<T> {
         arguments
     }
 
-    /// The command that lists them on a master.
-    pub(crate) fn command(&self, timeout_seconds: u64) -> Vec<String> {
-        let flags = vec![
-            format!("--request-timeout={timeout_seconds}s"),
-            format!("--output={}", self.format.0),
-        ];
-        [kubectl(&["get"]), self.arguments(), flags].concat()
+    /// The call that lists them on a master.
+    pub(crate) fn call(&self) -> Call {
+        let path = |resource| path(resource, self.namespace.as_deref());
+        Call::List(List {
+            paths: self.kinds.split(',').map(path).collect(),
+            labels: self.labels.join(","),
+            fields: self.fields.join(","),
+            columns: self.format.0.clone(),
+        })
     }
 
-    /// Parses the output of that command.
+    /// Parses the output of that call.
     pub(crate) fn parse(&self, output: &str) -> Option<Vec<T>> {
         (self.format.1)(output)
     }

@@ -15,6 +15,7 @@ mod volumes;
 
 use std::collections::BTreeMap;
 
+use agent::call::Call;
 use agent::facts::Facts;
 use agent::storage::stream;
 use agent::storage::volume::{self, Inventory};
@@ -30,9 +31,6 @@ use self::requests::Requests;
 use self::volumes::Volume;
 use crate::model::kube::{self, Pod, Selection};
 use crate::model::render::admin;
-
-/// How long an API server may take to respond to a query.
-pub(crate) const QUERY_SECONDS: u64 = 5;
 
 /// The query for a worker's volumes.
 pub(crate) const INVENTORY: &str = "volumes";
@@ -98,36 +96,27 @@ impl Seen<'_> {
     }
 }
 
-/// The commands that each master runs for [`ClusterState::parse`], by name.
+/// The calls that each master makes for [`ClusterState::parse`], by name.
 #[must_use]
-pub(crate) fn queries(addon_kinds: &str) -> BTreeMap<String, Vec<String>> {
+pub(crate) fn queries(addon_kinds: &str) -> BTreeMap<String, Call> {
     let mut queries = etcd::questions();
     queries.extend(nodes::questions());
     queries.extend(mutual_tls::questions());
     queries.extend([
-        (
-            addons::APPLIED.to_owned(),
-            addons::note().command(QUERY_SECONDS),
-        ),
+        (addons::APPLIED.to_owned(), addons::note().call()),
         (
             addons::OBJECTS.to_owned(),
-            addons::objects(addon_kinds).command(QUERY_SECONDS),
+            addons::objects(addon_kinds).call(),
         ),
-        (
-            addons::INGRESS.to_owned(),
-            addons::ingress_service().command(QUERY_SECONDS),
-        ),
-        (
-            records::QUERY.to_owned(),
-            vec!["cat".to_owned(), records::path()],
-        ),
-        (VERSION.to_owned(), admin::kubectl(&admin::VERSION)),
+        (addons::INGRESS.to_owned(), addons::ingress_service().call()),
+        (records::QUERY.to_owned(), Call::File(records::path())),
+        (VERSION.to_owned(), Call::Get("/version".to_owned())),
     ]);
     queries
 }
 
 /// Those that [`ClusterState::is_up`] and [`ClusterState::bound_claims`] need.
-pub(crate) fn removal_queries() -> BTreeMap<String, Vec<String>> {
+pub(crate) fn removal_queries() -> BTreeMap<String, Call> {
     let mut queries = etcd::questions();
     queries.extend(nodes::questions());
     queries.retain(|name, _| {
@@ -145,8 +134,7 @@ impl ClusterState {
             let version = admin::version(seen.facts.answer(VERSION)?)?;
             Some((seen.host.name.clone(), version))
         };
-        let records =
-            |seen: &Seen<'_>| serde_json::from_str(seen.facts.answer(records::QUERY)?).ok();
+        let records = |seen: &Seen<'_>| seen.facts.json(records::QUERY);
         let api_master = masters
             .iter()
             .find(|it| it.facts.answer(nodes::NODES).is_some());

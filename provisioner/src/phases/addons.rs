@@ -154,8 +154,11 @@ pub(crate) fn remove(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
 
 /// Whether it is an APIService that the tenant has pointed at a server of its own.
 fn is_taken_over(site: &Site<'_>, object: &Value) -> Result<bool> {
-    let live = kube::values("apiservices", &["spec", "service", "name"])
-        .name(object["metadata"]["name"].as_str().unwrap_or_default());
+    let live = kube::values(
+        "apiservices.apiregistration.k8s.io",
+        &["spec", "service", "name"],
+    )
+    .name(object["metadata"]["name"].as_str().unwrap_or_default());
     Ok(object["kind"] == "APIService"
         && site
             .kube()
@@ -242,7 +245,8 @@ pub(crate) fn run(site: &Site<'_>, manifest: &Manifest) -> Result<()> {
 /// A class keeps its controller for life, so it makes room for one with another. Its Ingress objects stay.
 fn replace(site: &Site<'_>, class: &Value) -> Result<()> {
     let name = class["metadata"]["name"].as_str().unwrap_or_default();
-    let existing = kube::values("ingressclasses", &["spec", "controller"]).name(name);
+    let existing =
+        kube::values("ingressclasses.networking.k8s.io", &["spec", "controller"]).name(name);
     if site
         .kube()
         .get(&existing)?
@@ -263,7 +267,7 @@ pub(crate) fn note(site: &Site<'_>, key: &str, hash: &Value) -> Result<()> {
     let entry = json!({"data": {key: hash}});
     let patch = || {
         site.kube()
-            .patch("configmap", Some("kube-system"), NOTE, &entry)
+            .patch("configmaps", Some("kube-system"), NOTE, &entry)
     };
     if patch().is_ok() {
         return Ok(());

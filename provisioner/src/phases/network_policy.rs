@@ -1,5 +1,6 @@
 //! Switches the enforcement of NetworkPolicies on and off.
 
+use agent::call::Call;
 use config::cluster::ClusterSpec;
 
 use super::{Phase, addons};
@@ -10,8 +11,8 @@ use crate::model::render::addons::network_policies::MANIFEST;
 use crate::model::render::network_policy::{NAME, UNIT, removal};
 use crate::model::render::{Context, MANAGED, nodeguard};
 use crate::model::stack::Stack;
+use crate::model::state::Masters;
 use crate::model::state::records::Records;
-use crate::model::state::{Masters, QUERY_SECONDS};
 
 const POLICIES: &str = "network-policies";
 const MAX_NAMED: usize = 100;
@@ -26,18 +27,17 @@ pub(crate) fn is_enabled(spec: &ClusterSpec, stack: &Stack, recorded: Option<&Re
             .unwrap_or(stack.supports_network_policy)
 }
 
-pub(crate) fn queries(context: &Context<'_>) -> impl Iterator<Item = (String, Vec<String>)> {
-    let status = context
-        .role
-        .is_worker()
-        .then(|| (NAME.to_owned(), nodeguard::command(&[NAME, "status"])));
-    let may_switch_on = context.role.is_master() && context.spec.networks.policies == Some(true);
-    status.into_iter().chain(may_switch_on.then(|| {
+pub(crate) fn queries(context: &Context<'_>) -> impl Iterator<Item = (String, Call)> {
+    let status = context.role.is_worker().then(|| {
         (
-            POLICIES.to_owned(),
-            tenants_policies().command(QUERY_SECONDS),
+            NAME.to_owned(),
+            Call::Command(nodeguard::command(&[NAME, "status"])),
         )
-    }))
+    });
+    let may_switch_on = context.role.is_master() && context.spec.networks.policies == Some(true);
+    status
+        .into_iter()
+        .chain(may_switch_on.then(|| (POLICIES.to_owned(), tenants_policies().call())))
 }
 
 fn tenants_policies() -> Selection<Summary> {

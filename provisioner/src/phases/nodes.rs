@@ -226,7 +226,7 @@ fn node(site: &Site<'_>, host: &str) -> Result<Node> {
 }
 
 fn patch(site: &Site<'_>, host: &str, patch: &Value) -> Result<()> {
-    site.kube().patch("node", None, host, patch)
+    site.kube().patch("nodes", None, host, patch)
 }
 
 fn ready(site: &Site<'_>, host: &str) -> Result<()> {

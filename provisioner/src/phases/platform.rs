@@ -6,6 +6,7 @@
 mod broker;
 mod pool;
 
+use agent::call::Call;
 use agent::component::{Component, Content, File};
 use anyhow::Result;
 
@@ -26,22 +27,17 @@ pub(crate) const BROKER_DATA: &str = "broker-data";
 const EMBEDDED: &str = "embedded-store";
 
 /// What each edge host is asked, by name.
-pub(crate) fn queries() -> impl Iterator<Item = (String, Vec<String>)> {
-    let scripts = [
-        (
-            BROKER_DATA,
-            "test -s /var/lib/gatehouse/broker/broker.redb".to_owned(),
-        ),
-        (
-            EMBEDDED,
-            format!("test -e {REGISTRY_FILE} && ! flock --nonblock --shared {REGISTRY_FILE} true"),
-        ),
+pub(crate) fn queries() -> impl Iterator<Item = (String, Call)> {
+    let files = [Record::PATH, pool::KNOWN_HOSTS].map(|path| (path, Call::File(path.to_owned())));
+    let has_data = ["test", "-s", "/var/lib/gatehouse/broker/broker.redb"].map(str::to_owned);
+    let checks = [
+        (BROKER_DATA, Call::Command(has_data.into())),
+        (EMBEDDED, Call::IsLocked(REGISTRY_FILE.to_owned())),
     ];
-    let files = [Record::PATH, pool::KNOWN_HOSTS].map(|it| (it, format!("cat {it}")));
-    scripts
+    files
         .into_iter()
-        .chain(files)
-        .map(|(name, it)| (name.to_owned(), vec!["sh".to_owned(), "-c".to_owned(), it]))
+        .chain(checks)
+        .map(|(name, call)| (name.to_owned(), call))
 }
 
 /// The plan for a view that has a [`View::platform`].

@@ -42,7 +42,7 @@ fn lacks_a_worker(site: &Site<'_>, workload: &Workload) -> Result<bool> {
     let (namespace, name) = (&workload.metadata.namespace, &workload.metadata.name);
     let nodes = site.kube().list(&kube::nodes())?;
     let live = site.kube().get(
-        &kube::objects::<Workload>(&workload.kind)
+        &kube::objects::<Workload>(&format!("{}s.apps", workload.kind.to_lowercase()))
             .namespace(namespace)
             .name(name),
     )?;

@@ -207,8 +207,11 @@ pub(super) fn prepare(site: &Site<'_>, objects: &mut Vec<Value>) -> Result<()> {
         .find(|it| it["provisioner"] == PROVISIONER)
     {
         // The tenant's own default stays the default.
-        let others = kube::values("storageclasses", &["metadata", "annotations", IS_DEFAULT])
-            .label("app.kubernetes.io/managed-by!=gatehouse");
+        let others = kube::values(
+            "storageclasses.storage.k8s.io",
+            &["metadata", "annotations", IS_DEFAULT],
+        )
+        .label("app.kubernetes.io/managed-by!=gatehouse");
         if site
             .kube()
             .list(&others)?

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use agent::call::Call;
 use agent::storage::jobs::Job;
 
 use super::Phase;
@@ -13,15 +14,13 @@ use crate::model::state::INVENTORY;
 use crate::model::state::nodes::Node;
 
 /// What a worker is asked: which of the bundle's images its runtime has, its volumes, and whether the ingress has its certificate.
-pub(crate) fn questions(stack: &Stack) -> BTreeMap<String, Vec<String>> {
+pub(crate) fn questions(stack: &Stack) -> BTreeMap<String, Call> {
     [
-        ("images".to_owned(), images::list(stack)),
-        (INVENTORY.to_owned(), Job::List.command()),
-        (
-            ingress_certificate::NAME.to_owned(),
-            ingress_certificate::check(),
-        ),
+        ("images", images::list(stack)),
+        (INVENTORY, Job::List.command()),
+        (ingress_certificate::NAME, ingress_certificate::check()),
     ]
+    .map(|(name, line)| (name.to_owned(), Call::Command(line)))
     .into()
 }
 

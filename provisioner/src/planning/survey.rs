@@ -297,9 +297,7 @@ impl Wanted {
             Routers::ask(site),
         );
         stack.mutual_tls.clone_from(&mutual_tls.now);
-        let records = facts
-            .values()
-            .find_map(|it| serde_json::from_str(it.answer(state::records::QUERY)?).ok());
+        let records = facts.values().find_map(|it| it.json(state::records::QUERY));
         stack.network_policy = network_policy::is_enabled(&self.spec, &stack, records.as_ref());
         let domains = domains::check(site, registry.as_ref(), facts)?;
         stack.domains.extend(

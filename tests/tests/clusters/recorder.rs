@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::{env, fs};
 
 use config::cluster::Host;
+use provisioner::call::Call;
 use provisioner::host::remote::Trouble;
 use provisioner::operations::{CancelToken, Client, Connection, Transport};
 use provisioner::protocol::{Answer, Failure, Request, Source, Told};
@@ -88,7 +89,13 @@ impl Recorder<Named> {
         if let Answer::Ended(end) = &mut response
             && let Ok(value) = serde_json::from_str::<serde_json::Value>(&end.stdout)
         {
-            end.stdout = value.to_string();
+            // Nothing reads the response to a patch.
+            let is_patch = matches!(request, Request::Call(Call::Patch(..), _));
+            end.stdout = if is_patch {
+                String::new()
+            } else {
+                value.to_string()
+            };
         }
         let lines = tapes.lines.entry(name).or_default();
         lines.push(format!("{}\n", json!([self.inner.0, request, response])));

@@ -191,7 +191,11 @@ fn a_reset_leaves_files_and_rules_as_they_were() {
         files: vec!["/etc/app/app.conf".into(), "/etc/none".into()],
         units: vec!["ssh.service".into(), "untidy.service".into()],
         ports: vec![22, 8443],
-        commands: [("kubectl".to_owned(), vec!["kubectl".to_owned()])].into(),
+        commands: [(
+            "kubectl".to_owned(),
+            provisioner::call::Call::Command(vec!["kubectl".to_owned()]),
+        )]
+        .into(),
         ..Query::default()
     };
     let begun = Instant::now();

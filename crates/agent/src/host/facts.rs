@@ -18,9 +18,8 @@ use anyhow::Result;
 
 use super::receipt::Receipt;
 use super::tree::Tree;
-use super::{lock, run, store, traces, unit, users};
+use super::{call, lock, store, traces, unit, users};
 use crate::facts::{CommandFact, Facts, FileFact, Query, UnitFact};
-use crate::protocol::Command;
 use crate::protocol::limits::MAX_ANSWER_BYTES;
 use crate::sha256;
 
@@ -37,7 +36,12 @@ pub(crate) fn gather(tree: &Tree, query: &Query) -> Result<Facts> {
         let commands: Vec<_> = query
             .commands
             .iter()
-            .map(|(name, line)| (name.clone(), scope.spawn(|| ask(line))))
+            .map(|(name, call)| {
+                (
+                    name.clone(),
+                    scope.spawn(|| call::make(call, COMMAND_SECONDS)),
+                )
+            })
             .collect();
         let units = scope.spawn(|| units(&query.units));
         let ports = scope.spawn(|| ports::listeners(&query.ports));
@@ -94,15 +98,6 @@ fn joined<T>(thread: thread::ScopedJoinHandle<'_, T>) -> T {
         Ok(value) => value,
         Err(panic) => std::panic::resume_unwind(panic),
     }
-}
-
-fn ask(line: &[String]) -> CommandFact {
-    let command = Command {
-        line: line.to_vec(),
-        seconds: COMMAND_SECONDS,
-        ..Command::default()
-    };
-    run::run(&command, || false)
 }
 
 /// What is at a path; a file whose `sum` is known is not read. What cannot be read is there, with a sum that nothing has.

@@ -13,7 +13,7 @@ use crate::layout;
 use crate::protocol;
 
 /// Bytes of standard output that are kept, from its beginning. `kubectl get pods -A -o json` may be large.
-const MOST_OUTPUT: usize = 16 << 20;
+pub(super) const MOST_OUTPUT: usize = 16 << 20;
 /// Bytes of standard error that are kept, from its end.
 const MOST_COMPLAINT: usize = 16 << 10;
 

@@ -20,7 +20,7 @@ impl Request {
     pub fn timeout(&self) -> Duration {
         let work = match self {
             Self::Run(command) => command.seconds,
-            Self::Wait { seconds, .. } => *seconds,
+            Self::Wait { seconds, .. } | Self::Call(_, seconds) => *seconds,
             Self::Put { bytes, .. } => return upload_timeout(*bytes),
             // They hash a store, wait for the last holder's command, or wait for systemd.
             Self::Lacks(_) | Self::Lock { .. } | Self::Unit { .. } => 300,

@@ -38,7 +38,6 @@ pub struct ControllerArgs {
 
 pub(crate) fn run(args: &ControllerArgs) -> Result<()> {
     // It fails only if a provider is installed already.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     if let Some(address) = args.listen {
         let listener =
             TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?;

@@ -153,7 +153,11 @@ impl Api {
         })
     }
 
-    async fn unary<Q, A>(&self, method: &'static str, request: Q) -> Result<A, Status>
+    /// Calls any method.
+    ///
+    /// # Errors
+    /// As [`Api::range`].
+    pub async fn unary<Q, A>(&self, method: &'static str, request: Q) -> Result<A, Status>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,

@@ -10,7 +10,7 @@ use crate::model::kube::{self, WebhookConfiguration};
 /// # Errors
 /// If webhooks or endpoints cannot be listed.
 pub(crate) fn problems(site: &Site<'_>, master: &str) -> Result<Vec<String>> {
-    const KINDS: &str = "validatingwebhookconfigurations,mutatingwebhookconfigurations";
+    const KINDS: &str = "validatingwebhookconfigurations.admissionregistration.k8s.io,mutatingwebhookconfigurations.admissionregistration.k8s.io";
     let api = site.kube().on(master);
     let configurations = api.list(&kube::objects(KINDS))?;
     if configurations.is_empty() {

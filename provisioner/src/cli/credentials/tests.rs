@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use agent::call::Call;
 use agent::facts::CommandFact;
 use agent::protocol::{Answer, Request};
 use anyhow::anyhow;
@@ -43,17 +44,19 @@ impl Api {
         let api = Arc::new(Mutex::new(mem::take(self)));
         let shared = Arc::clone(&api);
         let result = command(&scripted::environment(move |_, request| {
-            let Request::Run(command) = request else {
-                return Ok(Answer::Nothing);
+            let mut api = shared.lock().unwrap();
+            let stdout = match request {
+                Request::Run(command) => api.kubectl(
+                    &Vec::from_iter(command.line[3..].iter().map(String::as_str)),
+                    &command.input,
+                )?,
+                // Nothing is left terminating.
+                Request::Call(Call::List(list), _) if !list.columns.is_empty() => String::new(),
+                Request::Call(Call::List(list), _) => {
+                    api.kubectl(&["get", &format!("--selector={}", list.labels)], "")?
+                }
+                _ => return Ok(Answer::Nothing),
             };
-            let arguments = command.line[1..]
-                .iter()
-                .map(String::as_str)
-                .skip_while(|it| it.starts_with("--"));
-            let stdout = shared
-                .lock()
-                .unwrap()
-                .kubectl(&Vec::from_iter(arguments), &command.input)?;
             Ok(Answer::Ended(CommandFact {
                 status: Some(0),
                 stdout,
@@ -77,7 +80,7 @@ impl Api {
             found.is_some_and(|it| value.is_empty() || it == value)
         };
         match arguments {
-            ["get", "serviceaccounts", .., "--output=json"] => {
+            ["get", ..] => {
                 let items: Vec<_> = self
                     .of("ServiceAccount")
                     .filter(|it| selected(it))
@@ -88,7 +91,9 @@ impl Api {
                 let before = self.objects.len();
                 let named = |it: &Value| {
                     let kind = it["kind"].as_str().unwrap().to_lowercase();
-                    kinds.split(',').any(|one| one == format!("{kind}s"))
+                    kinds
+                        .split(',')
+                        .any(|one| one.starts_with(&format!("{kind}s")))
                 };
                 self.objects.retain(|it| !(named(it) && selected(it)));
                 let deleted = self.objects.len() < before;
@@ -99,8 +104,6 @@ impl Api {
                 }
                 .to_owned())
             }
-            // Nothing is left terminating.
-            ["get", ..] => Ok(String::new()),
             ["apply", ..] => {
                 let list: Value = serde_json::from_str(input).unwrap();
                 for object in list["items"].as_array().unwrap() {

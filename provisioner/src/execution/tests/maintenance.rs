@@ -20,7 +20,7 @@ fn no_fault_reboots_an_unpatched_or_serving_host_or_costs_the_quorum() {
             facts.machine.boot = count(REBOOT).to_string();
             return Some(Answer::Facts(facts.into()));
         }
-        let is_recorded = call.starts_with("m1") && call.contains("member list");
+        let is_recorded = call.starts_with("m1") && call.contains("Etcd(Members)");
         (!is_recorded).then(|| ended(0, ""))
     });
     hosts.spec.maintenance.command = vec!["patch".to_owned()];

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use agent::call::Call;
 use agent::facts::CommandFact;
 use agent::protocol::{Answer, Request};
 use anyhow::{Result, anyhow};
@@ -114,7 +115,9 @@ impl Recording {
                 token.cancel();
             }
             let response = match (fault, request) {
-                (Some(Fault::Fails), Request::Run(_)) => Ok(ended(1, "injected")),
+                (Some(Fault::Fails), Request::Run(_) | Request::Call(..)) => {
+                    Ok(ended(1, "injected"))
+                }
                 (Some(Fault::Fails), _) => Err(anyhow!("injected")),
                 (Some(Fault::Disconnects), _) => Err(anyhow!(scripted::LOST)),
                 // The API server's readiness check, which precedes every request and is not recorded.
@@ -245,6 +248,15 @@ fn key(host: &str, request: &Request) -> String {
             "{host}: {}",
             Vec::from_iter(command.line.iter().map(stable)).join(" ")
         ),
+        Request::Call(Call::List(list), _) => format!(
+            "{host}: list {} {} {} {}",
+            list.paths.join(","),
+            list.labels,
+            list.fields,
+            list.columns.len()
+        ),
+        Request::Call(Call::Patch(path, patch), _) => format!("{host}: patch {path} {patch}"),
+        Request::Call(call, _) => format!("{host}: {call:?}"),
         Request::Write(files) => format!("{host}: write {}", files[0].path),
         Request::Unit { name, action } => format!("{host}: {action:?} {name}"),
         other => format!(

@@ -46,7 +46,7 @@ fn hosts() -> Recording {
             Some(result(0))
         } else if call.contains("import") || call.contains("keep-only") {
             Some(result(()))
-        } else if call.contains("get persistentvolumes") {
+        } else if call.contains("list /api/v1/persistentvolumes") {
             Some(ended(0, &json!({"items": [volume().object]}).to_string()))
         } else {
             call.contains(" patch ").then(|| ended(0, ""))

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use agent::call::Call;
 use agent::facts::CommandFact;
 use agent::protocol::{Answer, Command, Request, UnitAction};
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 
 use super::{COMMAND_SECONDS, Site};
 use crate::host::wait::{self, Wait};
@@ -14,7 +15,33 @@ use crate::model::untrusted;
 /// How long a command may take that a wait repeats.
 const PROBE_SECONDS: u64 = 10;
 
+/// A command or a call that has failed, with its status and its message.
+#[derive(Debug, thiserror::Error)]
+#[error("{1}")]
+pub(crate) struct Refusal(Option<i32>, String);
+
+impl Refusal {
+    /// The exit status, HTTP status or gRPC status behind an error.
+    pub(crate) fn status(error: &anyhow::Error) -> Option<i32> {
+        error.downcast_ref::<Self>()?.0
+    }
+}
+
 impl Site<'_> {
+    /// The output of a call that must succeed.
+    pub(crate) fn ask(&self, host: &str, call: Call, seconds: u64) -> Result<String> {
+        let end = self.try_ask(host, call, seconds)?;
+        ensure!(
+            end.status == Some(0),
+            Refusal(end.status, untrusted::message(&end.stderr))
+        );
+        Ok(end.stdout)
+    }
+
+    pub(crate) fn try_ask(&self, host: &str, call: Call, seconds: u64) -> Result<CommandFact> {
+        self.complete(host, "a response", Request::Call(call, seconds))
+    }
+
     /// Runs a command; gives its standard output.
     ///
     /// # Errors
@@ -61,8 +88,11 @@ impl Site<'_> {
             environment: BTreeMap::new(),
             seconds,
         };
-        let call = || self.call(host, Request::Run(command));
-        match wait::reporting(self.environment, host, &what, call)? {
+        self.complete(host, &what, Request::Run(command))
+    }
+
+    fn complete(&self, host: &str, what: &str, request: Request) -> Result<CommandFact> {
+        match wait::reporting(self.environment, host, what, || self.call(host, request))? {
             Answer::Ended(end) => Ok(end),
             _ => bail!("{host} did not report the result of a command"),
         }

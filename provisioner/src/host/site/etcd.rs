@@ -1,12 +1,13 @@
-//! etcd, as its administrator: `etcdctl` on a master, against that host's own member.
+//! etcd, as its administrator: the agent's client or `etcdctl` on a master, against that host's own member.
 
+use agent::call::{Call, EtcdRead};
 use anyhow::{Context as _, Result};
 
 use super::Site;
 use crate::model::render::etcd::etcdctl;
-use crate::model::state::etcd::{Member, STATUS, Status, parse_members, parse_status};
+use crate::model::state::etcd::{Member, Status, parse_members};
 
-/// Runs `etcdctl` on one master.
+/// The member on one master.
 #[derive(Clone, Copy)]
 pub(crate) struct Etcd<'a> {
     site: &'a Site<'a>,
@@ -37,12 +38,17 @@ impl<'a> Etcd<'a> {
         self.site.run_for(self.host, &line, "", seconds)
     }
 
+    fn read(self, read: EtcdRead) -> Result<String> {
+        let output = self.site.ask(self.host, Call::Etcd(read), 10);
+        output.with_context(|| format!("etcd on {}", self.host))
+    }
+
     /// The member's current status.
     ///
     /// # Errors
     /// If it does not respond, or its response cannot be parsed.
     pub(crate) fn status(self) -> Result<Status> {
-        parse_status(&self.run(&STATUS)?)
+        serde_json::from_str(&self.read(EtcdRead::Status)?)
             .with_context(|| format!("cannot parse the status of etcd on {}", self.host))
     }
 
@@ -51,7 +57,7 @@ impl<'a> Etcd<'a> {
     /// # Errors
     /// As [`Etcd::status`].
     pub(crate) fn members(self) -> Result<Vec<Member>> {
-        parse_members(&self.run(&["member", "list", "-w", "json"])?)
+        parse_members(&self.read(EtcdRead::Members)?)
             .with_context(|| format!("cannot parse etcd's member list on {}", self.host))
     }
 }

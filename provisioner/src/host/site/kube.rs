@@ -1,8 +1,9 @@
-//! The Kubernetes API, as the cluster's administrator: `kubectl` on a master.
+//! The Kubernetes API, as the cluster's administrator: the agent's client or `kubectl`, on a master.
 
 use std::cell::Cell;
 use std::time::Duration;
 
+use agent::call::Call;
 use agent::protocol::Request;
 use agent::storage::volume::Volume;
 use anyhow::{Context as _, Result};
@@ -10,7 +11,7 @@ use config::cluster::Version;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{COMMAND_SECONDS, Site};
+use super::{COMMAND_SECONDS, Refusal, Site};
 use crate::host::wait::Wait;
 use crate::model::error::Error;
 use crate::model::kube::{self, Selection, Summary, Workload};
@@ -31,7 +32,7 @@ pub(crate) struct Token {
     pub expires: String,
 }
 
-/// Every request to the API. Each fails if no API server is ready, or with kubectl's message.
+/// Every request to the API. Each fails if no API server is ready, or with the server's message.
 #[derive(Clone, Copy)]
 pub(crate) struct Kube<'a> {
     site: &'a Site<'a>,
@@ -55,11 +56,15 @@ impl<'a> Kube<'a> {
 
     pub(crate) fn list<T>(self, selection: &Selection<T>) -> Result<Vec<T>> {
         // A caller that has chosen a master wants a quick result.
-        let timeout_seconds = if self.master.is_some() { 10 } else { 60 };
-        let output = self.run_line(&selection.command(timeout_seconds), "", COMMAND_SECONDS)?;
+        let seconds = if self.master.is_some() {
+            30
+        } else {
+            COMMAND_SECONDS
+        };
+        let output = self.call(selection.call(), seconds)?;
         selection
             .parse(&output)
-            .with_context(|| format!("cannot parse kubectl's list of {}", selection.kinds()))
+            .with_context(|| format!("cannot parse the list of {}", selection.kinds()))
     }
 
     /// The selected object, if it exists.
@@ -111,18 +116,17 @@ impl<'a> Kube<'a> {
         })
     }
 
-    /// Applies a JSON merge patch, in which `null` removes a key. It becomes an argument, so it must hold no secret.
+    /// Applies a JSON merge patch, in which `null` removes a key.
     pub(crate) fn patch(
         self,
-        kind: &str,
+        resource: &str,
         namespace: Option<&str>,
         name: &str,
         patch: &Value,
     ) -> Result<()> {
-        let patch = patch.to_string();
-        let mut arguments = vec!["patch", kind, name, "--type=merge", "--patch", &patch];
-        arguments.extend(namespace.into_iter().flat_map(|it| ["--namespace", it]));
-        self.run(&arguments, "").map(drop)
+        let path = kube::path(resource, namespace) + &kube::segment(name);
+        self.call(Call::Patch(path, patch.clone()), COMMAND_SECONDS)
+            .map(drop)
     }
 
     /// Starts to delete objects, and returns whether there were any.
@@ -247,11 +251,12 @@ done
 exit 1"#;
         if let Some(successor) = successor {
             // Admission comes before the conflict with the old object.
-            let refusals = self.dry_run(std::slice::from_ref(successor))?.join(" ");
-            anyhow::ensure!(
-                refusals.is_empty() || refusals.contains("(AlreadyExists)"),
-                crate::model::untrusted::line(&refusals)
-            );
+            let path = kube::path("persistentvolumes", None) + "?dryRun=All";
+            if let Err(error) = self.call(Call::Post(path, successor.clone()), COMMAND_SECONDS)
+                && Refusal::status(&error) != Some(409)
+            {
+                return Err(error);
+            }
         }
         let shell = ["sh", "-c", SCRIPT, name].map(str::to_owned).to_vec();
         let input = successor.map(Value::to_string).unwrap_or_default();
@@ -332,12 +337,12 @@ exit 1"#;
 
     /// Checks that a GET of this path succeeds within 3 seconds.
     pub(crate) fn probe(self, path: &str) -> Result<()> {
-        self.run_line(&admin::probe(path, 3), "", 10).map(drop)
+        self.call(Call::Get(path.to_owned()), 6).map(drop)
     }
 
     /// The API server's version, if it responds.
     pub(crate) fn version(self) -> Option<Version> {
-        admin::version(&self.run(&admin::VERSION, "").ok()?)
+        admin::version(&self.call(Call::Get("/version".to_owned()), 10).ok()?)
     }
 
     /// The cluster's CA bundle, as PEM.
@@ -364,6 +369,10 @@ exit 1"#;
         );
         // Without a match, it prints a sentence instead of KIND/NAME.
         Ok(self.run_line(&line, "", COMMAND_SECONDS)?.contains('/'))
+    }
+
+    fn call(self, call: Call, seconds: u64) -> Result<String> {
+        self.site.ask(&self.master()?, call, seconds)
     }
 
     fn run(self, arguments: &[&str], input: &str) -> Result<String> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use agent::call::Call;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use certificates::pem;
@@ -14,7 +15,7 @@ use crate::installers::Report;
 use crate::model::kube::{self, Selection, Summary, Workload};
 use crate::model::plan::View;
 use crate::model::problem::Code;
-use crate::model::state::{Masters, QUERY_SECONDS};
+use crate::model::state::Masters;
 use crate::model::target::Remedy;
 use crate::phases::addons;
 
@@ -73,10 +74,10 @@ fn expiry(issuer: &str) -> Option<i64> {
 }
 
 /// What a master is asked about it.
-pub(super) fn questions() -> BTreeMap<String, Vec<String>> {
+pub(super) fn questions() -> BTreeMap<String, Call> {
     [
-        ("mesh".to_owned(), deployments().command(QUERY_SECONDS)),
-        ("mesh-issuer".to_owned(), issuer().command(QUERY_SECONDS)),
+        ("mesh".to_owned(), deployments().call()),
+        ("mesh-issuer".to_owned(), issuer().call()),
     ]
     .into()
 }

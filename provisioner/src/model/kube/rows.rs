@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::Parser;
+use super::Format;
 
 /// A pod.
 #[derive(Clone, Debug, Default)]
@@ -37,34 +37,33 @@ pub(crate) struct Pod {
     pub claims: Vec<String>,
 }
 
-/// The JSONPath of a column, and where its text goes.
+/// The JSONPaths of a column, and where its text goes.
 type Column<T> = (&'static str, fn(&mut T, &str));
 
-/// Free text is near the end, where a tab or a line break in it can hide only that pod's claims.
 #[rustfmt::skip]
 const POD: &[Column<Pod>] = &[
-    ("{.metadata.namespace}", |pod, it| pod.namespace = it.into()),
-    ("{.metadata.name}", |pod, it| pod.name = it.into()),
-    ("{.spec.nodeName}", |pod, it| pod.node = it.into()),
-    ("{.spec.containers[*].resources.requests.cpu} {.spec.initContainers[*].resources.requests.cpu} \
-      {.spec.resources.requests.cpu} {.spec.overhead.cpu}", |pod, it| pod.cpu_requests = words(it)),
-    ("{.spec.containers[*].resources.requests.memory} {.spec.initContainers[*].resources.requests.memory} \
-      {.spec.resources.requests.memory} {.spec.overhead.memory}", |pod, it| pod.memory_requests = words(it)),
-    ("{.metadata.deletionTimestamp}", |pod, it| pod.is_terminating = !it.is_empty()),
-    ("{.metadata.finalizers[*]}", |pod, it| pod.finalizers = words(it)),
-    ("{.spec.hostNetwork}", |pod, it| pod.is_host_network = it == "true"),
-    ("{.spec.containers[*].name} {.spec.initContainers[*].name}", |pod, it| pod.containers = words(it)),
-    (r#"{.spec.containers[0].ports[?(@.name=="http")].containerPort}"#, |pod, it| pod.http_port = it.parse().ok()),
-    ("{.spec.volumes[?(@.emptyDir)].name}", |pod, it| pod.empty_dirs = words(it)),
-    ("{.status.podIP}", |pod, it| pod.address = it.parse().ok()),
-    ("{.status.phase}", |pod, it| (pod.is_running, pod.is_finished) = (it == "Running", matches!(it, "Succeeded" | "Failed"))),
-    (r#"{.status.conditions[?(@.type=="Ready")].status}"#, |pod, it| pod.is_ready = it == "True"),
-    (r#"{.status.conditions[?(@.type=="PodScheduled")].reason}"#, |pod, it| pod.is_unschedulable = it == "Unschedulable"),
-    ("{.metadata.ownerReferences[?(@.controller==true)].kind}", |pod, it| pod.controller_kind = it.into()),
-    ("{.metadata.ownerReferences[?(@.controller==true)].uid}", |pod, it| pod.controller_uid = it.into()),
-    ("{.status.containerStatuses[*].state.waiting.reason}", |pod, it| pod.waiting_reason = words(it).into_iter().next()),
-    ("{.spec.volumes[*].persistentVolumeClaim.claimName}", |pod, it| pod.claims = words(it)),
-    ("{.spec.volumes[?(@.ephemeral)].name}", |pod, it| pod.claims.extend(words(it).iter().map(|it| format!("{}-{it}", pod.name)))),
+    ("$.metadata.namespace", |pod, it| pod.namespace = it.into()),
+    ("$.metadata.name", |pod, it| pod.name = it.into()),
+    ("$.spec.nodeName", |pod, it| pod.node = it.into()),
+    ("$.spec.containers[*].resources.requests.cpu $.spec.initContainers[*].resources.requests.cpu \
+      $.spec.resources.requests.cpu $.spec.overhead.cpu", |pod, it| pod.cpu_requests = words(it)),
+    ("$.spec.containers[*].resources.requests.memory $.spec.initContainers[*].resources.requests.memory \
+      $.spec.resources.requests.memory $.spec.overhead.memory", |pod, it| pod.memory_requests = words(it)),
+    ("$.metadata.deletionTimestamp", |pod, it| pod.is_terminating = !it.is_empty()),
+    ("$.metadata.finalizers[*]", |pod, it| pod.finalizers = words(it)),
+    ("$.spec.hostNetwork", |pod, it| pod.is_host_network = it == "true"),
+    ("$.spec.containers[*].name $.spec.initContainers[*].name", |pod, it| pod.containers = words(it)),
+    (r#"$.spec.containers[0].ports[?(@.name=="http")].containerPort"#, |pod, it| pod.http_port = it.parse().ok()),
+    ("$.spec.volumes[?(@.emptyDir)].name", |pod, it| pod.empty_dirs = words(it)),
+    ("$.status.podIP", |pod, it| pod.address = it.parse().ok()),
+    ("$.status.phase", |pod, it| (pod.is_running, pod.is_finished) = (it == "Running", matches!(it, "Succeeded" | "Failed"))),
+    (r#"$.status.conditions[?(@.type=="Ready")].status"#, |pod, it| pod.is_ready = it == "True"),
+    (r#"$.status.conditions[?(@.type=="PodScheduled")].reason"#, |pod, it| pod.is_unschedulable = it == "Unschedulable"),
+    ("$.metadata.ownerReferences[?(@.controller==true)].kind", |pod, it| pod.controller_kind = it.into()),
+    ("$.metadata.ownerReferences[?(@.controller==true)].uid", |pod, it| pod.controller_uid = it.into()),
+    ("$.status.containerStatuses[*].state.waiting.reason", |pod, it| pod.waiting_reason = words(it).into_iter().next()),
+    ("$.spec.volumes[*].persistentVolumeClaim.claimName", |pod, it| pod.claims = words(it)),
+    ("$.spec.volumes[?(@.ephemeral)].name", |pod, it| pod.claims.extend(words(it).iter().map(|it| format!("{}-{it}", pod.name)))),
 ];
 
 impl Pod {
@@ -80,10 +79,8 @@ impl Pod {
             .map(|it| format!("{}/{it}", self.namespace))
     }
 
-    pub(super) fn format() -> (String, Parser<Self>) {
-        (template(POD.iter().map(|it| it.0)), |text| {
-            Some(parse(POD, text))
-        })
+    pub(super) fn format() -> Format<Self> {
+        (paths(POD), |text| Some(parse(POD, text)))
     }
 }
 
@@ -95,20 +92,19 @@ pub(crate) struct Summary {
     pub name: String,
     pub is_terminating: bool,
     pub finalizers: Vec<String>,
-    /// The first line of the value; empty if the object lacks it.
+    /// The value, on one line; empty if the object lacks it.
     pub value: String,
 }
 
 #[rustfmt::skip]
 const SUMMARY: &[Column<Summary>] = &[
-    ("{.kind}", |row, it| row.kind = it.into()),
-    ("{.metadata.namespace}", |row, it| row.namespace = it.into()),
-    ("{.metadata.name}", |row, it| row.name = it.into()),
-    ("{.metadata.deletionTimestamp}", |row, it| row.is_terminating = !it.is_empty()),
-    ("{.metadata.finalizers[*]}", |row, it| row.finalizers = words(it)),
-    (VALUE, |row, it| row.value = it.into()),
+    ("$.kind", |row, it| row.kind = it.into()),
+    ("$.metadata.namespace", |row, it| row.namespace = it.into()),
+    ("$.metadata.name", |row, it| row.name = it.into()),
+    ("$.metadata.deletionTimestamp", |row, it| row.is_terminating = !it.is_empty()),
+    ("$.metadata.finalizers[*]", |row, it| row.finalizers = words(it)),
+    ("", |row, it| row.value = it.into()),
 ];
-const VALUE: &str = "VALUE";
 
 impl Summary {
     /// Why it still exists, if it has been deleted.
@@ -123,46 +119,39 @@ impl Summary {
         })
     }
 
-    pub(super) fn format(path: &[&str]) -> (String, Parser<Self>) {
-        let keys = Vec::from_iter(path.iter().map(|it| it.replace('.', r"\.")));
-        let value = if keys.is_empty() {
-            String::new()
-        } else {
-            format!("{{.{}}}", keys.join("."))
-        };
-        (
-            template(SUMMARY.iter().map(|it| it.0)).replace(VALUE, &value),
-            |text| Some(parse(SUMMARY, text)),
-        )
+    pub(super) fn format(path: &[&str]) -> Format<Self> {
+        let mut columns = paths(SUMMARY);
+        if !path.is_empty() {
+            columns[SUMMARY.len() - 1] = format!("$['{}']", path.join("']['"));
+        }
+        (columns, |text| Some(parse(SUMMARY, text)))
     }
 }
 
-pub(super) fn ready_services() -> (String, Parser<String>) {
-    let name = r"{.metadata.namespace}/{.metadata.labels.kubernetes\.io/service-name}";
-    (
-        template([name, "{.endpoints[*].conditions.ready}"]),
-        |text| Some(names_where(text, |ready| ready.contains("true"))),
-    )
-}
-
-pub(super) fn blocking_budgets() -> (String, Parser<String>) {
+pub(super) fn ready_services() -> Format<String> {
     let columns = [
-        "{.metadata.namespace}/{.metadata.name}",
-        "{.status.disruptionsAllowed} of {.status.expectedPods}",
+        "$.metadata.namespace $.metadata.labels['kubernetes.io/service-name']",
+        "$.endpoints[*].conditions.ready",
     ];
-    (template(columns), |text| {
-        Some(names_where(text, |it| {
-            it.starts_with("0 of") && it != "0 of 0"
-        }))
+    (columns.map(str::to_owned).into(), |text| {
+        Some(names_where(text, |ready| ready.contains("true")))
     })
 }
 
-fn template(columns: impl IntoIterator<Item = &'static str>) -> String {
-    let row = Vec::from_iter(columns).join(r#"{"\t"}"#);
-    format!(r#"jsonpath={{range .items[*]}}{row}{{"\n"}}{{end}}"#)
+pub(super) fn blocking_budgets() -> Format<String> {
+    let columns = [
+        "$.metadata.namespace $.metadata.name",
+        "$.status.disruptionsAllowed $.status.expectedPods",
+    ];
+    (columns.map(str::to_owned).into(), |text| {
+        Some(names_where(text, |it| it.starts_with("0 ") && it != "0 0"))
+    })
 }
 
-/// A line without a tab continues free text.
+fn paths<T>(columns: &[Column<T>]) -> Vec<String> {
+    columns.iter().map(|column| column.0.to_owned()).collect()
+}
+
 fn parse<T: Default>(columns: &[Column<T>], text: &str) -> Vec<T> {
     let row = |line: &str| {
         let mut row = T::default();
@@ -171,16 +160,13 @@ fn parse<T: Default>(columns: &[Column<T>], text: &str) -> Vec<T> {
         }
         row
     };
-    text.lines()
-        .filter(|it| it.contains('\t'))
-        .map(row)
-        .collect()
+    text.lines().map(row).collect()
 }
 
 fn names_where(text: &str, is_wanted: fn(&str) -> bool) -> Vec<String> {
     let rows = text.lines().filter_map(|it| it.split_once('\t'));
     rows.filter(|it| is_wanted(it.1))
-        .map(|it| it.0.to_owned())
+        .map(|it| it.0.replace(' ', "/"))
         .collect()
 }
 
@@ -196,11 +182,11 @@ mod tests {
     fn only_services_with_a_ready_endpoint_and_budgets_that_protect_pods_are_listed() {
         assert_eq!(
             kube::ready_services()
-                .parse("a/up\tfalse true\na/down\tfalse\n")
+                .parse("a up\tfalse true\na down\tfalse\n")
                 .unwrap(),
             ["a/up"]
         );
-        let budgets = "a/full\t0 of 2\na/unused\t0 of 0\na/loose\t10 of 20\n";
+        let budgets = "a full\t0 2\na unused\t0 0\na loose\t10 20\n";
         assert_eq!(kube::blocking_budgets().parse(budgets).unwrap(), ["a/full"]);
     }
 }

@@ -158,7 +158,7 @@ pub(crate) fn kinds(spec: &ClusterSpec, stack: &Stack) -> String {
         .into_iter()
         .flat_map(|it| it.objects);
     let kinds = objects.filter_map(|object| {
-        let kind = object["kind"].as_str()?.to_lowercase();
+        let kind = agent::call::resource_of(object["kind"].as_str()?);
         Some(match object["apiVersion"].as_str()?.split_once('/') {
             Some((group, _)) => format!("{kind}.{group}"),
             None => kind,

@@ -12,7 +12,7 @@ use super::{client, empty, item, kubeconfig, shared};
 use crate::model::stack::numbers;
 
 /// The administrator's kubeconfig.
-pub const KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
+pub const KUBECONFIG: &str = layout::ADMIN_KUBECONFIG;
 
 pub(crate) const STEM: &str = "/etc/kubernetes/pki/admin";
 
@@ -29,13 +29,6 @@ pub fn kubectl(arguments: &[&str]) -> Vec<String> {
     ];
     line.extend(arguments.iter().map(|&it| it.to_owned()));
     line
-}
-
-/// A command that succeeds if a GET of this path does within the timeout.
-#[must_use]
-pub fn probe(path: &str, seconds: u64) -> Vec<String> {
-    let timeout = format!("--request-timeout={seconds}s");
-    kubectl(&["get", &timeout, "--raw", path])
 }
 
 /// Arguments of kubectl that print the cluster's CA bundle from the master's disk; [`cluster_ca`] reads the output.
@@ -56,10 +49,7 @@ pub fn cluster_ca(output: &str) -> anyhow::Result<String> {
     read().with_context(|| format!("cannot read the cluster's CA from {KUBECONFIG}"))
 }
 
-/// Arguments of kubectl that ask an API server for its version; [`version`] reads the answer.
-pub const VERSION: [&str; 4] = ["get", "--raw", "/version", "--request-timeout=5s"];
-
-/// What an API server says of its version.
+/// Parses an API server's `/version`.
 #[must_use]
 pub fn version(answer: &str) -> Option<Version> {
     let answer: serde_json::Value = serde_json::from_str(answer).ok()?;

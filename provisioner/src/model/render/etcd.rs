@@ -46,7 +46,7 @@ const SNAPSHOT_COUNT: u32 = 10_000;
 pub(super) const PEER_NAME: &str = "localhost";
 
 /// Stem of the certificate of etcd's administrator.
-pub const ROOT: &str = "/etc/etcd/pki/root";
+pub const ROOT: &str = layout::ETCD_ADMIN;
 const SERVER: &str = "/etc/etcd/pki/server";
 const PEER: &str = "/etc/etcd/pki/peer";
 

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use agent::call::{Call, EtcdRead, Members};
+pub(crate) use agent::call::{Member, Status};
 use agent::facts::Facts;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::Masters;
 use crate::model::problem::{Code, Problem};
-use crate::model::render::etcd::{QUOTA_VARIABLE, UNIT, etcdctl};
+use crate::model::render::etcd::{QUOTA_VARIABLE, UNIT};
 use crate::model::render::flannel;
 use crate::model::target::{Remedy, Target};
 
@@ -78,7 +80,7 @@ impl EtcdState {
     #[must_use]
     pub(crate) fn alarms(&self) -> Vec<Alarm> {
         let statuses = self.all().filter_map(|it| it.status.as_ref());
-        let mut alarms: Vec<Alarm> = statuses.flat_map(Status::alarms).collect();
+        let mut alarms: Vec<Alarm> = statuses.flat_map(Alarm::all).collect();
         alarms.sort();
         alarms.dedup();
         alarms
@@ -95,7 +97,7 @@ impl EtcdState {
         };
         let mut endpoints = self.all().filter_map(|it| it.health.as_ref()).flatten();
         endpoints
-            .any(Endpoint::takes_part)
+            .any(|(_, is_healthy)| *is_healthy)
             .then(|| !self.is_unwell(member))
     }
 
@@ -103,10 +105,12 @@ impl EtcdState {
     #[must_use]
     pub(crate) fn is_unwell(&self, member: &Member) -> bool {
         let reports = self.all().filter_map(|it| it.health.as_ref());
-        let widest = reports.max_by_key(|them| them.iter().filter(|it| it.takes_part()).count());
+        let widest = reports.max_by_key(|them| them.values().filter(|it| **it).count());
         widest.is_some_and(|them| {
-            them.iter()
-                .any(|it| !it.takes_part() && member.clients.contains(&it.endpoint))
+            member
+                .clients
+                .iter()
+                .any(|url| them.get(url) == Some(&false))
         })
     }
 }
@@ -124,12 +128,13 @@ pub(crate) struct LocalMember {
     pub still_full: Option<i64>,
     /// Whether it runs and has no vote yet: it then refuses to list its members.
     pub is_joining: bool,
-    health: Option<Vec<Endpoint>>,
+    /// By client URL.
+    health: Option<BTreeMap<String, bool>>,
 }
 
 impl LocalMember {
     fn parse(facts: &Facts) -> Self {
-        let status = facts.answer("etcd-status").and_then(parse_status);
+        let status: Option<Status> = facts.json("etcd-status");
         let reported = status
             .as_ref()
             .map(|it| it.quota_bytes)
@@ -140,8 +145,6 @@ impl LocalMember {
             let value = variables.find_map(|it| it.strip_prefix(QUOTA_VARIABLE)?.strip_prefix('='));
             value.map_or(Some(DEFAULT_QUOTA_BYTES), |it| it.parse().ok())
         };
-        // etcdctl fails if one of them is not well, and says which all the same.
-        let health = facts.commands.get("etcd-health");
         let listing = facts.commands.get("etcd-members");
         Self {
             members: facts.answer("etcd-members").and_then(parse_members),
@@ -151,7 +154,7 @@ impl LocalMember {
                 .answer("etcd-full")
                 .and_then(|it| it.trim().parse().ok()),
             is_joining: listing.is_some_and(|it| it.stderr.contains("not supported for learner")),
-            health: health.and_then(|it| serde_json::from_str(&it.stdout).ok()),
+            health: facts.json("etcd-health"),
         }
     }
 
@@ -168,26 +171,6 @@ impl LocalMember {
     }
 }
 
-/// A line of the member list.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub(crate) struct Member {
-    /// Its number.
-    #[serde(rename = "ID")]
-    pub id: u64,
-    /// Empty until it has started for the first time.
-    #[serde(default)]
-    pub name: String,
-    /// Where other members reach it.
-    #[serde(rename = "peerURLs", default)]
-    pub peers: Vec<String>,
-    /// Where clients reach it.
-    #[serde(rename = "clientURLs", default)]
-    pub clients: Vec<String>,
-    /// Whether it has no vote yet.
-    #[serde(rename = "isLearner", default)]
-    pub learner: bool,
-}
-
 /// An entry of `etcdctl endpoint status`.
 #[derive(Deserialize)]
 pub(crate) struct Report {
@@ -195,41 +178,6 @@ pub(crate) struct Report {
     pub(crate) endpoint: String,
     #[serde(rename = "Status")]
     pub(crate) status: Status,
-}
-
-/// A member's status. Learners and members without a quorum report it too.
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Status {
-    /// Who answers.
-    pub header: Header,
-    /// etcd's version.
-    pub version: String,
-    #[serde(default)]
-    leader: u64,
-    /// The size of the database file, which is what the quota limits.
-    #[serde(rename = "dbSize")]
-    pub size_bytes: u64,
-    /// The size that defragmentation would leave.
-    #[serde(rename = "dbSizeInUse", default)]
-    pub used_bytes: u64,
-    /// Reported since etcd 3.6.
-    #[serde(rename = "dbSizeQuota", default)]
-    quota_bytes: u64,
-    /// Includes the alarms of all members: `memberID:42 alarm:NOSPACE`.
-    #[serde(default)]
-    errors: Vec<String>,
-}
-
-/// The header of etcd's responses.
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Header {
-    /// The same on all members of one etcd cluster.
-    pub cluster_id: u64,
-    /// The member that answers.
-    pub member_id: u64,
-    /// Its current revision.
-    #[serde(default)]
-    pub revision: i64,
 }
 
 /// An alarm. While one is raised, the whole cluster refuses writes.
@@ -270,18 +218,10 @@ impl Alarm {
         );
         code.at("etcd", false, what).with_remedy(target, remedy)
     }
-}
-
-impl Status {
-    /// Whether this member is the leader.
-    #[must_use]
-    pub(crate) fn leads(&self) -> bool {
-        self.leader == self.header.member_id
-    }
 
     /// The alarms of the whole cluster.
-    pub(crate) fn alarms(&self) -> impl Iterator<Item = Alarm> {
-        self.errors.iter().filter_map(|error| {
+    fn all(status: &Status) -> impl Iterator<Item = Self> {
+        status.errors.iter().filter_map(|error| {
             let field = |name| {
                 let (_, rest) = error.split_once(name)?;
                 let mut words = rest.trim_start().split(|it: char| !it.is_alphanumeric());
@@ -295,61 +235,29 @@ impl Status {
     }
 }
 
-/// An entry of `etcdctl endpoint health`.
-#[derive(Clone, Debug, Deserialize)]
-struct Endpoint {
-    endpoint: String,
-    health: bool,
-    #[serde(default)]
-    error: String,
-}
-
-impl Endpoint {
-    /// An alarm makes etcdctl call every member unhealthy, although they all vote.
-    fn takes_part(&self) -> bool {
-        self.health || self.error.contains("Active Alarm")
-    }
-}
-
-pub(crate) const STATUS: [&str; 4] = ["endpoint", "status", "-w", "json"];
-
 /// What a master is asked about etcd.
-pub(super) fn questions() -> BTreeMap<String, Vec<String>> {
-    let get = |key: &str| etcdctl(&["get", "--print-value-only", key]);
-    let environment = ["systemctl", "show", "--property=Environment", UNIT];
+pub(crate) fn questions() -> BTreeMap<String, Call> {
+    let get = |key: &str| Call::Etcd(EtcdRead::Value(key.to_owned()));
+    let environment = ["systemctl", "show", "--property=Environment", UNIT].map(str::to_owned);
+    let subnets = EtcdRead::Prefix(flannel::SUBNETS.to_owned());
     [
-        ("etcd-members", etcdctl(&["member", "list", "-w", "json"])),
-        (
-            "etcd-health",
-            etcdctl(&["endpoint", "health", "--cluster", "-w", "json"]),
-        ),
-        ("etcd-status", etcdctl(&STATUS)),
-        ("etcd-full", ["cat", STILL_FULL].map(str::to_owned).into()),
+        ("etcd-members", Call::Etcd(EtcdRead::Members)),
+        ("etcd-health", Call::Etcd(EtcdRead::Health)),
+        ("etcd-status", Call::Etcd(EtcdRead::Status)),
+        ("etcd-full", Call::File(STILL_FULL.to_owned())),
         ("etcd-accounts", get(ACCOUNTS_KEY)),
         ("etcd-network", get(flannel::NETWORK_KEY)),
-        (
-            "etcd-subnets",
-            etcdctl(&["get", "--prefix", flannel::SUBNETS]),
-        ),
-        ("etcd-environment", environment.map(str::to_owned).into()),
+        ("etcd-subnets", Call::Etcd(subnets)),
+        ("etcd-environment", Call::Command(environment.into())),
     ]
-    .map(|(name, line)| (name.to_owned(), line))
+    .map(|(name, call)| (name.to_owned(), call))
     .into()
 }
 
 /// A list always includes the member that gives it, so an empty one is no answer.
 pub(crate) fn parse_members(answer: &str) -> Option<Vec<Member>> {
-    #[derive(Deserialize)]
-    struct List {
-        members: Vec<Member>,
-    }
-    let List { members } = serde_json::from_str(answer).ok()?;
+    let Members { members } = serde_json::from_str(answer).ok()?;
     (!members.is_empty()).then_some(members)
-}
-
-pub(crate) fn parse_status(answer: &str) -> Option<Status> {
-    let reports: Vec<Report> = serde_json::from_str(answer).ok()?;
-    reports.into_iter().next().map(|it| it.status)
 }
 
 /// A host's lease in etcd.
@@ -363,7 +271,7 @@ pub(crate) struct Lease {
     pub mac: String,
 }
 
-/// Parses keys and values as `etcdctl get` prints them, on alternating lines.
+/// Parses keys and values on alternating lines.
 pub(crate) fn leases(listed: &str) -> Vec<Lease> {
     let lines: Vec<&str> = listed.lines().collect();
     let lease = |pair: &[&str]| {

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use agent::call::Call;
 use agent::facts::Facts;
 use config::guard::{InboundMode, PeerFile};
 use serde::Deserialize;
@@ -15,13 +16,16 @@ pub(crate) const TUNNEL: &str = "wireguard";
 pub(crate) const KEYS: &str = "wireguard-keys";
 
 /// The commands that every host runs, by name.
-pub(crate) fn queries() -> [(String, Vec<String>); 4] {
-    let cat = |path| ["cat", path].map(str::to_owned).into();
+pub(crate) fn queries() -> [(String, Call); 4] {
+    let file = |path: &str| Call::File(path.to_owned());
     [
-        (GUARD, nodeguard::command(&["status", "--json"])),
-        (PEERS, cat(nodeguard::PEERS)),
-        (TUNNEL, cat(wireguard::REPORT)),
-        (KEYS, cat(wireguard::KEYS)),
+        (
+            GUARD,
+            Call::Command(nodeguard::command(&["status", "--json"])),
+        ),
+        (PEERS, file(nodeguard::PEERS)),
+        (TUNNEL, file(wireguard::REPORT)),
+        (KEYS, file(wireguard::KEYS)),
     ]
     .map(|(name, line)| (name.to_owned(), line))
 }
@@ -31,11 +35,11 @@ pub(crate) fn peers(facts: &Facts) -> Option<PeerFile> {
 }
 
 pub(crate) fn tunnel(facts: &Facts) -> Option<Report> {
-    serde_json::from_str(facts.answer(TUNNEL)?).ok()
+    facts.json(TUNNEL)
 }
 
 pub(crate) fn keys(facts: &Facts) -> Option<Keys> {
-    serde_json::from_str(facts.answer(KEYS)?).ok()
+    facts.json(KEYS)
 }
 
 pub(crate) fn guard(facts: &Facts) -> Option<Guard> {

@@ -5,6 +5,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use agent::call::Call;
 use agent::facts::Facts;
 use config::cluster::ClusterSpec;
 use registry_client::mutual_tls::EndpointRoute;
@@ -51,13 +52,13 @@ pub(crate) struct Decision {
     pub routers: Routers,
 }
 
-pub(super) fn questions() -> BTreeMap<String, Vec<String>> {
-    [(QUERY.to_owned(), vec!["cat".to_owned(), RECORD.to_owned()])].into()
+pub(super) fn questions() -> BTreeMap<String, Call> {
+    [(QUERY.to_owned(), Call::File(RECORD.to_owned()))].into()
 }
 
 /// A master's record.
 fn record(facts: &Facts) -> Option<MutualTls> {
-    serde_json::from_str(facts.answer(QUERY)?).ok()
+    facts.json(QUERY)
 }
 
 impl Decision {

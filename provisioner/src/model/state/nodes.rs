@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use agent::call::Call;
 use config::cluster::Version;
 use serde_json::Value;
 
-use super::QUERY_SECONDS;
 use crate::model::kube::{self, Selection};
 use crate::model::stack::numbers;
 
@@ -38,12 +38,12 @@ pub(crate) struct Node {
 }
 
 /// What a master is asked about nodes and who keeps pods on them.
-pub(super) fn questions() -> BTreeMap<String, Vec<String>> {
+pub(super) fn questions() -> BTreeMap<String, Call> {
     [
-        (NODES, kube::nodes().command(QUERY_SECONDS)),
-        (PODS, kube::pods().command(QUERY_SECONDS)),
-        (BUDGETS, kube::blocking_budgets().command(QUERY_SECONDS)),
-        (CLAIMS, volumes().command(QUERY_SECONDS)),
+        (NODES, kube::nodes().call()),
+        (PODS, kube::pods().call()),
+        (BUDGETS, kube::blocking_budgets().call()),
+        (CLAIMS, volumes().call()),
     ]
     .map(|(name, line)| (name.to_owned(), line))
     .into()

@@ -68,7 +68,10 @@ pub(crate) fn revoke(name: &str, site: &Site<'_>) -> anyhow::Result<bool> {
     let account = kube::names("serviceaccounts")
         .namespace(NAMESPACE)
         .label(&label);
-    let bindings = kube::names("clusterrolebindings,rolebindings").label(&label);
+    let bindings = kube::names(
+        "clusterrolebindings.rbac.authorization.k8s.io,rolebindings.rbac.authorization.k8s.io",
+    )
+    .label(&label);
     let wait = site.poll(
         &site.spec.name,
         "the credential to be deleted",

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use agent::call::Call;
 use anyhow::Result;
 use broker::fleet::{Fleet, Totals};
 use serde::Serialize;
@@ -88,8 +89,8 @@ fn inspect(
     let found = wanted.look_at_platform(
         site,
         &[
-            ("probe".to_owned(), probe),
-            (FLEET.to_owned(), fleet_query()),
+            ("probe".to_owned(), Call::Command(probe)),
+            (FLEET.to_owned(), Call::Command(fleet_query())),
         ]
         .into(),
     )?;

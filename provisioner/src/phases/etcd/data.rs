@@ -2,6 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use agent::call::Call;
 use agent::facts::{Facts, FileFact};
 use agent::protocol::{NewFile, Source};
 use agent::sha256;
@@ -18,10 +19,10 @@ const LOG_FILE: &str = "etcd-log-file";
 const RETAINED: usize = 2;
 
 /// Asks for the directories that were moved aside, and for one file of the write-ahead log.
-pub(crate) fn questions() -> [(String, Vec<String>); 2] {
+pub(crate) fn questions() -> [(String, Call); 2] {
     let find = |directory: &str, test: &[&str]| {
         let line = [&["find", "-H", directory, "-maxdepth", "1"], test].concat();
-        line.into_iter().map(str::to_owned).collect()
+        Call::Command(line.into_iter().map(str::to_owned).collect())
     };
     [
         (OLD_DATA, find(STATE, &["-path", &aside("*")])),

@@ -11,7 +11,7 @@ use crate::backup::kept;
 use crate::host::site::{KeyStore, Site};
 use crate::model::render::etcd::{UNIT, access, etcdctl, etcdctl_at, peer_url};
 use crate::model::render::flannel;
-use crate::model::state::etcd::{ACCOUNTS_KEY, Member, Report, STATUS};
+use crate::model::state::etcd::{ACCOUNTS_KEY, Member, Report};
 use crate::model::target::Remedy;
 use crate::phases::removal;
 
@@ -120,7 +120,7 @@ fn ask_leader_to_promote(
     learner: u64,
 ) -> Result<()> {
     let endpoints = format!("--endpoints={}", voters(members).join(","));
-    let status = [&STATUS[..], &[&endpoints]].concat();
+    let status = ["endpoint", "status", "-w", "json", &endpoints];
     let reports: Vec<Report> = serde_json::from_str(&site.etcd(via).run(&status)?)?;
     let leader = reports.into_iter().find(|it| it.status.leads());
     let leader = leader.context("etcd has no leader at the moment")?.endpoint;

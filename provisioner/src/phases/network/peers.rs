@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use agent::call::Call;
 use serde_json::Value;
 
 use crate::model::plan::Seen;
@@ -14,9 +15,13 @@ use crate::model::state::etcd::Lease;
 const QUESTION: &str = "flannel-peers";
 
 /// What every host is asked.
-pub(crate) fn questions() -> BTreeMap<String, Vec<String>> {
+pub(crate) fn questions() -> BTreeMap<String, Call> {
     let line = ["ip", "-json", "neighbour", "show", "dev", DEVICE];
-    [(QUESTION.to_owned(), line.map(str::to_owned).into())].into()
+    [(
+        QUESTION.to_owned(),
+        Call::Command(line.map(str::to_owned).into()),
+    )]
+    .into()
 }
 
 /// The hosts to restart, in order and with reasons.

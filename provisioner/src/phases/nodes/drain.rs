@@ -160,7 +160,7 @@ fn dead_webhooks(site: &Site<'_>, workloads: &Workloads, host: &str) -> Result<V
 /// Until a controller manager leads, as none does for a while after a restart: nobody else tells Services that a pod has gone,
 /// and people would still be led to it.
 fn controllers_lead(site: &Site<'_>, host: &str) -> Result<()> {
-    let lease = kube::objects::<Lease>("leases")
+    let lease = kube::objects::<Lease>("leases.coordination.k8s.io")
         .namespace("kube-system")
         .name("kube-controller-manager");
     let renewed = || site.kube().get(&lease).map(|it| it?.spec.renew_time);

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::model::kube::{Pod, Workload};
 
 /// The controllers that count. Pods of others, such as Jobs, are not expected to come back ready.
-pub(super) const KINDS: &str = "replicasets,statefulsets,replicationcontrollers";
+pub(super) const KINDS: &str = "replicasets.apps,statefulsets.apps,replicationcontrollers";
 
 /// All pods, and all controllers of [`KINDS`].
 #[derive(Debug, Default)]

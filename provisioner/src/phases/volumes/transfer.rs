@@ -17,7 +17,7 @@ use daemon::timestamp::{rfc3339_seconds, unix_millis};
 use serde_json::{Map, Value, json};
 
 use crate::backup::restic::Restic;
-use crate::host::site::Site;
+use crate::host::site::{Refusal, Site};
 use crate::host::wait::{listed, unless};
 use crate::model::catalog::{Entry, Source, VolumeBackup};
 use crate::model::error::Error;
@@ -276,7 +276,7 @@ fn stop_pods(site: &Site<'_>, group: &[Transfer], is_planned: bool) -> Result<()
             .is_some()
         {
             site.kube().patch(
-                "node",
+                "nodes",
                 None,
                 &volume.node,
                 &json!({"metadata": {"labels": {volume::node_label(volume.name()): null}}}),
@@ -369,7 +369,7 @@ pub(super) fn hold(site: &Site<'_>, volume: &str, is_held: bool) -> Result<()> {
         volume,
         &json!({"metadata": {"annotations": {HELD: is_held.then_some("yes")}}}),
     ) {
-        Err(error) if error.to_string().contains("(NotFound)") => Ok(()),
+        Err(error) if Refusal::status(&error) == Some(404) => Ok(()),
         result => result,
     }
 }
@@ -381,7 +381,7 @@ fn resume(site: &Site<'_>, group: &[Transfer]) -> Result<()> {
 }
 
 fn patch(site: &Site<'_>, volume: &str, patch: &Value) -> Result<()> {
-    site.kube().patch("persistentvolume", None, volume, patch)
+    site.kube().patch("persistentvolumes", None, volume, patch)
 }
 
 fn location(volume: &Volume, copy: u64) -> Location {

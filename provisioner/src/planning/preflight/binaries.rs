@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use agent::call::Call;
 use agent::facts::Facts;
 
 use crate::model::bundle::{Item, Linkage};
@@ -15,10 +16,15 @@ const SCRIPT: &str =
     r#"getconf GNU_LIBC_VERSION; ldconfig -p | cut -d ' ' -f 1; ls -dL -- "$@"; :"#;
 
 /// The command that asks a host for what these binaries need, with its name.
-pub(crate) fn query(linkage: &BTreeMap<String, Linkage>) -> Option<(String, Vec<String>)> {
+pub(crate) fn query(linkage: &BTreeMap<String, Linkage>) -> Option<(String, Call)> {
     let interpreters: BTreeSet<&str> = linkage.values().map(|it| &*it.interpreter).collect();
     let line = ["sh", "-c", SCRIPT, "sh"].into_iter().chain(interpreters);
-    (!linkage.is_empty()).then(|| (QUERY.to_owned(), line.map(str::to_owned).collect()))
+    (!linkage.is_empty()).then(|| {
+        (
+            QUERY.to_owned(),
+            Call::Command(line.map(str::to_owned).collect()),
+        )
+    })
 }
 
 pub(crate) fn problems(

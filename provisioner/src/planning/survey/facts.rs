@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use agent::call::Call;
 use agent::facts::{Facts, Query};
 use anyhow::Result;
 
@@ -17,7 +18,7 @@ pub(crate) fn ask(
     let answers = site.on_all(&hosts, |host| {
         let query = &queries[host];
         let mut facts = requested(site.facts(host, query.clone())?, query);
-        let ask = |line: &[String], seconds| site.try_run(host, line.to_vec(), "", seconds);
+        let ask = |call: &Call, seconds| site.try_ask(host, call.clone(), seconds);
         let again = retry::failed(query, &facts, ask)?;
         facts.commands.extend(again);
         anyhow::Ok(facts)
@@ -64,7 +65,7 @@ mod tests {
             ..Facts::default()
         };
         let query = Query {
-            commands: [("images".to_owned(), Vec::new())].into(),
+            commands: [("images".to_owned(), Call::Command(Vec::new()))].into(),
             ..Query::default()
         };
         assert!(requested(facts, &query).commands.keys().eq(["images"]));

@@ -9,6 +9,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use agent::call::Call;
 use agent::facts::Facts;
 use agent::sha256;
 use anyhow::{Context as _, Result, ensure};
@@ -103,7 +104,7 @@ impl Wanted {
     pub(crate) fn look_at_platform(
         &self,
         site: &Site<'_>,
-        more: &BTreeMap<String, Vec<String>>,
+        more: &BTreeMap<String, Call>,
     ) -> Result<Found> {
         let connected = site.masters().filter(|it| site.host(it).is_ok());
         let blank = connected

@@ -5,15 +5,15 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result};
 use futures_util::StreamExt as _;
+use kube::Client;
 use kube::api::{
     DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams, WatchEvent, WatchParams,
 };
-use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::core::Request;
-use kube::{Client, Config};
 use serde_json::{Map, Value, json};
 use tokio::time::{sleep, timeout};
 
+use crate::host::call::kubernetes::client;
 use crate::storage::volume::{self, FINALIZER, KUBECONFIG, NODE, PROVISIONER, Volume};
 
 const VOLUMES: &str = "/api/v1/persistentvolumes";
@@ -47,18 +47,9 @@ pub(super) struct Objects {
 
 impl Api {
     pub(super) async fn connect(node: &str) -> Result<Self> {
-        let client = async |path| {
-            let mut config = Config::from_custom_kubeconfig(
-                Kubeconfig::read_from(path)?,
-                &KubeConfigOptions::default(),
-            )
-            .await?;
-            config.proxy_url = None;
-            anyhow::Ok(Client::try_from(config)?)
-        };
         Ok(Self {
-            client: client(KUBECONFIG).await?,
-            kubelet: client("/etc/kubernetes/kubelet.conf").await?,
+            client: client(KUBECONFIG, true).await?,
+            kubelet: client("/etc/kubernetes/kubelet.conf", true).await?,
             node: node.to_owned(),
         })
     }

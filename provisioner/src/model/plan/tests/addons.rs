@@ -52,7 +52,7 @@ fn the_example_is_downloaded_and_is_on_where_the_bundle_has_it() {
             BTreeMap::from_iter(is_bundled.then(|| (IMAGE.to_owned(), "1.0.0".to_owned())));
         let kinds = addons::kinds(&spec, &Stack::choose(&spec, &versions).unwrap());
         assert_eq!(
-            kinds.contains("statefulset.apps"),
+            kinds.contains("statefulsets.apps"),
             is_watched,
             "{switch:?} {is_bundled}"
         );

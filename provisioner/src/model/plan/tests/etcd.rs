@@ -74,7 +74,7 @@ fn found_again(host: &str, facts: &mut Facts) {
 fn raise(alarm: &'static str) -> impl Fn(&str, &mut Facts) {
     move |_, facts| {
         edit(facts, "etcd-status", |it| {
-            it[0]["Status"]["errors"] = json!([alarm]);
+            it["errors"] = json!([alarm]);
         });
     }
 }
@@ -102,7 +102,7 @@ fn masters_that_disagree_about_etcd_are_left_alone() {
         ("member list", found_again),
         ("cluster ID", |host, facts| {
             edit(facts, "etcd-status", |it| {
-                it[0]["Status"]["header"]["cluster_id"] = json!(u8::from(host == "h3"));
+                it["header"]["cluster_id"] = json!(u8::from(host == "h3"));
             });
         }),
         ("second cluster", |host, facts| match host {
@@ -364,9 +364,9 @@ fn an_automatic_defragmentation_that_freed_too_little_is_not_repeated_at_once() 
         let now = world.now;
         world.tamper = Box::new(move |host, facts| {
             edit(facts, "etcd-status", |it| {
-                it[0]["Status"]["dbSizeQuota"] = json!(100);
-                it[0]["Status"]["dbSize"] = json!(size);
-                it[0]["Status"]["dbSizeInUse"] = json!(used);
+                it["dbSizeQuota"] = json!(100);
+                it["dbSize"] = json!(size);
+                it["dbSizeInUse"] = json!(used);
             });
             if has_alarm {
                 raise("memberID:2 alarm:NOSPACE ")(host, facts);

@@ -286,10 +286,10 @@ impl World {
             .iter()
             .map(|it| json!({"ID": it.id, "name": it.name, "peerURLs": it.peers, "clientURLs": it.clients, "isLearner": it.learner}))
             .collect();
-        let health: Vec<_> = self
+        let health: BTreeMap<_, _> = self
             .members
             .iter()
-            .map(|it| json!({"endpoint": it.clients[0], "health": self.is_well(it), "took": "1ms"}))
+            .map(|it| (&it.clients[0], self.is_well(it)))
             .collect();
         let nodes: Vec<_> = self
             .nodes
@@ -315,7 +315,6 @@ impl World {
         }
         let header = json!({"cluster_id": 7, "member_id": member.map(|it| it.id), "revision": 900});
         let status = json!({"header": header, "version": "3.5.30", "leader": self.members[0].id, "dbSize": 1 << 20});
-        let status = json!([{"Endpoint": "https://127.0.0.1:2379", "Status": status}]);
         let key = |name| self.keys.get(name).cloned().unwrap_or_default() + "\n";
         for (name, text) in [
             ("etcd-members", json!({"members": members}).to_string()),

@@ -1,0 +1,45 @@
+//! What the agent does only on an edge host.
+
+use serde::{Deserialize, Serialize};
+
+/// Where consistent copies of the route registry's and the broker's stores are made and unpacked.
+pub const SNAPSHOT: &str = "/var/lib/gatehouse/snapshot";
+/// The route registry's embedded store.
+pub const REGISTRY_FILE: &str = "/var/lib/gatehouse/router/registry.redb";
+/// The broker's store.
+pub const BROKER_FILE: &str = "/var/lib/gatehouse/broker/broker.redb";
+/// A host in this file is never contacted again, because a tenant may have it.
+pub const KNOWN_HOSTS: &str = "/var/lib/gatehouse/broker/.ssh/known_hosts";
+/// The unit of [`Task::ServeMemberCopy`].
+pub const COPY_UNIT: &str = "gatehouse-etcd-copy";
+/// Where it listens.
+pub const COPY_URL: &str = "https://127.0.0.1:12379";
+/// A router's configuration that names it as the store.
+pub const COPY_CONFIG: &str = "/var/lib/gatehouse/snapshot/store.yaml";
+
+/// Each can be repeated after an interruption.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Task {
+    /// Leave only an empty directory `registry` in [`SNAPSHOT`].
+    PrepareSnapshot,
+    /// Copy the embedded store there, while the router runs.
+    SnapshotEmbedded,
+    /// Start a temporary etcd on a copy of this host's member, and write this text to [`COPY_CONFIG`].
+    ServeMemberCopy(String),
+    /// Rename the broker's store, if there is one.
+    SetBrokerStoreAside,
+    /// Make a bundle from items of the host's store.
+    LinkBundle {
+        /// The SHA-256 and the path of each.
+        items: Vec<(String, String)>,
+        /// The path and the text of the manifest. It comes last, and marks a complete bundle.
+        manifest: (String, String),
+    },
+    /// Create the broker's SSH key unless it has one, and return the public key.
+    CreateBrokerKey,
+    /// On a host of the pool: let this key, if any, log in as this user, and return the host's keys.
+    Authorize(String, Option<String>),
+    /// Add these lines to [`KNOWN_HOSTS`], after a login with these arguments of ssh, if there are any.
+    Trust(String, Vec<String>),
+}

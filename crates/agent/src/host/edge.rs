@@ -1,0 +1,175 @@
+//! Runs a [`Task`], and packs and unpacks the platform's data.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use std::{fs, io, process};
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::run;
+use crate::edge::{BROKER_FILE, COPY_CONFIG, COPY_UNIT, COPY_URL, KNOWN_HOSTS, REGISTRY_FILE, SNAPSHOT, Task};
+use crate::layout;
+use crate::protocol::Command;
+use crate::protocol::limits::EDGE_TASK_SECONDS;
+use crate::storage::stream;
+
+const BROKER: &str = "gatehouse-broker";
+
+pub(super) fn perform(task: &Task) -> Result<String> {
+    match task {
+        Task::PrepareSnapshot => {
+            as_root(&["rm", "-rf", SNAPSHOT])?;
+            as_root(&["install", "-d", "-m711", SNAPSHOT])?;
+            create_private(&format!("{SNAPSHOT}/registry"), "gatehouse")
+        }
+        Task::SnapshotEmbedded => {
+            let copy = &format!("{SNAPSHOT}/registry/registry.redb");
+            let deadline = Instant::now() + Duration::from_secs(EDGE_TASK_SECONDS);
+            // A file that has not changed during the copy is as consistent as after a crash.
+            while as_root(&["cmp", "-s", REGISTRY_FILE, copy]).is_err() {
+                ensure!(Instant::now() < deadline, "{REGISTRY_FILE} keeps changing");
+                as_root(&["cp", "-p", REGISTRY_FILE, copy])?;
+            }
+            Ok(String::new())
+        }
+        Task::ServeMemberCopy(config) => serve_member_copy(config),
+        Task::SetBrokerStoreAside => keep_old(&["mv"], BROKER_FILE),
+        Task::LinkBundle { items, manifest: (manifest, text) } => {
+            for (sha256, path) in items {
+                fs::create_dir_all(Path::new(path).with_file_name(""))?;
+                // Hard links let bundles share their items.
+                as_root(&["cp", "-lf", &layout::item(sha256), path])?;
+            }
+            let new = &format!("{manifest}.new");
+            write_public(new, text)?;
+            as_root(&["sync", "-f", new])?;
+            as_root(&["mv", new, manifest])
+        }
+        Task::CreateBrokerKey => {
+            let home = home_of(BROKER)?;
+            create_private(&home, BROKER)?;
+            create_private(&format!("{home}/.ssh"), BROKER)?;
+            let key = &format!("{home}/.ssh/id_ed25519");
+            if !fs::exists(key)? {
+                let line = ["ssh-keygen", "-ted25519", "-N", "", "-C", BROKER, "-f", key];
+                as_user(BROKER, &line, "")?;
+            }
+            as_root(&["ssh-keygen", "-y", "-f", key])
+        }
+        Task::Authorize(user, key) => {
+            if let Some(key) = key {
+                authorize(user, key)?;
+            }
+            let read = |kind| fs::read_to_string(format!("/etc/ssh/ssh_host_{kind}_key.pub"));
+            Ok(["ecdsa", "ed25519", "rsa"].into_iter().flat_map(read).collect())
+        }
+        Task::Trust(lines, login) => trust(lines, login),
+    }
+}
+
+/// Writes a marker, which follows any output of a login script, and then what tar creates with these arguments.
+pub(crate) fn pack(arguments: &[String]) -> Result<()> {
+    stream::write_result(io::stdout(), Ok(()))?;
+    // tar exits with 1 if a file has changed meanwhile.
+    ensure!(matches!(tar(&["-c"], arguments)?, 0 | 1), "tar failed");
+    Ok(())
+}
+
+/// Extracts these members from standard input. Leases that they replace are kept beside them.
+pub(crate) fn unpack(members: &[String]) -> Result<()> {
+    keep_old(&["cp", "-p"], "/var/lib/gatehouse/pool/leases.json")?;
+    as_root(&["rm", "-rf", SNAPSHOT])?;
+    ensure!(tar(&["-x", "--ignore-zeros"], members)? == 0, "tar failed");
+    Ok(nix::unistd::syncfs(fs::File::open(SNAPSHOT)?)?)
+}
+
+fn tar(flags: &[&str], arguments: &[String]) -> Result<i32> {
+    let mut tar = process::Command::new("tar");
+    tar.current_dir("/").args(flags).args(arguments);
+    tar.status()?.code().context("tar was killed")
+}
+
+fn serve_member_copy(config: &str) -> Result<String> {
+    write_public(COPY_CONFIG, config)?;
+    let _ = as_root(&["systemctl", "stop", COPY_UNIT]);
+    let arguments = format!(
+        "--quiet --collect --unit={COPY_UNIT} -pType=notify -pRuntimeMaxSec=1h -pPrivateTmp=yes -pWorkingDirectory=/var/tmp \
+         {} --force-new-cluster --data-dir=data --listen-peer-urls=unix://peer:0 \
+         --listen-client-urls={COPY_URL} --advertise-client-urls={COPY_URL} --client-cert-auth --trusted-ca-file=/etc/etcd/pki/ca.crt \
+         --cert-file=/etc/etcd/pki/server.crt --key-file=/etc/etcd/pki/server.key",
+        layout::program("etcd")
+    );
+    let mut line = vec!["systemd-run", "-pExecStartPre=cp -a /var/lib/etcd/data ."];
+    line.extend(arguments.split(' '));
+    as_root(&line)
+}
+
+fn authorize(user: &str, key: &str) -> Result<()> {
+    let directory = &format!("{}/.ssh", home_of(user)?);
+    let file = &format!("{directory}/authorized_keys");
+    if as_user(user, &["grep", "-qxF", "--", key, file], "").is_err() {
+        as_user(user, &["mkdir", "-p", "-m700", directory], "")?;
+        as_user(user, &["tee", "-a", file], &format!("\n{key}\n"))?;
+        as_user(user, &["chmod", "600", file], "")?;
+    }
+    Ok(())
+}
+
+fn trust(lines: &str, login: &[String]) -> Result<String> {
+    let (new, mut known) = (&format!("{KNOWN_HOSTS}.new"), String::new());
+    if fs::exists(KNOWN_HOSTS)? {
+        known = as_user(BROKER, &["cat", KNOWN_HOSTS], "")?;
+    }
+    as_user(BROKER, &["tee", new], &(known + lines))?;
+    if !login.is_empty() {
+        let file = &format!("-oUserKnownHostsFile={new}");
+        let mut ssh = vec!["ssh", "-n", "-oBatchMode=yes", "-oConnectTimeout=10", file];
+        ssh.extend(login.iter().map(String::as_str).chain(["true"]));
+        as_user(BROKER, &ssh, "")?;
+    }
+    as_root(&["sync", new])?;
+    as_user(BROKER, &["mv", new, KNOWN_HOSTS], "")
+}
+
+/// Copies or moves a file, if it exists, to `PATH.old`, and keeps earlier ones.
+fn keep_old(command: &[&str], path: &str) -> Result<String> {
+    if !fs::exists(path)? {
+        return Ok(String::new());
+    }
+    let old = &format!("{path}.old");
+    as_root(&[command, &["--backup=numbered", path, old]].concat())
+}
+
+fn write_public(path: &str, text: &str) -> Result<()> {
+    fs::write(path, text).with_context(|| format!("cannot write {path}"))?;
+    Ok(fs::set_permissions(path, fs::Permissions::from_mode(0o644))?)
+}
+
+fn create_private(directory: &str, user: &str) -> Result<String> {
+    as_root(&["install", "-d", "-m700", "-o", user, "-g", user, directory])
+}
+
+fn home_of(user: &str) -> Result<String> {
+    let entry = as_root(&["getent", "passwd", "--", user])?;
+    let home = entry.split(':').nth(5).map(str::to_owned);
+    home.with_context(|| format!("the user {user} has no home directory"))
+}
+
+fn as_root(line: &[&str]) -> Result<String> {
+    run::system(line, EDGE_TASK_SECONDS).map_err(anyhow::Error::msg)
+}
+
+/// Root would follow the links that a user puts into its own directories.
+fn as_user(user: &str, line: &[&str], input: &str) -> Result<String> {
+    let line = [&["runuser", "-u", user, "--"], line].concat();
+    let command = Command {
+        line: line.into_iter().map(str::to_owned).collect(),
+        input: input.to_owned(),
+        seconds: EDGE_TASK_SECONDS,
+        ..Command::default()
+    };
+    let end = run::run(&command, || false);
+    ensure!(end.status == Some(0), run::complaint(&end));
+    Ok(end.stdout)
+}
