@@ -12,7 +12,7 @@ use crate::binary;
 use crate::host;
 use crate::oidc;
 use crate::storage::controller::{self, ControllerArgs};
-use crate::storage::jobs;
+use crate::storage::{jobs, stream};
 use crate::wireguard;
 
 /// The part of the provisioner that runs on hosts. The provisioner uploads and starts it.
@@ -57,6 +57,18 @@ pub enum Command {
         /// The job, as JSON
         job: String,
     },
+    /// Write the platform's data to standard output
+    #[command(hide = true)]
+    Pack {
+        /// The arguments of tar
+        arguments: Vec<String>,
+    },
+    /// Extract the platform's data from standard input
+    #[command(hide = true)]
+    Unpack {
+        /// The members to extract
+        members: Vec<String>,
+    },
 }
 
 impl Command {
@@ -73,6 +85,13 @@ impl Command {
             Self::OidcRelay { check: true } => ("oidc-relay", oidc::check()),
             Self::OidcRelay { check: false } => ("oidc-relay", with_logging(oidc::run)),
             Self::Storage { job } => ("storage", jobs::run(job)),
+            // The marker follows any output of a login script.
+            Self::Pack { arguments } => (
+                "pack",
+                stream::write_result(io::stdout(), Ok(()))
+                    .and_then(|()| host::edge::pack(arguments)),
+            ),
+            Self::Unpack { members } => ("unpack", host::edge::unpack(members)),
         };
         match result {
             Ok(()) => ExitCode::SUCCESS,

@@ -5,6 +5,7 @@
 //! in a receipt before it is made.
 
 pub(crate) mod call;
+pub(crate) mod edge;
 mod facts;
 mod files;
 pub(crate) mod get;
@@ -178,6 +179,7 @@ impl Agent {
                 return Ok(Answer::Ended(run::run(&command, stop)));
             }
             Request::Call(call, seconds) => return Ok(Answer::Ended(call::make(&call, seconds))),
+            Request::Edge(task) => return Ok(Answer::Text(edge::perform(&task)?)),
             Request::Unit { name, action } => {
                 self.may_change()?;
                 let stop = || self.lock.as_ref().is_some_and(Lock::is_lost);

@@ -10,6 +10,7 @@
 pub mod binary;
 pub mod call;
 pub mod component;
+pub mod edge;
 pub mod isolation;
 pub mod sha256;
 

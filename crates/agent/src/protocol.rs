@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::call::Call;
 use crate::component::{Probe, Trace};
+use crate::edge::Task;
 use crate::facts::{Facts, Query};
 use crate::identity::Identity;
 
@@ -69,6 +70,8 @@ pub enum Request {
     Run(Command),
     /// Make a call, within this many seconds.
     Call(Call, u64),
+    /// Perform a task of the platform. The answer is its text.
+    Edge(Task),
     /// Bring a unit into a state, by its files of now.
     Unit {
         /// `etcd.service`

@@ -72,10 +72,6 @@ impl Transport for Hosts {
         ]);
         Some(command)
     }
-
-    fn shell_command(&self, host: &Host, script: &str) -> Option<Command> {
-        self.agent_command(host, &["sh", "-c", script].map(str::to_owned))
-    }
 }
 
 struct Agent {

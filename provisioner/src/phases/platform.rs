@@ -8,11 +8,12 @@ mod pool;
 
 use agent::call::Call;
 use agent::component::{Component, Content, File};
+use agent::edge::{BROKER_FILE, KNOWN_HOSTS, REGISTRY_FILE, SNAPSHOT};
 use anyhow::Result;
 
 pub(crate) use self::broker::{FLEET, fleet_query, wait_for_rollouts};
 use super::{CLOSING, Phase, authorities, bundle, etcd, guard, nodes, record};
-use crate::backup::platform::{self as archive, REGISTRY_FILE, SNAPSHOT};
+use crate::backup::platform as archive;
 use crate::host::site::Site;
 use crate::model::bundle::MANIFEST;
 use crate::model::plan::action::PlatformChange as Change;
@@ -28,8 +29,8 @@ const EMBEDDED: &str = "embedded-store";
 
 /// What each edge host is asked, by name.
 pub(crate) fn queries() -> impl Iterator<Item = (String, Call)> {
-    let files = [Record::PATH, pool::KNOWN_HOSTS].map(|path| (path, Call::File(path.to_owned())));
-    let has_data = ["test", "-s", "/var/lib/gatehouse/broker/broker.redb"].map(str::to_owned);
+    let files = [Record::PATH, KNOWN_HOSTS].map(|path| (path, Call::File(path.to_owned())));
+    let has_data = ["test", "-s", BROKER_FILE].map(str::to_owned);
     let checks = [
         (BROKER_DATA, Call::Command(has_data.into())),
         (EMBEDDED, Call::IsLocked(REGISTRY_FILE.to_owned())),
@@ -374,6 +375,7 @@ impl Planner<'_> {
 
 /// Runs [`Action::Platform`].
 pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
+    const STATE: &str = "/var/lib/gatehouse/router";
     let fill_store =
         || archive::copy_registry(site, host, &format!("{SNAPSHOT}/registry"), STORE_CONFIG);
     match change {
@@ -386,10 +388,8 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             archive::pack(site, from, without, |it| archive::unpack(site, host, it))
         }
         Change::RestoreRegistry => {
-            site.script(
-                host,
-                "install -d -m 700 -o gatehouse -g gatehouse /var/lib/gatehouse/router",
-            )?;
+            let create = ["install", "-dm700", "-ogatehouse", "-ggatehouse", STATE];
+            site.run(host, &create, "")?;
             fill_store().map(drop)
         }
         Change::MigrateRegistry => {
@@ -397,10 +397,8 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             if !fill_store()? {
                 // The router would reject a store with another ID. It has no cluster to serve.
                 site.stop(host, ROUTER_UNIT)?;
-                site.script(
-                    host,
-                    "rm -f /var/lib/gatehouse/router/last-known-routes.jsonl",
-                )?;
+                let routes = format!("{STATE}/last-known-routes.jsonl");
+                site.run(host, &["rm", "-f", &routes], "")?;
             }
             archive::discard_snapshot(site, host)
         }

@@ -1,18 +1,18 @@
 //! Runs a [`Task`], and packs and unpacks the platform's data.
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use std::{fs, io, process};
+use std::{fs, process};
 
 use anyhow::{Context as _, Result, ensure};
 
 use super::run;
-use crate::edge::{BROKER_FILE, COPY_CONFIG, COPY_UNIT, COPY_URL, KNOWN_HOSTS, REGISTRY_FILE, SNAPSHOT, Task};
+use crate::edge::{
+    BROKER_FILE, COPY_CONFIG, COPY_UNIT, COPY_URL, KNOWN_HOSTS, REGISTRY_FILE, SNAPSHOT, Task,
+};
 use crate::layout;
 use crate::protocol::Command;
 use crate::protocol::limits::EDGE_TASK_SECONDS;
-use crate::storage::stream;
 
 const BROKER: &str = "gatehouse-broker";
 
@@ -35,14 +35,17 @@ pub(super) fn perform(task: &Task) -> Result<String> {
         }
         Task::ServeMemberCopy(config) => serve_member_copy(config),
         Task::SetBrokerStoreAside => keep_old(&["mv"], BROKER_FILE),
-        Task::LinkBundle { items, manifest: (manifest, text) } => {
+        Task::LinkBundle {
+            items,
+            manifest: (manifest, text),
+        } => {
             for (sha256, path) in items {
                 fs::create_dir_all(Path::new(path).with_file_name(""))?;
                 // Hard links let bundles share their items.
                 as_root(&["cp", "-lf", &layout::item(sha256), path])?;
             }
             let new = &format!("{manifest}.new");
-            write_public(new, text)?;
+            fs::write(new, text)?;
             as_root(&["sync", "-f", new])?;
             as_root(&["mv", new, manifest])
         }
@@ -62,15 +65,17 @@ pub(super) fn perform(task: &Task) -> Result<String> {
                 authorize(user, key)?;
             }
             let read = |kind| fs::read_to_string(format!("/etc/ssh/ssh_host_{kind}_key.pub"));
-            Ok(["ecdsa", "ed25519", "rsa"].into_iter().flat_map(read).collect())
+            Ok(["ecdsa", "ed25519", "rsa"]
+                .into_iter()
+                .flat_map(read)
+                .collect())
         }
         Task::Trust(lines, login) => trust(lines, login),
     }
 }
 
-/// Writes a marker, which follows any output of a login script, and then what tar creates with these arguments.
+/// Writes what tar creates with these arguments.
 pub(crate) fn pack(arguments: &[String]) -> Result<()> {
-    stream::write_result(io::stdout(), Ok(()))?;
     // tar exits with 1 if a file has changed meanwhile.
     ensure!(matches!(tar(&["-c"], arguments)?, 0 | 1), "tar failed");
     Ok(())
@@ -91,7 +96,7 @@ fn tar(flags: &[&str], arguments: &[String]) -> Result<i32> {
 }
 
 fn serve_member_copy(config: &str) -> Result<String> {
-    write_public(COPY_CONFIG, config)?;
+    fs::write(COPY_CONFIG, config)?;
     let _ = as_root(&["systemctl", "stop", COPY_UNIT]);
     let arguments = format!(
         "--quiet --collect --unit={COPY_UNIT} -pType=notify -pRuntimeMaxSec=1h -pPrivateTmp=yes -pWorkingDirectory=/var/tmp \
@@ -139,11 +144,6 @@ fn keep_old(command: &[&str], path: &str) -> Result<String> {
     }
     let old = &format!("{path}.old");
     as_root(&[command, &["--backup=numbered", path, old]].concat())
-}
-
-fn write_public(path: &str, text: &str) -> Result<()> {
-    fs::write(path, text).with_context(|| format!("cannot write {path}"))?;
-    Ok(fs::set_permissions(path, fs::Permissions::from_mode(0o644))?)
 }
 
 fn create_private(directory: &str, user: &str) -> Result<String> {

@@ -14,6 +14,8 @@ const MAX_FILE_BYTES: u64 = 16 << 30;
 const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
 /// What any request may take besides its own work.
 const BASE_SECONDS: u64 = 60;
+/// What one command of a [`Request::Edge`] may take.
+pub(crate) const EDGE_TASK_SECONDS: u64 = 300;
 
 impl Request {
     /// How long it may take from its first byte to the last byte of its answer.
@@ -25,6 +27,7 @@ impl Request {
             // They hash a store, wait for the last holder's command, or wait for systemd.
             Self::Lacks(_) | Self::Lock { .. } | Self::Unit { .. } => 300,
             Self::Reset => 840,
+            Self::Edge(_) => 2 * EDGE_TASK_SECONDS,
             _ => 0,
         };
         Duration::from_secs(work.saturating_add(BASE_SECONDS))

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 
 use age::secrecy::ExposeSecret as _;
+use agent::protocol::Answer;
 
 use super::replay::{Recording, ended};
 use super::step;
@@ -38,14 +39,19 @@ fn no_fault_overwrites_a_running_broker_or_discards_the_snapshot_early() {
         PlatformChange::RestoreBroker { is_old: true },
     ];
     let steps = changes.map(|change| step("m1", Action::Platform(change)));
-    let hosts = Recording::of(&[], 1).scripted(|_, _| Some(ended(0, "")));
+    let hosts = Recording::of(&[], 1).scripted(|call, _| {
+        Some(if call.contains("Aside") {
+            Answer::Text(String::new())
+        } else {
+            ended(0, "")
+        })
+    });
     for run in hosts.with_each_fault(|site| steps.iter().try_for_each(|step| step(site))) {
         run.assert_order(&[
             "Stop gatehouse-broker",
-            "leases.json",
-            "tar -C / -x",
+            "unpack",
             "registry copy",
-            "broker.redb.old",
+            "SetBrokerStoreAside",
             "store restore",
             "store accept --yes",
             "m1: rm -rf",

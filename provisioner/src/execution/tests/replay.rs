@@ -257,6 +257,7 @@ fn key(host: &str, request: &Request) -> String {
         ),
         Request::Call(Call::Patch(path, patch), _) => format!("{host}: patch {path} {patch}"),
         Request::Call(call, _) => format!("{host}: {call:?}"),
+        Request::Edge(task) => format!("{host}: {task:?}"),
         Request::Write(files) => format!("{host}: write {}", files[0].path),
         Request::Unit { name, action } => format!("{host}: {action:?} {name}"),
         other => format!(

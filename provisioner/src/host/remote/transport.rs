@@ -30,11 +30,6 @@ pub trait Transport: Send + Sync {
         None
     }
 
-    /// The same for a shell script.
-    fn shell_command(&self, _host: &Host, _script: &str) -> Option<Command> {
-        None
-    }
-
     /// What an operator types to run a command on a host as root.
     fn ssh_line(&self, host: &Host, command: &str) -> String {
         ssh::Route::new(host, None).typed_as_root(command)
@@ -76,10 +71,7 @@ impl Transport for Client {
     }
 
     fn agent_command(&self, host: &Host, arguments: &[String]) -> Option<Command> {
-        self.shell_command(host, &ssh::job_script(&self.executable, arguments))
-    }
-
-    fn shell_command(&self, host: &Host, script: &str) -> Option<Command> {
+        let script = &ssh::job_script(&self.executable, arguments);
         Some(match self.is_here {
             true => ssh::here(script),
             false => ssh::Route::new(host, self.ssh_config.as_deref()).command(script),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use agent::call::Call;
+use agent::edge::Task;
 use agent::facts::CommandFact;
 use agent::protocol::{Answer, Command, Request, UnitAction};
 use anyhow::{Result, bail, ensure};
@@ -50,9 +51,11 @@ impl Site<'_> {
         self.run_for(host, line, input, COMMAND_SECONDS)
     }
 
-    /// As [`Site::run`], for a shell script that contains no user's text. It stops at the first failure.
-    pub(crate) fn script(&self, host: &str, script: &str) -> Result<String> {
-        self.run(host, &["sh", "-ec", script], "")
+    pub(crate) fn perform(&self, host: &str, task: Task) -> Result<String> {
+        match self.call(host, Request::Edge(task))? {
+            Answer::Text(text) => Ok(text),
+            _ => bail!("{host} did not report the result of a task"),
+        }
     }
 
     /// As [`Site::run`], for commands that may take this many seconds.

@@ -40,7 +40,7 @@ impl Site<'_> {
         job: &Job,
         consume: impl FnOnce(u64, &mut dyn BufRead) -> Result<T>,
     ) -> Result<T> {
-        let mut input = BufReader::new(self.pipe(host, job)?);
+        let mut input = BufReader::new(self.pipe(host, &job.arguments())?);
         let size = wait::reporting(self.environment, host, "a snapshot of the volume", || {
             stream::read_result(&mut input)
         });
@@ -55,7 +55,7 @@ impl Site<'_> {
         job: &Job,
         produce: impl FnOnce(&mut dyn Write) -> Result<()>,
     ) -> Result<()> {
-        let mut pipe = self.pipe(host, job)?;
+        let mut pipe = self.pipe(host, &job.arguments())?;
         let sent = produce(&mut pipe);
         pipe.close_input();
         let received = wait::reporting(self.environment, host, "the copy to be verified", || {
@@ -102,7 +102,8 @@ impl Site<'_> {
         }
     }
 
-    fn pipe(&self, host: &str, job: &Job) -> Result<Pipe> {
+    /// Starts the agent with these arguments, for bulk data.
+    pub(crate) fn pipe(&self, host: &str, arguments: &[String]) -> Result<Pipe> {
         let connected = self
             .host(host)
             .ok()
@@ -110,9 +111,9 @@ impl Site<'_> {
         let command = self
             .environment
             .transport
-            .agent_command(connected, &job.arguments());
+            .agent_command(connected, arguments);
         Pipe::start(
-            command.context("this transport cannot carry volumes")?,
+            command.context("this transport cannot carry bulk data")?,
             &self.environment.cancel,
         )
     }

@@ -3,20 +3,19 @@
 use std::path::Path;
 use std::time::Duration;
 
-use agent::layout;
+use agent::edge::{SNAPSHOT, Task};
 use anyhow::{Context as _, Result, bail, ensure};
 use broker::fleet::{Fleet, FleetUpgrade, FleetUpgradeState};
 
-use crate::backup::platform::{SNAPSHOT, discard_snapshot};
+use crate::backup::platform::{PROVISIONER, discard_snapshot};
 use crate::host::site::Site;
 use crate::host::wait::listed;
-use crate::model::bundle::{Bundle, MANIFEST};
+use crate::model::bundle::{Bundle, Item, MANIFEST};
 use crate::model::untrusted;
 
 /// The name of [`fleet_query`].
 pub(crate) const FLEET: &str = "fleet";
 
-const PROVISIONER: &str = "/usr/local/bin/provisioner";
 const TIMEOUT: Duration = Duration::from_hours(12);
 /// How long a rollout may finish no cluster.
 const MAX_STALL: Duration = Duration::from_mins(15);
@@ -38,7 +37,6 @@ pub(super) fn fleet(site: &Site<'_>, host: &str, arguments: &[&str]) -> Result<S
     )
 }
 
-/// The items are hard links into the host's store, so bundles share them. The manifest comes last, and marks a complete one.
 pub(super) fn upload_bundle(
     site: &Site<'_>,
     host: &str,
@@ -51,33 +49,16 @@ pub(super) fn upload_bundle(
         &bundle,
         &Vec::from_iter(bundle.items().iter().map(|it| it.name.clone())),
     )?;
-    let links = String::from_iter(
-        bundle
-            .items()
-            .iter()
-            .map(|it| format!("{} {directory}/{}\n", layout::item(&it.sha256), it.name)),
-    );
-    site.run(
-        host,
-        &[
-            "sh",
-            "-ec",
-            r#"while read -r item path; do mkdir -p "${path%/*}"; cp -lf "$item" "$path"; done"#,
-        ],
-        &links,
-    )?;
-    let write = [
-        "sh",
-        "-ec",
-        r#"cat >"$0.new"; sync -f "$0.new"; mv "$0.new" "$0/$1""#,
-        directory,
-        MANIFEST,
-    ];
-    site.run(host, &write, &bundle.manifest()).map(drop)
+    let link = |item: &Item| (item.sha256.clone(), format!("{directory}/{}", item.name));
+    let task = Task::LinkBundle {
+        items: bundle.items().iter().map(link).collect(),
+        manifest: (format!("{directory}/{MANIFEST}"), bundle.manifest()),
+    };
+    site.perform(host, task).map(drop)
 }
 
 pub(super) fn restore(site: &Site<'_>, host: &str, is_old: bool) -> Result<()> {
-    site.script(host, "cd /var/lib/gatehouse/broker; [ ! -e broker.redb ] || mv --backup=numbered broker.redb broker.redb.old")?;
+    site.perform(host, Task::SetBrokerStoreAside)?;
     fleet(
         site,
         host,
