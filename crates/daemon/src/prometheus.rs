@@ -3,6 +3,66 @@
 
 use std::borrow::Cow;
 use std::fmt::Write;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Writes metrics to a [`Page`]. A doc comment is the help text, and a name that ends in `_total` is a counter's.
+///
+/// ```
+/// let mut page = daemon::prometheus::Page::default();
+/// daemon::write_metrics! { page,
+///     /// Requests, by status code.
+///     requests_total{code: code} = count, for (code, count) in [(200, 7)];
+/// }
+/// assert!(page.finish().ends_with(" counter\nrequests_total{code=\"200\"} 7\n"));
+/// ```
+#[macro_export]
+macro_rules! write_metrics {
+    ($page:ident, $(
+        $(#[doc = $help:literal])+
+        $name:ident $({$($label:ident: $text:expr),+})? = $value:expr $(, for $item:pat in $items:expr)?;
+    )+) => {$(
+        $page.declare(stringify!($name), concat!($($help),+));
+        $(for $item in $items)? {
+            $page.sample(&[$($((stringify!($label), &$text.to_string())),+)?], $value);
+        }
+    )+};
+}
+
+/// Declares a struct whose fields with `= NAME` are [`Stored`] metrics, named and documented as in [`write_metrics!`].
+#[macro_export]
+macro_rules! declare_metrics {
+    ($(#[$attribute:meta])* pub struct $type:ident {$(
+        $(#[doc = $help:literal])* $visibility:vis $field:ident: $kind:ty $(= $name:ident)?,
+    )+}) => {
+        $(#[$attribute])*
+        #[derive(Debug, Default)]
+        pub struct $type {$($(#[doc = $help])* $visibility $field: $kind,)+}
+
+        impl $type {
+            /// Writes each metric's sum over the parts.
+            fn write_sums(parts: &[impl std::ops::Deref<Target = Self>], page: &mut $crate::prometheus::Page) {$(
+                let _help = concat!($($help),*);
+                $(
+                    page.declare(stringify!($name), _help);
+                    let values = parts.iter().map(|part| $crate::prometheus::Stored::read(&part.$field));
+                    page.sample(&[], values.fold(0, u64::wrapping_add));
+                )?
+            )+}
+        }
+    };
+}
+
+/// A counter or gauge without labels.
+pub trait Stored {
+    /// Its current value.
+    fn read(&self) -> u64;
+}
+
+impl Stored for AtomicU64 {
+    fn read(&self) -> u64 {
+        self.load(Ordering::Relaxed)
+    }
+}
 
 /// What kind of metric a family is.
 #[derive(Clone, Copy, Debug)]
@@ -34,21 +94,19 @@ impl Page {
         self.line(format_args!("# HELP {name} {help}\n# TYPE {name} {kind}"));
     }
 
-    /// A family of one counter without labels.
-    pub fn counter(&mut self, name: &'static str, help: &str, value: u64) {
-        self.family(name, Kind::Counter, help);
-        self.sample(&[], value);
+    /// Begins a counter if the name ends in `_total`, and otherwise a gauge.
+    pub fn declare(&mut self, name: &'static str, help: &str) {
+        let kind = if name.ends_with("_total") {
+            Kind::Counter
+        } else {
+            Kind::Gauge
+        };
+        self.family(name, kind, help.trim());
     }
 
-    /// A family of one gauge without labels.
-    pub fn gauge(&mut self, name: &'static str, help: &str, value: u64) {
-        self.family(name, Kind::Gauge, help);
-        self.sample(&[], value);
-    }
-
-    /// One sample of the family.
-    pub fn sample(&mut self, labels: &[(&str, &str)], value: u64) {
-        self.series("", labels, value);
+    /// One sample of the family. A negative value is written as 0.
+    pub fn sample(&mut self, labels: &[(&str, &str)], value: impl TryInto<u64>) {
+        self.series("", labels, value.try_into().unwrap_or(0));
     }
 
     /// A histogram of durations in microseconds. `counts` has one for each of the upper `bounds`, and one for longer durations.

@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
-use daemon::prometheus::{Kind, Page};
+use daemon::prometheus::Page;
 use daemon::timestamp::unix_seconds;
+use daemon::{declare_metrics, write_metrics};
 
 /// Everything that is counted of the registry. Any thread may write.
 #[derive(Debug, Default)]
@@ -22,9 +23,26 @@ pub struct RegistryMetrics {
 impl RegistryMetrics {
     /// Puts everything on a page.
     pub fn render(&self, page: &mut Page, now: SystemTime) {
-        render_api(page, &self.api);
-        render_follow(page, &self.follow, now);
-        render_etcd(page, &self.etcd);
+        let requests = self.api.requests.lock();
+        write_metrics! { page,
+            /// Registry API requests, by status code.
+            router_registry_requests_total{code: code} = *count,
+                for (code, count) in requests.unwrap_or_else(PoisonError::into_inner).iter();
+        }
+        ApiMetrics::write_sums(&[&self.api], page);
+        if self.follow.configured.load(Relaxed) != 0 {
+            let stale = self.follow.stale_for(now);
+            write_metrics! { page,
+                /// 1 while the router is watching the registry's store; 0 while it serves the last known routes.
+                router_registry_connected = stale.is_none();
+                /// Seconds for which the registry's store has been unreachable; 0 while it is reachable.
+                router_registry_stale_seconds = stale.unwrap_or(0);
+            }
+            FollowMetrics::write_sums(&[&self.follow], page);
+        }
+        if self.etcd.seen.load(Relaxed) != 0 {
+            EtcdMetrics::write_sums(&[&self.etcd], page);
+        }
     }
 
     /// A page with nothing else.
@@ -36,15 +54,18 @@ impl RegistryMetrics {
     }
 }
 
-/// How well the registry is followed. Any thread may write.
-#[derive(Debug, Default)]
-pub struct FollowMetrics {
-    /// 1 if there is a registry to follow.
-    configured: AtomicU64,
-    revision: AtomicU64,
-    /// Unix seconds since when the store is out of reach; 0: it is not.
-    lost: AtomicU64,
-    foreign: AtomicU64,
+declare_metrics! {
+    /// How well the registry is followed. Any thread may write.
+    pub struct FollowMetrics {
+        /// 1 if there is a registry to follow.
+        configured: AtomicU64,
+        /// Latest revision of the registry's store that this router has applied.
+        revision: AtomicU64 = router_registry_revision,
+        /// Unix seconds since when the store is out of reach; 0: it is not.
+        lost: AtomicU64,
+        /// 1 while the router ignores the store because it is not the one that the active routes came from.
+        foreign: AtomicU64 = router_registry_foreign_store,
+    }
 }
 
 impl FollowMetrics {
@@ -85,15 +106,20 @@ impl FollowMetrics {
     }
 }
 
-/// What the registry's etcd says of itself. Any thread may write.
-#[derive(Debug, Default)]
-pub struct EtcdMetrics {
-    /// 1 once it has said anything.
-    seen: AtomicU64,
-    size_bytes: AtomicU64,
-    used_bytes: AtomicU64,
-    full: AtomicU64,
-    compactions: AtomicU64,
+declare_metrics! {
+    /// What the registry's etcd says of itself. Any thread may write.
+    pub struct EtcdMetrics {
+        /// 1 once it has said anything.
+        seen: AtomicU64,
+        /// Database size of the etcd member that this router uses; etcd's quota applies to this size.
+        size_bytes: AtomicU64 = router_registry_etcd_size_bytes,
+        /// The part of router_registry_etcd_size_bytes that is in use; defragmentation frees the rest.
+        used_bytes: AtomicU64 = router_registry_etcd_used_bytes,
+        /// 1 while etcd rejects writes because it has reached its quota (NOSPACE alarm).
+        full: AtomicU64 = router_registry_etcd_full,
+        /// etcd compactions by this router; only one of several routers compacts.
+        compactions: AtomicU64 = router_registry_etcd_compactions_total,
+    }
 }
 
 impl EtcdMetrics {
@@ -111,17 +137,22 @@ impl EtcdMetrics {
     }
 }
 
-/// What the registry's API counts. Any thread may write.
-#[derive(Debug, Default)]
-pub struct ApiMetrics {
-    /// By status.
-    requests: Mutex<BTreeMap<u16, u64>>,
-    connections_open: AtomicU64,
-    connections_over_limit: AtomicU64,
-    handshakes_failed: AtomicU64,
-    audit_failures: AtomicU64,
-    /// Unix seconds; 0 without an API.
-    certificate_expiry: AtomicU64,
+declare_metrics! {
+    /// What the registry's API counts. Any thread may write.
+    pub struct ApiMetrics {
+        /// By status.
+        requests: Mutex<BTreeMap<u16, u64>>,
+        /// Open connections to the registry API.
+        connections_open: AtomicU64 = router_registry_connections_open,
+        /// Registry API connections closed because of the connection limit.
+        connections_over_limit: AtomicU64 = router_registry_connections_over_limit_total,
+        /// Registry API connections that closed before completing the TLS handshake.
+        handshakes_failed: AtomicU64 = router_registry_handshakes_failed_total,
+        /// Audit log lines lost because the file could not be written.
+        audit_failures: AtomicU64 = router_registry_audit_failures_total,
+        /// When the registry API's certificate expires, in Unix seconds; 0 without an API.
+        certificate_expiry: AtomicU64 = router_registry_certificate_expiry_timestamp_seconds,
+    }
 }
 
 impl ApiMetrics {
@@ -169,100 +200,4 @@ impl ApiMetrics {
     pub fn audit_failed(&self) {
         self.audit_failures.fetch_add(1, Relaxed);
     }
-}
-
-fn render_follow(page: &mut Page, follow: &FollowMetrics, now: SystemTime) {
-    if follow.configured.load(Relaxed) == 0 {
-        return;
-    }
-    let stale = follow.stale_for(now);
-    page.gauge(
-        "router_registry_connected",
-        "1 while the router is watching the registry's store; 0 while it serves the last known \
-         routes.",
-        u64::from(stale.is_none()),
-    );
-    page.gauge(
-        "router_registry_stale_seconds",
-        "Seconds for which the registry's store has been unreachable; 0 while it is reachable.",
-        stale.unwrap_or(0),
-    );
-    page.gauge(
-        "router_registry_foreign_store",
-        "1 while the router ignores the store because it is not the one that the active routes \
-         came from.",
-        follow.foreign.load(Relaxed),
-    );
-    page.gauge(
-        "router_registry_revision",
-        "Latest revision of the registry's store that this router has applied.",
-        follow.revision.load(Relaxed),
-    );
-}
-
-fn render_etcd(page: &mut Page, etcd: &EtcdMetrics) {
-    let load = |value: &AtomicU64| value.load(Relaxed);
-    if load(&etcd.seen) == 0 {
-        return;
-    }
-    page.gauge(
-        "router_registry_etcd_size_bytes",
-        "Database size of the etcd member that this router uses; etcd's quota applies to this \
-         size.",
-        load(&etcd.size_bytes),
-    );
-    page.gauge(
-        "router_registry_etcd_used_bytes",
-        "The part of router_registry_etcd_size_bytes that is in use; defragmentation frees the \
-         rest.",
-        load(&etcd.used_bytes),
-    );
-    page.gauge(
-        "router_registry_etcd_full",
-        "1 while etcd rejects writes because it has reached its quota (NOSPACE alarm).",
-        load(&etcd.full),
-    );
-    page.counter(
-        "router_registry_etcd_compactions_total",
-        "etcd compactions by this router; only one of several routers compacts.",
-        load(&etcd.compactions),
-    );
-}
-
-fn render_api(page: &mut Page, api: &ApiMetrics) {
-    let load = |value: &AtomicU64| value.load(Relaxed);
-    page.family(
-        "router_registry_requests_total",
-        Kind::Counter,
-        "Registry API requests, by status code.",
-    );
-    let requests = api.requests.lock();
-    for (status, count) in requests.unwrap_or_else(PoisonError::into_inner).iter() {
-        page.sample(&[("code", &status.to_string())], *count);
-    }
-    page.gauge(
-        "router_registry_connections_open",
-        "Open connections to the registry API.",
-        load(&api.connections_open),
-    );
-    page.counter(
-        "router_registry_connections_over_limit_total",
-        "Registry API connections closed because of the connection limit.",
-        load(&api.connections_over_limit),
-    );
-    page.counter(
-        "router_registry_handshakes_failed_total",
-        "Registry API connections that closed before completing the TLS handshake.",
-        load(&api.handshakes_failed),
-    );
-    page.gauge(
-        "router_registry_certificate_expiry_timestamp_seconds",
-        "When the registry API's certificate expires, in Unix seconds; 0 without an API.",
-        load(&api.certificate_expiry),
-    );
-    page.counter(
-        "router_registry_audit_failures_total",
-        "Audit log lines lost because the file could not be written.",
-        load(&api.audit_failures),
-    );
 }

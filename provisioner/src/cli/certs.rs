@@ -184,7 +184,7 @@ fn metrics(cluster: &str, held: &[HostCertificate]) -> String {
         page.family(name, Kind::Gauge, help);
         for it in held {
             let labels = [("cluster", cluster), ("host", &it.host), ("path", &it.path)];
-            page.sample(&labels, it.ends.unwrap_or(0).try_into().unwrap_or(0));
+            page.sample(&labels, it.ends.unwrap_or(0));
         }
     }
     page.finish()

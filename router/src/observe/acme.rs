@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use arc_swap::ArcSwap;
-use daemon::prometheus::{Kind, Page};
+use daemon::prometheus::Page;
+use daemon::write_metrics;
 use serde::Serialize;
 
 /// What the ACME thread reports.
@@ -88,49 +89,27 @@ impl AcmeMetrics {
 
     pub(super) fn render(&self, page: &mut Page) {
         let status = self.status();
-        page.family(
-            "router_acme_names",
-            Kind::Gauge,
-            "Names that need an automatic certificate, by state.",
-        );
-        for (state, label) in [
+        let names = || status.names.iter();
+        let states = [
             (NameState::Valid, "valid"),
             (NameState::Pending, "pending"),
             (NameState::Failed, "failed"),
             (NameState::Limited, "limited"),
-        ] {
-            let count = status.names.iter().filter(|it| it.state == state).count();
-            page.sample(&[("state", label)], count as u64);
+        ];
+        write_metrics! { page,
+            /// Names that need an automatic certificate, by state.
+            router_acme_names{state: label} = names().filter(|it| it.state == state).count(), for (state, label) in states;
+            /// ACME orders that this router completed, by outcome.
+            router_acme_orders_total{outcome: outcome} = count.load(Relaxed),
+                for (outcome, count) in [("issued", &self.issued), ("failed", &self.failed)];
+            /// When the first automatic certificate in use expires, in Unix seconds; absent without any.
+            router_acme_soonest_expiry_timestamp_seconds = *time, for time in names().filter_map(|it| it.expires).min().iter();
+            /// Automatic certificates that are due and in the last quarter of their lifetime.
+            router_acme_renewals_overdue = names().filter(|it| it.overdue).count();
+            /// Automatic certificates in use that the fallback CA issued.
+            router_acme_fallback_certificates = names().filter(|it| it.fallback).count();
+            /// 1 while a problem with the CA, the account or the store prevents all orders.
+            router_acme_error = status.error.is_some();
         }
-        page.family(
-            "router_acme_orders_total",
-            Kind::Counter,
-            "ACME orders that this router completed, by outcome.",
-        );
-        page.sample(&[("outcome", "issued")], self.issued.load(Relaxed));
-        page.sample(&[("outcome", "failed")], self.failed.load(Relaxed));
-        page.family(
-            "router_acme_soonest_expiry_timestamp_seconds",
-            Kind::Gauge,
-            "When the first automatic certificate in use expires, in Unix seconds; absent without any.",
-        );
-        if let Some(soonest) = status.names.iter().filter_map(|it| it.expires).min() {
-            page.sample(&[], soonest);
-        }
-        page.gauge(
-            "router_acme_renewals_overdue",
-            "Automatic certificates that are due and in the last quarter of their lifetime.",
-            status.names.iter().filter(|it| it.overdue).count() as u64,
-        );
-        page.gauge(
-            "router_acme_fallback_certificates",
-            "Automatic certificates in use that the fallback CA issued.",
-            status.names.iter().filter(|it| it.fallback).count() as u64,
-        );
-        page.gauge(
-            "router_acme_error",
-            "1 while a problem with the CA, the account or the store prevents all orders.",
-            status.error.is_some().into(),
-        );
     }
 }

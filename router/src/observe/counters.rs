@@ -4,9 +4,17 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use daemon::prometheus::Stored;
+
 /// A count that only grows. One thread writes, any thread reads.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
+
+impl Stored for Counter {
+    fn read(&self) -> u64 {
+        self.value()
+    }
+}
 
 impl Counter {
     /// Counts `n` more. Only the shard's own worker may call this: a second writer loses counts.
@@ -30,6 +38,12 @@ impl Counter {
 /// A number that goes up and down. One thread writes, any thread reads.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicU64);
+
+impl Stored for Gauge {
+    fn read(&self) -> u64 {
+        self.value()
+    }
+}
 
 impl Gauge {
     /// One more. Only the shard's own worker may call this.

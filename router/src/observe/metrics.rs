@@ -11,6 +11,7 @@ mod tenants;
 mod tests;
 mod totals;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -20,8 +21,9 @@ pub use totals::Totals;
 
 pub use super::counters::{Counter, Gauge, Histogram, Reasons};
 use arc_swap::ArcSwap;
-use daemon::prometheus::{Kind, Page};
+use daemon::prometheus::{Kind, Page, Stored};
 use daemon::timestamp::unix_seconds;
+use daemon::{declare_metrics, write_metrics};
 use registry::metrics::RegistryMetrics;
 
 use super::acme::AcmeMetrics;
@@ -112,62 +114,63 @@ labels! {
     }
 }
 
-/// What one worker counts. Its worker is the only writer.
-#[derive(Debug, Default)]
-#[repr(align(128))]
-pub struct Shard {
-    /// Client connections accepted; see [`Shard::connection`].
-    connections: [Counter; Listener::ALL.len()],
-    connections_open: [Gauge; Listener::ALL.len()],
-    /// Connections closed at once because `limits.connections` was reached.
-    pub connections_over_limit: Counter,
-    /// Connections without a request that were closed to make room for new ones.
-    pub connections_evicted: Counter,
-    /// 1 from a rejected connection until the worker has room again.
-    pub at_connection_limit: Gauge,
-    /// Bytes that count against `limits.buffer_memory`.
-    pub buffered_bytes: Gauge,
-    /// Errors of accept(2), running out of descriptors for instance.
-    pub accept_errors: Counter,
-    handshakes: [Counter; Handshake::ALL.len()],
-    /// Completed handshakes that resumed a session.
-    pub handshakes_resumed: Counter,
-    /// By protocol, then by status class; index 0 is a status outside of 100 to 599.
-    requests: [[Counter; 6]; ClientProtocol::ALL.len()],
-    /// From a request's first byte to its answer's last.
-    pub request_duration: Histogram,
-    /// Requests being answered now.
-    pub requests_open: Gauge,
-    /// Answers of the plain-HTTP listener that sent the client to https.
-    pub redirects: Counter,
-    /// Requests refused before anything was forwarded, by reason.
-    pub refusals: Reasons,
-    upstream_connects: [Counter; Connect::ALL.len()],
-    /// Upstream connections open now, in use or in the pool.
-    pub upstream_connections_open: Gauge,
-    upstream_requests: [Counter; UpstreamConnection::ALL.len()],
-    /// Requests sent once more because a connection out of the pool died without an answer.
-    pub retries: Counter,
-    /// Times an endpoint was ejected.
-    pub endpoint_rests: Counter,
-    /// Answers 502, 503 or 504 of the router's own making, by reason.
-    pub upstream_faults: Reasons,
-    /// Payload bytes received from clients, after TLS.
-    pub bytes_from_clients: Counter,
-    /// Payload bytes sent to clients, before TLS.
-    pub bytes_to_clients: Counter,
-    /// Connections and streams that switched protocols (WebSocket, SPDY).
-    pub upgrades: Counter,
-    /// Those still open.
-    pub upgrades_open: Gauge,
-    /// Passthrough connections that are being relayed now.
-    pub passthrough_open: Gauge,
-    /// HTTP/2 streams reset, by either side.
-    pub h2_streams_reset: Counter,
-    /// Access log records that were dropped because the log thread could not keep up.
-    pub access_log_dropped: Counter,
-    /// The IDs of the endpoints that the worker has ejected, as of the last second.
-    pub ejected_endpoints: ArcSwap<Vec<u64>>,
+declare_metrics! {
+    /// What one worker counts. Its worker is the only writer.
+    #[repr(align(128))]
+    pub struct Shard {
+        /// Client connections accepted; see [`Shard::connection`].
+        connections: [Counter; Listener::ALL.len()],
+        connections_open: [Gauge; Listener::ALL.len()],
+        /// Connections closed immediately because limits.connections was reached.
+        pub connections_over_limit: Counter = router_connections_over_limit_total,
+        /// Connections without a request that were closed to make room for new ones at limits.connections.
+        pub connections_evicted: Counter = router_connections_evicted_total,
+        /// Workers that are currently rejecting new connections.
+        pub at_connection_limit: Gauge = router_workers_at_connection_limit,
+        /// Memory that counts against limits.buffer_memory.
+        pub buffered_bytes: Gauge = router_buffered_bytes,
+        /// Connections that could not be accepted.
+        pub accept_errors: Counter = router_accept_errors_total,
+        handshakes: [Counter; Handshake::ALL.len()],
+        /// Completed TLS handshakes that resumed a session.
+        pub handshakes_resumed: Counter = router_tls_handshakes_resumed_total,
+        /// By protocol, then by status class; index 0 is a status outside of 100 to 599.
+        requests: [[Counter; 6]; ClientProtocol::ALL.len()],
+        /// From a request's first byte to its answer's last.
+        pub request_duration: Histogram,
+        /// Requests in flight.
+        pub requests_open: Gauge = router_requests_open,
+        /// Redirects from HTTP to HTTPS.
+        pub redirects: Counter = router_redirects_total,
+        /// Requests refused before anything was forwarded, by reason.
+        pub refusals: Reasons,
+        upstream_connects: [Counter; Connect::ALL.len()],
+        /// Open upstream connections, active or pooled.
+        pub upstream_connections_open: Gauge = router_upstream_connections_open,
+        upstream_requests: [Counter; UpstreamConnection::ALL.len()],
+        /// Requests retried because a pooled connection closed without a response.
+        pub retries: Counter = router_upstream_retries_total,
+        /// Times an endpoint was ejected after failed connections or requests.
+        pub endpoint_rests: Counter = router_upstream_endpoint_ejections_total,
+        /// Answers 502, 503 or 504 of the router's own making, by reason.
+        pub upstream_faults: Reasons,
+        /// Payload bytes received from clients, excluding TLS overhead.
+        pub bytes_from_clients: Counter = router_client_bytes_received_total,
+        /// Payload bytes sent to clients, excluding TLS overhead.
+        pub bytes_to_clients: Counter = router_client_bytes_sent_total,
+        /// Connections that switched protocols.
+        pub upgrades: Counter = router_upgrades_total,
+        /// Open connections that switched protocols.
+        pub upgrades_open: Gauge = router_upgrades_open,
+        /// Open TLS passthrough connections.
+        pub passthrough_open: Gauge = router_passthrough_connections_open,
+        /// HTTP/2 streams reset by either side.
+        pub h2_streams_reset: Counter = router_h2_streams_reset_total,
+        /// Access log records that were dropped because the log thread could not keep up.
+        pub access_log_dropped: Counter,
+        /// The IDs of the endpoints that the worker has ejected, as of the last second.
+        pub ejected_endpoints: ArcSwap<Vec<u64>>,
+    }
 }
 
 impl Shard {
@@ -277,31 +280,21 @@ impl Metrics {
     pub fn render(&self) -> String {
         let shards = self.lock().clone();
         let mut page = Page::default();
-        render_clients(&mut page, &shards);
-        render_upstreams(&mut page, &shards);
+        render_shards(&mut page, &shards);
         tenants::render(&mut page, self.tenants.get().map(Arc::as_ref));
         control::render(&mut page, &self.control);
         self.acme.render(&mut page);
         self.registry.render(&mut page, SystemTime::now());
-        page.gauge(
-            "router_binary_upgrade_failed",
-            "1 if a binary upgrade of this process has failed.",
-            self.upgrade_failed.value(),
-        );
-        page.family("router_workers", Kind::Gauge, "Data-plane threads started.");
-        page.sample(&[], shards.len() as u64);
-        page.family(
-            "router_build_info",
-            Kind::Gauge,
-            "Router version, as a label; always 1.",
-        );
-        page.sample(&[("version", env!("CARGO_PKG_VERSION"))], 1);
-        page.family(
-            "process_start_time_seconds",
-            Kind::Gauge,
-            "Process start time, in Unix seconds.",
-        );
-        page.sample(&[], unix_seconds(self.started));
+        write_metrics! { page,
+            /// 1 if a binary upgrade of this process has failed.
+            router_binary_upgrade_failed = self.upgrade_failed.value();
+            /// Data-plane threads started.
+            router_workers = shards.len();
+            /// Router version, as a label; always 1.
+            router_build_info{version: env!("CARGO_PKG_VERSION")} = 1;
+            /// Process start time, in Unix seconds.
+            process_start_time_seconds = unix_seconds(self.started);
+        }
         page.finish()
     }
 }
@@ -313,201 +306,58 @@ fn sum(shards: &[Arc<Shard>], value: impl Fn(&Shard) -> u64) -> u64 {
         .fold(0, |sum, shard| sum.wrapping_add(value(shard)))
 }
 
-fn render_clients(page: &mut Page, shards: &[Arc<Shard>]) {
-    let total = |value: fn(&Shard) -> &Counter| sum(shards, |shard| value(shard).value());
-
-    page.family(
-        "router_connections_total",
-        Kind::Counter,
-        "Client connections accepted.",
-    );
-    for l in Listener::ALL {
-        let n = sum(shards, |s| s.connections[l as usize].value());
-        page.sample(&[("listener", l.label())], n);
-    }
-    page.family(
-        "router_connections_open",
-        Kind::Gauge,
-        "Open client connections.",
-    );
-    for l in Listener::ALL {
-        let n = sum(shards, |s| s.connections_open[l as usize].value());
-        page.sample(&[("listener", l.label())], n);
-    }
-    page.counter(
-        "router_connections_over_limit_total",
-        "Connections closed immediately because limits.connections was reached.",
-        total(|s| &s.connections_over_limit),
-    );
-    page.counter(
-        "router_connections_evicted_total",
-        "Connections without a request that were closed to make room for new ones at limits.connections.",
-        total(|s| &s.connections_evicted),
-    );
-    page.gauge(
-        "router_workers_at_connection_limit",
-        "Workers that are currently rejecting new connections.",
-        sum(shards, |s| s.at_connection_limit.value()),
-    );
-    page.gauge(
-        "router_buffered_bytes",
-        "Memory that counts against limits.buffer_memory.",
-        sum(shards, |s| s.buffered_bytes.value()),
-    );
-    page.counter(
-        "router_accept_errors_total",
-        "Connections that could not be accepted.",
-        total(|s| &s.accept_errors),
-    );
-    page.family(
-        "router_tls_handshakes_total",
-        Kind::Counter,
-        "TLS handshakes with clients, by outcome.",
-    );
-    for h in Handshake::ALL {
-        let n = sum(shards, |s| s.handshakes[h as usize].value());
-        page.sample(&[("outcome", h.label())], n);
-    }
-    page.counter(
-        "router_tls_handshakes_resumed_total",
-        "Completed TLS handshakes that resumed a session.",
-        total(|s| &s.handshakes_resumed),
-    );
-    page.family(
-        "router_requests_total",
-        Kind::Counter,
-        "Completed requests, by client protocol and status class.",
-    );
-    for p in ClientProtocol::ALL {
-        for (class, label) in STATUS_CLASSES.into_iter().enumerate() {
-            let n = sum(shards, |s| s.requests[p as usize][class].value());
-            if class != 0 || n != 0 {
-                page.sample(&[("protocol", p.label()), ("status", label)], n);
+fn render_shards(page: &mut Page, shards: &[Arc<Shard>]) {
+    Shard::write_sums(shards, page);
+    let total = |of: &dyn Fn(&Shard) -> &dyn Stored| sum(shards, |shard| of(shard).read());
+    let mut requests = Vec::new();
+    for protocol in ClientProtocol::ALL {
+        for (class, status) in STATUS_CLASSES.into_iter().enumerate() {
+            let count = total(&|s| &s.requests[protocol as usize][class]);
+            if class != 0 || count != 0 {
+                requests.push((protocol.label(), status, count));
             }
         }
     }
-    page.gauge(
-        "router_requests_open",
-        "Requests in flight.",
-        sum(shards, |s| s.requests_open.value()),
-    );
+    write_metrics! { page,
+        /// Client connections accepted.
+        router_connections_total{listener: it.label()} = total(&|s| &s.connections[it as usize]), for it in Listener::ALL;
+        /// Open client connections.
+        router_connections_open{listener: it.label()} = total(&|s| &s.connections_open[it as usize]), for it in Listener::ALL;
+        /// TLS handshakes with clients, by outcome.
+        router_tls_handshakes_total{outcome: it.label()} = total(&|s| &s.handshakes[it as usize]), for it in Handshake::ALL;
+        /// Completed requests, by client protocol and status class.
+        router_requests_total{protocol: protocol, status: status} = count, for (protocol, status, count) in requests;
+        /// Requests rejected before forwarding, by reason.
+        router_refusals_total{reason: reason} = count, for (reason, count) in by_reason(shards, |s| &s.refusals);
+        /// Access log records dropped because the log could not keep up or could not be written.
+        router_access_log_dropped_total = total(&|s| &s.access_log_dropped) + super::logging::unwritten_records();
+        /// Diagnostic log lines dropped because the log could not keep up or could not be written.
+        router_log_dropped_total = daemon::logging::dropped_lines();
+        /// Attempts to connect to an endpoint, by outcome.
+        router_upstream_connects_total{outcome: it.label()} = total(&|s| &s.upstream_connects[it as usize]),
+            for it in Connect::ALL;
+        /// Requests sent upstream, by whether the connection was reused.
+        router_upstream_requests_total{connection: it.label()} = total(&|s| &s.upstream_requests[it as usize]),
+            for it in UpstreamConnection::ALL;
+        /// Deprecated name of router_upstream_endpoint_ejections_total.
+        router_upstream_endpoint_rests_total = total(&|s| &s.endpoint_rests);
+        /// 502, 503 and 504 responses generated by the router, by reason.
+        router_upstream_faults_total{reason: reason} = count, for (reason, count) in by_reason(shards, |s| &s.upstream_faults);
+    }
     page.family(
         "router_request_duration_seconds",
         Kind::Histogram,
         "Time from the first byte of a request to the last byte of its response.",
     );
     render_histogram(page, shards, |s| &s.request_duration);
-    page.counter(
-        "router_redirects_total",
-        "Redirects from HTTP to HTTPS.",
-        total(|s| &s.redirects),
-    );
-    page.family(
-        "router_refusals_total",
-        Kind::Counter,
-        "Requests rejected before forwarding, by reason.",
-    );
-    render_reasons(page, shards, |s| &s.refusals);
-    page.counter(
-        "router_client_bytes_received_total",
-        "Payload bytes received from clients, excluding TLS overhead.",
-        total(|s| &s.bytes_from_clients),
-    );
-    page.counter(
-        "router_client_bytes_sent_total",
-        "Payload bytes sent to clients, excluding TLS overhead.",
-        total(|s| &s.bytes_to_clients),
-    );
-    page.counter(
-        "router_upgrades_total",
-        "Connections that switched protocols.",
-        total(|s| &s.upgrades),
-    );
-    page.gauge(
-        "router_upgrades_open",
-        "Open connections that switched protocols.",
-        sum(shards, |s| s.upgrades_open.value()),
-    );
-    page.gauge(
-        "router_passthrough_connections_open",
-        "Open TLS passthrough connections.",
-        sum(shards, |s| s.passthrough_open.value()),
-    );
-    page.counter(
-        "router_h2_streams_reset_total",
-        "HTTP/2 streams reset by either side.",
-        total(|s| &s.h2_streams_reset),
-    );
-    page.counter(
-        "router_access_log_dropped_total",
-        "Access log records dropped because the log could not keep up or could not be written.",
-        total(|s| &s.access_log_dropped) + super::logging::unwritten_records(),
-    );
-    page.counter(
-        "router_log_dropped_total",
-        "Diagnostic log lines dropped because the log could not keep up or could not be written.",
-        daemon::logging::dropped_lines(),
-    );
 }
 
-fn render_upstreams(page: &mut Page, shards: &[Arc<Shard>]) {
-    let total = |value: fn(&Shard) -> &Counter| sum(shards, |shard| value(shard).value());
-
-    page.family(
-        "router_upstream_connects_total",
-        Kind::Counter,
-        "Attempts to connect to an endpoint, by outcome.",
-    );
-    for c in Connect::ALL {
-        let n = sum(shards, |s| s.upstream_connects[c as usize].value());
-        page.sample(&[("outcome", c.label())], n);
-    }
-    page.gauge(
-        "router_upstream_connections_open",
-        "Open upstream connections, active or pooled.",
-        sum(shards, |s| s.upstream_connections_open.value()),
-    );
-    page.family(
-        "router_upstream_requests_total",
-        Kind::Counter,
-        "Requests sent upstream, by whether the connection was reused.",
-    );
-    for u in UpstreamConnection::ALL {
-        let n = sum(shards, |s| s.upstream_requests[u as usize].value());
-        page.sample(&[("connection", u.label())], n);
-    }
-    page.counter(
-        "router_upstream_retries_total",
-        "Requests retried because a pooled connection closed without a response.",
-        total(|s| &s.retries),
-    );
-    let ejections = total(|s| &s.endpoint_rests);
-    page.counter(
-        "router_upstream_endpoint_ejections_total",
-        "Times an endpoint was ejected after failed connections or requests.",
-        ejections,
-    );
-    page.counter(
-        "router_upstream_endpoint_rests_total",
-        "Deprecated name of router_upstream_endpoint_ejections_total.",
-        ejections,
-    );
-    page.family(
-        "router_upstream_faults_total",
-        Kind::Counter,
-        "502, 503 and 504 responses generated by the router, by reason.",
-    );
-    render_reasons(page, shards, |s| &s.upstream_faults);
-}
-
-fn render_reasons(page: &mut Page, shards: &[Arc<Shard>], of: fn(&Shard) -> &Reasons) {
-    let mut sums = std::collections::BTreeMap::<&str, u64>::new();
+fn by_reason(shards: &[Arc<Shard>], of: fn(&Shard) -> &Reasons) -> BTreeMap<&str, u64> {
+    let mut sums = BTreeMap::new();
     for (reason, count) in shards.iter().flat_map(|shard| of(shard).values()) {
         *sums.entry(reason).or_default() += count;
     }
-    for (reason, count) in sums {
-        page.sample(&[("reason", reason)], count);
-    }
+    sums
 }
 
 fn render_histogram(page: &mut Page, shards: &[Arc<Shard>], of: fn(&Shard) -> &Histogram) {

@@ -5,35 +5,50 @@ use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
 use config::net::HostName;
-use daemon::prometheus::{Kind, Page};
+use daemon::prometheus::Page;
 use daemon::timestamp::unix_seconds;
+use daemon::{declare_metrics, write_metrics};
 
-/// What the control plane counts. Any thread may write.
-#[derive(Debug, Default)]
-pub struct ControlMetrics {
-    reloads_ok: AtomicU64,
-    reloads_failed: AtomicU64,
-    generation: AtomicU64,
-    /// Unix seconds; 0 is never.
-    last_success: AtomicU64,
-    last_failed: AtomicU64,
-    files_refused: AtomicU64,
-    routes_uncovered: AtomicU64,
-    certificates: AtomicU64,
-    /// Unix seconds; 0 is no certificate.
-    soonest_expiry: AtomicU64,
-    snapshots_retained: AtomicU64,
-    routes: AtomicU64,
-    upstreams: AtomicU64,
-    endpoints_unhealthy: AtomicU64,
-    /// DNS names of endpoints whose last lookup failed, with the errors.
-    pub names_failing: ArcSwap<Vec<(HostName, String)>>,
-    /// 0 is none.
-    ticket_epoch: AtomicU64,
-    registry_routes: AtomicU64,
-    registry_left_out: AtomicU64,
-    registry_batches: AtomicU64,
-    registry_changes: AtomicU64,
+declare_metrics! {
+    /// What the control plane counts. Any thread may write.
+    pub struct ControlMetrics {
+        reloads_ok: AtomicU64,
+        reloads_failed: AtomicU64,
+        /// Generation of the active configuration.
+        generation: AtomicU64 = router_snapshot_generation,
+        /// Time of the last successful configuration load, in Unix seconds.
+        last_success: AtomicU64 = router_last_reload_success_timestamp_seconds,
+        /// 1 while the active configuration differs from the files on disk because some or all were rejected.
+        last_failed: AtomicU64 = router_last_reload_failed,
+        /// Certificate pairs and route files whose current version was rejected; see /config.
+        files_refused: AtomicU64 = router_files_refused,
+        /// Active host rules that no certificate covers; see /readyz.
+        routes_uncovered: AtomicU64 = router_routes_without_certificate,
+        /// Active server certificates.
+        certificates: AtomicU64 = router_certificates,
+        /// Unix seconds; 0 is no certificate.
+        soonest_expiry: AtomicU64,
+        /// Replaced generations of the configuration that are still in memory.
+        snapshots_retained: AtomicU64 = router_snapshots_retained,
+        /// Active host rules.
+        routes: AtomicU64 = router_routes,
+        /// Active upstreams, plus those of skipped registry routes.
+        upstreams: AtomicU64 = router_upstreams,
+        /// Endpoints that fail this router's health checks and are skipped.
+        endpoints_unhealthy: AtomicU64 = router_endpoints_unhealthy,
+        /// DNS names of endpoints whose last lookup failed, with the errors.
+        pub names_failing: ArcSwap<Vec<(HostName, String)>>,
+        /// Epoch of the shared secret that encrypts session tickets; 0 if there is none.
+        ticket_epoch: AtomicU64 = router_ticket_epoch,
+        /// Active host rules from the registry.
+        registry_routes: AtomicU64 = router_registry_routes,
+        /// Registry routes that are skipped; see /config.
+        registry_left_out: AtomicU64 = router_registry_routes_skipped,
+        /// Batches of changes received from the registry.
+        registry_batches: AtomicU64 = router_registry_batches_total,
+        /// Registry routes added, changed or removed.
+        registry_changes: AtomicU64 = router_registry_changes_total,
+    }
 }
 
 /// What a published snapshot holds, for the metrics.
@@ -130,103 +145,23 @@ impl ControlMetrics {
 }
 
 pub(super) fn render(page: &mut Page, control: &ControlMetrics) {
-    let load = |value: &AtomicU64| value.load(Relaxed);
-    page.family(
-        "router_reloads_total",
-        Kind::Counter,
-        "Configuration loads, including the first, by outcome; failed means that some or all \
-         files were rejected.",
-    );
-    page.sample(&[("outcome", "ok")], load(&control.reloads_ok));
-    page.sample(&[("outcome", "failed")], load(&control.reloads_failed));
-    page.gauge(
-        "router_last_reload_failed",
-        "1 while the active configuration differs from the files on disk because some or all \
-         were rejected.",
-        load(&control.last_failed),
-    );
-    page.gauge(
-        "router_files_refused",
-        "Certificate pairs and route files whose current version was rejected; see /config.",
-        load(&control.files_refused),
-    );
-    page.gauge(
-        "router_routes_without_certificate",
-        "Active host rules that no certificate covers; see /readyz.",
-        load(&control.routes_uncovered),
-    );
-    page.gauge(
-        "router_last_reload_success_timestamp_seconds",
-        "Time of the last successful configuration load, in Unix seconds.",
-        load(&control.last_success),
-    );
-    page.gauge(
-        "router_snapshot_generation",
-        "Generation of the active configuration.",
-        load(&control.generation),
-    );
-    page.gauge(
-        "router_snapshots_retained",
-        "Replaced generations of the configuration that are still in memory.",
-        load(&control.snapshots_retained),
-    );
-    page.gauge("router_routes", "Active host rules.", load(&control.routes));
-    page.gauge(
-        "router_upstreams",
-        "Active upstreams, plus those of skipped registry routes.",
-        load(&control.upstreams),
-    );
-    page.gauge(
-        "router_certificates",
-        "Active server certificates.",
-        load(&control.certificates),
-    );
-    page.gauge(
-        "router_endpoints_unhealthy",
-        "Endpoints that fail this router's health checks and are skipped.",
-        load(&control.endpoints_unhealthy),
-    );
-    page.gauge(
-        "router_endpoint_names_failing",
-        "DNS names of endpoints whose last lookup failed.",
-        control.names_failing.load().len() as u64,
-    );
-    page.gauge(
-        "router_ticket_epoch",
-        "Epoch of the shared secret that encrypts session tickets; 0 if there is none.",
-        load(&control.ticket_epoch),
-    );
-    page.gauge(
-        "router_registry_routes",
-        "Active host rules from the registry.",
-        load(&control.registry_routes),
-    );
-    page.gauge(
-        "router_registry_routes_skipped",
-        "Registry routes that are skipped; see /config.",
-        load(&control.registry_left_out),
-    );
-    page.gauge(
-        "router_registry_left_out",
-        "Deprecated name of router_registry_routes_skipped.",
-        load(&control.registry_left_out),
-    );
-    page.counter(
-        "router_registry_batches_total",
-        "Batches of changes received from the registry.",
-        load(&control.registry_batches),
-    );
-    page.counter(
-        "router_registry_changes_total",
-        "Registry routes added, changed or removed.",
-        load(&control.registry_changes),
-    );
-    let expiry = load(&control.soonest_expiry);
-    if expiry != 0 {
-        page.gauge(
-            "router_certificate_soonest_expiry_timestamp_seconds",
-            "Earliest expiry time of the server certificates, in Unix seconds.",
-            expiry,
-        );
+    ControlMetrics::write_sums(&[control], page);
+    let reloads = [
+        ("ok", &control.reloads_ok),
+        ("failed", &control.reloads_failed),
+    ];
+    write_metrics! { page,
+        /// Configuration loads, including the first, by outcome; failed means that some or all files were rejected.
+        router_reloads_total{outcome: outcome} = count.load(Relaxed), for (outcome, count) in reloads;
+        /// DNS names of endpoints whose last lookup failed.
+        router_endpoint_names_failing = control.names_failing.load().len();
+        /// Deprecated name of router_registry_routes_skipped.
+        router_registry_left_out = control.registry_left_out.load(Relaxed);
+    }
+    if let expiry @ 1.. = control.soonest_expiry.load(Relaxed) {
+        write_metrics! { page,
+            /// Earliest expiry time of the server certificates, in Unix seconds.
+            router_certificate_soonest_expiry_timestamp_seconds = expiry;
+        }
     }
 }

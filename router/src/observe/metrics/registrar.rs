@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use daemon::prometheus::{Kind, Page};
+use daemon::prometheus::Page;
+use daemon::write_metrics;
 
 /// What is known of one route.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,9 +36,6 @@ struct Numbers {
     /// By registry and outcome.
     calls: BTreeMap<(String, &'static str), u64>,
 }
-
-/// A name, a text, and what is shown of each route.
-type Flag = (&'static str, &'static str, fn(&RouteNumbers) -> bool);
 
 impl RegistrarMetrics {
     /// Nothing is known yet.
@@ -87,26 +85,6 @@ impl RegistrarMetrics {
     pub fn render(&self, now: Instant) -> String {
         let numbers = self.lock();
         let mut page = Page::default();
-        let flags: [Flag; 2] = [
-            (
-                "gatehouse_registrar_route_healthy",
-                "1 if the route's endpoint passes its health checks.",
-                |route| route.healthy == Some(true),
-            ),
-            (
-                "gatehouse_registrar_route_announced",
-                "1 if the route is in the registry, as far as the registrar knows.",
-                |route| route.announced,
-            ),
-        ];
-        for (name, help, is) in flags {
-            page.family(name, Kind::Gauge, help);
-            for route in &numbers.routes {
-                let endpoint = route.endpoint.to_string();
-                let labels = [("host", route.host.as_str()), ("endpoint", &endpoint)];
-                page.sample(&labels, is(route).into());
-            }
-        }
         let mut refused: BTreeMap<&str, u64> = BTreeMap::new();
         for reason in numbers
             .routes
@@ -115,34 +93,24 @@ impl RegistrarMetrics {
         {
             *refused.entry(reason).or_default() += 1;
         }
-        page.family(
-            "gatehouse_registrar_routes_refused",
-            Kind::Gauge,
-            "Routes rejected by the registry, by reason.",
-        );
-        for (reason, count) in refused {
-            page.sample(&[("reason", reason)], count);
+        write_metrics! { page,
+            /// 1 if the route's endpoint passes its health checks.
+            gatehouse_registrar_route_healthy{host: route.host, endpoint: route.endpoint} = route.healthy == Some(true),
+                for route in &numbers.routes;
+            /// 1 if the route is in the registry, as far as the registrar knows.
+            gatehouse_registrar_route_announced{host: route.host, endpoint: route.endpoint} = route.announced,
+                for route in &numbers.routes;
+            /// Routes rejected by the registry, by reason.
+            gatehouse_registrar_routes_refused{reason: reason} = count, for (reason, count) in refused;
+            /// Seconds since a registry last accepted an announcement or withdrawal, or since startup if none has.
+            gatehouse_registrar_last_accepted_seconds = now.saturating_duration_since(numbers.accepted).as_secs();
+            /// Registry requests, by outcome: accepted, refused (announcement rejected), unwelcome (caller rejected), busy,
+            /// failed.
+            gatehouse_registrar_calls_total{registry: registry, outcome: outcome} = *count,
+                for ((registry, outcome), count) in &numbers.calls;
+            /// 1 if the files on disk were rejected and the last good configuration is active.
+            gatehouse_registrar_configuration_refused = numbers.configuration_refused;
         }
-        page.gauge(
-            "gatehouse_registrar_last_accepted_seconds",
-            "Seconds since a registry last accepted an announcement or withdrawal, or since \
-             startup if none has.",
-            now.saturating_duration_since(numbers.accepted).as_secs(),
-        );
-        page.family(
-            "gatehouse_registrar_calls_total",
-            Kind::Counter,
-            "Registry requests, by outcome: accepted, refused (announcement rejected), unwelcome \
-             (caller rejected), busy, failed.",
-        );
-        for ((registry, outcome), count) in &numbers.calls {
-            page.sample(&[("registry", registry), ("outcome", outcome)], *count);
-        }
-        page.gauge(
-            "gatehouse_registrar_configuration_refused",
-            "1 if the files on disk were rejected and the last good configuration is active.",
-            numbers.configuration_refused.into(),
-        );
         page.finish()
     }
 

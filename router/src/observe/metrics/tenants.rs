@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use daemon::prometheus::{Kind, Page};
+use daemon::write_metrics;
 
 use super::STATUS_CLASSES;
 use crate::limits::{Limit, Tenant, Tenants};
@@ -19,32 +20,20 @@ const RANKINGS: [fn(&Traffic) -> u64; 4] = [
 
 pub(super) fn render(page: &mut Page, tenants: Option<&Tenants>) {
     let tenants = tenants.map(Tenants::all).unwrap_or_default();
-    let mut by_limit = |name, help, count: fn(&Tenant, Limit) -> u64| {
-        page.family(name, Kind::Counter, help);
-        for tenant in &tenants {
-            for limit in Limit::ALL.into_iter().filter(|it| count(tenant, *it) > 0) {
-                let labels = [("tenant", tenant.name()), ("limit", limit.reason())];
-                page.sample(&labels, count(tenant, limit));
-            }
-        }
+    let by_limit = |count: fn(&Tenant, Limit) -> u64| {
+        let all = tenants.iter().flat_map(move |tenant| {
+            Limit::ALL.map(|limit| (tenant.name(), limit.reason(), count(tenant, limit)))
+        });
+        all.filter(|(_, _, count)| *count > 0)
     };
-    by_limit(
-        "router_tenant_limited_total",
-        "Requests rejected with 429 or 503 because of a limit, by tenant and limit.",
-        Tenant::rejected,
-    );
-    by_limit(
-        "router_tenant_slowed_total",
-        "Requests delayed or throttled because of a limit, by tenant and limit.",
-        Tenant::slowed,
-    );
-    page.family(
-        "router_tenant_upstream_connections_open",
-        Kind::Gauge,
-        "Open upstream connections, active or pooled, by tenant.",
-    );
-    for tenant in tenants.iter().filter(|it| it.sockets() > 0) {
-        page.sample(&[("tenant", tenant.name())], tenant.sockets() as u64);
+    write_metrics! { page,
+        /// Requests rejected with 429 or 503 because of a limit, by tenant and limit.
+        router_tenant_limited_total{tenant: tenant, limit: limit} = count, for (tenant, limit, count) in by_limit(Tenant::rejected);
+        /// Requests delayed or throttled because of a limit, by tenant and limit.
+        router_tenant_slowed_total{tenant: tenant, limit: limit} = count, for (tenant, limit, count) in by_limit(Tenant::slowed);
+        /// Open upstream connections, active or pooled, by tenant.
+        router_tenant_upstream_connections_open{tenant: tenant.name()} = tenant.sockets(),
+            for tenant in tenants.iter().filter(|tenant| tenant.sockets() > 0);
     }
     let mut readings = Vec::from_iter(
         tenants
@@ -70,38 +59,22 @@ fn keep_top(readings: &mut Vec<(&str, Reading)>) {
 
 /// Zeros are included, because Prometheus sees no increase in a series' first sample.
 fn render_traffic(page: &mut Page, readings: &[(&str, Reading)]) {
-    let mut counters = |name, help, label, values: &[&str], count: fn(&Traffic, usize) -> u64| {
-        page.family(name, Kind::Counter, help);
-        for (tenant, reading) in readings {
-            for (index, value) in values.iter().enumerate() {
-                page.sample(
-                    &[("tenant", tenant), (label, value)],
-                    count(&reading.total, index),
-                );
-            }
-        }
+    let each = |labels: &'static [&str]| {
+        readings.iter().flat_map(move |(tenant, reading)| {
+            (0..labels.len()).map(move |index| (tenant, &reading.total, index, labels[index]))
+        })
     };
-    counters(
-        "router_tenant_requests_total",
-        "Completed requests of the top tenants, by status class.",
-        "status",
-        &STATUS_CLASSES,
-        |it, index| it.statuses[index],
-    );
-    counters(
-        "router_tenant_bytes_total",
-        "Payload bytes of the top tenants, received from or sent to clients.",
-        "direction",
-        &["received", "sent"],
-        |it, index| [it.received, it.sent][index],
-    );
-    counters(
-        "router_tenant_dropped_total",
-        "Connections, transfers and access log records that the top tenants lost because a shared resource ran out.",
-        "kind",
-        &["connection", "transfer", "log_record"],
-        |it, index| it.dropped[index],
-    );
+    write_metrics! { page,
+        /// Completed requests of the top tenants, by status class.
+        router_tenant_requests_total{tenant: tenant, status: status} = total.statuses[index],
+            for (tenant, total, index, status) in each(&STATUS_CLASSES);
+        /// Payload bytes of the top tenants, received from or sent to clients.
+        router_tenant_bytes_total{tenant: tenant, direction: direction} = [total.received, total.sent][index],
+            for (tenant, total, index, direction) in each(&["received", "sent"]);
+        /// Connections, transfers and access log records that the top tenants lost because a shared resource ran out.
+        router_tenant_dropped_total{tenant: tenant, kind: kind} = total.dropped[index],
+            for (tenant, total, index, kind) in each(&["connection", "transfer", "log_record"]);
+    }
     page.family(
         "router_tenant_request_duration_seconds",
         Kind::Histogram,

@@ -1,6 +1,6 @@
 //! `docs/reference/metrics.md`, from the `# HELP` and `# TYPE` lines that the programs write.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Instant, SystemTime};
 
 use nodeguard::metrics::{Numbers, render};
@@ -71,7 +71,7 @@ fn table(title: &str, exposition: &str) -> String {
     let types: BTreeMap<_, _> = lines("# TYPE ").collect();
     let rows = lines("# HELP ").filter(|(name, _)| !renamed.contains(&format!("\n| `{name}` |")));
     let rows = rows.map(|(name, help)| format!("| `{name}` | {} | {help} |\n", types[name]));
-    let rows: String = rows.collect();
+    let rows = String::from_iter(BTreeSet::from_iter(rows));
     assert!(!rows.is_empty(), "{title}");
     format!("\n## {title}\n\n| name | type | meaning |\n|---|---|---|\n{rows}")
 }
