@@ -18,6 +18,7 @@ pub mod error;
 pub mod guard;
 pub mod limits;
 pub mod net;
+pub mod phrases;
 pub mod plans;
 pub mod platform;
 pub mod pod_network;

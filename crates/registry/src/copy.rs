@@ -64,7 +64,7 @@ pub enum CopyError {
     #[error("{0}: no embedded store found")]
     Missing(PathBuf),
     /// There is nothing in it.
-    #[error("the source has nothing to copy")]
+    #[error("the source has {}", config::phrases::EMPTY_STORE)]
     Empty,
     /// The target has content of its own, and nobody said that it may go.
     #[error("the target already contains {0}")]

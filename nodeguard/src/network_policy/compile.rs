@@ -17,7 +17,8 @@ const SWITCH_SIZE: usize = 8;
 /// The rules of a node exceed the limit.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the NetworkPolicies need more than {MAX_SIZE} address and port ranges on this node: delete or merge some"
+    "the NetworkPolicies need more than {MAX_SIZE} {} on this node: delete or merge some",
+    config::phrases::POLICY_LIMIT
 )]
 pub struct TooLarge;
 

@@ -107,7 +107,7 @@ pub(crate) fn copy_registry(site: &Site<'_>, host: &str, from: &str, to: &str) -
     let router = ["runuser", "-u", "gatehouse", "--", "/usr/local/bin/router"];
     let copy = ["registry", "copy", "--replace", "--from", from, "--to", to];
     match site.run(host, &[&router[..], &copy].concat(), "") {
-        Err(error) if error.to_string().contains("nothing to copy") => Ok(false),
+        Err(error) if error.to_string().contains(config::phrases::EMPTY_STORE) => Ok(false),
         result => result.map(|_| true),
     }
 }

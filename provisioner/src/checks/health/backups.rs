@@ -108,14 +108,15 @@ fn judge(answers: &[(&str, Option<Ages>)], every: Duration, target: &Target) -> 
             "no backup has succeeded in {}: {ADVICE}",
             span(age)
         )),
-        (None, None) => Some(format!(
-            "no master has the backup timer: {}",
-            target.advise(Remedy::Apply)
-        )),
+        (None, None) => Some("no master has the backup timer".to_owned()),
     };
+    let mut problem = problem.map(|what| Code::BackupOverdue.problem(what));
+    if silent.is_empty() && age_seconds.or(scheduled).is_none() {
+        problem = problem.map(|it| it.with_remedy(target, Remedy::Apply));
+    }
     Report {
         age_seconds,
-        problems: Vec::from_iter(problem.map(|what| Code::BackupOverdue.problem(what))),
+        problems: Vec::from_iter(problem),
     }
 }
 

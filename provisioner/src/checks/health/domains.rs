@@ -49,7 +49,7 @@ fn check(site: &Site<'_>, view: &View<'_>, Domain { name, cname, .. }: &Domain) 
     match coverage.error {
         _ if is_certified => Ok(()),
         // The DNS hook's output is for the operator.
-        Some(error) if !error.contains(" present` ") => {
+        Some(error) if !error.contains(&config::phrases::dns_hook("present")) => {
             bail!("its certificate is not issued: {error}")
         }
         _ => bail!(

@@ -17,7 +17,7 @@ pub(crate) fn problem(view: &View<'_>, seen: &Seen<'_>) -> Option<Problem> {
             "NetworkPolicies are out of date, and new pods have no network: {}",
             untrusted::line(&[&*output.stdout, &output.stderr].concat())
         );
-        let owner = Owner::tenant_if(what.contains("port ranges"));
+        let owner = Owner::tenant_if(what.contains(config::phrases::POLICY_LIMIT));
         Code::NetworkPolicy.problem(what).owned_by(owner)
     })
 }
