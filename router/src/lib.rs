@@ -8,6 +8,9 @@
 
 #![forbid(unsafe_code)]
 
+pub use registrar;
+
+pub(crate) mod delegate;
 pub(crate) mod tcp_info;
 pub(crate) mod traffic;
 
@@ -20,7 +23,6 @@ pub mod hpack;
 pub mod http1;
 pub mod observe;
 pub mod proxy_protocol;
-pub(crate) mod script;
 pub(crate) mod timers;
 
 pub mod settings;
@@ -40,7 +42,6 @@ pub(crate) mod forward;
 pub mod acme;
 pub mod explain;
 pub mod listen;
-pub mod registrar;
 
 pub mod admin;
 

@@ -68,14 +68,14 @@ default_tier() {
 subject() {
     case $1 in
         router) needs='edge guard haproxy:haproxy keepalived:keepalived pebble:pebble' crates=router binaries='router nodeguard' ;;
-        registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client' binaries=router ;;
+        registry) needs='edge etcd hosts parts pebble:pebble' crates='store listener registry registry-client registrar' binaries=router ;;
         guard) needs=guard crates=nodeguard binaries=nodeguard ;;
         provisioner) needs='edge etcd hosts parts docker-registry:docker-registry' crates='sandbox agent provisioner' binaries='router nodeguard provisioner provisioner-agent' ;;
         broker) needs='edge etcd' crates=broker binaries='provisioner provisioner-agent' ;;
         clusters) needs="$CLUSTER dnsmasq-base:dnsmasq" crates='' binaries='router nodeguard provisioner provisioner-agent' ;;
         harness) needs='edge etcd hosts parts' crates=tests binaries=router ;;
         docs) needs='edge guard python3:python3 git:git' crates='' binaries='router nodeguard provisioner' ;;
-        fast) needs=openssl:openssl crates='config daemon certificates store listener sandbox registry-client registry router nodeguard broker agent provisioner' binaries='' ;;
+        fast) needs=openssl:openssl crates='config daemon certificates store listener sandbox registry-client registry registrar router nodeguard broker agent provisioner' binaries='' ;;
         *) wrong "test: unknown subject '$1'. Choose one of: $SUBJECTS fast long drills fresh" ;;
     esac
 }

@@ -32,15 +32,26 @@ pub fn verifier(
         .map_err(|error| error.to_string())?;
     Ok(Arc::new(Trusted {
         pins: authorities.certificates().to_vec(),
-        signed,
+        signed: Some(signed),
         algorithms: provider.signature_verification_algorithms,
     }))
+}
+
+/// Accepts any certificate whose key the server holds.
+#[must_use]
+pub fn insecure_verifier(provider: &CryptoProvider) -> Arc<dyn ServerCertVerifier> {
+    Arc::new(Trusted {
+        pins: Vec::new(),
+        signed: None,
+        algorithms: provider.signature_verification_algorithms,
+    })
 }
 
 #[derive(Debug)]
 struct Trusted {
     pins: Vec<CertificateDer<'static>>,
-    signed: Arc<WebPkiServerVerifier>,
+    /// `None` only in [`insecure_verifier`].
+    signed: Option<Arc<WebPkiServerVerifier>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -57,7 +68,9 @@ impl ServerCertVerifier for Trusted {
             check_pinned(certificate, name, now)?;
             return Ok(ServerCertVerified::assertion());
         }
-        let signed = &self.signed;
+        let Some(signed) = &self.signed else {
+            return Ok(ServerCertVerified::assertion());
+        };
         signed.verify_server_cert(certificate, intermediates, name, ocsp, now)
     }
 
@@ -80,7 +93,7 @@ impl ServerCertVerifier for Trusted {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.signed.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 

@@ -17,6 +17,7 @@ pub mod page;
 pub mod probe;
 pub mod process;
 pub mod prometheus;
+pub mod script;
 pub mod status_page;
 pub mod table;
 pub mod timestamp;

@@ -1,9 +1,9 @@
 //! The DNS-01 hook. Its arguments are those of lego's `exec` provider.
 
 use config::router::AcmeDns;
+use daemon::script;
 
 use super::error::AcmeError;
-use crate::script;
 
 /// Runs the hook with `present` or `cleanup`, for the TXT record of a name or wildcard, or for its alias.
 pub(super) async fn run(
@@ -27,7 +27,8 @@ pub(super) async fn run(
         Err(_) => format!("timed out after {:?} (acme.dns.timeout)", dns.timeout),
     };
     Err(AcmeError::Other(format!(
-        "`{} {action}` {problem}",
-        command[0]
+        "`{}{}{problem}",
+        command[0],
+        config::phrases::dns_hook(action)
     )))
 }

@@ -9,14 +9,14 @@ use daemon::files::Lint;
 use daemon::logging::{self, LogFormat};
 use daemon::output;
 use daemon::table::table;
+use registrar::daemon::serve;
+use registrar::load::load;
+use registrar::once::{Report, once};
+use registrar::trial::{Trial, TriedRoute, try_out};
 use registry_client::ClientRuntime;
 use serde::Serialize;
 
 use super::{FAILED, OK, without_certificate};
-use crate::registrar::daemon::serve;
-use crate::registrar::load::load;
-use crate::registrar::once::{Report, once};
-use crate::registrar::trial::{Trial, TriedRoute, try_out};
 
 #[derive(Debug, Args)]
 pub(super) struct AnnounceArgs {
@@ -166,8 +166,8 @@ fn told(report: &Report) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registrar::once::ReportedRoute;
-    use crate::registrar::trial::TriedRegistry;
+    use registrar::once::ReportedRoute;
+    use registrar::trial::TriedRegistry;
 
     #[test]
     fn a_report_tells_each_route_and_by_whom() {

@@ -30,9 +30,12 @@ pub(super) fn unwritten_records() -> u64 {
 }
 
 /// Modules, and where they are now.
-const MOVED: [(&str, &str); 2] = [
+const MOVED: [(&str, &str); 5] = [
+    ("router", "registry"),
+    ("router", "registrar"),
+    ("router::registrar", "registrar"),
     ("router::registry", "registry"),
-    ("router::announce", "router::registrar"),
+    ("router::announce", "registrar"),
 ];
 
 /// The running log threads.
@@ -71,14 +74,14 @@ fn with_present_names(filter: &str) -> String {
     for directive in filter.split(',').map(str::trim) {
         let end = directive.find(['=', '[']).unwrap_or(directive.len());
         let (target, rest) = directive.split_at(end);
-        let moved = match target {
-            "router" => Some("registry".to_owned()),
-            _ => MOVED.iter().find_map(|(before, now)| {
-                let within = target.strip_prefix(before)?;
-                Some(format!("{now}{within}"))
-            }),
-        };
-        directives.extend(moved.map(|target| target + rest));
+        for (before, now) in MOVED {
+            // The router's other modules have stayed.
+            if let Some(within) = target.strip_prefix(before)
+                && (before != "router" || within.is_empty())
+            {
+                directives.push(format!("{now}{within}{rest}"));
+            }
+        }
     }
     directives.join(",")
 }
@@ -289,12 +292,15 @@ mod tests {
         for (given, understood) in [
             ("info", "info"),
             ("info,router::control=debug", "info,router::control=debug"),
-            ("warn, router=debug", "warn, router=debug,registry=debug"),
+            (
+                "warn, router=debug",
+                "warn, router=debug,registry=debug,registrar=debug",
+            ),
             (
                 "router::registry::follow=trace",
                 "router::registry::follow=trace,registry::follow=trace",
             ),
-            ("router::announce", "router::announce,router::registrar"),
+            ("router::announce", "router::announce,registrar"),
         ] {
             assert_eq!(with_present_names(given), understood);
         }

@@ -5,7 +5,6 @@
 //! the shards when somebody asks, in the Prometheus text format (version 0.0.4).
 
 mod control;
-mod registrar;
 mod tenants;
 #[cfg(test)]
 mod tests;
@@ -16,7 +15,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
 pub use control::{ControlMetrics, RegistrySize, SnapshotSize};
-pub use registrar::{RegistrarMetrics, RouteNumbers};
+pub use registrar::metrics::{RegistrarMetrics, RouteNumbers};
 pub use totals::Totals;
 
 pub use super::counters::{Counter, Gauge, Histogram, Reasons};

@@ -3,14 +3,13 @@
 use std::sync::{Arc, OnceLock};
 
 use certificates::pem::{NoSystemAuthorities, authorities, system_authorities};
-use certificates::signature::{verify_tls12_signature, verify_tls13_signature};
-use certificates::trust::verifier;
+use certificates::trust::{insecure_verifier, verifier};
 use registry::client_cas::ClientCas;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, RootCertStore};
 
 use super::client_certificate::ClientCertificate;
 
@@ -119,7 +118,7 @@ impl ClientConfigs {
                 .and_then(|authorities| verifier(&authorities, &self.provider))
                 .map_err(UpstreamTlsError::InvalidAuthorities)?,
             Trust::System => self.system_verifier()?,
-            Trust::InsecureAcceptAny => Arc::new(AcceptAny(Arc::clone(&self.provider))),
+            Trust::InsecureAcceptAny => insecure_verifier(&self.provider),
         };
         Ok(UpstreamTls {
             http1: Arc::new(self.config(Arc::clone(&verifier), b"http/1.1")),
@@ -161,47 +160,5 @@ impl ClientConfigs {
 impl Default for ClientConfigs {
     fn default() -> Self {
         Self::new()
-    }
-}
-
-/// Accepts whatever the endpoint shows. Reachable only through [`Trust::InsecureAcceptAny`].
-#[derive(Debug)]
-struct AcceptAny(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AcceptAny {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    // Signatures are still checked, or the endpoint would not even have to hold its own key.
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
     }
 }

@@ -95,7 +95,7 @@ fn every_command_quoted_in_running_text_exists() {
 /// In tables of messages and reasons, the first column quotes the source; `…` stands for a variable part.
 #[test]
 fn every_quoted_message_is_in_the_source() {
-    let crates = "agent broker certificates config daemon listener nodeguard provisioner registry registry-client router sandbox store";
+    let crates = "agent broker certificates config daemon listener nodeguard provisioner registrar registry registry-client router sandbox store";
     let directories = crates.split(' ').map(crate::manual::sources);
     let source: String = directories.map(|it| source_below(&it)).collect();
     let page = read("docs/operator/troubleshooting.md");

@@ -14,12 +14,12 @@ use config::route::HostMatch;
 use config::router::RegistryApi;
 use daemon::timestamp::from_unix_seconds;
 use rcgen::ExtendedKeyUsagePurpose;
+use registrar::load::HOSTNAME;
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::{Made, parent_folder, write_own, write_owners, write_public};
 use crate::control::build::Built;
-use crate::registrar::load::HOSTNAME;
 
 /// What certificates that are made here say of their authority. Only these are ever replaced.
 const AUTHORITY: &str = "router init";

@@ -9,6 +9,7 @@ use config::net::parse_socket_address;
 use config::route::HostMatch;
 use daemon::output;
 use daemon::table::table;
+use registrar::load::certificates;
 use registry_client::types::{
     Check, Protocol, Route, RouteSpec, Source, SourceTls, SourceTrust, Tls, Trust,
 };
@@ -21,7 +22,6 @@ use super::policy::PolicyArgs;
 use super::session::{Session, name, seconds};
 use super::watch::{WatchArgs, watch};
 use crate::cli::{OK, without_certificate};
-use crate::registrar::load::certificates;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RouteCommand {

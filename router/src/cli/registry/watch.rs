@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use daemon::output;
+use registrar::schedule::{LONGEST_PAUSE, pause};
 use registry_client::types::Route;
 use registry_client::{ClientError, ServerEvent};
 use serde_json::{Value, json};
@@ -12,7 +13,6 @@ use serde_json::{Value, json};
 use super::route::{addresses, spoken};
 use super::session::{Session, name, stale};
 use crate::cli::OK;
-use crate::registrar::schedule::{LONGEST_PAUSE, pause};
 
 #[derive(Debug, Args)]
 pub(super) struct WatchArgs {

@@ -2,7 +2,7 @@
 
 use super::tests::{ACCEPTED, Bench, failed, refusal, settings, wanted};
 use super::*;
-use crate::registrar::health::Health;
+use crate::health::Health;
 
 #[test]
 fn a_reload_keeps_what_is_known_of_routes_that_stay() {

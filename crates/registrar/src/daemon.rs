@@ -24,7 +24,7 @@ use super::page::{label, numbers, respond};
 use super::registries::Registries;
 use super::state::{Action, Outcome, State};
 use super::tell;
-use crate::observe::metrics::RegistrarMetrics;
+use crate::metrics::RegistrarMetrics;
 
 /// How long it may take to withdraw everything at the end.
 const FAREWELL: Duration = Duration::from_secs(5);

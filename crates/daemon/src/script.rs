@@ -5,10 +5,11 @@ use std::pin::pin;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use daemon::process::{self, Background};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 use tokio::time::timeout;
+
+use crate::process::{self, Background};
 
 /// Bytes of a program's output that are logged; the rest is read and dropped, so that it is not
 /// held up.
@@ -20,7 +21,7 @@ const REST: Duration = Duration::from_millis(50);
 /// Runs a program, without a shell, in a process group of its own. When it has ended, or when nobody
 /// waits for it any more, the whole group is killed: what it leaves behind would add up.
 /// Returns its status and the beginning of its output.
-pub(crate) async fn run(command: &[String]) -> io::Result<(ExitStatus, String)> {
+pub async fn run(command: &[String]) -> io::Result<(ExitStatus, String)> {
     let (program, arguments) = command
         .split_first()
         .expect("the configuration holds no empty command");

@@ -8,7 +8,7 @@ use config::registrar::Check;
 use registry_client::types::{AnnouncedRoute, Announcement};
 
 use super::Note;
-use crate::registrar::health::Health;
+use crate::health::Health;
 
 /// Routes, by their places in the configuration.
 pub(super) type Set = BTreeSet<usize>;

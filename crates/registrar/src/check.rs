@@ -77,7 +77,7 @@ pub async fn repeat(
 }
 
 async fn script(command: &[String]) -> Result<(), CheckError> {
-    let (status, output) = crate::script::run(command)
+    let (status, output) = daemon::script::run(command)
         .await
         .map_err(CheckError::Start)?;
     tracing::debug!(program = command[0], %status, output = output.trim_end(), "script exited");

@@ -6,8 +6,8 @@ use daemon::page::{METRICS, Request, Response, TEXT, answer};
 use http::StatusCode;
 
 use super::state::{Outcome, State};
-use crate::observe::metrics::{RegistrarMetrics, RouteNumbers};
-use crate::registrar::health::Health;
+use crate::health::Health;
+use crate::metrics::{RegistrarMetrics, RouteNumbers};
 
 /// Answers a request to the page; [`daemon::page::serve_to`] asks.
 pub fn respond(metrics: &RegistrarMetrics, request: &Request) -> Response {

@@ -1,7 +1,7 @@
 //! Trying out a configuration.
 
 use super::*;
-use crate::registrar::trial::try_out;
+use crate::trial::try_out;
 
 #[tokio::test]
 async fn a_trial_asks_everybody_and_changes_nothing() {

@@ -1,15 +1,18 @@
 //! A GET that must be answered with 200 to 399.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use certificates::trust::insecure_verifier;
 use daemon::error::with_causes;
 use daemon::probe;
 use http::Uri;
 use registry_client::named::connect;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
 use super::CheckError;
-use crate::tls::{ClientConfigs, Trust};
 
 const USER_AGENT: &str = "gatehouse-registrar";
 
@@ -37,11 +40,17 @@ pub(super) async fn get(url: &str, within: Duration) -> Result<(), CheckError> {
         .await
         .map_err(CheckError::Http)?;
     let result = if tls {
-        let tls = ClientConfigs::new()
-            .for_upstream(host, Trust::InsecureAcceptAny)
-            .map_err(|error| odd(&error.to_string()))?;
-        let stream = TlsConnector::from(tls.http1)
-            .connect(tls.server_name, tcp)
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions()
+            .expect("the default provider supports TLS 1.2 and 1.3")
+            .dangerous()
+            .with_custom_certificate_verifier(insecure_verifier(&provider))
+            .with_no_client_auth();
+        config.alpn_protocols = vec![b"http/1.1".into()];
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| odd("has an invalid host"))?;
+        let stream = TlsConnector::from(Arc::new(config))
+            .connect(name, tcp)
             .await
             .map_err(|error| odd(&format!("TLS failed: {error}")))?;
         probe::http1(stream, authority.as_str(), path, USER_AGENT).await

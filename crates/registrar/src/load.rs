@@ -20,7 +20,7 @@ use registry_client::{Address, ClientError, Credentials, LoadedCredentials};
 use super::state::{Settings, Wanted};
 
 /// The host's name.
-pub(crate) const HOSTNAME: &str = "/proc/sys/kernel/hostname";
+pub const HOSTNAME: &str = "/proc/sys/kernel/hostname";
 
 /// Everything that a registrar works by.
 #[derive(Clone, Debug, PartialEq, Eq)]

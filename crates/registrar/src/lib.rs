@@ -8,10 +8,13 @@
 //!
 //! `state` decides, with `health` and `schedule`; `daemon` ties the rest to it.
 
+#![forbid(unsafe_code)]
+
 pub mod check;
 pub mod daemon;
 pub mod health;
 pub mod load;
+pub mod metrics;
 pub mod once;
 pub mod outcome;
 pub mod page;
