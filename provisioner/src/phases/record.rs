@@ -50,6 +50,9 @@ pub(crate) fn damaged<'a>(view: &View<'a>) -> Option<(&'a str, String)> {
 /// What a running cluster cannot change: certificates, pods' and Services' addresses and data on its hosts rest on it.
 fn kept(view: &View<'_>) -> BTreeMap<String, String> {
     let spec = view.spec;
+    if view.platform.is_some() {
+        return [("name".to_owned(), spec.name.clone())].into();
+    }
     let runtime = match view.stack.runtime {
         Runtime::Containerd => "containerd",
         Runtime::Docker => "docker",
@@ -68,6 +71,10 @@ fn kept(view: &View<'_>) -> BTreeMap<String, String> {
 /// The minor release that all API servers have reached; while they are upgraded that is the older one. `None`: nobody knows.
 #[must_use]
 pub(crate) fn reached(view: &View<'_>) -> Option<u16> {
+    // 0.2.0 recorded one on edge hosts too.
+    if view.platform.is_some() {
+        return None;
+    }
     let version = view
         .cluster
         .records
@@ -177,7 +184,9 @@ pub(crate) fn list(view: &View<'_>, besides: &[Record]) -> String {
     hosts.extend(besides.iter().cloned());
     hosts.sort();
     let mut kept = kept(view);
-    kept.insert(VERSION.to_owned(), release(view));
+    if view.platform.is_none() {
+        kept.insert(VERSION.to_owned(), release(view));
+    }
     let records = Records {
         hosts,
         kept,

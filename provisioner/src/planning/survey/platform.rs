@@ -143,6 +143,10 @@ impl Wanted {
             query
                 .files
                 .extend(source.bundles.iter().map(|it| format!("{it}/{MANIFEST}")));
+            // Edge hosts have no API server.
+            query
+                .commands
+                .retain(|_, call| !matches!(call, Call::Get(_) | Call::List(_)));
             query.commands.extend(phases::platform::queries());
             query.commands.extend(more.clone());
             query
