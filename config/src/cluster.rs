@@ -13,7 +13,6 @@ mod version;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 pub use edge::{Edge, EdgeRoute};
 pub(crate) use fields::ReadHost;
@@ -25,12 +24,14 @@ pub use ssh::Ssh;
 pub(crate) use ssh::SshDefaults;
 pub use version::Version;
 
+pub use self::fields::Registry;
+pub use self::fields::components::{Components, Volumes};
+pub use self::fields::maintenance::{Backup, Eviction, Maintenance, Resize, S3, VolumeBackups};
 use crate::error::ConfigErrors;
 use crate::guard::Router;
 use crate::net::{HostName, IpRange};
 use crate::plans::{Plan, Size};
 use crate::reader;
-use crate::registrar::Credentials;
 use crate::roles::Role;
 
 /// The most entries in `domains`: a tenant's weekly ACME budget by default.
@@ -99,68 +100,6 @@ pub struct ClusterSpec {
     pub registry: Option<Registry>,
 }
 
-/// How pods leave a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Eviction {
-    /// For how long they are asked to, as their disruption budgets allow. 2 minutes.
-    pub timeout: Duration,
-    /// What happens to those that are still there then.
-    pub blocked: Blocked,
-    /// How many workers may be without pods at the same time. 1.
-    pub max_unavailable: usize,
-}
-
-/// How a host gets another size.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Resize {
-    /// A program and its arguments, run beside the provisioner, which gives a host the size that the environment names.
-    /// Without it somebody has to do so.
-    pub command: Vec<String>,
-    /// How long it may take until the host is back with that size. 30 minutes.
-    pub timeout: Duration,
-}
-
-/// How the masters back up what they have.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Backup {
-    /// File that names who may read backups.
-    pub recipients: PathBuf,
-    /// How often. 24 hours.
-    pub every: Duration,
-    /// A program on the masters and its arguments, which reads each backup from its standard input. Without it the last
-    /// seven are kept on the master's disk.
-    pub command: Vec<String>,
-}
-
-/// Persistent volumes that each worker has: folders on its disk, made in advance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Volumes {
-    /// How many.
-    pub count: usize,
-    /// What each is taken for, in bytes. Nobody keeps a pod from writing more.
-    pub size: u64,
-}
-
-/// Where backups keep the data of volumes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VolumeBackups {
-    /// The most bytes that it may take.
-    pub quota: u64,
-    /// Without it, the data is beside the backup files.
-    pub s3: Option<S3>,
-}
-
-/// A bucket.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct S3 {
-    /// The server, the bucket and an optional prefix.
-    pub url: String,
-    /// An AWS credentials file.
-    pub credentials: PathBuf,
-    /// The CAs that sign the server's certificate; the system's when absent.
-    pub ca: Option<PathBuf>,
-}
-
 /// What happens to pods whose disruption budget keeps them where they are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blocked {
@@ -179,17 +118,6 @@ pub enum Runtime {
     Containerd,
     /// Docker under kubelet, for Kubernetes before 1.24.
     Docker,
-}
-
-/// The route registry, as its operators reach it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Registry {
-    /// `https://` addresses of every registry.
-    pub addresses: Vec<String>,
-    /// PEM file of the authorities that sign their certificates; the system's when absent.
-    pub ca: Option<PathBuf>,
-    /// What proves an operator, who may lease zones and make tokens.
-    pub credentials: Credentials,
 }
 
 /// A machine that the provisioner reaches by SSH.
@@ -255,19 +183,6 @@ pub struct Dns {
     pub public_resolvers: Vec<SocketAddr>,
 }
 
-/// What is installed besides Kubernetes itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Components {
-    /// The ingress controller on 31380 and 31390. On.
-    pub ingress: Ingress,
-    /// Linkerd, the service mesh. Off.
-    pub linkerd: bool,
-    /// The node guard on every host. On.
-    pub nodeguard: bool,
-    /// A registrar on every host. On.
-    pub registrar: bool,
-}
-
 /// Which ingress controllers workers have. All of them serve the same Ingress objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ingress {
@@ -288,15 +203,6 @@ pub enum IngressController {
     F5,
     /// ingress-nginx of the Kubernetes project, which nobody has maintained since March 2026.
     IngressNginx,
-}
-
-/// What `provisioner maintain` does on each host.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Maintenance {
-    /// The patch command. Empty: hosts are only rebooted.
-    pub command: Vec<String>,
-    /// The timeout of the command, and that of a reboot.
-    pub timeout: Duration,
 }
 
 impl ClusterSpec {

@@ -21,6 +21,7 @@ pub use peers::{Node, PeerFile, Router};
 pub use protocol::IpProtocol;
 pub use role::Role;
 
+pub use self::fields::ExtraPort;
 use crate::error::ConfigErrors;
 use crate::net::IpRange;
 use crate::reader;
@@ -101,17 +102,6 @@ pub enum PodNetwork {
     Flannel,
     /// Something that needs no port isolated.
     Other,
-}
-
-/// A port isolated besides the role's.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ExtraPort {
-    /// The port.
-    pub port: u16,
-    /// The protocol; all three when absent.
-    pub protocol: Option<Protocol>,
-    /// Short name for rules, counters and reports.
-    pub name: String,
 }
 
 /// A transport protocol with ports.

@@ -2,7 +2,7 @@
 
 use crate::net::kinds::{SizeKind, size};
 use crate::reader::kinds::{integer, mapping};
-use crate::reader::{Fields, Mapping};
+use crate::reader::{Fields, Mapping, declare_mapping};
 
 /// The largest value of any limit.
 pub const MAX_LIMIT: u32 = 10_000_000;
@@ -18,13 +18,15 @@ pub struct TrafficLimits {
     pub requests_per_second: Option<u32>,
 }
 
-/// The limits that an operator sets for a tenant.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TenantLimits {
-    /// For all of its upstreams together.
-    pub per_tenant: TrafficLimits,
-    /// For each of its upstreams.
-    pub per_upstream: TrafficLimits,
+declare_mapping! {
+    /// The limits that an operator sets for a tenant.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct TenantLimits {
+        /// Limits for all upstreams of a tenant together.
+        pub per_tenant: TrafficLimits = optional(mapping::<TrafficLimits>()) => per_tenant?.unwrap_or_default(),
+        /// Limits for each upstream of a tenant.
+        pub per_upstream: TrafficLimits = optional(mapping::<TrafficLimits>()) => per_upstream?.unwrap_or_default(),
+    }
 }
 
 impl TrafficLimits {
@@ -89,25 +91,6 @@ impl Mapping for TrafficLimits {
             connections: connections?,
             requests: requests?,
             requests_per_second: requests_per_second?,
-        })
-    }
-}
-
-impl Mapping for TenantLimits {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let per_tenant = f.optional(
-            "per_tenant",
-            "Limits for all upstreams of a tenant together.",
-            mapping::<TrafficLimits>(),
-        );
-        let per_upstream = f.optional(
-            "per_upstream",
-            "Limits for each upstream of a tenant.",
-            mapping::<TrafficLimits>(),
-        );
-        Some(Self {
-            per_tenant: per_tenant?.unwrap_or_default(),
-            per_upstream: per_upstream?.unwrap_or_default(),
         })
     }
 }

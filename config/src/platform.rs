@@ -15,7 +15,7 @@ use crate::net::kinds::{host_name, label};
 use crate::plans::Plan;
 use crate::pool::PoolFile;
 use crate::reader::kinds::{list, mapping, placed, refuse_twice, values};
-use crate::reader::{self, Fields, Mapping};
+use crate::reader::{self, Fields, Mapping, declare_mapping};
 use crate::router::{AcmeConfig, RouterConfig};
 
 /// Everything in `platform.yaml`.
@@ -39,13 +39,15 @@ pub struct PlatformSpec {
     pub accounts: Vec<Account>,
 }
 
-/// A user of the broker, whose password is generated.
-#[derive(Clone, Debug)]
-pub struct Account {
-    /// The user name.
-    pub name: String,
-    /// The tenant of all its orders. `None`: the organization that each order names.
-    pub tenant: Option<String>,
+declare_mapping! {
+    /// A user of the broker, whose password is generated.
+    #[derive(Clone, Debug)]
+    pub struct Account {
+        /// The user name for basic authentication.
+        pub name: String = required(label()),
+        /// The tenant of all orders from this account. Set it for an account that a tenant uses directly.
+        pub tenant: Option<String> = optional(label()),
+    }
 }
 
 impl PlatformSpec {
@@ -201,7 +203,8 @@ impl Mapping for PlatformSpec {
         let base = json!({
             "name": "platform",
             "plan": "single",
-            "version": "1.34.0",
+            // It only selects the etcd versions that the bundle may have.
+            "version": catalog.value.latest().kubernetes.to_string(),
             "masters": [{"name": "master", "address": "192.0.2.1"}],
             // A node guard without the edge role requires both networks. These are reserved for benchmarks (RFC 2544).
             "networks": {"pods": "198.18.0.0/20", "services": "198.18.16.0/24"},
@@ -259,15 +262,4 @@ fn broker_kind() -> SectionKind<BrokerConfig> {
         "backups": {"directory": "/", "key": "key"},
     });
     SectionKind::new("broker", generated)
-}
-
-impl Mapping for Account {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let name = f.required("name", "The user name for basic authentication.", label());
-        let tenant = f.optional("tenant", "The tenant of all orders from this account. Set it for an account that a tenant uses directly.", label());
-        Some(Self {
-            name: name?,
-            tenant: tenant?,
-        })
-    }
 }

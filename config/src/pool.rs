@@ -11,7 +11,7 @@ use crate::error::{ConfigErrors, InvalidValue};
 use crate::net::kinds::{ip_address, label};
 use crate::plans::Size;
 use crate::reader::kinds::{PathKind, list, mapping, placed, refuse_twice, text};
-use crate::reader::{self, Fields, Mapping};
+use crate::reader::{self, Fields, Mapping, declare_mapping};
 
 /// Everything in `pool.yaml`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,19 +26,21 @@ pub struct PoolFile {
     pub hosts: Vec<PoolHost>,
 }
 
-/// A host of the pool.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PoolHost {
-    /// Its name in the pool.
-    pub name: String,
-    /// The address that nodes and routers use.
-    pub address: IpAddr,
-    /// Its size.
-    pub size: Size,
-    /// How it is reached.
-    pub ssh: Ssh,
-    /// Its public SSH key.
-    pub host_key: Option<String>,
+declare_mapping! {
+    /// A host of the pool.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct PoolHost {
+        /// The host's name in the pool.
+        pub name: String = required(label()),
+        /// The IP address at which other nodes and the routers reach this host.
+        pub address: IpAddr = required(ip_address()),
+        /// The host's size.
+        pub size: Size = defaulted(Size::kind(), json!("small")),
+        /// SSH settings for this host.
+        pub ssh: Ssh = defaulted(mapping::<Ssh>(), json!({})),
+        /// The host's public SSH key, until `reimage` reports another. Default: the key in the broker's known_hosts.
+        pub host_key: Option<String> = optional(text("a public SSH key", None, parse_host_key)),
+    }
 }
 
 impl PoolFile {
@@ -113,37 +115,6 @@ impl Mapping for PoolFile {
             reimage: reimage?,
             resize: resize?,
             hosts: hosts.collect(),
-        })
-    }
-}
-
-impl Mapping for PoolHost {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let name = f.required("name", "The host's name in the pool.", label());
-        let address = f.required(
-            "address",
-            "The IP address at which other nodes and the routers reach this host.",
-            ip_address(),
-        );
-        let size = f.defaulted("size", "The host's size.", Size::kind(), json!("small"));
-        let ssh = f.defaulted(
-            "ssh",
-            "SSH settings for this host.",
-            mapping::<Ssh>(),
-            json!({}),
-        );
-        let host_key = f.optional(
-            "host_key",
-            "The host's public SSH key, until `reimage` reports another. Default: the key in the \
-             broker's known_hosts.",
-            text("a public SSH key", None, parse_host_key),
-        );
-        Some(Self {
-            name: name?,
-            address: address?,
-            size: size?,
-            ssh: ssh?,
-            host_key: host_key?,
         })
     }
 }

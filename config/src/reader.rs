@@ -7,6 +7,7 @@
 mod fields;
 pub mod kinds;
 mod paths;
+mod table;
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use std::path::{Path, PathBuf};
 pub(crate) use fields::with_nearest;
 pub use fields::{Fields, Mapping};
 use kinds::{PathKind, Placed};
+pub(crate) use table::declare_mapping;
 
 use crate::document::{self, Node, Position, Value};
 use crate::error::{ConfigErrors, Fault, InvalidValue};

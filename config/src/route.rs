@@ -24,24 +24,12 @@ pub use policy::{RouteOptions, RoutePolicy};
 pub use protocol::UpstreamProtocol;
 pub(crate) use protocol::not_with_passthrough;
 
+pub use self::fields::RouteFile;
 use crate::document::Position;
 use crate::error::ConfigErrors;
 use crate::limits::TrafficLimits;
 use crate::net::HostName;
 use crate::reader;
-
-/// One route file: everything one tenant announces.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RouteFile {
-    /// Who owns the names in this file. One name never has two owners.
-    pub tenant: String,
-    /// Groups of interchangeable endpoints, by a name that is local to the file.
-    pub upstreams: Vec<Upstream>,
-    /// Host rules; each names one of `upstreams`.
-    pub routes: Vec<Route>,
-    /// Limits for the tenant. They can only lower those that the operator set.
-    pub limits: TrafficLimits,
-}
 
 impl RouteFile {
     /// Reads one route file. Pure: `file` only names the text in errors and gives the folder that

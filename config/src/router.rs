@@ -20,6 +20,7 @@ pub use registry::{EtcdStore, EtcdTls, RegistryApi, RegistryConfig, RegistryStor
 pub(crate) use registry::{StoreKind, StoreUser};
 pub use tracing::Tracing;
 
+pub use self::fields::Certificates;
 use crate::error::ConfigErrors;
 use crate::limits::TenantLimits;
 use crate::net::IpRange;
@@ -151,17 +152,6 @@ pub enum TlsVersion {
     V1_2,
     /// TLS 1.3.
     V1_3,
-}
-
-/// `certificates:`, the folder of PEM pairs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Certificates {
-    /// Folder that holds `NAME.crt` (chain) and `NAME.key` (private key) pairs, or folders as certbot,
-    /// acme.sh and Kubernetes write them. Names come from the certificates, not from the file names.
-    pub directory: PathBuf,
-    /// Pair (`NAME`, without ending) that is served for an unknown or absent SNI. Absent: such
-    /// handshakes are refused.
-    pub default: Option<String>,
 }
 
 /// `timeouts:`, how long things may take.

@@ -1,11 +1,13 @@
 //! The fields of `broker.yaml`.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 
-use super::{Account, Backups, BrokerConfig, Maintenance, Operations, Program, Quota, Window};
+use super::{Backups, Operations, Program, Window};
 use crate::document::Node;
 use crate::error::InvalidValue;
 use crate::net::kinds::{DurationKind, duration, label, size, socket_address};
@@ -14,7 +16,8 @@ use crate::reader::kinds::{
     FilePath, List, PathKind, Placed, Text, integer, list, mapping, named, placed, refuse_twice,
     text, values,
 };
-use crate::reader::{Fields, Kind, Mapping, Reader};
+use crate::reader::{Fields, Kind, Mapping, Reader, declare_mapping};
+use crate::router::RegistryStore;
 use crate::router::{StoreKind, StoreUser};
 
 const TENANT_PATTERN: &str = "^[!-~]{1,255}$";
@@ -23,118 +26,52 @@ impl StoreUser for BrokerConfig {
     const PREFIX: &str = "/gatehouse-broker/";
 }
 
-impl Mapping for BrokerConfig {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let listen = f.defaulted(
-            "listen",
-            "Listen address for the Open Service Broker API, which is served over TLS.",
-            socket_address(),
-            json!("0.0.0.0:8445"),
-        );
-        let certificate = f.required(
-            "certificate",
-            "PEM file of the API's certificate chain. It is reloaded when it changes.",
-            FilePath,
-        );
-        let key = f.required(
-            "key",
-            "PEM file of the certificate's private key.",
-            FilePath,
-        );
-        let admin = f.optional(
-            "admin",
-            "Listen address for the fleet page and the metrics; loopback only. Default: disabled.",
-            placed(socket_address()),
-        );
-        let state = f.defaulted(
-            "state",
-            "Directory for the embedded store and the socket of `provisioner fleet`. Each \
-             broker needs its own.",
-            PathKind::StateDirectory,
-            json!("/var/lib/gatehouse/broker"),
-        );
-        let store = f.defaulted(
-            "store",
-            "Where clusters and bindings are recorded: `embedded` (a file in `state`, for a \
-             single broker) or `etcd` (for several).",
-            StoreKind::<Self>::default(),
-            json!("embedded"),
-        );
-        let plans = f.defaulted("plans", "The plans file.", FilePath, json!("plans.yaml"));
-        let accounts = f.required(
-            "accounts",
-            "The users of the API. An account sees only the clusters that it ordered.",
-            list(placed(mapping::<Account>())).of_length(1..=10_000),
-        );
-        let quota = f.defaulted(
-            "quota",
-            "The quota of each tenant that is not listed under `tenants`.",
-            mapping::<Quota>(),
-            json!({"clusters": 5, "hosts": 20}),
-        );
-        let tenants = f.defaulted(
-            "tenants",
-            "Quotas by tenant: an account's `tenant`, or an organization's GUID.",
-            named(TENANT_PATTERN, Account::check_tenant, mapping::<Quota>()),
-            json!({}),
-        );
-        let provider = f.required(
-            "provider",
-            "The command that acquires, lists, resizes and releases hosts.",
-            mapping::<Program>(),
-        );
-        let ssh_config = f.optional(
-            "ssh_config",
-            "SSH configuration file, as for `ssh -F`. Default: that of the broker's user.",
-            FilePath,
-        );
-        let router_ca = f.optional(
-            "router_ca",
-            "CA bundle (PEM) for the routers' certificate, to embed in kubeconfigs. Default: \
-             clients use their system's CAs.",
-            FilePath,
-        );
-        let backups = f.required(
-            "backups",
-            "Backups of all clusters, and for how long a delete can be undone.",
-            mapping::<Backups>(),
-        );
-        let maintenance = f.defaulted(
-            "maintenance",
-            "Health checks and repairs.",
-            mapping::<Maintenance>(),
-            json!({}),
-        );
-        let operations = f.defaulted(
-            "operations",
-            "Concurrency, timeouts and retries, for each broker.",
-            mapping::<Operations>(),
-            json!({}),
-        );
+declare_mapping! {
+    /// Everything in `broker.yaml`.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct BrokerConfig {
+        /// Listen address for the Open Service Broker API, which is served over TLS.
+        pub listen: SocketAddr = defaulted(socket_address(), json!("0.0.0.0:8445")),
+        /// PEM file of the API's certificate chain. It is reloaded when it changes.
+        pub certificate: PathBuf = required(FilePath),
+        /// PEM file of the certificate's private key.
+        pub key: PathBuf = required(FilePath),
+        /// Listen address for the fleet page and the metrics; loopback only. Default: disabled.
+        pub admin: Option<SocketAddr> = optional(placed(socket_address())) => admin?.map(|it| it.value),
+        /// Directory for the embedded store and the socket of `provisioner fleet`. Each broker needs its own.
+        pub state: PathBuf = defaulted(PathKind::StateDirectory, json!("/var/lib/gatehouse/broker")),
+        /// Where clusters and bindings are recorded: `embedded` (a file in `state`, for a single broker) or `etcd` (for
+        /// several).
+        pub store: RegistryStore = defaulted(StoreKind::<Self>::default(), json!("embedded")),
+        /// The plans file.
+        pub plans: PathBuf = defaulted(FilePath, json!("plans.yaml")),
+        /// The users of the API. An account sees only the clusters that it ordered.
+        pub accounts: Vec<Account> = required(list(placed(mapping::<Account>())).of_length(1..=10_000)) => values(accounts?),
+        /// The quota of each tenant that is not listed under `tenants`.
+        pub quota: Quota = defaulted(mapping::<Quota>(), json!({"clusters": 5, "hosts": 20})),
+        /// Quotas by tenant: an account's `tenant`, or an organization's GUID.
+        pub tenants: BTreeMap<String, Quota> =
+            defaulted(named(TENANT_PATTERN, Account::check_tenant, mapping::<Quota>()), json!({})) => tenants?.into_iter().collect(),
+        /// The command that acquires, lists, resizes and releases hosts.
+        pub provider: Program = required(mapping::<Program>()),
+        /// SSH configuration file, as for `ssh -F`. Default: that of the broker's user.
+        pub ssh_config: Option<PathBuf> = optional(FilePath),
+        /// CA bundle (PEM) for the routers' certificate, to embed in kubeconfigs. Default: clients use their system's CAs.
+        pub router_ca: Option<PathBuf> = optional(FilePath),
+        /// Backups of all clusters, and for how long a delete can be undone.
+        pub backups: Backups = required(mapping::<Backups>()),
+        /// Health checks and repairs.
+        pub maintenance: Maintenance = defaulted(mapping::<Maintenance>(), json!({})),
+        /// Concurrency, timeouts and retries, for each broker.
+        pub operations: Operations = defaulted(mapping::<Operations>(), json!({})),
+    }
+    check(f) {
         if let Some(accounts) = &accounts {
             refuse_twice(f, accounts, "this account", |it| it.name.clone());
         }
         if let Some(Some(admin)) = &admin {
             refuse_public(f, admin);
         }
-        Some(Self {
-            listen: listen?,
-            certificate: certificate?,
-            key: key?,
-            admin: admin?.map(|it| it.value),
-            state: state?,
-            store: store?,
-            plans: plans?,
-            accounts: values(accounts?),
-            quota: quota?,
-            tenants: tenants?.into_iter().collect(),
-            provider: provider?,
-            ssh_config: ssh_config?,
-            router_ca: router_ca?,
-            backups: backups?,
-            maintenance: maintenance?,
-            operations: operations?,
-        })
     }
 }
 
@@ -161,46 +98,29 @@ impl Account {
     }
 }
 
-impl Mapping for Account {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let name = f.required("name", "The user name for basic authentication.", label());
-        let password_file = f.required(
-            "password_file",
-            "File with the password, at least 16 characters. Only its owner may be able to read it.",
-            FilePath,
-        );
-        let tenant = f.optional(
-            "tenant",
-            "The tenant of all orders from this account. Set it for an account that a tenant \
-             uses directly. Default: each order's `organization_guid`, as a platform sends it.",
-            text("a tenant", Some(TENANT_PATTERN), |it| {
-                Self::check_tenant(it).map(|()| it.to_owned())
-            }),
-        );
-        Some(Self {
-            name: name?,
-            password_file: password_file?,
-            tenant: tenant?,
-        })
+declare_mapping! {
+    /// A user of the API: a platform, or a single tenant.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Account {
+        /// The user name for basic authentication.
+        pub name: String = required(label()),
+        /// File with the password, at least 16 characters. Only its owner may be able to read it.
+        pub password_file: PathBuf = required(FilePath),
+        /// The tenant of all orders from this account. Set it for an account that a tenant uses directly. Default: each order's
+        /// `organization_guid`, as a platform sends it.
+        pub tenant: Option<String> =
+            optional(text("a tenant", Some(TENANT_PATTERN), |it| { Self::check_tenant(it).map(|()| it.to_owned()) })),
     }
 }
 
-impl Mapping for Quota {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let clusters = f.required(
-            "clusters",
-            "Maximum number of clusters.",
-            integer(0..=10_000),
-        );
-        let hosts = f.required(
-            "hosts",
-            "Maximum number of masters and workers in all of the tenant's clusters.",
-            integer(0..=100_000),
-        );
-        Some(Self {
-            clusters: clusters? as usize,
-            hosts: hosts? as usize,
-        })
+declare_mapping! {
+    /// The most that one tenant may have.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct Quota {
+        /// Maximum number of clusters.
+        pub clusters: usize = required(integer(0..=10_000)) => clusters? as usize,
+        /// Maximum number of masters and workers in all of the tenant's clusters.
+        pub hosts: usize = required(integer(0..=100_000)) => hosts? as usize,
     }
 }
 
@@ -303,32 +223,17 @@ impl Mapping for Backups {
     }
 }
 
-impl Mapping for Maintenance {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let check_every = f.defaulted(
-            "check_every",
-            "Interval between health checks of a cluster. An unhealthy one is checked at least \
-             once a minute.",
-            duration().usually(30 * SECOND, 4 * HOUR),
-            json!("5m"),
-        );
-        let replace_after = f.defaulted(
-            "replace_after",
-            "How long a worker, or one master of three, must be down before it is replaced; 0 for never.",
-            duration().usually(MINUTE, DAY).or_zero(),
-            json!("10m"),
-        );
-        let window = f.optional(
-            "window",
-            "Maintenance window, in UTC, of clusters whose tenant has not chosen one: \
-             `02:00-06:00`, `Sat,Sun 22:00-04:00` or `Mon-Fri 01:00-03:00`. Default: any time.",
-            text("a maintenance window", None, Window::parse),
-        );
-        Some(Self {
-            check_every: check_every?,
-            replace_after: replace_after?,
-            window: window?,
-        })
+declare_mapping! {
+    /// The `maintenance` section.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Maintenance {
+        /// Interval between health checks of a cluster. An unhealthy one is checked at least once a minute.
+        pub check_every: Duration = defaulted(duration().usually(30 * SECOND, 4 * HOUR), json!("5m")),
+        /// How long a worker, or one master of three, must be down before it is replaced; 0 for never.
+        pub replace_after: Duration = defaulted(duration().usually(MINUTE, DAY).or_zero(), json!("10m")),
+        /// Maintenance window, in UTC, of clusters whose tenant has not chosen one: `02:00-06:00`, `Sat,Sun 22:00-04:00` or
+        /// `Mon-Fri 01:00-03:00`. Default: any time.
+        pub window: Option<Window> = optional(text("a maintenance window", None, Window::parse)),
     }
 }
 

@@ -16,19 +16,34 @@ use crate::reader::kinds::{
     Boolean, PathKind, Text, integer, list, mapping, number_choice, placed, refuse_twice, text,
     values,
 };
-use crate::reader::{self, Fields, Mapping};
+use crate::reader::{self, Fields, Mapping, declare_mapping};
 
-/// Everything in `plans.yaml`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PlansFile {
-    /// The catalog's only service.
-    pub service: Service,
-    /// At least one, oldest first.
-    pub releases: Vec<Release>,
-    /// The fields of `cluster.yaml` that all clusters share.
-    pub cluster: Template,
-    /// At least one.
-    pub plans: Vec<ServicePlan>,
+declare_mapping! {
+    /// Everything in `plans.yaml`.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct PlansFile {
+        /// How the catalog shows the service.
+        pub service: Service = defaulted(mapping::<Service>(), json!({})),
+        /// Kubernetes versions with their bundles, oldest first. New clusters get the last. An upgrade passes through the
+        /// newest release of each minor version on the way.
+        pub releases: Vec<Release> = required(list(placed(mapping::<Release>())).of_length(1..=1000)) => values(releases?),
+        /// Fields of cluster.yaml for all clusters. `dns`, `routers` and `registry` are required. The broker sets `name`,
+        /// `plan`, `version`, `masters`, `workers`, `bundle` and `resize`.
+        pub cluster: Template = required(TemplateKind::Shared),
+        /// The plans that tenants can order.
+        pub plans: Vec<ServicePlan> = required(list(placed(mapping::<ServicePlan>())).of_length(1..=100)) => values(plans?),
+    }
+    check(f) {
+        for pair in releases.iter().flat_map(|it| it.windows(2)) {
+            if let Err(reason) = follows(&pair[0].value, &pair[1].value) {
+                f.refuse_item(&pair[1], reason);
+            }
+        }
+        if let Some(plans) = &plans {
+            refuse_twice(f, plans, "this plan's name", |it| it.name.clone());
+            refuse_twice(f, plans, "this plan's ID", |it| it.id.clone());
+        }
+    }
 }
 
 /// The service, as the catalog shows it.
@@ -50,15 +65,17 @@ impl Service {
         Duration::from_mins(10)..=Duration::from_hours(365 * 24);
 }
 
-/// A version of Kubernetes with its bundle.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Release {
-    /// `maintenance_info.version` in the API.
-    pub version: Version,
-    /// The version of Kubernetes.
-    pub kubernetes: Version,
-    /// The bundle.
-    pub bundle: PathBuf,
+declare_mapping! {
+    /// A version of Kubernetes with its bundle.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    pub struct Release {
+        /// The Kubernetes version.
+        pub kubernetes: Version = required(Version::kind()),
+        /// The bundle. Keep it, unchanged, while any cluster or restorable backup is on this release.
+        pub bundle: PathBuf = required(PathKind::FileOrDirectory),
+        /// `maintenance_info.version` in the API. Default: the Kubernetes version.
+        pub version: Version = optional(Version::kind()) => version?.or(kubernetes)?,
+    }
 }
 
 /// What a tenant can order.
@@ -107,50 +124,6 @@ impl PlansFile {
     #[must_use]
     pub fn plan(&self, id: &str) -> Option<&ServicePlan> {
         self.plans.iter().find(|it| it.id == id)
-    }
-}
-
-impl Mapping for PlansFile {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let service = f.defaulted(
-            "service",
-            "How the catalog shows the service.",
-            mapping::<Service>(),
-            json!({}),
-        );
-        let releases = f.required(
-            "releases",
-            "Kubernetes versions with their bundles, oldest first. New clusters get the last. \
-             An upgrade passes through the newest release of each minor version on the way.",
-            list(placed(mapping::<Release>())).of_length(1..=1000),
-        );
-        let cluster = f.required(
-            "cluster",
-            "Fields of cluster.yaml for all clusters. `dns`, `routers` and `registry` are \
-             required. The broker sets `name`, `plan`, `version`, `masters`, `workers`, `bundle` \
-             and `resize`.",
-            TemplateKind::Shared,
-        );
-        let plans = f.required(
-            "plans",
-            "The plans that tenants can order.",
-            list(placed(mapping::<ServicePlan>())).of_length(1..=100),
-        );
-        for pair in releases.iter().flat_map(|it| it.windows(2)) {
-            if let Err(reason) = follows(&pair[0].value, &pair[1].value) {
-                f.refuse_item(&pair[1], reason);
-            }
-        }
-        if let Some(plans) = &plans {
-            refuse_twice(f, plans, "this plan's name", |it| it.name.clone());
-            refuse_twice(f, plans, "this plan's ID", |it| it.id.clone());
-        }
-        Some(Self {
-            service: service?,
-            releases: values(releases?),
-            cluster: cluster?,
-            plans: values(plans?),
-        })
     }
 }
 
@@ -221,27 +194,6 @@ impl Mapping for Service {
             name: name?,
             description: description?,
             binding_lifetime: binding_lifetime?,
-        })
-    }
-}
-
-impl Mapping for Release {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let kubernetes = f.required("kubernetes", "The Kubernetes version.", Version::kind());
-        let bundle = f.required(
-            "bundle",
-            "The bundle. Keep it, unchanged, while any cluster or restorable backup is on this release.",
-            PathKind::FileOrDirectory,
-        );
-        let version = f.optional(
-            "version",
-            "`maintenance_info.version` in the API. Default: the Kubernetes version.",
-            Version::kind(),
-        );
-        Some(Self {
-            version: version?.or(kubernetes)?,
-            kubernetes: kubernetes?,
-            bundle: bundle?,
         })
     }
 }

@@ -1,13 +1,14 @@
 //! The fields of `cluster.yaml`, and what must fit together in it.
 
-mod components;
+pub(super) mod components;
 mod dns;
 mod hosts;
-mod maintenance;
+pub(super) mod maintenance;
 mod networks;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use serde_json::json;
 
@@ -19,7 +20,7 @@ use super::edge::RouterEntry;
 use super::ssh::SshDefaults;
 use super::{
     Backup, ClusterSpec, Components, Dns, Edge, Eviction, Firewall, ImagePulls, Ingress,
-    IngressConfig, MAX_DOMAINS, Maintenance, Monitoring, Oidc, Registry, Resize, Runtime, Version,
+    IngressConfig, MAX_DOMAINS, Maintenance, Monitoring, Oidc, Resize, Runtime, Version,
     VolumeBackups, Volumes,
 };
 use crate::error::InvalidValue;
@@ -32,7 +33,7 @@ use crate::ports;
 use crate::reader::kinds::{
     Boolean, FilePath, PathKind, Placed, choice, list, mapping, named, placed, refuse_twice, values,
 };
-use crate::reader::{Fields, Mapping};
+use crate::reader::{Fields, Mapping, declare_mapping};
 use crate::registrar::Credentials;
 
 impl Mapping for ClusterSpec {
@@ -362,33 +363,22 @@ impl Mapping for ClusterSpec {
     }
 }
 
-impl Mapping for Registry {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let addresses = f.required(
-            "addresses",
-            "The https:// URLs of all registries. Each is tried.",
-            list(placed(https_url())).of_length(1..=16),
-        );
-        let ca = f.optional(
-            "ca",
-            "CA bundle (PEM) for verifying the registries' certificates. Default: the system's \
-             CAs.",
-            FilePath,
-        );
-        let credentials = f.required(
-            "credentials",
-            "Operator credentials for the registry: `certificate` and `key`, or `token`.",
-            mapping::<Credentials>(),
-        );
+declare_mapping! {
+    /// The route registry, as its operators reach it.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Registry {
+        /// The https:// URLs of all registries. Each is tried.
+        pub addresses: Vec<String> = required(list(placed(https_url())).of_length(1..=16)) => values(addresses?),
+        /// CA bundle (PEM) for verifying the registries' certificates. Default: the system's CAs.
+        pub ca: Option<PathBuf> = optional(FilePath),
+        /// Operator credentials for the registry: `certificate` and `key`, or `token`.
+        pub credentials: Credentials = required(mapping::<Credentials>()),
+    }
+    check(f) {
         if let Some(addresses) = &addresses {
             refuse_twice(f, addresses, "this registry", |url| {
                 url.to_ascii_lowercase()
             });
         }
-        Some(Self {
-            addresses: values(addresses?),
-            ca: ca?,
-            credentials: credentials?,
-        })
     }
 }

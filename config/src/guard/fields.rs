@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::peers::ReadRouter;
-use super::{BpfMode, ExtraPort, GuardConfig, Interface, PodNetwork, Pods, Protocol, Role};
+use super::{BpfMode, GuardConfig, Interface, PodNetwork, Pods, Protocol, Role};
 use crate::error::{InvalidValue, quoted};
 use crate::net::kinds::{ip_address, ip_range, label, port, socket_address};
 use crate::ports::{API_SERVER, FLANNEL_VXLAN};
@@ -11,7 +11,7 @@ use crate::reader::kinds::{
     Boolean, Choice, PathKind, Placed, Text, choice, list, mapping, placed, refuse_twice, text,
     values,
 };
-use crate::reader::{Fields, Mapping};
+use crate::reader::{Fields, Mapping, declare_mapping};
 
 impl Mapping for GuardConfig {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
@@ -227,27 +227,12 @@ impl Mapping for GuardConfig {
     }
 }
 
-struct ReadInterface {
-    name: Placed<String>,
-    bpf: Option<BpfMode>,
-}
-
-impl Mapping for ReadInterface {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let name = f.required(
-            "name",
-            "The device's name, as in `ip link`.",
-            placed(device()),
-        );
-        let bpf = f.optional(
-            "bpf",
-            "BPF attach mode for this device. Default: the top-level `bpf`.",
-            bpf_mode(),
-        );
-        Some(Self {
-            name: name?,
-            bpf: bpf?,
-        })
+declare_mapping! {
+    struct ReadInterface {
+        /// The device's name, as in `ip link`.
+        name: Placed<String> = required(placed(device())),
+        /// BPF attach mode for this device. Default: the top-level `bpf`.
+        bpf: Option<BpfMode> = optional(bpf_mode()),
     }
 }
 
@@ -260,19 +245,18 @@ impl From<ReadInterface> for Interface {
     }
 }
 
-impl Mapping for ExtraPort {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let port = f.required("port", "The port.", port());
-        let protocol = f.optional(
-            "protocol",
-            "The protocol. Default: TCP, UDP and SCTP.",
-            protocol(),
-        );
-        let name = f.required(
-            "name",
-            "Short name for rules, counters and reports.",
-            label(),
-        );
+declare_mapping! {
+    /// A port isolated besides the role's.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct ExtraPort {
+        /// The port.
+        pub port: u16 = required(port()) => u16::try_from(port?).ok()?,
+        /// The protocol. Default: TCP, UDP and SCTP.
+        pub protocol: Option<Protocol> = optional(protocol()),
+        /// Short name for rules, counters and reports.
+        pub name: String = required(label()),
+    }
+    check(f) {
         if port == Some(22) && !matches!(protocol, Some(Some(Protocol::Udp | Protocol::Sctp))) {
             let reason = InvalidValue::new("the SSH port cannot be isolated");
             f.refuse(
@@ -280,11 +264,6 @@ impl Mapping for ExtraPort {
                 reason.help("blocking it would lock the operator out"),
             );
         }
-        Some(Self {
-            port: u16::try_from(port?).ok()?,
-            protocol: protocol?,
-            name: name?,
-        })
     }
 }
 

@@ -14,28 +14,32 @@ use crate::net::IpRange;
 use crate::net::kinds::{duration, ip_range, port};
 use crate::ports;
 use crate::reader::kinds::{Boolean, Choice, Text, choice, list, mapping, text};
-use crate::reader::{Fields, Mapping};
+use crate::reader::{Fields, Mapping, declare_mapping};
 
 /// The default of `internal_devices`.
 pub const INTERNAL_DEVICES: [&str; 4] = ["cni0", "docker0", "flannel*", "veth*"];
 
-/// What may arrive on an uplink, besides the cluster's nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Inbound {
-    /// Whether the rest is dropped or reported.
-    pub mode: InboundMode,
-    /// The cluster's Service ranges. Only an edge host may leave them out.
-    pub services: Option<Vec<IpRange>>,
-    /// TCP ports that routers may reach; the role's share of [`ports::ROUTED`] when absent.
-    pub router_ports: Option<Vec<u16>>,
-    /// SSH access.
-    pub ssh: SshAccess,
-    /// Other open ports.
-    pub expose: Vec<Expose>,
-    /// Devices that are not uplinks.
-    pub internal_devices: Vec<DevicePattern>,
-    /// How long a change that can cut SSH access lasts without confirmation.
-    pub confirm_within: Option<Duration>,
+declare_mapping! {
+    /// What may arrive on an uplink, besides the cluster's nodes.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Inbound {
+        /// `audit` reports unlisted traffic instead of dropping it. Isolated ports and the pod and Service ranges are closed in
+        /// both modes.
+        pub mode: InboundMode = defaulted(InboundMode::kind(), json!("enforce")),
+        /// The cluster's Service CIDRs. Required, except on an edge host.
+        pub services: Option<Vec<IpRange>> = optional(list(ip_range()).of_length(0..=16)),
+        /// TCP ports of this node that routers may reach. Default: 8443 on a master, 31380 and 31390 on a worker.
+        pub router_ports: Option<Vec<u16>> = optional(list(port()).of_length(0..=16)) => router_ports?.map(port_numbers),
+        /// SSH access.
+        pub ssh: SshAccess = defaulted(mapping(), json!({})),
+        /// Other open ports and protocols of this node, including NodePorts and hostPorts.
+        pub expose: Vec<Expose> = defaulted(list(mapping()).of_length(0..=128), json!([])),
+        /// Devices of pods and of the pod network; a final `*` matches any suffix. Every other device is an uplink.
+        pub internal_devices: Vec<DevicePattern> = defaulted(list(device_pattern()).of_length(0..=64), json!(INTERNAL_DEVICES)),
+        /// Roll back a change that can cut SSH access unless `nodeguard confirm` runs within this time. Default: changes are
+        /// final.
+        pub confirm_within: Option<Duration> = optional(duration().within(Duration::from_secs(1), Duration::from_secs(3600))),
+    }
 }
 
 /// What happens to a packet that no rule allows.
@@ -48,13 +52,15 @@ pub enum InboundMode {
     Audit,
 }
 
-/// Who may reach SSH.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SshAccess {
-    /// TCP ports.
-    pub ports: Vec<u16>,
-    /// The allowed sources.
-    pub from: Vec<IpRange>,
+declare_mapping! {
+    /// Who may reach SSH.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    pub struct SshAccess {
+        /// The SSH server's ports.
+        pub ports: Vec<u16> = defaulted(list(port()).of_length(1..=16), json!([22])) => port_numbers(ports?),
+        /// Allowed source addresses or CIDR ranges.
+        pub from: Vec<IpRange> = defaulted(list(ip_range()).of_length(1..=256), json!(["0.0.0.0/0", "::/0"])),
+    }
 }
 
 /// The WireGuard tunnel between the cluster's nodes.
@@ -114,79 +120,6 @@ impl InboundMode {
 impl fmt::Display for InboundMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
-    }
-}
-
-impl Mapping for Inbound {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let mode = f.defaulted(
-            "mode",
-            "`audit` reports unlisted traffic instead of dropping it. Isolated ports and the pod \
-             and Service ranges are closed in both modes.",
-            InboundMode::kind(),
-            json!("enforce"),
-        );
-        let services = f.optional(
-            "services",
-            "The cluster's Service CIDRs. Required, except on an edge host.",
-            list(ip_range()).of_length(0..=16),
-        );
-        let router_ports = f.optional(
-            "router_ports",
-            "TCP ports of this node that routers may reach. Default: 8443 on a master, 31380 and \
-             31390 on a worker.",
-            list(port()).of_length(0..=16),
-        );
-        let ssh = f.defaulted("ssh", "SSH access.", mapping(), json!({}));
-        let expose = f.defaulted(
-            "expose",
-            "Other open ports and protocols of this node, including NodePorts and hostPorts.",
-            list(mapping()).of_length(0..=128),
-            json!([]),
-        );
-        let internal_devices = f.defaulted(
-            "internal_devices",
-            "Devices of pods and of the pod network; a final `*` matches any suffix. Every other \
-             device is an uplink.",
-            list(device_pattern()).of_length(0..=64),
-            json!(INTERNAL_DEVICES),
-        );
-        let confirm_within = f.optional(
-            "confirm_within",
-            "Roll back a change that can cut SSH access unless `nodeguard confirm` runs within \
-             this time. Default: changes are final.",
-            duration().within(Duration::from_secs(1), Duration::from_secs(3600)),
-        );
-        Some(Self {
-            mode: mode?,
-            services: services?,
-            router_ports: router_ports?.map(port_numbers),
-            ssh: ssh?,
-            expose: expose?,
-            internal_devices: internal_devices?,
-            confirm_within: confirm_within?,
-        })
-    }
-}
-
-impl Mapping for SshAccess {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let ports = f.defaulted(
-            "ports",
-            "The SSH server's ports.",
-            list(port()).of_length(1..=16),
-            json!([22]),
-        );
-        let from = f.defaulted(
-            "from",
-            "Allowed source addresses or CIDR ranges.",
-            list(ip_range()).of_length(1..=256),
-            json!(["0.0.0.0/0", "::/0"]),
-        );
-        Some(Self {
-            ports: port_numbers(ports?),
-            from: from?,
-        })
     }
 }
 

@@ -11,7 +11,7 @@ use crate::error::{ConfigErrors, InvalidValue};
 use crate::net::IpRange;
 use crate::net::kinds::{ip_address, ip_range, label};
 use crate::reader::kinds::{Placed, list, mapping, placed, refuse_twice, values};
-use crate::reader::{self, Fields, Mapping};
+use crate::reader::{self, Fields, Mapping, declare_mapping};
 
 /// Everything in one peer file. The provisioner writes `peers.d/cluster.yaml`; people may add
 /// others beside it.
@@ -120,10 +120,24 @@ impl Mapping for PeerFile {
     }
 }
 
-struct ReadNode {
-    name: Placed<String>,
-    role: Role,
-    addresses: Vec<Placed<IpAddr>>,
+declare_mapping! {
+    struct ReadNode {
+        /// The peer's name.
+        name: Placed<String> = required(placed(label())),
+        /// The node's role.
+        role: Role = required(Role::kind()),
+        /// The node's IP addresses, at least one. Ranges are not allowed.
+        addresses: Vec<Placed<IpAddr>> = required(list(placed(ip_address())).of_length(1..=64)),
+    }
+    check(f) {
+        for item in addresses.iter().flatten() {
+            if item.value.is_loopback() || item.value.is_unspecified() || item.value.is_multicast()
+            {
+                let message = format!("{} is not a valid source address for a node", item.value);
+                f.refuse_item(item, InvalidValue::new(message));
+            }
+        }
+    }
 }
 
 impl From<ReadNode> for Node {
@@ -137,44 +151,15 @@ impl From<ReadNode> for Node {
     }
 }
 
-impl Mapping for ReadNode {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let name = f.required("name", "The peer's name.", placed(label()));
-        let role = f.required("role", "The node's role.", Role::kind());
-        let addresses = f.required(
-            "addresses",
-            "The node's IP addresses, at least one. Ranges are not allowed.",
-            list(placed(ip_address())).of_length(1..=64),
-        );
-        for item in addresses.iter().flatten() {
-            if item.value.is_loopback() || item.value.is_unspecified() || item.value.is_multicast()
-            {
-                let message = format!("{} is not a valid source address for a node", item.value);
-                f.refuse_item(item, InvalidValue::new(message));
-            }
-        }
-        Some(Self {
-            name: name?,
-            role: role?,
-            addresses: addresses?,
-        })
+declare_mapping! {
+    /// A router with the place of its name.
+    pub(crate) struct ReadRouter {
+        /// The peer's name.
+        pub(crate) name: Placed<String> = required(placed(label())),
+        /// The router's IP addresses or CIDR ranges, at least one.
+        pub(crate) addresses: Vec<Placed<IpRange>> = required(list(placed(ip_range())).of_length(1..=64)),
     }
-}
-
-/// A router with the place of its name.
-pub(crate) struct ReadRouter {
-    pub(crate) name: Placed<String>,
-    pub(crate) addresses: Vec<Placed<IpRange>>,
-}
-
-impl Mapping for ReadRouter {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let name = f.required("name", "The peer's name.", placed(label()));
-        let addresses = f.required(
-            "addresses",
-            "The router's IP addresses or CIDR ranges, at least one.",
-            list(placed(ip_range())).of_length(1..=64),
-        );
+    check(f) {
         if let Some(addresses) = &addresses {
             refuse_twice(f, addresses, "this range", |range| *range);
             for item in addresses.iter().filter(|item| item.value.prefix() == 0) {
@@ -182,10 +167,6 @@ impl Mapping for ReadRouter {
                 f.refuse_item(item, reason.help("list the routers' own addresses"));
             }
         }
-        Some(Self {
-            name: name?,
-            addresses: addresses?,
-        })
     }
 }
 

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::endpoint::ShortOrLong;
 use super::{
-    Endpoint, EndpointCheck, HostMatch, Route, RouteFile, RoutePolicy, Upstream, UpstreamProtocol,
+    Endpoint, EndpointCheck, HostMatch, Route, RoutePolicy, Upstream, UpstreamProtocol,
     UpstreamTls, UpstreamTrust, not_with_passthrough,
 };
 use crate::document::Position;
@@ -20,35 +20,25 @@ use crate::reader::kinds::{
     Boolean, FilePath, Placed, Text, choice, integer, list, mapping, named, placed, refuse_twice,
     text, values,
 };
-use crate::reader::{Fields, Mapping};
+use crate::reader::{Fields, Mapping, declare_mapping};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-impl Mapping for RouteFile {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let tenant = f.required(
-            "tenant",
-            "The tenant that owns the host names in this file. Lower-case letters, digits and \
-             hyphens.",
-            label(),
-        );
-        let upstreams = f.required(
-            "upstreams",
-            "Named groups of interchangeable endpoints. Routes refer to them by name.",
-            named(LABEL_PATTERN, check_label, mapping::<ReadUpstream>()),
-        );
-        let routes = f.required(
-            "routes",
-            "Host rules and the upstream that each routes to.",
-            list(mapping::<ReadRoute>()),
-        );
-        let limits = f.optional(
-            "limits",
-            "Limits for all upstreams of the tenant together. They can lower the operator's limits, \
-             not raise them.",
-            mapping::<TrafficLimits>(),
-        );
-
+declare_mapping! {
+    /// One route file: everything one tenant announces.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct RouteFile {
+        /// The tenant that owns the host names in this file. Lower-case letters, digits and hyphens.
+        pub tenant: String = required(label()),
+        /// Named groups of interchangeable endpoints. Routes refer to them by name.
+        pub upstreams: Vec<Upstream> =
+            required(named(LABEL_PATTERN, check_label, mapping::<ReadUpstream>())) => upstreams.collect(),
+        /// Host rules and the upstream that each routes to.
+        pub routes: Vec<Route> = required(list(mapping::<ReadRoute>())) => routes.collect(),
+        /// Limits for all upstreams of the tenant together. They can lower the operator's limits, not raise them.
+        pub limits: TrafficLimits = optional(mapping::<TrafficLimits>()) => limits?.unwrap_or_default(),
+    }
+    check(f) {
         if let (Some(upstreams), Some(routes)) = (&upstreams, &routes) {
             refuse_unknown_upstreams(f, upstreams, routes);
             reject_http_options(f, upstreams, routes);
@@ -71,12 +61,6 @@ impl Mapping for RouteFile {
             shared: read.shared,
             policy: read.policy,
         });
-        Some(Self {
-            tenant: tenant?,
-            upstreams: upstreams.collect(),
-            routes: routes.collect(),
-            limits: limits?.unwrap_or_default(),
-        })
     }
 }
 

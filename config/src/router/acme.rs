@@ -12,43 +12,72 @@ use crate::net::url::https_url_with_path;
 use crate::reader::kinds::{
     FilePath, choice, integer, list, mapping, placed, refuse_twice, text, values,
 };
-use crate::reader::{Fields, Mapping};
+use crate::reader::{Fields, Mapping, declare_mapping};
 use crate::route::HostMatch;
 
-/// `acme:`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AcmeConfig {
-    /// The CA's directory URL.
-    pub directory: String,
-    /// The account's contact address.
-    pub email: Option<String>,
-    /// CA bundle that verifies the directory's server. Absent: the system's.
-    pub ca: Option<PathBuf>,
-    /// Challenge types for the names of routes, in order of preference; at least one.
-    pub challenges: Vec<ChallengeKind>,
-    /// External account binding (RFC 8555, section 7.3.4).
-    pub external_account: Option<ExternalAccount>,
-    /// DNS-01.
-    pub dns: Option<AcmeDns>,
-    /// File of the keys that encrypt private keys in the store. Absent: one in the state directory.
-    pub encryption_key: Option<PathBuf>,
-    /// How much of the CA's rate limits tenants may use.
-    pub limits: AcmeLimits,
-    /// The CA to use while the first one issues nothing.
-    pub fallback: Option<AcmeFallback>,
+declare_mapping! {
+    /// `acme:`.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct AcmeConfig {
+        /// The CA's ACME directory URL. By setting it you accept the CA's terms of service.
+        pub directory: String = required(https_url_with_path()),
+        /// Contact address of the ACME account.
+        pub email: Option<String> = optional(text("an email address", Some("^[^@\\s]+@[^@\\s]+$"), email)),
+        /// CA bundle (PEM) that verifies the ACME server, for a private CA. Defaults to the system's CA bundle.
+        pub ca: Option<PathBuf> = optional(FilePath),
+        /// Challenge types for the names of routes: http-01, tls-alpn-01 or dns-01. After a failed order the next one is used.
+        pub challenges: Vec<ChallengeKind> =
+            defaulted(list(placed(choice(&ChallengeKind::NAMES))).of_length(1..=3), json!(["http-01", "tls-alpn-01"])) => values(challenges?),
+        /// External account binding (EAB), for CAs that require it.
+        pub external_account: Option<ExternalAccount> = optional(mapping::<ExternalAccount>()),
+        /// The DNS-01 challenge, which wildcard certificates require.
+        pub dns: Option<AcmeDns> = optional(mapping::<AcmeDns>()),
+        /// File with the key that encrypts private keys in the store: 64 hexadecimal digits, the same on every router. Required
+        /// with etcd; otherwise it is generated in the state directory.
+        pub encryption_key: Option<PathBuf> = optional(FilePath),
+        /// How much of the CA's rate limits tenants may use.
+        pub limits: AcmeLimits = defaulted(mapping::<AcmeLimits>(), json!({})),
+        /// A second CA, for orders that the primary CA does not complete.
+        pub fallback: Option<AcmeFallback> = optional(mapping::<AcmeFallback>()),
+    }
+    check(f) {
+        if let (Some(directory), Some(Some(fallback))) = (&directory, &fallback)
+            && *directory == fallback.directory
+        {
+            let reason = InvalidValue::new("has the same `directory` as the primary CA");
+            f.refuse(
+                "fallback",
+                reason.help("name another CA, or remove `fallback`"),
+            );
+        }
+        if let Some(challenges) = &challenges {
+            refuse_twice(f, challenges, "this challenge type", |kind| *kind);
+            let by_dns = challenges
+                .iter()
+                .find(|it| it.value == ChallengeKind::Dns01);
+            if let (Some(item), Some(None)) = (by_dns, &dns) {
+                f.refuse_item(
+                    item,
+                    InvalidValue::new("dns-01 requires `acme.dns.command`"),
+                );
+            }
+        }
+    }
 }
 
-/// `acme.fallback`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AcmeFallback {
-    /// Its directory URL.
-    pub directory: String,
-    /// CA bundle that verifies its server. Absent: the system's.
-    pub ca: Option<PathBuf>,
-    /// External account binding.
-    pub external_account: Option<ExternalAccount>,
-    /// How long the primary CA may fail before this one is used.
-    pub after: Duration,
+declare_mapping! {
+    /// `acme.fallback`.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct AcmeFallback {
+        /// The fallback CA's ACME directory URL. By setting it you accept its terms of service.
+        pub directory: String = required(https_url_with_path()),
+        /// CA bundle (PEM) that verifies its ACME server. Defaults to the system's CA bundle.
+        pub ca: Option<PathBuf> = optional(FilePath),
+        /// External account binding (EAB), if the fallback CA requires it.
+        pub external_account: Option<ExternalAccount> = optional(mapping::<ExternalAccount>()),
+        /// How long the primary CA may fail first. Urgent renewals do not wait. 1s to 24h.
+        pub after: Duration = defaulted(duration().within(Duration::from_secs(1), Duration::from_secs(24 * 3600)), json!("1h")),
+    }
 }
 
 /// How control of a name is proved.
@@ -62,24 +91,41 @@ pub enum ChallengeKind {
     Dns01,
 }
 
-/// `acme.external_account`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ExternalAccount {
-    /// The key identifier from the CA.
-    pub key_id: String,
-    /// File of the HMAC key, in base64url.
-    pub hmac_key: PathBuf,
+declare_mapping! {
+    /// `acme.external_account`.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct ExternalAccount {
+        /// The key identifier that the CA gave you.
+        pub key_id: String = required(text("a key identifier", None, |value| Ok(value.to_owned()))),
+        /// File with the HMAC key that the CA gave you, in base64url.
+        pub hmac_key: PathBuf = required(FilePath),
+    }
 }
 
-/// `acme.dns`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AcmeDns {
-    /// The hook: an absolute path and arguments.
-    pub command: Vec<String>,
-    /// Names that get a certificate with or without a route. A suffix begins with a dot.
-    pub names: Vec<HostMatch>,
-    /// How long one run of the hook may take.
-    pub timeout: Duration,
+declare_mapping! {
+    /// `acme.dns`.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct AcmeDns {
+        /// The hook: an absolute path and arguments, run without a shell. The router appends `present` or `cleanup`, the name
+        /// of the TXT record, and its value.
+        pub command: Vec<String> = required(list(text("an argument", None, |value| Ok(value.to_owned()))).of_length(1..=64)),
+        /// Names and wildcards (*.example.org) that get a certificate by DNS-01, with or without a route.
+        pub names: Vec<HostMatch> =
+            defaulted(list(placed(text("a name or wildcard", None, certificate_name))).of_length(0..=100), json!([])) => values(names?),
+        /// Timeout for one run of the hook. 1s to 1h.
+        pub timeout: Duration = defaulted(duration().within(Duration::from_secs(1), Duration::from_secs(3600)), json!("5m")),
+    }
+    check(f) {
+        if let Some(command) = &command
+            && !command[0].starts_with('/')
+        {
+            let message = format!("{} is not an absolute path", quoted(&command[0]));
+            f.refuse("command", InvalidValue::new(message));
+        }
+        if let Some(names) = &names {
+            refuse_twice(f, names, "this name", Clone::clone);
+        }
+    }
 }
 
 /// `acme.limits`.
@@ -153,185 +199,6 @@ impl ChallengeKind {
     #[must_use]
     pub const fn name(self) -> &'static str {
         Self::NAMES[self as usize].0
-    }
-}
-
-impl Mapping for AcmeConfig {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let directory = f.required(
-            "directory",
-            "The CA's ACME directory URL. By setting it you accept the CA's terms of service.",
-            https_url_with_path(),
-        );
-        let email = f.optional(
-            "email",
-            "Contact address of the ACME account.",
-            text("an email address", Some("^[^@\\s]+@[^@\\s]+$"), email),
-        );
-        let ca = f.optional(
-            "ca",
-            "CA bundle (PEM) that verifies the ACME server, for a private CA. Defaults to the \
-             system's CA bundle.",
-            FilePath,
-        );
-        let challenges = f.defaulted(
-            "challenges",
-            "Challenge types for the names of routes: http-01, tls-alpn-01 or dns-01. After a failed \
-             order the next one is used.",
-            list(placed(choice(&ChallengeKind::NAMES))).of_length(1..=3),
-            json!(["http-01", "tls-alpn-01"]),
-        );
-        let external_account = f.optional(
-            "external_account",
-            "External account binding (EAB), for CAs that require it.",
-            mapping::<ExternalAccount>(),
-        );
-        let dns = f.optional(
-            "dns",
-            "The DNS-01 challenge, which wildcard certificates require.",
-            mapping::<AcmeDns>(),
-        );
-        let encryption_key = f.optional(
-            "encryption_key",
-            "File with the key that encrypts private keys in the store: 64 hexadecimal digits, the \
-             same on every router. Required with etcd; otherwise it is generated in the state \
-             directory.",
-            FilePath,
-        );
-        let limits = f.defaulted(
-            "limits",
-            "How much of the CA's rate limits tenants may use.",
-            mapping::<AcmeLimits>(),
-            json!({}),
-        );
-        let fallback = f.optional(
-            "fallback",
-            "A second CA, for orders that the primary CA does not complete.",
-            mapping::<AcmeFallback>(),
-        );
-
-        if let (Some(directory), Some(Some(fallback))) = (&directory, &fallback)
-            && *directory == fallback.directory
-        {
-            let reason = InvalidValue::new("has the same `directory` as the primary CA");
-            f.refuse(
-                "fallback",
-                reason.help("name another CA, or remove `fallback`"),
-            );
-        }
-        if let Some(challenges) = &challenges {
-            refuse_twice(f, challenges, "this challenge type", |kind| *kind);
-            let by_dns = challenges
-                .iter()
-                .find(|it| it.value == ChallengeKind::Dns01);
-            if let (Some(item), Some(None)) = (by_dns, &dns) {
-                f.refuse_item(
-                    item,
-                    InvalidValue::new("dns-01 requires `acme.dns.command`"),
-                );
-            }
-        }
-        Some(Self {
-            directory: directory?,
-            email: email?,
-            ca: ca?,
-            challenges: values(challenges?),
-            external_account: external_account?,
-            dns: dns?,
-            encryption_key: encryption_key?,
-            limits: limits?,
-            fallback: fallback?,
-        })
-    }
-}
-
-impl Mapping for AcmeFallback {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let directory = f.required(
-            "directory",
-            "The fallback CA's ACME directory URL. By setting it you accept its terms of service.",
-            https_url_with_path(),
-        );
-        let ca = f.optional(
-            "ca",
-            "CA bundle (PEM) that verifies its ACME server. Defaults to the system's CA bundle.",
-            FilePath,
-        );
-        let external_account = f.optional(
-            "external_account",
-            "External account binding (EAB), if the fallback CA requires it.",
-            mapping::<ExternalAccount>(),
-        );
-        let after = f.defaulted(
-            "after",
-            "How long the primary CA may fail first. Urgent renewals do not wait. 1s to 24h.",
-            duration().within(Duration::from_secs(1), Duration::from_secs(24 * 3600)),
-            json!("1h"),
-        );
-        Some(Self {
-            directory: directory?,
-            ca: ca?,
-            external_account: external_account?,
-            after: after?,
-        })
-    }
-}
-
-impl Mapping for ExternalAccount {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let key_id = f.required(
-            "key_id",
-            "The key identifier that the CA gave you.",
-            text("a key identifier", None, |value| Ok(value.to_owned())),
-        );
-        let hmac_key = f.required(
-            "hmac_key",
-            "File with the HMAC key that the CA gave you, in base64url.",
-            FilePath,
-        );
-        Some(Self {
-            key_id: key_id?,
-            hmac_key: hmac_key?,
-        })
-    }
-}
-
-impl Mapping for AcmeDns {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let command = f.required(
-            "command",
-            "The hook: an absolute path and arguments, run without a shell. The router appends \
-             `present` or `cleanup`, the name of the TXT record, and its value.",
-            list(text("an argument", None, |value| Ok(value.to_owned()))).of_length(1..=64),
-        );
-        let names = f.defaulted(
-            "names",
-            "Names and wildcards (*.example.org) that get a certificate by DNS-01, with or without a \
-             route.",
-            list(placed(text("a name or wildcard", None, certificate_name))).of_length(0..=100),
-            json!([]),
-        );
-        let timeout = f.defaulted(
-            "timeout",
-            "Timeout for one run of the hook. 1s to 1h.",
-            duration().within(Duration::from_secs(1), Duration::from_secs(3600)),
-            json!("5m"),
-        );
-
-        if let Some(command) = &command
-            && !command[0].starts_with('/')
-        {
-            let message = format!("{} is not an absolute path", quoted(&command[0]));
-            f.refuse("command", InvalidValue::new(message));
-        }
-        if let Some(names) = &names {
-            refuse_twice(f, names, "this name", Clone::clone);
-        }
-        Some(Self {
-            command: command?,
-            names: values(names?),
-            timeout: timeout?,
-        })
     }
 }
 

@@ -2,32 +2,21 @@
 
 use crate::error::InvalidValue;
 use crate::net::kinds::ip_range;
+use crate::reader::declare_mapping;
 use crate::reader::kinds::{list, text};
-use crate::reader::{Fields, Mapping};
 use crate::route::AddressList;
 use crate::route::header_rules::{NAME_PATTERN, header_name};
 
-/// A CDN, or another HTTP proxy in front of the router.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TrustedCdn {
-    /// The addresses that it connects from.
-    pub addresses: AddressList,
-    /// The header that ends with the client's address, in lower case.
-    pub header: String,
-}
-
-impl Mapping for TrustedCdn {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let addresses = f.required(
-            "addresses",
-            "The addresses or ranges that the CDN connects from.",
-            list(ip_range()).of_length(1..=usize::MAX),
-        );
-        let header = f.required(
-            "header",
-            "The header in which it sends the client's address. Of a list, the last entry counts.",
-            text("a header name", Some(NAME_PATTERN), header_name),
-        );
+declare_mapping! {
+    /// A CDN, or another HTTP proxy in front of the router.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct TrustedCdn {
+        /// The addresses or ranges that the CDN connects from.
+        pub addresses: AddressList = required(list(ip_range()).of_length(1..=usize::MAX)) => AddressList::new(&addresses?),
+        /// The header in which it sends the client's address. Of a list, the last entry counts.
+        pub header: String = required(text("a header name", Some(NAME_PATTERN), header_name)),
+    }
+    check(f) {
         if addresses.iter().flatten().any(|it| it.prefix() == 0) {
             let reason = InvalidValue::new("would let every client choose its own address");
             f.refuse("addresses", reason.help("list only the CDN's ranges"));
@@ -36,9 +25,5 @@ impl Mapping for TrustedCdn {
             let reason = InvalidValue::new("`Forwarded` is not a list of addresses");
             f.refuse("header", reason.help("use `X-Forwarded-For`"));
         }
-        Some(Self {
-            addresses: AddressList::new(&addresses?),
-            header: header?,
-        })
     }
 }

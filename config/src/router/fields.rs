@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
@@ -9,8 +10,8 @@ use serde_json::json;
 use super::acme::AcmeConfig;
 use super::registry::ReadRegistry;
 use super::{
-    Certificates, ErrorPage, HttpListener, HttpsListener, Limits, RedirectStatus, RouterConfig,
-    Timeouts, TlsVersion, Tracing, TrustedCdn,
+    ErrorPage, HttpListener, HttpsListener, Limits, RedirectStatus, RouterConfig, Timeouts,
+    TlsVersion, Tracing, TrustedCdn,
 };
 use crate::error::{InvalidValue, quoted};
 use crate::limits::{TenantLimits, body_size};
@@ -22,7 +23,7 @@ use crate::reader::kinds::{
     Boolean, Integer, List, PathKind, Placed, PlacedKind, Text, choice, integer, list, mapping,
     named, number_choice, placed, refuse_twice, text, values,
 };
-use crate::reader::{Fields, Mapping};
+use crate::reader::{Fields, Mapping, declare_mapping};
 
 /// When NGINX closes a connection that is not used (its `keepalive_timeout`, by default). Closing
 /// first is the only way never to send a request into a connection that is being closed.
@@ -224,43 +225,16 @@ impl Mapping for RouterConfig {
     }
 }
 
-/// `http:` with the places of its addresses, which the check for overlaps needs.
-struct ReadHttp {
-    addresses: Vec<Placed<SocketAddr>>,
-    redirect: RedirectStatus,
-    https_port: u16,
-}
-
-impl Mapping for ReadHttp {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let addresses = f.defaulted(
-            "addresses",
-            "Addresses to listen on; may be empty. List IPv4 and IPv6 separately: [::] does not \
-             accept IPv4.",
-            addresses(0),
-            json!(["0.0.0.0:80", "[::]:80"]),
-        );
-        let redirect = f.defaulted(
-            "redirect",
-            "Status code of the redirect. 308 preserves the method; 301 lets clients turn a POST \
-             into a GET.",
-            number_choice(&[
-                (301, RedirectStatus::MovedPermanently),
-                (308, RedirectStatus::PermanentRedirect),
-            ]),
-            json!(308),
-        );
-        let https_port = f.defaulted(
-            "https_port",
-            "Port in the redirect's target URL. 443 is omitted from the URL.",
-            port(),
-            json!(443),
-        );
-        Some(Self {
-            addresses: addresses?,
-            redirect: redirect?,
-            https_port: u16::try_from(https_port?).ok()?,
-        })
+declare_mapping! {
+    /// `http:` with the places of its addresses, which the check for overlaps needs.
+    struct ReadHttp {
+        /// Addresses to listen on; may be empty. List IPv4 and IPv6 separately: [::] does not accept IPv4.
+        addresses: Vec<Placed<SocketAddr>> = defaulted(addresses(0), json!(["0.0.0.0:80", "[::]:80"])),
+        /// Status code of the redirect. 308 preserves the method; 301 lets clients turn a POST into a GET.
+        redirect: RedirectStatus =
+            defaulted(number_choice(&[(301, RedirectStatus::MovedPermanently), (308, RedirectStatus::PermanentRedirect)]), json!(308)),
+        /// Port in the redirect's target URL. 443 is omitted from the URL.
+        https_port: u16 = defaulted(port(), json!(443)) => u16::try_from(https_port?).ok()?,
     }
 }
 
@@ -274,39 +248,15 @@ impl From<ReadHttp> for HttpListener {
     }
 }
 
-/// `https:` with the places of its addresses.
-struct ReadHttps {
-    addresses: Vec<Placed<SocketAddr>>,
-    minimum_tls: TlsVersion,
-    http2: bool,
-}
-
-impl Mapping for ReadHttps {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let addresses = f.defaulted(
-            "addresses",
-            "Addresses to listen on; at least one. List IPv4 and IPv6 separately: [::] does not \
-             accept IPv4.",
-            addresses(1),
-            json!(["0.0.0.0:443", "[::]:443"]),
-        );
-        let minimum_tls = f.defaulted(
-            "minimum_tls",
-            "Minimum TLS version.",
-            choice(&[("1.2", TlsVersion::V1_2), ("1.3", TlsVersion::V1_3)]),
-            json!("1.2"),
-        );
-        let http2 = f.defaulted(
-            "http2",
-            "Whether HTTP/2 is offered by ALPN.",
-            Boolean,
-            json!(true),
-        );
-        Some(Self {
-            addresses: addresses?,
-            minimum_tls: minimum_tls?,
-            http2: http2?,
-        })
+declare_mapping! {
+    /// `https:` with the places of its addresses.
+    struct ReadHttps {
+        /// Addresses to listen on; at least one. List IPv4 and IPv6 separately: [::] does not accept IPv4.
+        addresses: Vec<Placed<SocketAddr>> = defaulted(addresses(1), json!(["0.0.0.0:443", "[::]:443"])),
+        /// Minimum TLS version.
+        minimum_tls: TlsVersion = defaulted(choice(&[("1.2", TlsVersion::V1_2), ("1.3", TlsVersion::V1_3)]), json!("1.2")),
+        /// Whether HTTP/2 is offered by ALPN.
+        http2: bool = defaulted(Boolean, json!(true)),
     }
 }
 
@@ -320,25 +270,16 @@ impl From<ReadHttps> for HttpsListener {
     }
 }
 
-impl Mapping for Certificates {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let directory = f.required(
-            "directory",
-            "Directory of NAME.crt (chain) and NAME.key (private key) pairs, or with one \
-             subdirectory per certificate as written by certbot, acme.sh and Kubernetes.",
-            PathKind::Directory,
-        );
-        let default = f.optional(
-            "default",
-            "The certificate to serve when the server name (SNI) is unknown or missing: NAME \
-             without an extension, or the name of its subdirectory. Default: reject such \
-             handshakes.",
-            text("a certificate name", Some("^[^/]+$"), pair_name),
-        );
-        Some(Self {
-            directory: directory?,
-            default: default?,
-        })
+declare_mapping! {
+    /// `certificates:`, the folder of PEM pairs.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Certificates {
+        /// Directory of NAME.crt (chain) and NAME.key (private key) pairs, or with one subdirectory per certificate as written
+        /// by certbot, acme.sh and Kubernetes.
+        pub directory: PathBuf = required(PathKind::Directory),
+        /// The certificate to serve when the server name (SNI) is unknown or missing: NAME without an extension, or the name of
+        /// its subdirectory. Default: reject such handshakes.
+        pub default: Option<String> = optional(text("a certificate name", Some("^[^/]+$"), pair_name)),
     }
 }
 

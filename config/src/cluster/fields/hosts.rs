@@ -9,40 +9,20 @@ use crate::error::InvalidValue;
 use crate::net::kinds::{ip_address, label};
 use crate::plans::{Plan, Size};
 use crate::reader::kinds::{Placed, mapping, placed};
-use crate::reader::{Fields, Mapping};
+use crate::reader::{Fields, declare_mapping};
 
-pub(crate) struct ReadHost {
-    pub(crate) name: Placed<String>,
-    pub(crate) address: Placed<IpAddr>,
-    size: Size,
-    ssh: Ssh,
-}
-
-impl Mapping for ReadHost {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let name = f.required(
-            "name",
-            "The host's name. A worker's Kubernetes Node gets it too.",
-            placed(label()),
-        );
-        let address = f.required(
-            "address",
-            "The IP address at which other nodes and the routers reach this host.",
-            placed(ip_address()),
-        );
-        let size = f.defaulted(
-            "size",
-            "Minimum resources: `small` is 2 CPUs and 4 GiB, `medium` 4 CPUs and 8 GiB, `large` \
-             8 CPUs and 16 GiB.",
-            Size::kind(),
-            json!("small"),
-        );
-        let ssh = f.defaulted(
-            "ssh",
-            "SSH settings for this host.",
-            mapping::<Ssh>(),
-            json!({}),
-        );
+declare_mapping! {
+    pub(crate) struct ReadHost {
+        /// The host's name. A worker's Kubernetes Node gets it too.
+        pub(crate) name: Placed<String> = required(placed(label())),
+        /// The IP address at which other nodes and the routers reach this host.
+        pub(crate) address: Placed<IpAddr> = required(placed(ip_address())),
+        /// Minimum resources: `small` is 2 CPUs and 4 GiB, `medium` 4 CPUs and 8 GiB, `large` 8 CPUs and 16 GiB.
+        size: Size = defaulted(Size::kind(), json!("small")),
+        /// SSH settings for this host.
+        ssh: Ssh = defaulted(mapping::<Ssh>(), json!({})),
+    }
+    check(f) {
         if let Some(address) = &address
             && (address.value.is_loopback()
                 || address.value.is_unspecified()
@@ -52,12 +32,6 @@ impl Mapping for ReadHost {
             let message = format!("other nodes cannot reach a host at {}", address.value);
             f.refuse_item(address, InvalidValue::new(message));
         }
-        Some(Self {
-            name: name?,
-            address: address?,
-            size: size?,
-            ssh: ssh?,
-        })
     }
 }
 
