@@ -25,9 +25,7 @@ pub use inbound::{AUDIT_COUNTER, DENIALS, Untracked, pinned};
 pub use sets::TOLD_SETS;
 
 use crate::policy::Policy;
-use crate::ruleset::{
-    Base, Chain, Field, Hook, Kind, Match, NOTRACK, Remembrance, Rule, Ruleset, Verdict,
-};
+use crate::ruleset::{Base, Chain, Field, Hook, Kind, Match, Remembrance, Rule, Ruleset, Verdict};
 use crate::surroundings::Surroundings;
 
 /// Before `raw` (-300), connection tracking (-200) and kube-proxy's DNAT (-100); before defragmentation (-400), too, which is
@@ -68,14 +66,6 @@ pub fn compile(policy: &Policy, around: &Surroundings) -> Ruleset {
         inbound::cache::add(&mut ruleset, policy, around);
     }
     ruleset
-}
-
-/// Whether a change of routes or other surroundings can explain this line of a drift report.
-#[must_use]
-pub fn depends_on_routes(drift: &str) -> bool {
-    drift.starts_with("set ways")
-        || drift.starts_with("rule cache") && drift.ends_with(": changed")
-        || drift.contains(NOTRACK) && !drift.starts_with("chain")
 }
 
 fn chains(policy: &Policy, around: &Surroundings) -> Vec<Chain> {

@@ -22,7 +22,7 @@ use daemon::files::Ignored;
 use self::flows::keeping_connections;
 use crate::audit::Audit;
 use crate::bpf::Tables;
-use crate::compile::{Untracked, compile, depends_on_routes};
+use crate::compile::{Untracked, compile};
 use crate::deadline::Deadline;
 use crate::devices::Devices;
 use crate::drops::{Drops, Plane};
@@ -208,9 +208,9 @@ impl Guard {
             })?;
         }
         // Without a policy of its own, this daemon does not know what it should be. Routes change by themselves.
-        if let (Some(Integrity::Drifted { what }), Origin::Stored, false) =
+        if let (Some(Integrity::Drifted { what, unexplained }), Origin::Stored, false) =
             (found, self.origin, is_as_before)
-            && !what.iter().all(|it| depends_on_routes(it))
+            && !unexplained.is_empty()
         {
             tracing::warn!(
                 ?what,
@@ -382,7 +382,7 @@ impl Guard {
                 self.broken = None;
                 return;
             }
-            Ok(Integrity::Drifted { what }) => what,
+            Ok(Integrity::Drifted { what, .. }) => what,
             // Somebody is writing; the next look comes soon.
             Err(NftError::Unsteady) => return,
             Err(error) => {

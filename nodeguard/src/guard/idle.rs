@@ -5,7 +5,7 @@ use std::path::Path;
 use config::guard::{GuardConfig, InboundMode};
 
 use crate::audit::Audit;
-use crate::compile::{AUDIT_COUNTER, compile, depends_on_routes};
+use crate::compile::{AUDIT_COUNTER, compile};
 use crate::conntrack_usage::ConntrackUsage;
 use crate::deadline::Deadline;
 use crate::devices::Devices;
@@ -124,10 +124,7 @@ pub fn hold_if_open() -> Result<Option<Last>, NftError> {
 fn drift_of(nft: &mut Nft, ruleset: &Ruleset) -> Result<Vec<String>, NftError> {
     Ok(match nft.look(ruleset)? {
         Integrity::Intact => Vec::new(),
-        Integrity::Drifted { mut what } => {
-            what.retain(|it| !depends_on_routes(it));
-            what
-        }
+        Integrity::Drifted { unexplained, .. } => unexplained,
     })
 }
 

@@ -12,7 +12,7 @@ use super::netlink::{self, OWNED};
 use super::picture::Picture;
 use super::seen::{self, Expression, SeenChain, SeenElement, SeenRule, SeenSet};
 use super::uapi::{chain, element, object};
-use crate::ruleset::{Chain, Rule, Ruleset, Set};
+use crate::ruleset::{Chain, NOTRACK, Rule, Ruleset, Set};
 
 /// Result of a look at the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,12 +23,32 @@ pub enum Integrity {
     Drifted {
         /// Each difference, such as `set nodes4: 2 elements came, 1 went`; at least one.
         what: Vec<String>,
+        /// Those that a change of routes or other surroundings cannot explain.
+        unexplained: Vec<String>,
     },
 }
 
+impl Integrity {
+    pub(super) fn of(ruleset: &Ruleset, picture: &Picture, owner: Option<u32>) -> Self {
+        let what = compare(ruleset, picture, owner, false);
+        if what.is_empty() {
+            return Self::Intact;
+        }
+        Self::Drifted {
+            what,
+            unexplained: compare(ruleset, picture, owner, true),
+        }
+    }
+}
+
 /// Differences between what is meant and what is there. `owner` is the port that is to own the
-/// table.
-pub(super) fn compare(ruleset: &Ruleset, picture: &Picture, owner: Option<u32>) -> Vec<String> {
+/// table. `is_lenient` skips the sets and rules that follow the node's routes.
+fn compare(
+    ruleset: &Ruleset,
+    picture: &Picture,
+    owner: Option<u32>,
+    is_lenient: bool,
+) -> Vec<String> {
     let Some(table) = &picture.table else {
         return vec!["table missing".to_owned()];
     };
@@ -44,8 +64,8 @@ pub(super) fn compare(ruleset: &Ruleset, picture: &Picture, owner: Option<u32>) 
         what.push(format!("table: has flags {:#x}", table.flags));
     }
     counters(ruleset, picture, &mut what);
-    sets(ruleset, picture, &mut what);
-    chains(ruleset, picture, &mut what);
+    sets(ruleset, picture, is_lenient, &mut what);
+    chains(ruleset, picture, is_lenient, &mut what);
     what
 }
 
@@ -64,8 +84,10 @@ fn counters(ruleset: &Ruleset, picture: &Picture, what: &mut Vec<String>) {
     }
 }
 
-fn sets(ruleset: &Ruleset, picture: &Picture, what: &mut Vec<String>) {
-    for set in &ruleset.sets {
+fn sets(ruleset: &Ruleset, picture: &Picture, is_lenient: bool, what: &mut Vec<String>) {
+    let counts =
+        |name: &str| !(is_lenient && (name.starts_with("ways") || name.starts_with(NOTRACK)));
+    for set in ruleset.sets.iter().filter(|set| counts(set.name)) {
         let name = set.name;
         match picture.sets.iter().find(|(seen, _)| seen.name == name) {
             None => what.push(format!("set {name}: missing")),
@@ -78,7 +100,7 @@ fn sets(ruleset: &Ruleset, picture: &Picture, what: &mut Vec<String>) {
         }
     }
     for (seen, _) in &picture.sets {
-        if ruleset.set(&seen.name).is_none() {
+        if ruleset.set(&seen.name).is_none() && counts(&seen.name) {
             what.push(format!("set {}: added", seen.name));
         }
     }
@@ -145,7 +167,7 @@ fn amount(count: usize) -> String {
     }
 }
 
-fn chains(ruleset: &Ruleset, picture: &Picture, what: &mut Vec<String>) {
+fn chains(ruleset: &Ruleset, picture: &Picture, is_lenient: bool, what: &mut Vec<String>) {
     for chain in &ruleset.chains {
         let name = chain.name;
         match picture.chains.iter().find(|seen| seen.name == name) {
@@ -153,7 +175,8 @@ fn chains(ruleset: &Ruleset, picture: &Picture, what: &mut Vec<String>) {
             Some(seen) if !hangs_alike(chain, seen) => {
                 what.push(format!("chain {name}: hook or policy changed"));
             }
-            Some(_) => rules(chain, picture, what),
+            Some(_) if is_lenient && name.starts_with(NOTRACK) => {}
+            Some(_) => rules(chain, picture, is_lenient, what),
         }
     }
     for seen in &picture.chains {
@@ -174,7 +197,7 @@ fn hangs_alike(chain: &Chain, seen: &SeenChain) -> bool {
     }
 }
 
-fn rules(chain: &Chain, picture: &Picture, what: &mut Vec<String>) {
+fn rules(chain: &Chain, picture: &Picture, is_lenient: bool, what: &mut Vec<String>) {
     let name = chain.name;
     let there: Vec<&SeenRule> = picture
         .rules
@@ -199,7 +222,8 @@ fn rules(chain: &Chain, picture: &Picture, what: &mut Vec<String>) {
                     ));
                     known += others;
                 }
-                if !does_the_same(rule, first) {
+                let may_differ = is_lenient && rule.name.starts_with("cache");
+                if !does_the_same(rule, first) && !may_differ {
                     what.push(format!("rule {} of {name}: changed", rule.name));
                 }
             }
@@ -302,7 +326,7 @@ mod tests {
         let ruleset = sample::ruleset();
         let mut picture = picture(&ruleset);
         change(&mut picture);
-        compare(&ruleset, &picture, None)
+        compare(&ruleset, &picture, None, false)
     }
 
     fn rule<'a>(picture: &'a mut Picture, name: &str) -> &'a mut SeenRule {
@@ -358,7 +382,7 @@ mod tests {
             let mut picture = picture(&ruleset);
             let seen = picture.table.as_mut().unwrap();
             (seen.owner, seen.flags) = (by, flags);
-            compare(&ruleset, &picture, owner)
+            compare(&ruleset, &picture, owner, false)
         };
         let both = table::F_OWNER | table::F_PERSIST;
         assert_eq!(owned(Some(7), both, Some(7)), Vec::<String>::new());

@@ -6,7 +6,7 @@ use super::NftError;
 use super::channel::{Channel, Mode};
 use super::conntrack::{self, Fault, Flow};
 use super::counts::{self, Counts};
-use super::drift::{self, Integrity};
+use super::drift::Integrity;
 use super::forerunners::{dismissal, forerunners};
 use super::message::Batch;
 use super::netlink::{self, Flags, OWNED};
@@ -213,15 +213,14 @@ impl Nft {
         self.intact_at = None;
         let picture = Picture::take(&mut self.queries)?;
         let owner = self.is_exclusive().then(|| self.owner.port());
-        let what = drift::compare(ruleset, &picture, owner);
-        match (what.is_empty(), picture.steady) {
-            (true, steady) => {
+        match (Integrity::of(ruleset, &picture, owner), picture.steady) {
+            (Integrity::Intact, steady) => {
                 self.intact_at = steady.then_some(picture.generation);
                 Ok(Integrity::Intact)
             }
-            (false, true) => Ok(Integrity::Drifted { what }),
+            (drifted, true) => Ok(drifted),
             // Possibly two halves that are both right.
-            (false, false) => Err(NftError::Unsteady),
+            (_, false) => Err(NftError::Unsteady),
         }
     }
 
@@ -239,15 +238,11 @@ impl Nft {
     /// # Errors
     /// If the kernel cannot be asked.
     pub fn look(&mut self, ruleset: &Ruleset) -> Result<Integrity, NftError> {
-        let picture = Picture::take(&mut self.queries)?;
-        let owner = picture.table.as_ref().and_then(|table| table.owner);
-        let mut what = drift::compare(ruleset, &picture, owner);
-        what.retain(|it| !it.starts_with("table: has flags"));
-        Ok(if what.is_empty() {
-            Integrity::Intact
-        } else {
-            Integrity::Drifted { what }
-        })
+        let mut picture = Picture::take(&mut self.queries)?;
+        if let Some(table) = &mut picture.table {
+            (table.owner, table.flags) = (None, 0);
+        }
+        Ok(Integrity::of(ruleset, &picture, None))
     }
 
     /// What the counters of a ruleset have counted.

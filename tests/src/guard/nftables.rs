@@ -60,7 +60,7 @@ pub fn exclusive(namespace: &Namespace) -> Nft {
 pub fn drifted(nft: &mut Nft, ruleset: &Ruleset) -> Vec<String> {
     match nft.check(ruleset).expect("the kernel answers") {
         Integrity::Intact => Vec::new(),
-        Integrity::Drifted { what } => what,
+        Integrity::Drifted { what, .. } => what,
     }
 }
 
