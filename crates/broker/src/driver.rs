@@ -163,6 +163,12 @@ pub struct Report {
     pub problems: Vec<String>,
     /// Mistakes in the tenant's own objects, such as a rejected Ingress.
     pub tenant_problems: Vec<String>,
+    /// The codes of `problems`, in their order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub codes: Vec<String>,
+    /// Those of `tenant_problems` that concern custom domains.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub domain_problems: Vec<String>,
     /// Days until the first certificate expires.
     pub certificate_days: Option<i64>,
     /// Dedicated workers whose Node is missing or not Ready. `None` if no API server responds.

@@ -38,6 +38,12 @@ pub enum Owner {
 }
 
 impl Code {
+    /// Its name in JSON.
+    pub(crate) fn name(self) -> String {
+        let name = serde_json::json!(self);
+        name.as_str().unwrap_or_default().to_owned()
+    }
+
     /// The operator's problem. A health check leaves its host to the report.
     pub(crate) fn problem(self, what: impl Into<String>) -> Problem {
         self.at("", false, what)

@@ -7,6 +7,7 @@ use broker::model::record::Drift;
 use config::cluster::ClusterSpec;
 use config::roles::Role;
 
+use crate::model::problem::{Code, Owner};
 use crate::operations::{Preview, Status};
 
 /// `files`: the target's cluster file, and its previous one.
@@ -41,22 +42,23 @@ pub(super) fn of<'a>(
         .map(|(&name, &role)| Some((name.clone(), cluster.bound_claims(role, name)?)));
 
     let blockers = status.pending.as_ref().map_or(&[][..], |it| &it.blockers);
-    let mut problems = status.platform_problems();
-    problems.extend(
-        status
-            .routers
-            .unreachable
-            .iter()
-            .map(|it| format!("routers: {it}")),
-    );
-    problems.extend(
-        blockers
-            .iter()
-            .map(|it| format!("cannot be repaired: {it}")),
-    );
+    let of_operator = status
+        .problems
+        .iter()
+        .filter(|it| it.owner == Owner::Operator);
+    let mut problems = Vec::from_iter(of_operator.map(|it| (it.code, it.to_string())));
+    for router in &status.routers.unreachable {
+        problems.push((Code::Router, format!("routers: {router}")));
+    }
+    for blocker in blockers {
+        problems.push((blocker.code, format!("cannot be repaired: {blocker}")));
+    }
+    let of_domains = status.problems.iter().filter(|it| it.code == Code::Domain);
 
     Report {
-        problems,
+        codes: problems.iter().map(|(code, _)| code.name()).collect(),
+        problems: problems.into_iter().map(|(_, line)| line).collect(),
+        domain_problems: of_domains.map(ToString::to_string).collect(),
         tenant_problems: status.tenant_problems.clone(),
         certificate_days: status.certificate_days(),
         workers_down: cluster.nodes.is_some().then(|| down(Role::Worker)),

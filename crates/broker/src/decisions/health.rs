@@ -30,6 +30,8 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         checked: now,
         problems: bounded(&report.problems),
         tenant_problems: bounded(&report.tenant_problems),
+        codes: report.codes.iter().take(MAX_ITEMS).cloned().collect(),
+        domain_problems: bounded(&report.domain_problems),
         volume_notices: match report.claims {
             Some(_) => bounded(&report.volume_notices),
             None => before.volume_notices,

@@ -80,9 +80,7 @@ pub(crate) fn of_domains(cluster: &Cluster) -> impl Iterator<Item = &String> {
         .health
         .iter()
         .filter(|_| cluster.phase == Phase::Running);
-    health
-        .flat_map(|it| &it.tenant_problems)
-        .filter(|it| it.starts_with("domains: "))
+    health.flat_map(|it| &it.domain_problems)
 }
 
 /// The hosts that are down and stay for their volumes.

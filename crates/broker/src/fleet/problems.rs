@@ -67,8 +67,14 @@ impl Reporter<'_> {
             {
                 problems.push(problem("health", 0, "its health check is overdue: see the broker's log, or raise `operations.checks`"));
             }
-            let found = cluster.health.iter().flat_map(|it| &it.problems);
-            problems.extend(found.map(|it| problem("health", 0, it)));
+            if let Some(health) = &cluster.health {
+                for (index, message) in health.problems.iter().enumerate() {
+                    problems.push(Problem {
+                        code: health.codes.get(index).cloned(),
+                        ..problem("health", 0, message)
+                    });
+                }
+            }
             if limits::are_most_workers_down(cluster, &cluster.shape) {
                 problems.push(problem("replace", 0, "most workers are down, so none is replaced: revive them, or use `provisioner fleet replace`"));
             }
@@ -116,6 +122,7 @@ impl Reporter<'_> {
 
 fn problem(source: &str, failures: u32, message: &str) -> Problem {
     Problem {
+        code: None,
         source: source.to_owned(),
         failures,
         message: message.to_owned(),

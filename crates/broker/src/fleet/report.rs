@@ -127,6 +127,9 @@ pub enum Condition {
 pub struct Problem {
     /// `health`, or the operation or chore that failed.
     pub source: String,
+    /// The code of a problem that a health check found.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<String>,
     /// Failed attempts in a row; zero for `health`.
     pub failures: u32,
     /// It may contain text from the tenant or its hosts.

@@ -160,6 +160,12 @@ pub struct Health {
     pub unknown_since: Option<Millis>,
     /// The tenant's own mistakes.
     pub tenant_problems: Vec<String>,
+    /// The codes of `problems`, in their order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub codes: Vec<String>,
+    /// Those of `tenant_problems` that concern custom domains.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub domain_problems: Vec<String>,
     /// Some of each node's bound claims. For reports only: the gate needs fresh facts.
     pub claims: BTreeMap<String, Vec<String>>,
     /// Those that would be lost with a node, for the nodes where that is not all of them.
