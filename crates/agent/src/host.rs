@@ -137,7 +137,12 @@ impl Agent {
                         });
                     }
                 };
-                let lock = Lock::take(&self.tree, holder, command, force, peer, waits)?;
+                let lock = match Lock::take(&self.tree, holder, command, force, peer, waits) {
+                    Err(error) if error.is::<lock::Held>() => {
+                        return Ok(Answer::Held(error.to_string()));
+                    }
+                    result => result?,
+                };
                 // The previous holder may have claimed the host meanwhile.
                 owner::check(&self.tree, &cluster)?;
                 self.lock = Some(lock);

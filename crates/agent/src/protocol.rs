@@ -203,6 +203,8 @@ pub enum Answer {
     Facts(Box<Facts>),
     /// Of [`Request::Owner`].
     Owner(Option<Identity>),
+    /// Of [`Request::Lock`], if somebody else holds it: who, and since when.
+    Held(String),
     /// Of [`Request::Lacks`].
     Lacks(Vec<String>),
     /// Of [`Request::Run`] and [`Request::Call`], which succeed whatever the status is.

@@ -309,6 +309,9 @@ impl<'a> Site<'a> {
                 self.say(host, &format!("waiting for {what} ({seconds} s): {error}"));
             }
         });
+        if let Ok(Answer::Held(holder)) = answer {
+            return Err(anyhow::anyhow!(holder).context(Error::Locked(host.to_owned())));
+        }
         answer.map_err(|Failure { error, log }| {
             let message = error + &untrusted::quoted(&log);
             match remote.is_lost() {

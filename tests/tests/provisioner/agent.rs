@@ -80,7 +80,10 @@ fn lock(remote: &Remote, holder: &str) -> Result<Answer, provisioner::host::remo
         command: "apply".into(),
         force: false,
     };
-    remote.call(&request, &mut |_| {})
+    match remote.call(&request, &mut |_| {})? {
+        Answer::Held(holder) => Err(anyhow::anyhow!(holder).into()),
+        answer => Ok(answer),
+    }
 }
 
 fn facts(remote: &Remote, query: Query) -> Facts {

@@ -60,6 +60,11 @@ impl Holding {
     }
 }
 
+/// Somebody else has the lock.
+#[derive(Debug, thiserror::Error)]
+#[error("{} holds the lock for `{}` (acquired {} s ago, last heartbeat {} s ago)", .0.holder, .0.command, .0.age_seconds, .0.silent_seconds)]
+pub(super) struct Held(LockFact);
+
 /// The lock, held. Dropping it gives it back.
 #[derive(Debug)]
 pub(crate) struct Lock {
@@ -93,14 +98,7 @@ impl Lock {
         };
         while let Some(other) = own.claim(tree, force)? {
             if !other.leaves {
-                let fact = fact(&other);
-                bail!(
-                    "{} holds the lock for `{}` (acquired {} s ago, last heartbeat {} s ago)",
-                    fact.holder,
-                    fact.command,
-                    fact.age_seconds,
-                    fact.silent_seconds
-                );
+                bail!(Held(fact(&other)));
             }
             waits(&other.holder);
             thread::sleep(LOOK);

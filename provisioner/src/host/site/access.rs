@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use agent::facts::Query;
 use agent::identity::Identity;
 use agent::protocol::{Answer, Request};
 use anyhow::{Context as _, Result, bail};
@@ -146,11 +145,6 @@ impl<'a> Site<'a> {
         self.take_locks(command, force, true)
     }
 
-    fn is_lock_held(&self, host: &str) -> bool {
-        self.facts(host, Query::default())
-            .is_ok_and(|facts| facts.lock.is_some_and(|lock| !lock.expired))
-    }
-
     fn take_locks(&mut self, command: &str, force: bool, skips_workers: bool) -> Result<()> {
         let lock = Request::Lock {
             cluster: self.identity.clone(),
@@ -167,8 +161,8 @@ impl<'a> Site<'a> {
                 Err(error) if skips_workers && self.is_worker(&host) => {
                     self.skip(&host, &format!("{error:#}"));
                 }
-                Err(error) if self.is_lock_held(&host) => {
-                    return Err(error).context(Error::Locked(host));
+                Err(error) if matches!(error.downcast_ref(), Some(Error::Locked(_))) => {
+                    return Err(error);
                 }
                 Err(error) => return Err(error).context(host),
             }
