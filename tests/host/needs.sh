@@ -6,6 +6,8 @@ set -eu
 FIRST_RELEASE=370a32f
 # The last release without default deny, mutual TLS and WireGuard.
 UNISOLATED_RELEASE=43e6068
+# The first release with `provisioner platform`.
+PLATFORM_RELEASE=9c1b885
 
 # prepare NEEDS CARGO_ARGUMENT...: installs packages, then builds with these arguments while the rest is downloaded.
 prepare() {
@@ -23,6 +25,7 @@ prepare() {
     case " $needs " in *' second-guard '*) stage 'second node guard' build_other_nodeguard ;; esac
     case " $needs " in *' first-release '*) stage 'first release' build_first_release ;; esac
     case " $needs " in *' unisolated-release '*) stage 'release without isolation' build_release "$UNISOLATED_RELEASE" ;; esac
+    case " $needs " in *' platform-release '*) stage 'released platform' build_release "$PLATFORM_RELEASE" provisioner-agent ;; esac
     case " $needs " in *' debs '*) stage 'two versions of each package' build_packages_to_upgrade ;; esac
 }
 
@@ -104,7 +107,7 @@ build_first_release() {
     build_release "$FIRST_RELEASE"
 }
 
-# build_release COMMIT: builds it from the history, once. As above, this checkout's compiled libraries serve where they still fit.
+# build_release COMMIT [BINARY]: builds it from the history, once. As above, this checkout's compiled libraries serve where they still fit.
 build_release() (
     release=$cache/release-$1 work=$target/release-$1
     [ ! -x "$release/provisioner" ] || return 0
@@ -116,8 +119,8 @@ build_release() (
     cp -a "$target/debug/.fingerprint" "$target/debug/build" "$work/debug" && cp -a "$target"/debug/deps/lib* "$work/debug/deps" || return
     # With today's date, or cargo would take this checkout's own crates for builds of these sources.
     git archive "$1" | tar --extract --touch --directory "$work/source" && cd "$work/source" || return
-    quick_cargo build --locked --bin provisioner --bin router --bin nodeguard --test planes_agree --target-dir "$work" || return
-    for program in provisioner router nodeguard; do
+    quick_cargo build --locked --bin provisioner --bin router --bin nodeguard ${2:+--bin "$2"} --test planes_agree --target-dir "$work" || return
+    for program in provisioner router nodeguard ${2-}; do
         strip -o "$release.partial/$program" "$work/debug/$program" || return
     done
     mv "$release.partial" "$release" && rm -rf "$work"

@@ -120,7 +120,8 @@ long_tier() {
             changes) all="$all $CLUSTER kubernetes-previous" ;;
             volumes) all="$all $CLUSTER seaweedfs" ;;
             database) all="$all $CLUSTER kubernetes-previous postgres" ;;
-            day) all="$all $CLUSTER postgres pebble:pebble chromium:chromium" ;;
+            day) all="$all $CLUSTER kubernetes-previous postgres pebble:pebble chromium:chromium" ;;
+            day::short) all="$all $CLUSTER kubernetes-previous postgres pebble:pebble" ;;
             self_service) all="$all $CLUSTER pebble:pebble glewlwyd" ;;
             broker_volumes) all="$all $CLUSTER postgres seaweedfs" ;;
             takeover) all="$all $CLUSTER first-release" ;;
@@ -128,7 +129,8 @@ long_tier() {
             migrations) all="$all $CLUSTER $WIREGUARD unisolated-release" ;;
             docker) all="$all edge hosts parts kubernetes-docker" ;;
             private_site) all="$all $CLUSTER docker-registry:docker-registry dnsmasq-base:dnsmasq" ;;
-            tutorial | playground | platform) all="$all $CLUSTER $PLAYGROUND" ;;
+            platform) all="$all $CLUSTER $PLAYGROUND platform-release" ;;
+            tutorial | playground) all="$all $CLUSTER $PLAYGROUND" ;;
             official) all="$all $CLUSTER docker-registry:docker-registry" ;;
             floods) all="$all guard second-guard" ;;
             nft_floods | mutants) all="$all guard" ;;
@@ -215,7 +217,7 @@ use_release_build() {
 choose() {
     case $names in '' | ' all') names=$known ;; esac
     for name in $names; do
-        printf '%s\n' $known | grep -qx "$name" || wrong "test $which: unknown name '$name'. Choose from: $(printf '%s ' $known)"
+        printf '%s\n' $known | grep -qx "${name%::short}" || wrong "test $which: unknown name '$name'. Choose from: $(printf '%s ' $known)"
     done
     [ -z "$list" ] || { printf '%s\n' $names && exit; }
     require_root
@@ -241,6 +243,7 @@ nextest() {
         GATEHOUSE_PROVISIONER="$programs/provisioner" GATEHOUSE_NODEGUARD_NEXT="$target/other/debug/nodeguard" \
         GATEHOUSE_PROVISIONER_AGENT="$programs/provisioner-agent" GATEHOUSE_SCHEMATHESIS="$target/tools/schemathesis/bin/schemathesis" \
         GATEHOUSE_FIRST_RELEASE="$(first_release)" GATEHOUSE_UNISOLATED_RELEASE="$cache/release-$UNISOLATED_RELEASE" \
+        GATEHOUSE_PLATFORM_RELEASE="$cache/release-$PLATFORM_RELEASE" \
         GATEHOUSE_CHECKOV="$target/tools/checkov/bin/checkov" GATEHOUSE_PROMTOOL="$target/promtool" \
         "$target/tools/bin/cargo-nextest" nextest run --locked ${repeat:+"$repeat"} \
         --config "target.'cfg(all())'.runner = ['$root/tests/host/isolated.sh']" --filterset "$@" || status=$?

@@ -4,6 +4,7 @@
 mod owners;
 mod score;
 mod shop;
+mod short;
 mod visitor;
 mod web;
 
@@ -68,26 +69,7 @@ const OVERSEAS: Shape = Shape::new(10_000, Duration::from_millis(200));
 #[test]
 fn no_visitor_loses_a_request() {
     let bundle = Bundle::current().unwrap();
-    let mut day = Day::start(&bundle).unwrap();
-    let mut checks = Checks::default();
-    let earlier = day.access_log().unwrap().len();
-    let visitors = Visitors::start(&mut day, CLIENTS).unwrap();
-    visitors.wait_for_progress().unwrap();
-    for (name, operation) in OPERATIONS {
-        eprintln!("{:.0?}: {name}", day.started.elapsed());
-        visitors.announce(name);
-        checks.run(|| operation(&mut day).expect(name));
-        visitors.wait_for_progress().unwrap();
-    }
-    let scores = visitors.finish();
-    let warnings = "journalctl --unit gatehouse-router --output cat | grep -iw warn | head -n 40";
-    eprintln!("The router's warnings:\n{}", day.on_edge(warnings).unwrap());
-    checks.run(|| score::nothing_failed(&scores));
-    checks.run(|| score::log_agrees(&scores, || day.access_log().unwrap().split_off(earlier)));
-    day.database
-        .committed
-        .extend(scores.into_iter().flat_map(|it| it.rows));
-    day.database.check("the day").unwrap();
+    Day::start(&bundle).unwrap().run(CLIENTS, OPERATIONS);
 }
 
 /// What operations act on.
@@ -95,6 +77,8 @@ struct Day {
     shops: Vec<Shop>,
     database: Database,
     lines: Vec<Line>,
+    /// The prefix of the host names whose access log must have no failure.
+    audited_hosts: &'static str,
     platform: Platform,
     started: Instant,
     setting_changed: Instant,
@@ -117,15 +101,41 @@ impl Day {
         let office = platform.site.fleet.network.host("office")?;
         let lines = vec![Line::to(&office, OFFICE)?];
         let shops = Shop::open_all(&platform, &["acme", "globex"], &office)?;
-        platform.site.load_postgres(&POOL)?;
         Ok(Self {
             database: Database::install(shops[GLOBEX].owner.clone())?,
             shops,
             lines,
+            audited_hosts: "",
             platform,
             started,
             setting_changed: started,
         })
+    }
+
+    fn run(mut self, clients: &[Client], operations: &[(&'static str, Operation)]) {
+        let mut checks = Checks::default();
+        let earlier = self.access_log().unwrap().len();
+        let visitors = Visitors::start(&mut self, clients).unwrap();
+        visitors.wait_for_progress().unwrap();
+        for (name, operation) in operations {
+            eprintln!("{:.0?}: {name}", self.started.elapsed());
+            visitors.announce(name);
+            checks.run(|| operation(&mut self).expect(name));
+            visitors.wait_for_progress().unwrap();
+        }
+        let scores = visitors.finish();
+        let warnings =
+            "journalctl --unit gatehouse-router --output cat | grep -iw warn | head -n 40";
+        eprintln!(
+            "The router's warnings:\n{}",
+            self.on_edge(warnings).unwrap()
+        );
+        checks.run(|| score::nothing_failed(&scores));
+        checks.run(|| score::log_agrees(&scores, || self.access_log().unwrap().split_off(earlier)));
+        self.database
+            .committed
+            .extend(scores.into_iter().flat_map(|it| it.rows));
+        self.database.check("the day").unwrap();
     }
 
     /// A new host behind its own line.
@@ -161,7 +171,16 @@ impl Day {
     fn access_log(&self) -> Result<Vec<Value>> {
         let journal = self.on_edge("journalctl --unit gatehouse-router --output cat")?;
         let lines = journal.lines().flat_map(serde_json::from_str::<Value>);
-        Ok(lines.filter(|it| it["target"] == "access").collect())
+        let is_audited = |line: &Value| {
+            line["host"]
+                .as_str()
+                .unwrap_or_default()
+                .starts_with(self.audited_hosts)
+        };
+        Ok(lines
+            .filter(|it| it["target"] == "access")
+            .filter(is_audited)
+            .collect())
     }
 
     fn on_edge(&self, script: &str) -> Result<String> {

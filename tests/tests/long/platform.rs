@@ -30,6 +30,11 @@ fn growing_upgrading_and_patching_lose_no_request() {
 }
 
 #[test]
+fn an_upgrade_from_the_released_binaries_loses_no_request() {
+    run(playground(&[]), include_str!("platform/upgrade.sh"));
+}
+
+#[test]
 fn it_survives_the_loss_of_one_edge_host_and_of_all() {
     run(
         playground(&["spare", "e4"]),

@@ -6,8 +6,8 @@ use std::thread;
 use anyhow::{Result, ensure};
 use harness::cluster::images::Image;
 use harness::cluster::parts::Parts;
-use harness::cluster::provisioned::on_demand::platform::Platform;
-use harness::cluster::provisioned::{Person, ZONE, objects};
+use harness::cluster::provisioned::on_demand::platform::{Platform, SINGLE};
+use harness::cluster::provisioned::{Person, Site, ZONE, objects};
 use harness::cluster::wait;
 use harness::hosts::namespace::Host;
 use serde_json::json;
@@ -28,27 +28,25 @@ impl Shop {
         office: &Host,
     ) -> Result<Vec<Self>> {
         let clusters: Vec<_> = thread::scope(|scope| {
-            let order = |&it| scope.spawn(move || platform.order(it, it, office));
+            let order = |&it| scope.spawn(move || platform.order(it, SINGLE, office));
             let orders = Vec::from_iter(accounts.iter().map(order));
             orders
                 .into_iter()
                 .map(|it| it.join().unwrap())
                 .collect::<Result<_>>()
         })?;
-        let binary = Path::new(env!("CARGO_BIN_EXE_shop"));
-        let image = Image::new(IMAGE, &["/shop"]).program(&Parts::get()?, binary, "/shop")?;
-        platform.site.load(&image, "containerd", &super::POOL)?;
+        load_images(&platform.site, &super::POOL)?;
         clusters
             .into_iter()
-            .map(|(name, owner)| Self::open(&name, owner))
+            .map(|(name, owner)| Self::open(&name, owner, 1))
             .collect()
     }
 
-    fn open(cluster: &str, owner: Person) -> Result<Self> {
+    pub(super) fn open(cluster: &str, owner: Person, replicas: u32) -> Result<Self> {
         let host_name = format!("shop-apps-{cluster}.{ZONE}");
         let manifest = [
-            application("shop"),
-            application("chat"),
+            application("shop", replicas),
+            application("chat", replicas),
             ingress(&host_name),
         ];
         owner.kubectl_with(&["apply", "-f", "-"], &manifest.concat())?;
@@ -74,8 +72,15 @@ impl Shop {
     }
 }
 
+pub(super) fn load_images(site: &Site, workers: &[&str]) -> Result<()> {
+    let binary = Path::new(env!("CARGO_BIN_EXE_shop"));
+    let image = Image::new(IMAGE, &["/shop"]).program(&Parts::get()?, binary, "/shop")?;
+    site.load(&image, "containerd", workers)?;
+    site.load_postgres(workers)
+}
+
 /// A Deployment as docs/tenant/ingress.md recommends it, with one Service for HTTP and one for gRPC.
-fn application(name: &str) -> String {
+fn application(name: &str, replicas: u32) -> String {
     let pod = json!({"terminationGracePeriodSeconds": 90, "containers": [{
         "name": "shop",
         "image": IMAGE,
@@ -89,7 +94,11 @@ fn application(name: &str) -> String {
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": format!("{name}-grpc")},
         "spec": {"selector": {"app": name}, "ports": [port]},
     });
-    objects::deployment(name, 1, pod, &port) + &grpc.to_string()
+    let budget = json!({
+        "apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": name},
+        "spec": {"selector": {"matchLabels": {"app": name}}, "maxUnavailable": 1},
+    });
+    objects::deployment(name, replicas, pod, &port) + &format!("{grpc}{budget}")
 }
 
 fn ingress(host_name: &str) -> String {

@@ -15,7 +15,7 @@ edge: [$(hosts "$@")]
 acme: {directory: "https://10.77.0.3:14000/dir", ca: pebble-server.pem, dns: {command: [./dns-hook]}}
 broker: {router_ca: pebble-root.pem}
 catalog:
-  releases: [{kubernetes: 1.34.3, bundle: bundle.tar}${RELEASE-}]
+  releases: [{kubernetes: 1.34.3, bundle: ${BUNDLE-bundle.tar}}${RELEASE-}]
   plans: [{name: single, description: One host, topology: single}]
   cluster: {maintenance: {command: [touch, /run/reboot-required]}}
 pool: {hosts: [$(hosts ${POOL-host-1})]}

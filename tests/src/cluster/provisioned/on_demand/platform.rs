@@ -20,9 +20,12 @@ pub const ROOT: &str = "pebble-root.pem";
 /// The name of the edge host.
 pub const EDGE: &str = "edge-1";
 
-const PLAN: &str = "single";
+/// The plan with one host.
+pub const SINGLE: &str = "single";
+/// The plan with a master and two workers.
+pub const CLUSTERED: &str = "clustered";
 
-/// One edge host, and a pool of hosts for single-node clusters.
+/// One edge host, and a pool of hosts for clusters.
 #[derive(Debug)]
 pub struct Platform {
     _ca: Pebble,
@@ -55,7 +58,10 @@ impl Platform {
             "broker": {"router_ca": ROOT},
             "catalog": {
                 "releases": [{"kubernetes": site.version("kubelet")?, "bundle": bundle}],
-                "plans": [{"name": PLAN, "description": "One host", "topology": "single"}],
+                "plans": [
+                    {"name": SINGLE, "description": "One host", "topology": SINGLE},
+                    {"name": CLUSTERED, "description": "Three hosts", "topology": CLUSTERED, "masters": 1, "workers": 2},
+                ],
             },
             "pool": {"hosts": Vec::from_iter(pool.iter().map(host))},
         });
@@ -79,6 +85,17 @@ impl Platform {
         self.apply()
     }
 
+    /// Runs `provisioner fleet` on the edge host.
+    ///
+    /// # Errors
+    /// If it fails without output. The exit status of `status` is the fleet's health.
+    pub fn fleet(&self, arguments: &[&str]) -> Result<String> {
+        let script = r#"output=$(/usr/local/bin/provisioner fleet "$@") || [ -n "$output" ] && printf %s "$output""#;
+        self.site
+            .host(EDGE)
+            .succeed(&[&["sh", "-c", script, "sh"], arguments].concat())
+    }
+
     fn apply(&self) -> Result<()> {
         self.site
             .write("platform.yaml", &format!("{:#}", self.spec))?;
@@ -94,10 +111,10 @@ impl Platform {
     pub fn order(
         &self,
         account: &'static str,
-        instance: &str,
+        plan: &str,
         machine: &Host,
     ) -> Result<(String, Person)> {
-        let site = &self.site;
+        let (site, instance) = (&self.site, account);
         let (router, ca) = (site.host(EDGE).host().v4, site.home.join(ROOT));
         let tenant = Tenant {
             name: account,
@@ -112,9 +129,9 @@ impl Platform {
         cluster::wait::until_ok("the broker", || {
             tenant.send(&Request::get("catalog"))?.with_status(200)
         })?;
-        let name = complete(&tenant, &Request::order(instance, PLAN, None))?.cluster()?;
+        let name = complete(&tenant, &Request::order(instance, plan, None))?.cluster()?;
         let binding = format!("{instance}/service_bindings/{instance}-owner");
-        complete(&tenant, &Request::bind(&binding, PLAN))?;
+        complete(&tenant, &Request::bind(&binding, plan))?;
         let binding = tenant.send(&Request::fetch(&binding))?;
         let file = site.home.join(format!("{instance}.kubeconfig"));
         folder::write_secret(&file, binding.text("/credentials/kubeconfig")?)?;
