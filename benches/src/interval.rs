@@ -1,6 +1,6 @@
 //! A confidence interval for a median that assumes no distribution (the sign test's).
 
-use crate::statistics::Spread;
+use harness::bench::statistics::Spread;
 
 /// The largest probability with which the interval may miss the true median.
 const RISK: f64 = 0.05;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use harness::bench::machine::Machine;
 use serde::{Deserialize, Serialize};
 
 use crate::contender::Contender;
 use crate::load::exchange::Choice;
-use crate::machine::Machine;
 use crate::neighbour;
 use crate::row::Row;
 

@@ -26,6 +26,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
+use harness::bench::publication;
+use harness::bench::results;
 use tokio::runtime::{Builder, Runtime};
 
 use self::cluster::{Cluster, WINDOW};
@@ -37,9 +39,7 @@ use self::served::Stormed;
 use crate::backend;
 use crate::contender::first_line;
 use crate::process::Cores;
-use crate::publication;
 use crate::registry_lookup;
-use crate::results;
 use crate::site::Site;
 
 /// A full run writes to docs/results. A run with --quick or --parts is only printed, unless --out is

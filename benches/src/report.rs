@@ -2,50 +2,50 @@
 
 use std::fmt::{self, Write};
 
+use harness::bench::results::{heading, render};
+use harness::bench::statistics::shown;
+
 use crate::backend::{DOWNLOAD_BYTES, IMAGE_BYTES};
 use crate::contender::Contender;
 use crate::load::PAGE_IMAGES;
 use crate::neighbour::{self, steady::CONNECTIONS};
 use crate::network::{LONG_LINE, SLOW_LINE};
-use crate::publication;
 use crate::record::Record;
 use crate::row::{RESTART_ROUNDS, Unit};
-use crate::statistics::shown;
 use crate::summary::{RowSummary, Verdict};
 use crate::tenants::TENANTS;
 use crate::window::LATENCY_RATE;
 
 /// The whole document.
 pub(crate) fn document(record: &Record) -> String {
-    let mut text = String::new();
-    write_document(&mut text, record).expect("writing to a String does not fail");
-    text
+    let heading = heading("Router benchmark", record.settings.rounds, &record.machine);
+    render(
+        heading,
+        record,
+        &[
+            write_summary,
+            write_neighbour,
+            write_method,
+            |text, _| writeln!(text, "\n## All contenders\n"),
+            write_rows,
+            write_discarded,
+        ],
+    )
 }
 
 /// The tables alone, for the terminal.
 pub(crate) fn tables(record: &Record) -> String {
-    let mut text = String::new();
-    for summary in RowSummary::of(record) {
-        write_row(&mut text, &summary).expect("writing to a String does not fail");
-    }
-    neighbour::report::write_table(&mut text, &record.neighbour)
-        .expect("writing to a String does not fail");
-    text
+    render(String::new(), record, &[write_rows, write_neighbour])
 }
 
-fn write_document(text: &mut String, record: &Record) -> fmt::Result {
-    writeln!(text, "# Router benchmark\n")?;
-    if let Some(remark) = publication::remark(record.settings.rounds, &record.machine) {
-        writeln!(text, "{remark}")?;
-    }
-    write_summary(text, record)?;
-    neighbour::report::write_table(text, &record.neighbour)?;
-    write_method(text, record)?;
-    writeln!(text, "\n## All contenders\n")?;
-    for summary in RowSummary::of(record) {
-        write_row(text, &summary)?;
-    }
-    write_discarded(text, record)
+fn write_rows(text: &mut String, record: &Record) -> fmt::Result {
+    RowSummary::of(record)
+        .iter()
+        .try_for_each(|summary| write_row(text, summary))
+}
+
+fn write_neighbour(text: &mut String, record: &Record) -> fmt::Result {
+    neighbour::report::write_table(text, &record.neighbour)
 }
 
 fn write_summary(text: &mut String, record: &Record) -> fmt::Result {

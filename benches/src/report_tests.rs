@@ -1,8 +1,9 @@
 //! The report says what was measured, and nothing else.
 
+use harness::bench::machine::Machine;
+
 use super::*;
 use crate::load::exchange::Choice;
-use crate::machine::Machine;
 use crate::record::{Discarded, Participant, Settings, Window};
 use crate::row::Row;
 

@@ -8,6 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
+use harness::bench::machine::Machine;
+use harness::bench::publication;
+use harness::bench::results;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::RouterBench;
@@ -17,15 +20,12 @@ use crate::contender::{Contender, Place, Setup, Standing, first_line};
 use crate::firewall;
 use crate::load::Target;
 use crate::load::exchange::{Choice, Connection, Version, client};
-use crate::machine::Machine;
 use crate::neighbour::{self, Scenario, noise, steady};
 use crate::network::{Host, Network};
 use crate::process::{Cores, Process};
-use crate::publication;
 use crate::quiet::Quiet;
 use crate::record::{Discarded, Participant, Record, Settings, Window};
 use crate::report;
-use crate::results;
 use crate::row::{RESTART_ROUNDS, Row, Unit};
 use crate::site::Site;
 use crate::tenants::Credentials;

@@ -1,10 +1,11 @@
 //! From windows to medians, ratios and a verdict.
 
+use harness::bench::statistics::{Spread, paired_ratios};
+
 use crate::contender::Contender;
 use crate::interval::Estimate;
 use crate::record::{Record, Window};
 use crate::row::{Row, Unit};
-use crate::statistics::{Spread, paired_ratios};
 
 /// Where a ratio's confidence interval lies relative to its target.
 #[derive(Clone, Copy, Debug)]

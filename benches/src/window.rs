@@ -4,11 +4,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use harness::bench::measure;
 
 use crate::access_log::Tail;
 use crate::contender::Standing;
 use crate::load::{self, hosts, idle};
-use crate::measure;
 use crate::neighbour::steady;
 use crate::record::Window;
 use crate::row::Row;

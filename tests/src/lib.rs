@@ -13,6 +13,7 @@
 #![deny(unsafe_code)]
 
 pub mod address;
+pub mod bench;
 pub mod broker;
 pub mod ca;
 pub mod checks;

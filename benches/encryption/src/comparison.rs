@@ -3,9 +3,8 @@
 use std::fmt;
 
 use anyhow::Result;
+use harness::bench::statistics::{Spread, paired_ratios, shown};
 use serde::Serialize;
-
-use crate::statistics::{Spread, paired_ratios, shown};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Variant {

@@ -6,26 +6,15 @@ mod comparison;
 mod mutual_tls;
 mod wireguard;
 
-// Shared with the router's benchmark, whose package brings pingora.
-#[path = "../../src/machine.rs"]
-mod machine;
-#[path = "../../src/measure.rs"]
-#[expect(dead_code, reason = "memory is not measured here")]
-mod measure;
-#[path = "../../src/results.rs"]
-mod results;
-#[path = "../../src/statistics.rs"]
-mod statistics;
-
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Parser;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::json;
 
-use crate::machine::Machine;
+use harness::bench::{publication, results};
 
 /// Measure mutual TLS from router to ingress, and WireGuard beneath VXLAN, against plain text.
 #[derive(Parser)]
@@ -41,13 +30,10 @@ struct Bench {
 #[expect(clippy::print_stdout, reason = "what the bench is for")]
 fn main() -> Result<()> {
     let Bench { rounds, out } = Bench::parse();
-    ensure!(
-        rounds >= 5 || out.is_some(),
-        "docs/results needs at least 5 rounds: use --out for a shorter run"
-    );
+
     private_run_directory().context("cannot create a mount namespace: run this as root")?;
     harness::interrupt::watch()?;
-    let machine = Machine::look();
+    let machine = publication::machine(rounds, out.is_none(), false)?;
     let tunnel = wireguard::measure(rounds).context("WireGuard")?;
     let tls = mutual_tls::measure(rounds).context("mutual TLS")?;
     let page = format!("# The cost of encryption

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use harness::bench::measure::cpu;
 use harness::ca::{Ca, KeyKind};
 use harness::folder::{Folder, write, write_secret};
 use harness::hosts::namespace::Namespace;
@@ -16,7 +17,6 @@ use harness::tool::Tool;
 use harness::wait::until_true;
 
 use crate::comparison::{Comparison, Variant, interleave};
-use crate::measure::cpu;
 
 const CONNECTIONS: u32 = 16;
 

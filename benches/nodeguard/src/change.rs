@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::ValueEnum;
+use harness::bench::measure::cpu;
 use harness::folder::Folder;
 use harness::guard::Guard;
 use harness::hosts::namespace::Namespace;
@@ -15,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use crate::cell::{Family, Group};
 use crate::contender::{self, feed, peers};
 use crate::frames::{NODE4, NODE6};
-use crate::measure::cpu;
 use crate::policy::{firewall, ipset, ipset_lines, ipset_sets, list};
 use crate::window::claim;
 

@@ -4,12 +4,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use harness::bench::measure::{cpu, memory};
 use harness::interrupt;
 use serde::{Deserialize, Serialize};
 
 use crate::cell::Group;
 use crate::contender::{Contender, Hold};
-use crate::measure::{cpu, memory};
 use crate::site::Site;
 
 /// One daemon, left alone.

@@ -17,15 +17,6 @@ mod report;
 mod runner;
 mod sender;
 mod site;
-// Both benches measure and sum up in the same way; the other one's package brings pingora.
-#[path = "../../src/machine.rs"]
-mod machine;
-#[path = "../../src/measure.rs"]
-mod measure;
-#[path = "../../src/results.rs"]
-mod results;
-#[path = "../../src/statistics.rs"]
-mod statistics;
 mod summary;
 mod window;
 

@@ -8,12 +8,12 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
+use harness::bench::statistics::Spread;
 use harness::interrupt;
 use nix::time::ClockId;
 use serde::{Deserialize, Serialize};
 
 use self::hosts::{Firewall, Hosts};
-use crate::statistics::Spread;
 use crate::window::claim;
 
 /// Bursts of each firewall in a round.

@@ -1,12 +1,12 @@
 //! What a run measured, as it goes into nodeguard-cost.json: nothing in here is computed.
 
+use harness::bench::machine::Machine;
 use serde::{Deserialize, Serialize};
 
 use crate::cell::{Cell, Group};
 use crate::change::Change;
 use crate::contender::Contender;
 use crate::idle::Idle;
-use crate::machine::Machine;
 use crate::paths::RoundTrip;
 
 /// One run.

@@ -2,37 +2,43 @@
 
 use std::fmt::{self, Write};
 
+use harness::bench::results::{heading, render};
+use harness::bench::statistics::{Spread, paired_ratios, shown};
+
 use crate::cell::{Group, Scenario};
 use crate::change::{Change, Method, Operation, SIZES};
 use crate::contender::Contender;
 use crate::paths::{Path, RoundTrip};
 use crate::record::Record;
-use crate::statistics::{Spread, paired_ratios, shown};
 use crate::summary::{CellSummary, ROUNDS_FOR_A_VERDICT};
 
 /// The whole document.
 pub(crate) fn document(record: &Record) -> String {
-    let mut text = "# Node guard performance\n\n".to_owned();
-    write_paths(&mut text, &record.round_trips)
-        .and_then(|()| write_summary(&mut text, record))
-        .and_then(|()| write_method(&mut text, record))
-        .and_then(|()| write_details(&mut text, record))
-        .and_then(|()| write_rules(&mut text, record))
-        .expect("writing to a String does not fail");
-    text
+    let heading = heading(
+        "Node guard performance",
+        record.settings.rounds,
+        &record.machine,
+    );
+    render(
+        heading,
+        record,
+        &[
+            write_paths,
+            write_summary,
+            write_method,
+            write_details,
+            write_rules,
+        ],
+    )
 }
 
 /// The tables alone, for the terminal.
 pub(crate) fn tables(record: &Record) -> String {
-    let mut text = String::new();
-    write_paths(&mut text, &record.round_trips).expect("writing to a String does not fail");
+    let text = render(String::new(), record, &[write_paths]);
     if record.windows.is_empty() {
         return text;
     }
-    write_summary(&mut text, record)
-        .and_then(|()| write_details(&mut text, record))
-        .expect("writing to a String does not fail");
-    text
+    render(text, record, &[write_summary, write_details])
 }
 
 /// nodeguard's time as a multiple of the fastest alternative's.
@@ -101,7 +107,8 @@ fn milliseconds(
         .collect()
 }
 
-fn write_paths(text: &mut String, trips: &[RoundTrip]) -> fmt::Result {
+fn write_paths(text: &mut String, record: &Record) -> fmt::Result {
+    let trips = &record.round_trips;
     if trips.is_empty() {
         return Ok(());
     }

@@ -4,6 +4,8 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use harness::bench::machine::Machine;
+use harness::bench::results;
 use harness::hosts::machine::MachineState;
 use harness::interrupt;
 use harness::tool::Tool;
@@ -16,11 +18,9 @@ use crate::cell::{Cell, Group};
 use crate::change;
 use crate::contender::{Contender, Hold};
 use crate::idle;
-use crate::machine::Machine;
 use crate::paths;
 use crate::record::{Discarded, Record, Rules, Settings, Window};
 use crate::report;
-use crate::results;
 use crate::site::Site;
 use crate::window::{BATCH, BURST, Core, window};
 

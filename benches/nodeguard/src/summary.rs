@@ -1,9 +1,10 @@
 //! From windows to costs per packet, ratios and differences, each taken within a round.
 
+use harness::bench::statistics::{Spread, paired_ratios};
+
 use crate::cell::Cell;
 use crate::contender::Contender;
 use crate::record::{Record, Window};
-use crate::statistics::{Spread, paired_ratios};
 
 /// Fewer say little about a spread.
 pub(crate) const ROUNDS_FOR_A_VERDICT: usize = 7;

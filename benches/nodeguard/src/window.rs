@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use harness::bench::measure::cpu;
 use harness::interrupt;
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::sys::resource::{UsageWho, getrusage};
@@ -12,7 +13,6 @@ use nix::unistd::Pid;
 
 use crate::cell::Cell;
 use crate::kernel;
-use crate::measure::cpu;
 use crate::site::{Node, Site};
 
 /// Frames of a burst: milliseconds of work, which are seldom disturbed.

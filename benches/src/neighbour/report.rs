@@ -2,12 +2,13 @@
 
 use std::fmt::{self, Write};
 
+use harness::bench::statistics::{Spread, shown};
+
 use super::noise::{CROWD, FLOODERS};
 use super::steady::{CONNECTIONS, RATE};
 use super::{MAX_RATE, MAX_REQUESTS, Results, Scenario, Window};
 use crate::contender::Contender;
 use crate::row::Row;
-use crate::statistics::{Spread, shown};
 
 /// One contender in one scenario, over all rounds.
 struct Line {

@@ -1,9 +1,9 @@
 //! What a run measured, as it goes into registry.json: nothing in here is computed.
 
+use harness::bench::machine::Machine;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
-use crate::machine::Machine;
 use crate::registry_lookup;
 
 /// One run; what was not asked for is empty.

@@ -5,35 +5,32 @@ mod running;
 
 use std::fmt::{self, Write};
 
+use harness::bench::results::{heading, render};
+use harness::bench::statistics::shown;
+
 use super::record::{Kind, Record};
-use crate::publication;
 use crate::registry_lookup;
-use crate::statistics::shown;
 
 /// A change may take so many times what it takes to a bare watch, and a batch window.
 const TIMES_BARE: f64 = 1.5;
 
 /// The whole document.
 pub(crate) fn document(record: &Record) -> String {
-    let mut text = "# Route registry performance\n\n".to_owned();
-    if let Some(remark) = publication::remark(record.settings.rounds, &record.machine) {
-        text.push_str(&remark);
-        text.push('\n');
-    }
-    write_verdict(&mut text, record)
-        .and_then(|()| write_method(&mut text, record))
-        .and_then(|()| write_details(&mut text, record))
-        .expect("writing to a String does not fail");
-    text
+    let heading = heading(
+        "Route registry performance",
+        record.settings.rounds,
+        &record.machine,
+    );
+    render(
+        heading,
+        record,
+        &[write_verdict, write_method, write_details],
+    )
 }
 
 /// The summary and the details, for the terminal.
 pub(crate) fn tables(record: &Record) -> String {
-    let mut text = String::new();
-    write_verdict(&mut text, record)
-        .and_then(|()| write_details(&mut text, record))
-        .expect("writing to a String does not fail");
-    text
+    render(String::new(), record, &[write_verdict, write_details])
 }
 
 fn write_details(text: &mut String, record: &Record) -> fmt::Result {

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use config::router::EtcdStore;
+use harness::bench::measure;
 
 use crate::load::Target;
-use crate::measure;
 use crate::process::Process;
 use crate::site::Site;
 

@@ -2,8 +2,9 @@
 
 use std::fmt::{self, Write};
 
+use harness::bench::statistics::{Spread, paired_ratios};
+
 use super::record::{Measured, Record};
-use crate::statistics::{Spread, paired_ratios};
 
 /// The largest table may cost so much more than the smallest, for the same hosts.
 const TARGET: f64 = 1.20;

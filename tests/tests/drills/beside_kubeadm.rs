@@ -5,6 +5,7 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use harness::bench::statistics::Spread;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::kubeadm::{Kubeadm, Stack};
 use harness::cluster::parts;
@@ -131,9 +132,8 @@ fn both(bundle: &Bundle, kubeadm: &Kubeadm) -> Run {
 
 /// The one in the middle, the least and the most.
 fn spread(values: impl Iterator<Item = f64>) -> [f64; 3] {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    [values[values.len() / 2], values[0], *values.last().unwrap()]
+    let spread = Spread::of(values).unwrap();
+    [spread.median, spread.least, spread.most]
 }
 
 /// Measures with the Kubernetes in this folder, and writes rows of a table and a drawing under this name.

@@ -2,10 +2,11 @@
 
 use std::fmt::{self, Write};
 
+use harness::bench::statistics::{Spread, paired_ratios};
+
 use super::super::record::{Delays, Kind, Micros, Record, Series, Storm};
 use super::{TIMES_BARE, number, said, shown, store};
 use crate::registry::quantile::quantile;
-use crate::statistics::{Spread, paired_ratios};
 
 /// All rounds of a store, a size and a series.
 struct Group<'a> {

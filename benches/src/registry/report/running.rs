@@ -2,12 +2,13 @@
 
 use std::fmt::{self, Write};
 
+use harness::bench::statistics::{Spread, paired_ratios};
+
 use super::super::record::{Kind, Load, Memory, Record, Requests, Scene, Served, Shape};
 use super::super::served::{LOADS, STORM_TOGETHER, name};
 use super::{number, said, shown, store};
 use crate::registry::quantile::quantile;
 use crate::row::Row;
-use crate::statistics::{Spread, paired_ratios};
 
 /// Of fewer, one page of memory more or less is most of it.
 const ENOUGH_TO_TELL: u32 = 10_000;

@@ -1,8 +1,9 @@
+use harness::bench::machine::Machine;
+
 use super::super::record::{
     Delays, Load, Memory, Micros, Replaced, Requests, Scene, Series, Served, Settings, Shape, Storm,
 };
 use super::*;
-use crate::machine::Machine;
 
 fn record() -> Record {
     Record {

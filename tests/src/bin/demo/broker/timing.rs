@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use anyhow::Result;
+use harness::bench::statistics::{Spread, shown};
 use harness::cluster::provisioned::ClusterPlan;
 use harness::cluster::provisioned::on_demand::{OnDemand, Request, Settings};
 
@@ -73,9 +74,6 @@ fn order(service: &mut OnDemand, instance: &str, report: &Report) -> Result<f64>
 }
 
 /// The median, minimum and maximum of at least one value.
-pub(crate) fn spread(mut values: Vec<f64>) -> String {
-    values.sort_by(f64::total_cmp);
-    let last = values.len() - 1;
-    let median = f64::midpoint(values[last / 2], values[last.div_ceil(2)]);
-    format!("{median:.2} ({:.2} to {:.2})", values[0], values[last])
+pub(crate) fn spread(values: Vec<f64>) -> String {
+    shown(&Spread::of(values).expect("there is a value"), 2)
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-use crate::machine::Machine;
+use super::machine::Machine;
 
 const ROUNDS: u32 = 5;
 /// Load of the machine for each of its cores, over a minute.
@@ -15,7 +15,7 @@ const LOAD: f64 = 0.7;
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// What speaks against publishing a run, in words.
-pub(crate) fn doubts(rounds: u32, machine: &Machine) -> Vec<String> {
+pub fn doubts(rounds: u32, machine: &Machine) -> Vec<String> {
     let mut doubts = Vec::new();
     if rounds < ROUNDS {
         doubts.push(format!("fewer than {ROUNDS} rounds: {rounds}"));
@@ -28,16 +28,16 @@ pub(crate) fn doubts(rounds: u32, machine: &Machine) -> Vec<String> {
 }
 
 /// For the head of a page.
-pub(crate) fn remark(rounds: u32, machine: &Machine) -> Option<String> {
+pub fn remark(rounds: u32, machine: &Machine) -> Option<String> {
     let doubts = doubts(rounds, machine);
     (!doubts.is_empty()).then(|| {
         let doubts = doubts.join("; ");
-        format!("**Not for comparison** (`--anyway`): {doubts}.\n")
+        format!("**Not for comparison**: {doubts}.\n")
     })
 }
 
 /// The machine that a run which is to be published takes place on, once it is quiet.
-pub(crate) fn machine(rounds: u32, is_published: bool, anyway: bool) -> Result<Machine> {
+pub fn machine(rounds: u32, is_published: bool, anyway: bool) -> Result<Machine> {
     let began = Instant::now();
     loop {
         let machine = Machine::look();
@@ -54,7 +54,7 @@ pub(crate) fn machine(rounds: u32, is_published: bool, anyway: bool) -> Result<M
             return Ok(machine);
         }
         bail!(
-            "docs/results takes no such run: {}; --out FOLDER writes it elsewhere, --anyway there",
+            "docs/results takes no such run: {}; --out FOLDER writes it elsewhere",
             doubts.join("; ")
         );
     }

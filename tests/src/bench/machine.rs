@@ -7,22 +7,26 @@ use serde::{Deserialize, Serialize};
 
 /// Date and machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Machine {
+pub struct Machine {
     /// UTC, to the minute.
-    pub(crate) date: String,
-    pub(crate) processor: String,
-    pub(crate) cores: usize,
-    pub(crate) kernel: String,
-    pub(crate) memory: String,
+    pub date: String,
+    /// The CPU model.
+    pub processor: String,
+    /// Logical CPUs.
+    pub cores: usize,
+    /// Its release.
+    pub kernel: String,
+    /// The total, with its unit.
+    pub memory: String,
     /// Commit that was measured, `-dirty` with uncommitted changes.
-    pub(crate) commit: String,
+    pub commit: String,
     /// Load of the machine, from everybody, when the run began (1, 5, 15 minutes).
-    pub(crate) load_average: String,
+    pub load_average: String,
 }
 
 impl Machine {
     /// Reads it off this machine; what cannot be read is called unknown.
-    pub(crate) fn look() -> Self {
+    pub fn look() -> Self {
         let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
@@ -42,7 +46,7 @@ impl Machine {
     }
 
     /// The table at the head of a page: this machine, then whatever else took part.
-    pub(crate) fn table(&self, others: &[(&str, &str)]) -> String {
+    pub fn table(&self, others: &[(&str, &str)]) -> String {
         let processor = format!("{}, {} cores", self.processor, self.cores);
         let own = [
             ("Date", &*self.date),

@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 
 /// CPU time, user and kernel, of all threads that these processes ever had. Nanoseconds from the
 /// scheduler, not the ticks of `/proc/PID/stat`.
-pub(crate) fn cpu(pids: &[u32]) -> Result<Duration> {
+pub fn cpu(pids: &[u32]) -> Result<Duration> {
     let mut total = Duration::ZERO;
     for pid in pids {
         let time = clock_gettime(clock(*pid)?).context("CPU clock of a process that ended")?;
@@ -20,7 +20,7 @@ pub(crate) fn cpu(pids: &[u32]) -> Result<Duration> {
 
 /// Proportional set size in bytes: pages that processes share are split among them, so that a
 /// master and its worker add up.
-pub(crate) fn memory(pids: &[u32]) -> Result<u64> {
+pub fn memory(pids: &[u32]) -> Result<u64> {
     let mut total = 0;
     for pid in pids {
         let path = format!("/proc/{pid}/smaps_rollup");

@@ -2,15 +2,18 @@
 
 /// The middle of some values, and how far they reach.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Spread {
-    pub(crate) median: f64,
-    pub(crate) least: f64,
-    pub(crate) most: f64,
+pub struct Spread {
+    /// The median.
+    pub median: f64,
+    /// The minimum.
+    pub least: f64,
+    /// The maximum.
+    pub most: f64,
 }
 
 impl Spread {
     /// `None` without values, or when one is not a number.
-    pub(crate) fn of(values: impl IntoIterator<Item = f64>) -> Option<Self> {
+    pub fn of(values: impl IntoIterator<Item = f64>) -> Option<Self> {
         let mut values: Vec<f64> = values.into_iter().collect();
         if values.is_empty() || values.iter().any(|value| value.is_nan()) {
             return None;
@@ -31,7 +34,7 @@ impl Spread {
 }
 
 /// The median, and how far the values reach, as it stands in a table.
-pub(crate) fn shown(spread: &Spread, digits: usize) -> String {
+pub fn shown(spread: &Spread, digits: usize) -> String {
     let Spread {
         median,
         least,
@@ -42,7 +45,7 @@ pub(crate) fn shown(spread: &Spread, digits: usize) -> String {
 
 /// One value per round: ratios are taken within a round, so that what disturbed the whole round
 /// (a neighbour on the machine, a lower clock) cancels out. Rounds that miss either are left out.
-pub(crate) fn paired_ratios(own: &[(u32, f64)], peer: &[(u32, f64)]) -> Vec<f64> {
+pub fn paired_ratios(own: &[(u32, f64)], peer: &[(u32, f64)]) -> Vec<f64> {
     let ratio = |&(round, own): &(u32, f64)| {
         let (_, peer) = peer.iter().find(|(other, _)| *other == round)?;
         (*peer > 0.0).then_some(own / peer)

@@ -1,0 +1,7 @@
+//! What every benchmark uses to measure, to summarise and to write its page.
+
+pub mod machine;
+pub mod measure;
+pub mod publication;
+pub mod results;
+pub mod statistics;
