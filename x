@@ -345,8 +345,8 @@ demo() {
     set_up conda-forge:rust $NEEDS_BUILD $NEEDS_EDGE
     # A newcomer waits for little else than the compiler. Who develops has most of it built already.
     built=$target/debug profile=dev packages=
-    # Without the provisioner, whose crates have others built with features that nothing here needs.
-    [ -d "$built" ] || { built=$target/demo profile=demo packages='--package router --package nodeguard --package gatehouse-tests'; }
+    # Without the provisioner and the node guard's Kubernetes client, which it does not show.
+    [ -d "$built" ] || { built=$target/demo profile=demo packages='--no-default-features --package router --package nodeguard --package gatehouse-tests'; }
     # shellcheck disable=SC2086 # a list of words
     stage build quick_cargo build --locked --profile "$profile" $packages --bin router --bin nodeguard --bin demo
     hand_over

@@ -3,6 +3,7 @@
 mod boot;
 mod check;
 mod explain;
+#[cfg(feature = "kubernetes")]
 mod network_policy;
 mod reload;
 mod render;
@@ -137,6 +138,7 @@ enum Command {
     Teardown(teardown::TeardownArgs),
     /// Enforce Kubernetes NetworkPolicies for the pods of this node
     #[command(subcommand)]
+    #[cfg(feature = "kubernetes")]
     NetworkPolicy(network_policy::Command),
     #[command(flatten)]
     Documents(Documents),
@@ -168,6 +170,7 @@ pub fn main(version: &'static str) -> ExitCode {
         Command::Reload(args) => reload::reload(&args),
         Command::Confirm(args) => reload::confirm(&args),
         Command::Teardown(args) => teardown::teardown(&args),
+        #[cfg(feature = "kubernetes")]
         Command::NetworkPolicy(command) => network_policy::run(&command),
         Command::Documents(args) => args.write::<Cli>().map(|()| OK).map_err(Into::into),
     };

@@ -4,6 +4,7 @@
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
 #![deny(unsafe_code)]
+#![cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
 
 pub mod conntrack_usage;
 pub mod deadline;

@@ -2,11 +2,14 @@
 //! does not depend on the Kubernetes API.
 
 mod compile;
+#[cfg(feature = "kubernetes")]
 pub(crate) mod controller;
+pub(crate) mod directory;
 mod node;
 mod objects;
 mod reference;
 mod snapshot;
+#[cfg(feature = "kubernetes")]
 mod watch;
 
 pub use compile::{TooLarge, compile};

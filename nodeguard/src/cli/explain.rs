@@ -14,7 +14,7 @@ use super::{ConfigArgs, DROPPED, FAILED, OK};
 use crate::devices::Devices;
 use crate::explain::{Context, Question, explain as answer};
 use crate::load::load;
-use crate::network_policy::controller::Directory;
+use crate::network_policy::directory::Directory;
 use crate::network_policy::{Connection, Snapshot, judge};
 use crate::policy::Policy;
 use crate::policy::inbound::{Link, within};

@@ -7,7 +7,8 @@ use daemon::logging::{self, LogFormat};
 use daemon::output;
 
 use super::{DaemonArgs, FAILED, OK};
-use crate::network_policy::controller::{self, Directory, HEALTHY};
+use crate::network_policy::controller::{self, HEALTHY};
+use crate::network_policy::directory::Directory;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {

@@ -2,8 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
@@ -12,6 +11,7 @@ use daemon::notify;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{sleep, timeout};
 
+use super::directory::{Directory, SOCKET, STATUS_TIMEOUT};
 use super::watch::Cache;
 use super::{Snapshot, compile, node};
 use crate::decision::Trees;
@@ -21,64 +21,12 @@ use crate::nft::pod_table::PodTable;
 
 /// The status of a healthy daemon.
 pub(crate) const HEALTHY: &str = "NetworkPolicies are enforced";
-/// What the active rules were compiled from, for `explain` and for a restart without the API.
-const SNAPSHOT: &str = "snapshot.json";
-const SOCKET: &str = "control.sock";
 /// Changes within this time share a transaction. It is shorter than the start of a container.
 const TICK: Duration = Duration::from_millis(50);
 /// How often the masters are read, unused chains are deleted and a failed update is retried.
 const UPKEEP: Duration = Duration::from_secs(1);
 /// How long a start waits for the API. Without it and without a snapshot, all pods are cut off.
 const FIRST_LIST: Duration = Duration::from_secs(5);
-const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The daemon's runtime directory.
-pub(crate) struct Directory(PathBuf);
-
-impl Directory {
-    /// It is next to the guard's.
-    pub(crate) fn beside(guard: &Path) -> Self {
-        Self(guard.with_file_name("nodeguard-pods"))
-    }
-
-    /// `None` if NetworkPolicies are not enforced on this node.
-    pub(crate) fn snapshot(&self) -> Result<Option<Snapshot>> {
-        let path = self.0.join(SNAPSHOT);
-        match fs::read(&path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            read => {
-                Ok(serde_json::from_slice(&read.with_context(|| {
-                    format!("cannot read {}", path.display())
-                })?)?)
-            }
-        }
-    }
-
-    /// [`HEALTHY`], or the problem.
-    pub(crate) fn status(&self) -> Result<String> {
-        Ok(match control::connect(&self.0.join(SOCKET))? {
-            Some(stream) => String::from_utf8(control::exchange(
-                stream,
-                b"status\n",
-                STATUS_TIMEOUT,
-                1 << 16,
-            )?)?,
-            None => "the NetworkPolicy daemon is not running".to_owned(),
-        })
-    }
-
-    pub(crate) fn teardown(&self) -> Result<()> {
-        let _lock = Lock::take(&self.0)?;
-        PodTable::open(Ownership::Never)?.remove()?;
-        Ok(fs::remove_dir_all(&self.0)?)
-    }
-
-    fn save(&self, snapshot: &Snapshot) -> Result<()> {
-        let new = self.0.join("snapshot.new");
-        fs::write(&new, serde_json::to_vec(snapshot)?)?;
-        Ok(fs::rename(new, self.0.join(SNAPSHOT))?)
-    }
-}
 
 /// Runs until the process is killed, which leaves the rules in place.
 pub(crate) async fn run(
