@@ -77,7 +77,7 @@ Tests and checks:
                   Run scenarios that take minutes each: cluster life cycle, floods, registrar storms, packages and
                   third-party checkers. --changed selects the scenarios whose paths (tests/tests/long/scenarios.txt)
                   differ from REV, including uncommitted changes. --list only prints the selected names.
-                  --release tests the release build of the four binaries.
+                  --release tests the release build of the four binaries. The name day::short is the part of day that CI runs.
 
   test drills [NAME...] [--list]
                   Run every cluster operation on up to six hosts while provisioners, etcd leaders, hosts, links and
