@@ -4,8 +4,8 @@ use serde_json::json;
 
 use crate::cluster::{Ingress, IngressController};
 use crate::net::kinds::size;
-use crate::reader::declare_mapping;
 use crate::reader::kinds::{Boolean, Switch, choice, integer};
+use crate::reader::{Kind, declare_mapping};
 
 declare_mapping! {
     /// What is installed besides Kubernetes itself.
@@ -14,8 +14,7 @@ declare_mapping! {
         /// The ingress controller on ports 31380 and 31390. `f5`: F5's NGINX Ingress Controller. `ingress-nginx`: the
         /// Kubernetes project's controller. `f5-first`, `ingress-nginx-first`: both run, and the named one receives the
         /// requests. `true`: keep the cluster's current controller; a new cluster gets F5's.
-        pub ingress: Ingress =
-            defaulted(Switch { off: Ingress::Off, on: Ingress::On, words: choice(&[("f5", Ingress::Only(IngressController::F5)), ("f5-first", Ingress::Both(IngressController::F5)), ("ingress-nginx", Ingress::Only(IngressController::IngressNginx)), ("ingress-nginx-first", Ingress::Both(IngressController::IngressNginx))]), }, json!(true)),
+        pub ingress: Ingress = defaulted(ingress(), json!(true)),
         /// Linkerd, the service mesh.
         pub linkerd: bool = defaulted(Boolean, json!(false)),
         /// Run the node guard on every host.
@@ -33,5 +32,24 @@ declare_mapping! {
         pub count: usize = required(integer(1..=100)) => usize::try_from(count?).ok()?,
         /// Capacity declared for each PersistentVolume. It is not enforced.
         pub size: u64 = required(size(1 << 20, 1 << 50).usually(64 << 20, 16 << 40)),
+    }
+}
+
+fn ingress() -> impl Kind<Value = Ingress> {
+    Switch {
+        off: Ingress::Off,
+        on: Ingress::On,
+        words: choice(&[
+            ("f5", Ingress::Only(IngressController::F5)),
+            ("f5-first", Ingress::Both(IngressController::F5)),
+            (
+                "ingress-nginx",
+                Ingress::Only(IngressController::IngressNginx),
+            ),
+            (
+                "ingress-nginx-first",
+                Ingress::Both(IngressController::IngressNginx),
+            ),
+        ]),
     }
 }
