@@ -5,6 +5,9 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+/// The status of a [`List`] whose output exceeds the limit.
+pub const TOO_LARGE: i32 = 413;
+
 /// Each results in a [`CommandFact`](crate::facts::CommandFact), whose status is 0, or the failure's own code.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -14,7 +14,7 @@ use kube::{Client, Config};
 use serde_json::Value;
 
 use super::{Refusal, status_of, within};
-use crate::call::List;
+use crate::call::{List, TOO_LARGE};
 use crate::host::run::MOST_OUTPUT;
 use crate::layout::ADMIN_KUBECONFIG;
 
@@ -75,7 +75,16 @@ pub(super) async fn list(list: &List, timeout: Duration) -> Result<String> {
                     row(&columns, &object)?
                 };
                 bytes += item.len();
-                ensure!(bytes < MOST_OUTPUT, "the list is too large");
+                ensure!(
+                    bytes < MOST_OUTPUT,
+                    Refusal(
+                        TOO_LARGE,
+                        format!(
+                            "{path} exceeds {} MiB: delete or shrink some of its objects",
+                            MOST_OUTPUT >> 20
+                        )
+                    )
+                );
                 items.push(item);
             }
             match page["metadata"]["continue"].as_str() {
