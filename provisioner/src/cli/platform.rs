@@ -212,7 +212,12 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
         Command::Apply(apply) => return args.apply(apply, None),
         Command::Restore { from, apply } => return args.apply(apply, Some(from.backup())),
         Command::Check => {
-            let spec = args.wanted()?.spec;
+            let wanted = args.wanted()?;
+            let (spec, pool) = (&wanted.spec, &wanted.source()?.spec.pool);
+            let pooled = pool.iter().flat_map(|pool| &pool.value.hosts);
+            let of_edge = spec.masters.iter().map(|host| &host.ssh);
+            let problems = super::check::ssh_keys(of_edge.chain(pooled.map(|host| &host.ssh)));
+            anyhow::ensure!(problems.is_empty(), problems.join("\n"));
             vec![format!(
                 "{} is valid: zone {}, {} edge host(s).",
                 args.file.display(),

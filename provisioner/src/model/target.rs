@@ -23,6 +23,8 @@ pub(crate) enum Remedy<'a> {
     Restore,
     /// Remove a dead host without connecting to it.
     Abandon,
+    /// End the pause of the fleet.
+    Resume,
     /// Run the provisioner with these arguments.
     Run(&'a str),
 }
@@ -42,6 +44,7 @@ impl Target {
                 self.command("restore")
             ),
             (Remedy::Restore, _) => format!("restore a backup with `{}`", self.command("restore")),
+            (Remedy::Resume, _) => "run `provisioner fleet resume` on its host".to_owned(),
             (Remedy::Run(arguments), _) => format!("run `{}`", self.command(arguments)),
         }
     }

@@ -9,6 +9,7 @@ mod pool;
 use agent::call::Call;
 use agent::component::{Component, Content, File};
 use agent::edge::{BROKER_FILE, KNOWN_HOSTS, REGISTRY_FILE, SNAPSHOT};
+use agent::facts::Facts;
 use anyhow::Result;
 
 pub(crate) use self::broker::{FLEET, fleet_query, wait_for_rollouts};
@@ -39,6 +40,12 @@ pub(crate) fn queries() -> impl Iterator<Item = (String, Call)> {
         .into_iter()
         .chain(checks)
         .map(|(name, call)| (name.to_owned(), call))
+}
+
+/// Whether an uploaded bundle has lost files. The query that lists them is named after its directory.
+pub(crate) fn is_bundle_damaged(facts: &Facts, directory: &str) -> bool {
+    let status = facts.commands.get(directory).and_then(|end| end.status);
+    matches!(status, Some(1..)) && facts.files.contains_key(&format!("{directory}/{MANIFEST}"))
 }
 
 /// The plan for a view that has a [`View::platform`].
@@ -269,6 +276,7 @@ impl Planner<'_> {
                 .facts
                 .files
                 .contains_key(&format!("{directory}/{MANIFEST}"))
+                || is_bundle_damaged(seen.facts, directory)
             {
                 let change = Change::Bundle(release.bundle.clone(), directory.clone());
                 self.step(

@@ -21,7 +21,7 @@ use crate::model::state::isolation::guard;
 use crate::model::target::{Remedy, Target};
 use crate::model::untrusted;
 use crate::operations::status::{HostStatus, of_hosts};
-use crate::phases::platform::{FLEET, fleet_query};
+use crate::phases::platform::{FLEET, fleet_query, is_bundle_damaged};
 
 /// Covers the first certificate from an ACME CA.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -107,7 +107,7 @@ fn inspect(
         .find(|it| it.host.name == platform.broker.name);
     let fleet = broker
         .and_then(|it| serde_json::from_str::<Fleet>(&it.facts.commands.get(FLEET)?.stdout).ok());
-    let mut broker_problems = match &fleet {
+    let broker_problems = match &fleet {
         Some(fleet) if fleet.store_connected => {
             fleet.problems.iter().map(|it| it.message.clone()).collect()
         }
@@ -115,17 +115,16 @@ fn inspect(
             "it does not respond or has no store, so no cluster is ordered or repaired".to_owned(),
         ],
     };
-    broker_problems.extend(
-        fleet
-            .iter()
-            .filter(|it| it.paused)
-            .map(|_| "the fleet is paused: run `provisioner fleet resume` on its host".to_owned()),
-    );
+
     let mut broker_problems = Vec::from_iter(
         broker_problems
             .into_iter()
             .map(|it| Code::Broker.at("broker", false, it)),
     );
+    if fleet.as_ref().is_some_and(|fleet| fleet.paused) {
+        let paused = Code::Broker.at("broker", false, "the fleet is paused");
+        broker_problems.push(paused.with_remedy(&view.target, Remedy::Resume));
+    }
     let expiries = broker
         .into_iter()
         .flat_map(|it| it.facts.authorities.values().flatten());
@@ -172,6 +171,14 @@ fn problems(platform: &Platform, seen: &Seen<'_>) -> Vec<Problem> {
         let what =
             "a change is unfinished, and may not survive a reboot; check the file for its cause";
         problems.push(apply(Code::Component, what));
+    }
+    if platform
+        .source
+        .bundles
+        .iter()
+        .any(|it| is_bundle_damaged(seen.facts, it))
+    {
+        problems.push(apply(Code::Bundle, "a bundle of the broker lacks files"));
     }
     let conntrack = guard(seen.facts).and_then(|it| it.conntrack_warning());
     problems.extend(conntrack.map(|it| Code::Firewall.problem(it)));

@@ -74,7 +74,7 @@ fn authorize(site: &Site<'_>, host: &Host, task: Task) -> Result<Vec<String>> {
         .environment
         .transport
         .connect(host, &site.environment.cancel)
-        .context("a new host must be reachable once: start it, or remove it from `pool` for now")?;
+        .context("you must be able to log in to a new host once: fix that, or remove it from `pool` for now")?;
     if let Answer::Owner(Some(owner)) = connection.call(&Request::Owner, &mut |_| {})? {
         bail!(
             "it belongs to the cluster {}: remove it from `pool`, or reinstall it. To recover a lost platform, run `provisioner platform restore` on new edge hosts",

@@ -75,6 +75,9 @@ impl Wanted {
         let mut stack = Stack::choose(&spec.edge, &versions.collect())
             .map_err(|it| anyhow::anyhow!(it.join("\n")))?;
         stack.supports_edge_role = !bundle.binary_lacks("nodeguard", Capability::EdgeRole);
+        if let Some(ca) = spec.acme.as_ref().and_then(|acme| acme.value.ca.as_ref()) {
+            pki::read_ca(ca).context("acme.ca")?;
+        }
         let router_ca = spec
             .broker
             .value
@@ -119,6 +122,21 @@ impl Wanted {
             self.items.clone(),
             0,
         );
+        let mut more = more.clone();
+        for (release, directory) in source
+            .spec
+            .catalog
+            .value
+            .releases
+            .iter()
+            .zip(&source.bundles)
+        {
+            let mut line = vec!["ls".to_owned()];
+            for item in Bundle::open(&release.bundle)?.items() {
+                line.push(format!("{directory}/{}", item.name));
+            }
+            more.insert(directory.clone(), Call::Command(line));
+        }
         let mut queries = BTreeMap::new();
         for seen in view.hosts.clone() {
             // Each host is asked as if it had every component.

@@ -4,6 +4,9 @@ describe edge-1
 expect 0 'is valid' provisioner platform check
 apply
 expect 1 'has no etcd' provisioner platform etcd defragment --yes
+ssh edge-1 'rm /opt/gatehouse/bundles/*/kubelet'
+expect 1 'lacks files' provisioner platform status
+apply
 dns edge-1
 open_shop
 
