@@ -104,7 +104,6 @@ impl<'a> Reconciler<'a> {
         options: ApplyOptions,
         environment: &'a Environment<'a>,
     ) -> Result<Self> {
-        report_unfinished_run(wanted, environment);
         let (mut site, unreachable) = match wanted.platform {
             Some(_) => (platform::connect(wanted, environment)?, BTreeMap::new()),
             None => Site::reach(&wanted.spec, Some(&wanted.bundle), environment)?,
@@ -126,6 +125,7 @@ impl<'a> Reconciler<'a> {
         }
         // Before anything is looked at: what is agreed to is what is done.
         site.lock_skipping_workers("apply", options.force_lock)?;
+        report_unfinished_run(wanted, environment);
         Ok(Self::new(wanted, options, site))
     }
 

@@ -316,7 +316,8 @@ fn of_host(view: &View<'_>, seen: &Seen<'_>) -> HostStatus {
         let state = state.map_or("missing", |unit| unit.state.as_str());
         if state != "active" {
             let name = names::standard(component.name);
-            problems.push(Code::Component.problem(format!("{name} is {state}")));
+            let problem = Code::Component.problem(format!("{name} is {state}"));
+            problems.push(problem.with_remedy(&view.target, Remedy::Apply));
         }
         components.insert(component.name, state.to_owned());
     }

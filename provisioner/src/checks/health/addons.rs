@@ -9,6 +9,9 @@ use crate::phases::addons::{self, drift};
 /// One problem for each add-on that is incomplete or down.
 #[must_use]
 pub(crate) fn problems(view: &View<'_>) -> Vec<Problem> {
+    if view.masters().next().is_none() {
+        return vec![Code::NotChecked.problem("unknown: no master is reachable")];
+    }
     let Some(live) = &view.cluster.objects else {
         return vec![Code::ApiUnavailable.problem("unknown: no API server responds")];
     };

@@ -106,21 +106,19 @@ impl Report {
 
         let mut problems = Vec::new();
         problems.extend(etcd::conflict(view).map(|it| it.code.problem(it.to_string())));
-        if voters == 0 {
-            problems.push(
-                Code::EtcdMembers
-                    .problem(format!(
-                        "no {} returns the member list",
-                        view.target.master()
-                    ))
-                    .with_remedy(&view.target, Remedy::Apply),
-            );
-        } else if answering < voters {
-            problems.push(
-                Code::EtcdMembers
-                    .problem("not every member responds")
-                    .with_remedy(&view.target, Remedy::Apply),
-            );
+        let (inspected, master) = (view.masters().count(), view.target.master());
+        if inspected == 0 {
+            problems.push(Code::NotChecked.problem(format!("no {master} is reachable")));
+        } else if voters == 0 || answering < voters {
+            let mut problem = Code::EtcdMembers.problem(match voters {
+                0 => format!("no {master} returns the member list"),
+                _ => "not every member responds".to_owned(),
+            });
+            // A repair needs all of their hosts.
+            if inspected == view.spec.masters.len() {
+                problem = problem.with_remedy(&view.target, Remedy::Apply);
+            }
+            problems.push(problem);
         }
         let can_shrink = !is_full_of_live_data(view);
         problems.extend(

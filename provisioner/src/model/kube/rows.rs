@@ -113,7 +113,7 @@ impl Summary {
         self.is_terminating.then(|| match self.finalizers.is_empty() {
             true => format!("{kind} {name} is terminating"),
             false => format!(
-                "{kind} {name} is held by the finalizer {}: repair its controller, or remove the finalizer with `kubectl edit`",
+                "{kind} {name} is held by the finalizer {}: if that lasts, repair its controller, or remove the finalizer with `kubectl edit`",
                 self.finalizers.join(", ")
             ),
         })

@@ -26,6 +26,7 @@ pub(crate) fn shown(plan: &Plan) -> String {
             let _ = writeln!(text, "  {:16}   interrupts {}", "", line(interrupted));
         }
     }
-    let _ = writeln!(text, "{} steps", plan.steps.len());
+    let suffix = if plan.steps.len() == 1 { "" } else { "s" };
+    let _ = writeln!(text, "{} step{suffix}", plan.steps.len());
     text
 }

@@ -56,8 +56,8 @@ pub(super) fn wrong(spec: &ClusterSpec, stack: &Stack) -> Vec<String> {
             && found != kubernetes
         {
             wrong.push(format!(
-                "the bundle's {item} is {text}, but `version` in cluster.yaml is {kubernetes}: \
-                 use a bundle for {kubernetes}, or change `version`"
+                "the bundle's {item} is {text}, but the file asks for Kubernetes {kubernetes}: \
+                 use a bundle for {kubernetes}, or change the version"
             ));
         }
     }
