@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result};
 
 use super::Site;
 use crate::model::render::etcd::etcdctl;
-use crate::model::state::etcd::{Member, Status, parse_members};
+use crate::model::state::etcd::{Member, Report, Status, parse_members};
 
 /// The member on one master.
 #[derive(Clone, Copy)]
@@ -38,17 +38,14 @@ impl<'a> Etcd<'a> {
         self.site.run_for(self.host, &line, "", seconds)
     }
 
-    fn read(self, read: EtcdRead) -> Result<String> {
-        let output = self.site.ask(self.host, Call::Etcd(read), 10);
-        output.with_context(|| format!("etcd on {}", self.host))
-    }
-
     /// The member's current status.
     ///
     /// # Errors
     /// If it does not respond, or its response cannot be parsed.
     pub(crate) fn status(self) -> Result<Status> {
-        serde_json::from_str(&self.read(EtcdRead::Status)?)
+        let output = self.run(&["endpoint", "status", "-w", "json"])?;
+        serde_json::from_str(&output)
+            .map(|[report]: [Report; 1]| report.status)
             .with_context(|| format!("cannot parse the status of etcd on {}", self.host))
     }
 
@@ -57,7 +54,8 @@ impl<'a> Etcd<'a> {
     /// # Errors
     /// As [`Etcd::status`].
     pub(crate) fn members(self) -> Result<Vec<Member>> {
-        parse_members(&self.read(EtcdRead::Members)?)
+        let output = self.site.ask(self.host, Call::Etcd(EtcdRead::Members), 10);
+        parse_members(&output.with_context(|| format!("etcd on {}", self.host))?)
             .with_context(|| format!("cannot parse etcd's member list on {}", self.host))
     }
 }
