@@ -24,18 +24,20 @@ fn plan(masters: usize, workers: usize) -> ClusterPlan {
 
 /// The first questions to the API get no processor and run out of time. Nothing is taken for missing because of that.
 fn a_busy_master_changes_no_plan(site: &Site) {
-    // Fails if the plan was done before any kubectl was caught.
-    const STARVES: &str = "until pkill -STOP -x kubectl; do ! rm /run/planned 2>/dev/null || exit 1; done; \
-        timeout 2 sh -c 'while :; do pkill -STOP -x kubectl; done'; :";
-    let master = site.host("m1");
-    wait::until_true("a plan whose kubectl is stopped", || {
-        let starves = master.tool(&["sh", "-c", STARVES]).unwrap();
-        let starves = thread::spawn(|| starves.run().unwrap());
+    let signal = |name| {
+        site.host("m1")
+            .succeed(&["systemctl", "kill", "--signal", name, "kube-apiserver"])
+            .unwrap()
+    };
+    signal("STOP");
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            // Longer than the timeout of a first request.
+            thread::sleep(Duration::from_secs(8));
+            signal("CONT");
+        });
         site.provision(&["plan"], 0).unwrap();
-        master.succeed(&["touch", "/run/planned"]).unwrap();
-        starves.join().unwrap().status.success()
-    })
-    .unwrap();
+    });
 }
 
 #[test]
