@@ -10,7 +10,7 @@ use harness::cluster::provisioned::database::Database;
 use harness::cluster::provisioned::on_demand::platform::{CLUSTERED, Platform};
 use harness::guard::knock;
 use harness::tool::Tool;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::shop::{self, Shop};
 use super::visitor::Client;
@@ -127,11 +127,12 @@ fn move_volume(day: &mut Day) -> Result<()> {
     day.database.check("the move")
 }
 
-/// Polls `fleet status`, and fails as soon as an upgrade has stopped.
-fn wait_for_fleet(platform: &Platform, is_done: impl Fn(&serde_json::Value) -> bool) -> Result<()> {
+/// Polls `fleet status`, and fails as soon as an upgrade has stopped or is blocked.
+fn wait_for_fleet(platform: &Platform, is_done: impl Fn(&Value) -> bool) -> Result<()> {
     let deadline = Instant::now() + Duration::from_mins(10);
     loop {
-        let fleet = serde_json::from_str(&platform.fleet(&["status", "--json"])?)?;
+        let fleet: Value = serde_json::from_str(&platform.fleet(&["status", "--json"])?)?;
+        ensure!(fleet["upgrade"]["blocked"][0].is_null(), "{fleet:#}");
         if is_done(&fleet) {
             return Ok(());
         }
