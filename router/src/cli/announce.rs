@@ -17,6 +17,7 @@ use registry_client::ClientRuntime;
 use serde::Serialize;
 
 use super::{FAILED, OK, without_certificate};
+use crate::observe::logging::effective_filter;
 
 #[derive(Debug, Args)]
 pub(super) struct AnnounceArgs {
@@ -51,8 +52,8 @@ pub(super) struct AnnounceArgs {
 pub(super) fn announce(args: &AnnounceArgs) -> anyhow::Result<u8> {
     // What happens once is in the report.
     let single = args.once || args.check;
-    let filter = args.log.as_deref().or(single.then_some("off"));
-    let logs = logging::start(args.log_format, filter, None)?;
+    let filter = effective_filter(args.log.as_deref().or(single.then_some("off")));
+    let logs = logging::start(args.log_format, filter.as_deref(), None)?;
     let result = run(args);
     logs.finish();
     result

@@ -51,8 +51,7 @@ pub struct Logs {
 /// # Errors
 /// A bad filter, no threads, or tracing that is already set up.
 pub fn start(format: LogFormat, filter: Option<&str>) -> Result<Logs, LoggingError> {
-    let environment = std::env::var(EnvFilter::DEFAULT_ENV).ok();
-    let filter = filter.or(environment.as_deref()).map(with_present_names);
+    let filter = effective_filter(filter);
     let output = Output::stdout(format);
     let layer = access_layer(output.clone());
     let apart = Apart {
@@ -66,6 +65,12 @@ pub fn start(format: LogFormat, filter: Option<&str>) -> Result<Logs, LoggingErr
         output,
         diagnostics,
     })
+}
+
+/// The given filter, or else that of `RUST_LOG`, extended to the modules that have moved.
+pub(crate) fn effective_filter(given: Option<&str>) -> Option<String> {
+    let environment = std::env::var(EnvFilter::DEFAULT_ENV).ok();
+    given.or(environment.as_deref()).map(with_present_names)
 }
 
 /// People's filters name modules. Where one has moved, its events still heed what was said of it.
