@@ -114,7 +114,7 @@ impl Day {
 
     fn run(mut self, clients: &[Client], operations: &[(&'static str, Operation)]) {
         let mut checks = Checks::default();
-        let earlier = self.access_log().unwrap().len();
+        let since = self.on_edge("date --utc +%FT%T.%6NZ").unwrap();
         let visitors = Visitors::start(&mut self, clients).unwrap();
         visitors.wait_for_progress().unwrap();
         for (name, operation) in operations {
@@ -131,7 +131,7 @@ impl Day {
             self.on_edge(warnings).unwrap()
         );
         checks.run(|| score::nothing_failed(&scores));
-        checks.run(|| score::log_agrees(&scores, || self.access_log().unwrap().split_off(earlier)));
+        checks.run(|| score::log_agrees(&scores, || self.access_log(since.trim()).unwrap()));
         self.database
             .committed
             .extend(scores.into_iter().flat_map(|it| it.rows));
@@ -168,7 +168,8 @@ impl Day {
         Ok(())
     }
 
-    fn access_log(&self) -> Result<Vec<Value>> {
+    /// The requests that began after a time in the log's format. An earlier one may still be on its way to the journal.
+    fn access_log(&self, since: &str) -> Result<Vec<Value>> {
         let journal = self.on_edge("journalctl --unit gatehouse-router --output cat")?;
         let lines = journal.lines().flat_map(serde_json::from_str::<Value>);
         let is_audited = |line: &Value| {
@@ -179,6 +180,7 @@ impl Day {
         };
         Ok(lines
             .filter(|it| it["target"] == "access")
+            .filter(|it| it["time"].as_str() > Some(since))
             .filter(is_audited)
             .collect())
     }
