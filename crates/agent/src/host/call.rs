@@ -3,10 +3,11 @@
 mod etcd;
 pub(crate) mod kubernetes;
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use daemon::files;
 use hyper::Method;
 
 use super::get::block_on;
@@ -33,8 +34,8 @@ pub(super) fn make(call: &Call, seconds: u64) -> CommandFact {
             };
             return run::run(&command, || false);
         }
-        Call::File(path) => match fs::read(path) {
-            Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Call::File(path) => match files::read_with_mode(path.as_ref(), run::MOST_OUTPUT as u64) {
+            Ok((bytes, _)) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
             Err(error) => Err(Refusal(1, format!("{path}: {error}")).into()),
         },
         Call::IsLocked(path) => match File::open(path).map(|file| file.try_lock_shared()) {
@@ -65,4 +66,20 @@ fn status_of(error: &anyhow::Error) -> Option<i32> {
 async fn within<T>(timeout: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
     let result = tokio::time::timeout(timeout, work).await.ok();
     result.with_context(|| format!("no response in {} s", timeout.as_secs()))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_regular_file_within_the_limit_is_read() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let status = |path: &str| make(&Call::File(path.to_owned()), 10).status;
+        for (bytes, expected) in [(run::MOST_OUTPUT, 0), (run::MOST_OUTPUT + 1, 1)] {
+            file.as_file().set_len(bytes as u64).unwrap();
+            assert_eq!(status(file.path().to_str().unwrap()), Some(expected));
+        }
+        assert_eq!(status("/dev/null"), Some(1));
+    }
 }
