@@ -38,6 +38,11 @@ fn refused(problem: &Problem, error: &ClientError) -> Outcome {
     };
     let whoever = problem.reason.as_deref() == Some(reason::WRONG_TENANT)
         || problem.reason.as_deref() == Some(reason::OPERATORS_ONLY);
+    let lacks = |field: &str| {
+        problem
+            .detail
+            .contains(&config::phrases::unknown_field(field))
+    };
     match problem.status {
         StatusCode::TOO_MANY_REQUESTS => Outcome::Busy(problem.retry_after),
         // Our own slowness, or the network's.
@@ -47,26 +52,16 @@ fn refused(problem: &Problem, error: &ClientError) -> Outcome {
             elsewhere: true,
         },
         // One router that was rolled back must not take the route from all the others.
-        _ if problem
-            .detail
-            .contains("unknown field `client_certificate`") =>
-        {
-            Outcome::Failed {
-                error: format!("{error}: upgrade this router for mutual TLS"),
-                retry_after: None,
-                elsewhere: true,
-            }
-        }
-        _ if RouteOptions::NAMES
-            .iter()
-            .any(|it| problem.detail.contains(&format!("unknown field `{it}`"))) =>
-        {
-            Outcome::Failed {
-                error: format!("{error}: upgrade this router for that route option"),
-                retry_after: None,
-                elsewhere: true,
-            }
-        }
+        _ if lacks("client_certificate") => Outcome::Failed {
+            error: format!("{error}: upgrade this router for mutual TLS"),
+            retry_after: None,
+            elsewhere: true,
+        },
+        _ if RouteOptions::NAMES.iter().any(|it| lacks(it)) => Outcome::Failed {
+            error: format!("{error}: upgrade this router for that route option"),
+            retry_after: None,
+            elsewhere: true,
+        },
         // Nobody it knows, or no registry at all.
         StatusCode::UNAUTHORIZED | StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => {
             Outcome::Unwelcome(refusal())

@@ -12,6 +12,7 @@ use agent::storage::jobs::Job;
 use agent::storage::stream;
 use agent::storage::volume::{self, BACKED_UP, BACKUP_ERROR};
 use anyhow::{Context as _, Result, bail, ensure};
+use config::phrases::BACKUP_QUOTA;
 use config::ports::VOLUME_EXPORT;
 use daemon::timestamp::rfc3339_seconds;
 use indicatif::HumanBytes;
@@ -30,8 +31,6 @@ use crate::model::render::admin;
 use crate::model::render::etcd::etcdctl;
 use crate::model::untrusted;
 
-/// Part of the error for a volume that does not fit.
-pub(crate) const OVER_QUOTA: &str = "`volume_backups.quota`";
 /// The etcd key with restic's password. Neither the Kubernetes API nor a worker can read it.
 const PASSWORD: &str = "/gatehouse/volume-backups/password";
 /// The time that each volume adds to a backup's limit, besides that for its bytes.
@@ -60,7 +59,25 @@ pub(crate) struct Run<'a> {
     sources: Option<Vec<Source>>,
     index: Option<Index>,
     /// The time of each volume's new snapshot, or why it has none.
-    results: BTreeMap<String, Result<String, String>>,
+    results: BTreeMap<String, Result<String, Failure>>,
+}
+
+/// Why a volume has no new snapshot.
+#[derive(Clone, Debug, thiserror::Error)]
+enum Failure {
+    /// With the quota in bytes.
+    #[error("it exceeds {BACKUP_QUOTA} of {}: delete data, or raise the quota", HumanBytes(*.0))]
+    OverQuota(u64),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<anyhow::Error> for Failure {
+    fn from(error: anyhow::Error) -> Self {
+        error
+            .downcast()
+            .unwrap_or_else(|error| Self::Other(untrusted::line(&format!("{error:#}"))))
+    }
 }
 
 /// What a backup may still take.
@@ -116,11 +133,12 @@ impl<'a> Run<'a> {
         let index = Index::open(&directory).with_context(|| directory.display().to_string());
         let (bundle, mut index) = match bundle.and_then(|it| Ok((it, index?))) {
             Err(error) if !self.options.is_final => {
-                self.results.extend(
-                    sources
-                        .into_iter()
-                        .map(|it| (it.location.volume, Err(format!("{error:#}")))),
-                );
+                self.results.extend(sources.into_iter().map(|it| {
+                    (
+                        it.location.volume,
+                        Err(Failure::Other(format!("{error:#}"))),
+                    )
+                }));
                 return Ok(self.options.previous.clone());
             }
             opened => opened?,
@@ -171,7 +189,7 @@ impl<'a> Run<'a> {
                 restic,
             ))
         })
-        .map_err(|it| format!("{it:#}"));
+        .map_err(Failure::from);
         if let (true, Ok(_)) = (self.options.is_final, &opened) {
             let workers = BTreeSet::from_iter(
                 sources
@@ -187,8 +205,8 @@ impl<'a> Run<'a> {
             let entry = match &mut opened {
                 Ok((budget, restic)) => self
                     .snapshot(source, restic, budget, &backup)
-                    .map_err(|it| untrusted::line(&format!("{it:#}"))),
-                Err(error) => Err(untrusted::line(error)),
+                    .map_err(Failure::from),
+                Err(error) => Err(error.clone()),
             };
             site.environment.cancel.check()?;
             if let (true, Err(error)) = (self.options.is_final, &entry)
@@ -235,8 +253,13 @@ impl<'a> Run<'a> {
                 Ok(taken) => json!({BACKED_UP: taken, BACKUP_ERROR: null}),
                 Err(error) => {
                     failures.push(format!("the volume of {claim} was not backed up: {error}"));
-                    // The tenant reads this, and other causes may name the operator's paths and servers.
-                    json!({BACKUP_ERROR: if error.contains(OVER_QUOTA) { error } else { "the backup's log has the cause" }})
+                    match error {
+                        Failure::OverQuota(_) => json!({BACKUP_ERROR: error.to_string()}),
+                        // The tenant reads this, and the cause may name the operator's paths and servers.
+                        Failure::Other(_) => {
+                            json!({BACKUP_ERROR: "the backup's log has the cause"})
+                        }
+                    }
                 }
             };
             let patch = json!({"metadata": {"annotations": annotations}});
@@ -347,16 +370,14 @@ impl<'a> Run<'a> {
                 },
             ),
         };
-        let over_quota = format!(
-            "it exceeds {OVER_QUOTA} of {}: delete data, or raise the quota",
-            HumanBytes(site.spec.volume_backups.quota)
-        );
+        let over_quota = Failure::OverQuota(site.spec.volume_backups.quota);
         let (taken, what) = (
             rfc3339_seconds(SystemTime::now()),
             format!("backing up {}", source.claim),
         );
-        let mut read = 0;
+        let (mut announced, mut read) = (0, 0);
         let result = site.export(host, &job, |bytes, input| {
+            announced = bytes;
             ensure!(bytes <= budget.read, over_quota.clone());
             let mut progress = site.progress(&source.node, &what, bytes);
             let check = |total| {
@@ -381,8 +402,11 @@ impl<'a> Run<'a> {
                 stored.data_added_packed,
             ))
         });
+        let fits = announced.max(read) <= budget.read;
         budget.read = budget.read.saturating_sub(read);
         budget.deadline += Pipe::time_for(read) - Pipe::time_for(0);
+        // The pipes have turned that error into text.
+        ensure!(fits, over_quota);
         let (entry, added) = result?;
         if added > budget.stored {
             restic.prune(&[entry.snapshot].into())?;

@@ -11,7 +11,6 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 
 use super::backups::span;
-use crate::backup::volumes::OVER_QUOTA;
 use crate::model::pki::DAY;
 use crate::model::plan::View;
 use crate::model::plan::placement::{self, Origin, Placer, Transfer};
@@ -130,7 +129,7 @@ impl Report {
             );
             self.problems.push(Code::Volume.problem(what));
         } else if let Some(error) = volume.annotation(BACKUP_ERROR) {
-            let owner = Owner::tenant_if(error.contains(OVER_QUOTA));
+            let owner = Owner::tenant_if(error.contains(config::phrases::BACKUP_QUOTA));
             let what = format!(
                 "the last backup of {claim} failed: {}",
                 untrusted::line(error)
