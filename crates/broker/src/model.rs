@@ -4,6 +4,7 @@
 
 pub mod clock;
 pub mod failure;
+pub mod obstacle;
 pub(crate) mod random;
 pub mod rejection;
 

@@ -4,6 +4,7 @@ use config::broker::Release;
 
 use crate::model::clock::{DAY, Millis, after, plausible};
 use crate::model::failure::{Failure, FailureKind};
+use crate::model::obstacle::Obstacle;
 use crate::model::record::{
     Cluster, Phase, Rollout, RolloutState, Settings, Subject, Upgrade, UpgradeState,
 };
@@ -109,26 +110,26 @@ pub(crate) fn obstacle(
     rollout: &Rollout,
     cluster: &Cluster,
     at: &Situation<'_>,
-) -> Option<&'static str> {
+) -> Option<Obstacle> {
     let is_upgrade = rollout.subject() != Subject::Settings;
     let rest = RETRY_CHECKS * at.config.maintenance.check_every;
     if rollout.skip.contains(&cluster.name) {
-        Some("skipped")
+        Some(Obstacle::Skipped)
     } else if at.is_paused(cluster) {
-        Some("paused")
+        Some(Obstacle::Paused)
     } else if cluster.operation.is_in_progress()
         || Subject::ALL.iter().any(|it| is_active(*it, cluster))
     {
-        Some("an operation is in progress")
+        Some(Obstacle::Busy)
     } else if let Some(UpgradeState::Blocked { at: tried, .. }) = state_in(rollout, cluster)
         && plausible(after(*tried, rest), rest, at.now) > at.now
     {
-        Some("blocked")
+        Some(Obstacle::Blocked)
     } else if is_upgrade && !cluster.is_healthy() && !has_failed(rollout, cluster) {
         // Its upgrade would fail, and stop the rollout for everybody. New settings may be the cure.
-        Some("unhealthy")
+        Some(Obstacle::Unhealthy)
     } else if needs_window(rollout, cluster) && !at.is_window_open(cluster) {
-        Some("outside its maintenance window")
+        Some(Obstacle::Window)
     } else {
         None
     }

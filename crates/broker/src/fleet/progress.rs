@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{FleetUpgrade, FleetUpgradeState, Reporter, UpgradeFailure, Waiting, seconds};
 use crate::decisions::rollout;
+use crate::model::obstacle::Obstacle;
 use crate::model::record::{Rollout, RolloutState, Settings, Subject, UpgradeState};
 use crate::storage::view::Snapshot;
 
@@ -47,12 +48,11 @@ impl Reporter<'_> {
                 Some(UpgradeState::Done) => report.upgraded += 1,
                 Some(UpgradeState::Failed(_)) => report.waiting.push(Waiting {
                     cluster: name,
-                    reason: if rollout.subject() != Subject::Release {
-                        "failed"
+                    reason: if rollout.subject() == Subject::Release {
+                        Obstacle::UpgradeFailed
                     } else {
-                        "its upgrade failed"
-                    }
-                    .to_owned(),
+                        Obstacle::Failed
+                    },
                     until: None,
                 }),
                 _ if rollout::is_active(rollout.subject(), cluster) => report.upgrading.push(name),
@@ -67,8 +67,7 @@ impl Reporter<'_> {
                     report.waiting.push(Waiting {
                         cluster: name,
                         reason: rollout::obstacle(rollout, cluster, &self.at)
-                            .unwrap_or("ready")
-                            .to_owned(),
+                            .unwrap_or(Obstacle::Queue),
                         until: (rollout::needs_window(rollout, cluster) && opens > self.at.now)
                             .then(|| seconds(opens)),
                     });

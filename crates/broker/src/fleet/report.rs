@@ -8,6 +8,7 @@ use config::cluster::Version;
 use config::roles::Role;
 use serde::{Deserialize, Serialize};
 
+use crate::model::obstacle::Obstacle;
 use crate::model::record::{
     Chore, OperationKind, OperationState, Phase, SlotState, Subject, System,
 };
@@ -277,8 +278,8 @@ pub struct UpgradeFailure {
 pub struct Waiting {
     /// Its name.
     pub cluster: String,
-    /// Why it waits; `ready` if only for its turn.
-    pub reason: String,
+    /// Why it waits.
+    pub reason: Obstacle,
     /// When its maintenance window opens, if it is closed.
     pub until: Option<Seconds>,
 }

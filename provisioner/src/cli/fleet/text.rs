@@ -305,13 +305,16 @@ fn remainder(upgrade: &FleetUpgrade) -> String {
             counted(*count as u64, "cluster")
         );
     }
-    let mut groups = BTreeMap::<&str, Vec<String>>::new();
+    let mut groups = BTreeMap::<String, Vec<String>>::new();
     for waiting in &upgrade.waiting {
         let opens = waiting.until.map(|it| format!(" (opens {})", time(it)));
         let name = waiting.cluster.clone() + &opens.unwrap_or_default();
-        groups.entry(&waiting.reason).or_default().push(name);
+        groups
+            .entry(waiting.reason.to_string())
+            .or_default()
+            .push(name);
     }
-    groups.insert("skipped", upgrade.skipped.clone());
+    groups.insert("skipped".to_owned(), upgrade.skipped.clone());
     for (reason, names) in groups.into_iter().filter(|it| !it.1.is_empty()) {
         text += &format!("  {reason}: {}\n", some_of(names));
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use agent::edge::{SNAPSHOT, Task};
 use anyhow::{Context as _, Result, bail, ensure};
 use broker::fleet::{Fleet, FleetUpgrade, FleetUpgradeState};
+use broker::model::obstacle::Obstacle;
 
 use crate::backup::platform::{PROVISIONER, discard_snapshot};
 use crate::host::site::Site;
@@ -110,7 +111,7 @@ pub(crate) fn wait_for_rollouts(site: &Site<'_>, host: &str) -> Result<()> {
                 .flat_map(|it| {
                     it.waiting
                         .into_iter()
-                        .filter(|it| it.reason == "ready")
+                        .filter(|it| it.reason == Obstacle::Queue)
                         .map(|it| it.cluster)
                         .chain(it.upgrading)
                 })
@@ -130,7 +131,7 @@ fn remaining(rollout: &FleetUpgrade) -> Result<Vec<String>> {
     let (soon, stuck): (Vec<_>, Vec<_>) = rollout
         .waiting
         .iter()
-        .partition(|it| it.until.is_none() && it.reason != "paused");
+        .partition(|it| it.until.is_none() && it.reason != Obstacle::Paused);
     let active = Vec::from_iter(
         rollout
             .upgrading
@@ -142,8 +143,8 @@ fn remaining(rollout: &FleetUpgrade) -> Result<Vec<String>> {
         .failure
         .iter()
         .chain(&rollout.blocked)
-        .map(|it| (&it.cluster, &it.error));
-    let stuck = failures.chain(stuck.iter().map(|it| (&it.cluster, &it.reason)));
+        .map(|it| (&it.cluster, it.error.clone()));
+    let stuck = failures.chain(stuck.iter().map(|it| (&it.cluster, it.reason.to_string())));
     let stuck = Vec::from_iter(
         stuck.map(|(cluster, reason)| untrusted::line(&format!("{cluster}: {reason}"))),
     );
