@@ -1,6 +1,6 @@
 //! `provisioner plan`: what would be done.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use clap::Args;
@@ -115,23 +115,7 @@ pub(super) fn run(args: &PlanArgs, scope: Scope<'_>) -> Result<u8> {
         problems,
         is_complete,
         ..
-    } = match preview(args, scope) {
-        Err(error) if args.json => {
-            let code = match error.downcast_ref() {
-                Some(Error::Invalid(_)) => Code::Configuration,
-                Some(Error::Unreachable(_)) => Code::HostUnreachable,
-                _ => Code::NotChecked,
-            };
-            let problem = code.at(
-                args.cluster.spec.file.display().to_string(),
-                true,
-                format!("{error:#}"),
-            );
-            output::print(&format!("{:#}\n", json!({"problems": [problem]})))?;
-            return Err(error);
-        }
-        assessed => assessed?,
-    };
+    } = with_json_error(preview(args, scope), &args.cluster.spec.file, args.json)?;
     report(
         scope,
         &plan.with_deferred(),
@@ -139,6 +123,20 @@ pub(super) fn run(args: &PlanArgs, scope: Scope<'_>) -> Result<u8> {
         is_complete,
         args.json,
     )
+}
+
+/// With `json`, also prints a failure to plan as a problem of the file.
+pub(super) fn with_json_error<T>(result: Result<T>, file: &Path, json: bool) -> Result<T> {
+    if json && let Err(error) = &result {
+        let code = match error.downcast_ref() {
+            Some(Error::Invalid(_)) => Code::Configuration,
+            Some(Error::Unreachable(_)) => Code::HostUnreachable,
+            _ => Code::NotChecked,
+        };
+        let problem = code.at(file.display().to_string(), true, format!("{error:#}"));
+        output::print(&format!("{:#}\n", json!({"problems": [problem]})))?;
+    }
+    result
 }
 
 /// Prints a plan, and returns the exit code.

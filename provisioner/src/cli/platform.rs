@@ -205,8 +205,10 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
     let lines = match &args.command {
         Command::Init(init) => vec![init.write(&args.file)?],
         Command::Plan { change, json } => {
-            let (wanted, environment) = args.open(false)?;
-            let (plan, problems) = platform::plan(&wanted, &change.options(), &environment)?;
+            let planned = args.open(false).and_then(|(wanted, environment)| {
+                Ok(platform::plan(&wanted, &change.options(), &environment)?)
+            });
+            let (plan, problems) = super::plan::with_json_error(planned, &args.file, *json)?;
             return super::plan::report(Scope::Platform, &plan, &problems, true, *json);
         }
         Command::Apply(apply) => return args.apply(apply, None),

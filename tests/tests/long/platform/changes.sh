@@ -2,6 +2,9 @@
 
 describe edge-1
 expect 0 'is valid' provisioner platform check
+(umask 77 && echo 'ssh-ed25519 AAAA' >public.key)
+sed '/^edge:/s/}, /, ssh: {key: public.key}}/' platform.yaml >wrong.yaml
+expect 1 'public.key' provisioner platform check --file wrong.yaml
 apply
 expect 1 'has no etcd' provisioner platform etcd defragment --yes
 ssh edge-1 'rm /opt/gatehouse/bundles/*/kubelet'

@@ -11,6 +11,8 @@ open_shop
 playground on edge-3
 eventually provisioner platform status
 playground kill edge-2
+expect 1 'the lock of edge-2 is unknown' provisioner platform lock show
+expect 1 '"code": "host-unreachable"' provisioner platform plan --json
 page_from edge-1
 page_from edge-3
 playground on edge-2
