@@ -39,8 +39,8 @@ pub(crate) fn problems(view: &View<'_>) -> Vec<Problem> {
         for workload in drift.down {
             let mut problem =
                 Code::Addon.problem(format!("{name} is down: {workload} has no available pod"));
-            if let Some(edited) = breaking_edits(view, &manifest) {
-                problem.what += &format!(" after changes to {edited}");
+            if let Some(cause) = tenants_cause(view, &manifest) {
+                problem.what += &format!(" {cause}");
                 problem.owner = Owner::Tenant;
             }
             problems.push(problem);
@@ -49,18 +49,28 @@ pub(crate) fn problems(view: &View<'_>) -> Vec<Problem> {
     problems
 }
 
-/// Whether the ingress does not work because the tenant has edited it.
+/// Whether the ingress does not work because the tenant has edited it, or rejects its pods.
 pub(crate) fn has_tenant_broken_ingress(view: &View<'_>) -> bool {
     let manifests = render::manifests(view.spec, view.stack, view.images);
     manifests
         .iter()
-        .any(|it| it.is_ingress() && breaking_edits(view, it).is_some())
+        .any(|it| it.is_ingress() && tenants_cause(view, it).is_some())
 }
 
-/// The edited objects of an add-on that is broken although a worker could run it.
-fn breaking_edits(view: &View<'_>, manifest: &Manifest) -> Option<String> {
+/// What the tenant did to an add-on that is broken although a worker could run it.
+fn tenants_cause(view: &View<'_>, manifest: &Manifest) -> Option<String> {
     let drift = drift::of(manifest, false, view.cluster.objects.as_ref()?);
     let has_worker = view.cluster.nodes.as_ref()?.values().any(|it| it.is_up);
-    (has_worker && !drift.edited.is_empty() && drift.damage().is_some())
-        .then(|| drift.edited.join(", "))
+    if !has_worker {
+        None
+    } else if !drift.edited.is_empty() && drift.damage().is_some() {
+        Some(format!("after changes to {}", drift.edited.join(", ")))
+    } else if drift.is_rejected {
+        Some(
+            "because its pods are rejected: check the admission webhooks, policies and quotas"
+                .to_owned(),
+        )
+    } else {
+        None
+    }
 }

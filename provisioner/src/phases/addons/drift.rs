@@ -17,6 +17,8 @@ pub(crate) struct Drift {
     pub edited: Vec<String>,
     /// Workloads without an available pod.
     pub down: Vec<String>,
+    /// Whether the API server rejects the pods of one of them, as a tenant's webhook or quota makes it do.
+    pub is_rejected: bool,
 }
 
 impl Drift {
@@ -66,12 +68,22 @@ pub(crate) fn of(manifest: &Manifest, is_current: bool, live: &[Value]) -> Drift
         };
         if available.is_some_and(|it| it.as_u64().unwrap_or_default() == 0) {
             drift.down.push(name.clone());
+            drift.is_rejected |= cannot_create_pods(&found["status"]);
         }
         if !contains(found, wanted) && (is_current || !is_as_applied(found)) {
             drift.edited.push(name);
         }
     }
     drift
+}
+
+/// A Deployment has a condition for it. A DaemonSet only counts the nodes that should have a pod, and those that have one.
+fn cannot_create_pods(status: &Value) -> bool {
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    let has_failed =
+        conditions.any(|it| it["type"] == "ReplicaFailure" && it["reason"] == "FailedCreate");
+    let is_wanted = status["desiredNumberScheduled"].as_u64() > Some(0);
+    has_failed || (is_wanted && status["currentNumberScheduled"] == 0)
 }
 
 /// Whether nobody has changed an object since an earlier version of its manifest was applied.
@@ -172,6 +184,25 @@ mod tests {
             it[2]["status"] = Value::Null;
         });
         assert_eq!(scaled_to_zero, (true, true));
+    }
+
+    #[test]
+    fn rejected_pods_are_told_from_pods_that_do_not_start() {
+        let failed = json!([{"type": "ReplicaFailure", "reason": "FailedCreate"}]);
+        let nodes = |desired, current| json!({"desiredNumberScheduled": desired, "currentNumberScheduled": current});
+        for (status, expected) in [
+            (json!({"conditions": failed}), true),
+            (json!({"conditions": failed, "availableReplicas": 1}), false),
+            (json!({"conditions": [{"type": "Available"}]}), false),
+            (nodes(2, 0), true),
+            (nodes(2, 2), false),
+            (nodes(0, 0), false),
+        ] {
+            let mut live = live();
+            live[2]["status"] = status;
+            let drift = of(&manifest("ours"), true, &live);
+            assert_eq!(drift.is_rejected, expected, "{}", live[2]["status"]);
+        }
     }
 
     #[test]
