@@ -22,7 +22,14 @@ use crate::planning::survey::Wanted;
 /// As [`apply`](fn@super::apply).
 pub fn renew(wanted: &Wanted, environment: &Environment<'_>) -> Result<(), Error> {
     let mut reconciler = Reconciler::connect(wanted, ApplyOptions::default(), environment)?;
-    reconciler.run(Anew::Certificates).map(drop)
+    match reconciler.run(Anew::Certificates) {
+        Ok(_) => Ok(()),
+        // `apply` renews only the certificates that expire soon.
+        Err(error) => Err(error.followed_by(&format!(
+            "Some certificates may still have their old keys: {} again.",
+            environment.target.advise(Remedy::Run("certs renew"))
+        ))),
+    }
 }
 
 /// Makes the cluster trust new CAs as well as the old ones. Pods that use the API must restart before [`finish_ca_rotation`].
