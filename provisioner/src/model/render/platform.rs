@@ -63,6 +63,8 @@ pub(crate) struct Source {
     pub(crate) files: BTreeMap<String, String>,
     /// The directory of each release's bundle on the broker's host.
     pub(crate) bundles: Vec<String>,
+    /// The paths of the files in each of those directories.
+    pub(crate) bundle_files: BTreeMap<String, Vec<String>>,
     pub(crate) router_ca: String,
 }
 

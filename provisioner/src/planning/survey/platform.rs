@@ -46,6 +46,7 @@ impl Wanted {
 
     fn read_platform(spec: PlatformSpec) -> Result<Self> {
         let (mut files, mut bundles, catalog) = (BTreeMap::new(), Vec::new(), &spec.catalog.value);
+        let mut bundle_files = BTreeMap::new();
         spec.uploads()
             .try_for_each(|it| read_upload(&it.from, &it.to, 0, &mut files))?;
         for release in &catalog.releases {
@@ -54,10 +55,14 @@ impl Wanted {
                 bundle: Some(release.bundle.clone()),
                 ..parse_settings(&catalog.cluster)?
             })?;
-            bundles.push(format!(
-                "{BUNDLES}/{:.16}",
-                sha256::of(Bundle::open(&release.bundle)?.manifest())
-            ));
+            let bundle = Bundle::open(&release.bundle)?;
+            let directory = format!("{BUNDLES}/{:.16}", sha256::of(bundle.manifest()));
+            let paths = bundle
+                .items()
+                .iter()
+                .map(|item| format!("{directory}/{}", item.name));
+            bundle_files.insert(directory.clone(), paths.collect());
+            bundles.push(directory);
         }
         let path = &catalog.latest().bundle;
         let bundle = Bundle::open(path)?;
@@ -91,6 +96,7 @@ impl Wanted {
             spec,
             files,
             bundles,
+            bundle_files,
             router_ca,
         }));
         Ok(wanted)
@@ -123,18 +129,8 @@ impl Wanted {
             0,
         );
         let mut more = more.clone();
-        for (release, directory) in source
-            .spec
-            .catalog
-            .value
-            .releases
-            .iter()
-            .zip(&source.bundles)
-        {
-            let mut line = vec!["ls".to_owned()];
-            for item in Bundle::open(&release.bundle)?.items() {
-                line.push(format!("{directory}/{}", item.name));
-            }
+        for (directory, paths) in &source.bundle_files {
+            let line = [&["ls".to_owned()], &paths[..]].concat();
             more.insert(directory.clone(), Call::Command(line));
         }
         let mut queries = BTreeMap::new();

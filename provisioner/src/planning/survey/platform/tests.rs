@@ -42,6 +42,7 @@ fn source(hosts: &[u8]) -> Arc<Source> {
         spec,
         files: BTreeMap::new(),
         bundles: vec![format!("{BUNDLES}/1")],
+        bundle_files: BTreeMap::new(),
         router_ca: String::new(),
     })
 }
