@@ -1,5 +1,6 @@
 //! Waiting for the pods of a workload.
 
+use agent::call::resource_of;
 use anyhow::Result;
 
 use crate::host::site::Site;
@@ -42,7 +43,7 @@ fn lacks_a_worker(site: &Site<'_>, workload: &Workload) -> Result<bool> {
     let (namespace, name) = (&workload.metadata.namespace, &workload.metadata.name);
     let nodes = site.kube().list(&kube::nodes())?;
     let live = site.kube().get(
-        &kube::objects::<Workload>(&format!("{}s.apps", workload.kind.to_lowercase()))
+        &kube::objects::<Workload>(&format!("{}.apps", resource_of(&workload.kind)))
             .namespace(namespace)
             .name(name),
     )?;

@@ -93,27 +93,27 @@ fn judge(answers: &[(&str, Option<Ages>)], every: Duration, target: &Target) -> 
     let scheduled = known().filter_map(|it| it.schedule).max();
     let silent = answers.iter().filter(|it| it.1.is_none());
     let silent: Vec<&str> = silent.map(|it| it.0).collect();
+    let overdue = |what: String| Some(Code::BackupOverdue.problem(what));
     let problem = match (age_seconds, scheduled) {
         (Some(age), _) if age <= limit => None,
-        _ if !silent.is_empty() => Some(format!(
+        _ if !silent.is_empty() => overdue(format!(
             "the age of the last backup is unknown: no response from {}",
             silent.join(", ")
         )),
-        (Some(_), _) => Some(format!(
+        (Some(_), _) => overdue(format!(
             "the last backup is older than {}: {ADVICE}",
             span(limit)
         )),
         (None, Some(age)) if age <= limit => None,
-        (None, Some(age)) => Some(format!(
+        (None, Some(age)) => overdue(format!(
             "no backup has succeeded in {}: {ADVICE}",
             span(age)
         )),
-        (None, None) => Some("no master has the backup timer".to_owned()),
+        (None, None) => {
+            let problem = Code::BackupOverdue.problem("no master has the backup timer");
+            Some(problem.with_remedy(target, Remedy::Apply))
+        }
     };
-    let mut problem = problem.map(|what| Code::BackupOverdue.problem(what));
-    if silent.is_empty() && age_seconds.or(scheduled).is_none() {
-        problem = problem.map(|it| it.with_remedy(target, Remedy::Apply));
-    }
     Report {
         age_seconds,
         problems: Vec::from_iter(problem),
