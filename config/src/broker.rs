@@ -12,7 +12,7 @@ pub use plans::{PlansFile, Release, Service, ServicePlan};
 pub use template::{Template, parse_settings};
 pub use window::Window;
 
-pub use self::fields::{Account, BrokerConfig, Maintenance, Quota};
+pub use self::fields::{Account, BrokerConfig, Maintenance, Operations, Quota};
 use crate::error::ConfigErrors;
 use crate::reader;
 
@@ -42,23 +42,6 @@ pub struct Backups {
     pub quota_bytes: u64,
     /// How long a deleted cluster's backups are kept; zero for no final backup.
     pub undelete_within: Duration,
-}
-
-/// The `operations` section.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Operations {
-    /// Concurrent creates, updates and deletes.
-    pub orders: usize,
-    /// Concurrent repairs, backups and fleet upgrades.
-    pub maintenance: usize,
-    /// Concurrent health checks.
-    pub checks: usize,
-    /// When an attempt is cancelled.
-    pub timeout: Duration,
-    /// How often an order is tried.
-    pub attempts: u32,
-    /// The delay before the second attempt. It doubles with each further one.
-    pub retry_after: Duration,
 }
 
 impl BrokerConfig {

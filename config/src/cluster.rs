@@ -26,6 +26,7 @@ pub use version::Version;
 
 pub use self::fields::Registry;
 pub use self::fields::components::{Components, Volumes};
+pub use self::fields::dns::Dns;
 pub use self::fields::maintenance::{Backup, Eviction, Maintenance, Resize, S3, VolumeBackups};
 use crate::error::ConfigErrors;
 use crate::guard::Router;
@@ -168,19 +169,6 @@ pub enum ProxyMode {
     Iptables,
     /// A table of nftables. NodePorts answer at the node's own address alone.
     Nftables,
-}
-
-/// Names inside and outside of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Dns {
-    /// The zone of the names that routers serve: `api-NAME.ZONE`, `APP-apps-NAME.ZONE`.
-    pub zone: HostName,
-    /// The domain inside the cluster. `cluster.local`.
-    pub cluster_domain: HostName,
-    /// Where cluster DNS forwards other names to. Empty: the workers' own name servers.
-    pub name_servers: Vec<SocketAddr>,
-    /// Where the provisioner looks up the records of `domains`. Empty: the system's name servers.
-    pub public_resolvers: Vec<SocketAddr>,
 }
 
 /// Which ingress controllers workers have. All of them serve the same Ingress objects.

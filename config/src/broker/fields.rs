@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 
-use super::{Backups, Operations, Program, Window};
+use super::{Backups, Program, Window};
 use crate::document::Node;
 use crate::error::InvalidValue;
 use crate::net::kinds::{DurationKind, duration, label, size, socket_address};
@@ -237,42 +237,21 @@ declare_mapping! {
     }
 }
 
-impl Mapping for Operations {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let mut threads =
-            |name, about, default: u64| f.defaulted(name, about, integer(1..=256), json!(default));
-        let orders = threads("orders", "Concurrent creates, updates and deletes.", 8);
-        let maintenance = threads(
-            "maintenance",
-            "Concurrent repairs, host replacements, backups and fleet upgrades.",
-            4,
-        );
-        let checks = threads("checks", "Concurrent health checks.", 8);
-        let timeout = f.defaulted(
-            "timeout",
-            "How long one attempt may run. It is then cancelled after its running steps.",
-            duration().usually(10 * MINUTE, DAY),
-            json!("2h"),
-        );
-        let attempts = f.defaulted(
-            "attempts",
-            "How often an order is tried before it fails.",
-            integer(1..=100),
-            json!(5),
-        );
-        let retry_after = f.defaulted(
-            "retry_after",
-            "Delay before the second attempt. It doubles with each further one, up to an hour.",
-            duration().usually(SECOND, HOUR),
-            json!("10s"),
-        );
-        Some(Self {
-            orders: orders? as usize,
-            maintenance: maintenance? as usize,
-            checks: checks? as usize,
-            timeout: timeout?,
-            attempts: attempts? as u32,
-            retry_after: retry_after?,
-        })
+declare_mapping! {
+    /// The `operations` section.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Operations {
+        /// Concurrent creates, updates and deletes.
+        pub orders: usize = defaulted(integer(1..=256), json!(8)) => orders? as usize,
+        /// Concurrent repairs, host replacements, backups and fleet upgrades.
+        pub maintenance: usize = defaulted(integer(1..=256), json!(4)) => maintenance? as usize,
+        /// Concurrent health checks.
+        pub checks: usize = defaulted(integer(1..=256), json!(8)) => checks? as usize,
+        /// How long one attempt may run. It is then cancelled after its running steps.
+        pub timeout: Duration = defaulted(duration().usually(10 * MINUTE, DAY), json!("2h")),
+        /// How often an order is tried before it fails.
+        pub attempts: u32 = defaulted(integer(1..=100), json!(5)) => attempts? as u32,
+        /// Delay before the second attempt. It doubles with each further one, up to an hour.
+        pub retry_after: Duration = defaulted(duration().usually(SECOND, HOUR), json!("10s")),
     }
 }

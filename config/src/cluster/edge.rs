@@ -8,19 +8,8 @@ use crate::error::InvalidValue;
 use crate::guard::ReadRouter;
 use crate::net::kinds::socket_address;
 use crate::reader::kinds::{Boolean, list, mapping};
-use crate::reader::{Fields, Mapping};
+use crate::reader::{Fields, Mapping, declare_mapping};
 use crate::route::{RoutePolicy, not_with_passthrough};
-
-/// How routers serve the cluster's two routes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Edge {
-    /// `api-NAME.ZONE`.
-    pub api: EdgeRoute,
-    /// `*-apps-NAME.ZONE`.
-    pub apps: EdgeRoute,
-    /// Whether routers reach the ingress by mutual TLS. When absent, they do once all are known to support it.
-    pub mutual_tls: Option<bool>,
-}
 
 /// How routers serve one route.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,35 +49,23 @@ impl Mapping for RouterEntry {
     }
 }
 
-impl Mapping for Edge {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let api = f.defaulted(
-            "api",
-            "The route api-NAME.ZONE, to the API servers.",
-            mapping(),
-            json!({}),
-        );
-        let apps: Option<EdgeRoute> = f.defaulted(
-            "apps",
-            "The route *-apps-NAME.ZONE, to the ingress controller.",
-            mapping(),
-            json!({}),
-        );
-        let mutual_tls = f.optional(
-            "mutual_tls",
-            "Mutual TLS from the routers to the ingress. `false`: plain HTTP. `true`: do not wait for routers that cannot be \
-             asked. Default: on, once every router is known to support it.",
-            Boolean,
-        );
+declare_mapping! {
+    /// How routers serve the cluster's two routes.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Edge {
+        /// The route api-NAME.ZONE, to the API servers.
+        pub api: EdgeRoute = defaulted(mapping(), json!({})),
+        /// The route *-apps-NAME.ZONE, to the ingress controller.
+        pub apps: EdgeRoute = defaulted(mapping::<EdgeRoute>(), json!({})),
+        /// Mutual TLS from the routers to the ingress. `false`: plain HTTP. `true`: do not wait for routers that cannot be
+        /// asked. Default: on, once every router is known to support it.
+        pub mutual_tls: Option<bool> = optional(Boolean),
+    }
+    check(f) {
         if mutual_tls == Some(Some(true)) && apps.as_ref().is_some_and(|it| it.passthrough) {
             let reason = InvalidValue::new("cannot be used with `apps.passthrough`");
             f.refuse("mutual_tls", reason.help("remove one of the two"));
         }
-        Some(Self {
-            api: api?,
-            apps: apps?,
-            mutual_tls: mutual_tls?,
-        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! The fields of `cluster.yaml`, and what must fit together in it.
 
 pub(super) mod components;
-mod dns;
+pub(super) mod dns;
 mod hosts;
 pub(super) mod maintenance;
 mod networks;

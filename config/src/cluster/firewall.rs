@@ -11,27 +11,10 @@ use crate::guard::{DevicePattern, Expose, InboundMode, device_pattern};
 use crate::net::IpRange;
 use crate::net::kinds::{ip_address, ip_range};
 use crate::reader::kinds::{list, mapping, named};
-use crate::reader::{Fields, Mapping};
+use crate::reader::{Fields, Mapping, declare_mapping};
 
 /// The longest list of addresses. The node guard's own limit leaves room for the name servers.
 const MAX_RANGES: usize = 200;
-
-/// What the node guards admit besides the cluster's nodes and the routers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Firewall {
-    /// Whether unlisted traffic is dropped or only reported. The cluster keeps its mode when absent.
-    pub mode: Option<InboundMode>,
-    /// Who may use SSH; anybody when absent.
-    pub ssh_from: Option<Vec<IpRange>>,
-    /// Other ports that are open on every host.
-    pub expose: Vec<Expose>,
-    /// Devices that are not uplinks, besides the node guard's defaults.
-    pub internal_devices: Vec<DevicePattern>,
-    /// Further addresses at which hosts trust each other, by host name.
-    pub extra_addresses: BTreeMap<String, Vec<IpAddr>>,
-    /// Where pods may not connect to.
-    pub pods: PodEgress,
-}
 
 /// Where pods may not connect to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,13 +23,6 @@ pub struct PodEgress {
     pub deny: Vec<IpRange>,
     /// Exceptions to both.
     pub allow: Vec<IpRange>,
-}
-
-/// Who may scrape the node guards and registrars.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Monitoring {
-    /// The scrapers' addresses.
-    pub from: Vec<IpRange>,
 }
 
 impl Monitoring {
@@ -101,54 +77,28 @@ impl Firewall {
     }
 }
 
-impl Mapping for Firewall {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let mode = f.optional(
-            "mode",
-            "`enforce` drops unlisted traffic. `audit` only reports it, but still closes the isolated ports and the pod and \
-             Service networks. Default: the cluster's current mode. A new cluster enforces, and one that was created without \
-             default deny audits.",
-            InboundMode::kind(),
-        );
-        let ssh_from = f.optional(
-            "ssh_from",
-            "Addresses or CIDR ranges that may use SSH, as the hosts see them: operators, brokers and bastions. Default: any.",
-            list(ip_range()).of_length(1..=MAX_RANGES),
-        );
-        let expose = f.defaulted(
-            "expose",
-            "Ports and protocols to open on every host, such as NodePorts, hostPorts, exporters and ping.",
-            // Node guards up to 0.2 take 64, and the registrar's metrics need one.
-            list(mapping()).of_length(0..=63),
-            json!([]),
-        );
-        let internal_devices = f.defaulted(
-            "internal_devices",
-            "Further devices that default deny does not apply to, such as `br-*` of Docker Compose or `virbr0`.",
-            list(device_pattern()).of_length(0..=60),
-            json!([]),
-        );
-        let extra_addresses = f.defaulted(
-            "extra_addresses",
-            "Further addresses of hosts, by host name, such as those of a second network card. The other hosts accept all \
-             traffic from them. A cluster needs `networks.wireguard: false`.",
-            named("^[a-z0-9-]+$", |_| Ok(()), list(ip_address()).of_length(1..=16)),
-            json!({}),
-        );
-        let pods = f.defaulted(
-            "pods",
-            "Destinations that pods may not reach.",
-            mapping(),
-            json!({}),
-        );
-        Some(Self {
-            mode: mode?,
-            ssh_from: ssh_from?,
-            expose: expose?,
-            internal_devices: internal_devices?,
-            extra_addresses: extra_addresses?.into_iter().collect(),
-            pods: pods?,
-        })
+declare_mapping! {
+    /// What the node guards admit besides the cluster's nodes and the routers.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Firewall {
+        /// `enforce` drops unlisted traffic. `audit` only reports it, but still closes the isolated ports and the pod and
+        /// Service networks. Default: the cluster's current mode. A new cluster enforces, and one that was created without
+        /// default deny audits.
+        pub mode: Option<InboundMode> = optional(InboundMode::kind()),
+        /// Addresses or CIDR ranges that may use SSH, as the hosts see them: operators, brokers and bastions. Default: any.
+        pub ssh_from: Option<Vec<IpRange>> = optional(list(ip_range()).of_length(1..=MAX_RANGES)),
+        /// Ports and protocols to open on every host, such as NodePorts, hostPorts, exporters and ping.
+        // Node guards up to 0.2 take 64, and the registrar's metrics need one.
+        pub expose: Vec<Expose> = defaulted(list(mapping()).of_length(0..=63), json!([])),
+        /// Further devices that default deny does not apply to, such as `br-*` of Docker Compose or `virbr0`.
+        pub internal_devices: Vec<DevicePattern> = defaulted(list(device_pattern()).of_length(0..=60), json!([])),
+        /// Further addresses of hosts, by host name, such as those of a second network card. The other hosts accept all
+        /// traffic from them. A cluster needs `networks.wireguard: false`.
+        pub extra_addresses: BTreeMap<String, Vec<IpAddr>> =
+            defaulted(named("^[a-z0-9-]+$", |_| Ok(()), list(ip_address()).of_length(1..=16)), json!({}))
+            => extra_addresses?.into_iter().collect(),
+        /// Destinations that pods may not reach.
+        pub pods: PodEgress = defaulted(mapping(), json!({})),
     }
 }
 
@@ -188,15 +138,13 @@ impl Mapping for PodEgress {
     }
 }
 
-impl Mapping for Monitoring {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let from = f.required(
-            "from",
-            "Addresses or CIDR ranges that may read the metrics.",
-            // They become the sources of an `expose` entry.
-            list(ip_range()).of_length(1..=64),
-        );
-        Some(Self { from: from? })
+declare_mapping! {
+    /// Who may scrape the node guards and registrars.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Monitoring {
+        /// Addresses or CIDR ranges that may read the metrics.
+        // They become the sources of an `expose` entry.
+        pub from: Vec<IpRange> = required(list(ip_range()).of_length(1..=64)),
     }
 }
 

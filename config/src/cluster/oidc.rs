@@ -6,59 +6,26 @@ use serde_json::json;
 
 use crate::error::{InvalidValue, quoted};
 use crate::net::url::check_authority;
+use crate::reader::declare_mapping;
 use crate::reader::kinds::{Text, text};
-use crate::reader::{Fields, Mapping};
 
 const MAX_BYTES: usize = 256;
 const MAX_CA_BYTES: usize = 8 << 10;
 
-/// The OpenID Connect provider whose ID tokens the API servers accept.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Oidc {
-    /// The tokens' `iss`.
-    pub issuer: String,
-    /// Their `aud`.
-    pub client_id: String,
-    /// The claim with the user's name.
-    pub username_claim: String,
-    /// The claim with the user's groups.
-    pub groups_claim: String,
-    /// The provider's CAs in PEM; the system's when absent.
-    pub ca: Option<String>,
-}
-
-impl Mapping for Oidc {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let issuer = f.required(
-            "issuer",
-            "The provider's URL, exactly as in its tokens.",
-            text("an https:// URL", Some("^https://"), issuer),
-        );
-        let client_id = f.required("client_id", "The audience that tokens must have.", word());
-        let username_claim = f.defaulted(
-            "username_claim",
-            "The claim with the user name, which gets the prefix `oidc:`.",
-            word(),
-            json!("sub"),
-        );
-        let groups_claim = f.defaulted(
-            "groups_claim",
-            "The claim with the groups, which get the prefix `oidc:`.",
-            word(),
-            json!("groups"),
-        );
-        let ca = f.optional(
-            "ca",
-            "The CA of the provider's certificate, as PEM text. Default: the masters' system CAs.",
-            text("a PEM certificate", Some("-----BEGIN CERTIFICATE-----"), ca),
-        );
-        Some(Self {
-            issuer: issuer?,
-            client_id: client_id?,
-            username_claim: username_claim?,
-            groups_claim: groups_claim?,
-            ca: ca?,
-        })
+declare_mapping! {
+    /// The OpenID Connect provider whose ID tokens the API servers accept.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Oidc {
+        /// The provider's URL, exactly as in its tokens.
+        pub issuer: String = required(text("an https:// URL", Some("^https://"), issuer)),
+        /// The audience that tokens must have.
+        pub client_id: String = required(word()),
+        /// The claim with the user name, which gets the prefix `oidc:`.
+        pub username_claim: String = defaulted(word(), json!("sub")),
+        /// The claim with the groups, which get the prefix `oidc:`.
+        pub groups_claim: String = defaulted(word(), json!("groups")),
+        /// The CA of the provider's certificate, as PEM text. Default: the masters' system CAs.
+        pub ca: Option<String> = optional(text("a PEM certificate", Some("-----BEGIN CERTIFICATE-----"), ca)),
     }
 }
 

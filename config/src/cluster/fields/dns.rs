@@ -4,42 +4,26 @@ use std::net::{SocketAddr, SocketAddrV4};
 
 use serde_json::json;
 
-use crate::cluster::Dns;
 use crate::error::{InvalidValue, quoted};
 use crate::net::HostName;
 use crate::net::kinds::{host_name, socket_address};
 use crate::reader::kinds::{Placed, list, text};
-use crate::reader::{Fields, Mapping};
+use crate::reader::{Fields, declare_mapping};
 
-impl Mapping for Dns {
-    fn fields(f: &mut Fields<'_>) -> Option<Self> {
-        let zone = f.required(
-            "zone",
-            "The DNS zone of the host names that routers serve: api-NAME.ZONE and \
-             APP-apps-NAME.ZONE.",
-            host_name(),
-        );
-        let cluster_domain = f.defaulted(
-            "cluster_domain",
-            "The cluster's internal DNS domain.",
-            host_name(),
-            json!("cluster.local"),
-        );
-        let name_servers = f.defaulted(
-            "name_servers",
-            "Upstream name servers for cluster DNS: IPv4 addresses, with a port if it is not 53. \
-             Default: the workers' name servers.",
-            // CoreDNS's `forward` takes at most 15.
-            list(text("a name server", Some("^[0-9.:]+$"), name_server)).of_length(0..=15),
-            json!([]),
-        );
-        let public_resolvers = f.defaulted("public_resolvers", "The name servers, with ports, at which the provisioner checks `domains`. Set them if its own do not see the public DNS.", list(socket_address()).of_length(0..=4), json!([]));
-        Some(Self {
-            zone: zone?,
-            cluster_domain: cluster_domain?,
-            name_servers: name_servers?,
-            public_resolvers: public_resolvers?,
-        })
+declare_mapping! {
+    /// Names inside and outside of the cluster.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Dns {
+        /// The DNS zone of the host names that routers serve: api-NAME.ZONE and APP-apps-NAME.ZONE.
+        pub zone: HostName = required(host_name()),
+        /// The cluster's internal DNS domain.
+        pub cluster_domain: HostName = defaulted(host_name(), json!("cluster.local")),
+        /// Upstream name servers for cluster DNS: IPv4 addresses, with a port if it is not 53. Default: the workers' name servers.
+        // CoreDNS's `forward` takes at most 15.
+        pub name_servers: Vec<SocketAddr> =
+            defaulted(list(text("a name server", Some("^[0-9.:]+$"), name_server)).of_length(0..=15), json!([])),
+        /// The name servers, with ports, at which the provisioner checks `domains`. Set them if its own do not see the public DNS.
+        pub public_resolvers: Vec<SocketAddr> = defaulted(list(socket_address()).of_length(0..=4), json!([])),
     }
 }
 
