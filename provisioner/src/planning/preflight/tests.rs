@@ -110,6 +110,34 @@ fn whatever_is_wrong_with_a_machine_is_told_of() {
     }
 }
 
+#[test]
+fn a_unit_of_ours_may_hold_its_port_unless_it_is_stopped() {
+    let spec = spec(FILE);
+    for (state, is_taken) in [
+        ("active", false),
+        ("activating", false),
+        ("deactivating", false),
+        ("inactive", true),
+        ("failed", true),
+    ] {
+        let mut facts = healthy(&spec);
+        let master = facts.get_mut("m1").unwrap();
+        let unit = UnitFact {
+            state: state.to_owned(),
+            enabled: true,
+            since: 1,
+        };
+        master.units.insert("etcd.service".to_owned(), unit);
+        master
+            .receipt
+            .push(format!("{}/etcd.service", agent::layout::UNITS));
+        master.ports.insert(2380, "etcd (pid 7)".to_owned());
+        let told = told(&spec, &facts);
+        let found = told.iter().any(|it| it.1.contains("port 2380 is in use"));
+        assert_eq!(found, is_taken, "{state}: {told:?}");
+    }
+}
+
 pub(super) fn succeeded(stdout: String) -> CommandFact {
     CommandFact {
         status: Some(0),

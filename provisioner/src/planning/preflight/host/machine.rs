@@ -54,12 +54,17 @@ pub(crate) fn taken_ports(view: &View<'_>, seen: &Seen<'_>, wrong: &mut impl FnM
     let components = render::components(&view.context(seen));
     let units = components.iter().filter_map(|it| it.unit);
     let units: Vec<&str> = units.filter(|it| seen.facts.has_own(it)).collect();
+    // A unit that is starting or stopping, as in a crash loop, has a process too.
+    let has_process = |unit: &str| {
+        let state = seen.facts.units.get(unit).map(|it| it.state.as_str());
+        !matches!(state, None | Some("inactive" | "failed"))
+    };
     let ours = |program: &str| {
         // The kernel cuts names short, and a balancer's is not its unit's.
         let is_cluster = program.starts_with("kube") || program.starts_with("provisioner");
         units.iter().any(|unit| {
             is_cluster
-                || (seen.facts.is_active(unit)
+                || (has_process(unit)
                     && program.starts_with(
                         unit.trim_start_matches("gatehouse-")
                             .trim_end_matches(".service"),
