@@ -17,20 +17,12 @@ use crate::worker::{ClientSocket, MOST_BYTES, READ_BYTES};
 const BATCH_BYTES: usize = MOST_BYTES + READ_BYTES;
 
 /// A TLS stream whose writes wait for a flush.
-pub(crate) struct Batched {
-    stream: TlsStream<ClientSocket>,
-    /// Whether a full batch is still being sent. Until it has left, a task that its timer wakes must not refill it: the timers
-    /// of many slow downloads fire in one tick, and their work would add up to a pause for every other client.
-    is_draining: bool,
-}
+pub(crate) struct Batched(TlsStream<ClientSocket>);
 
 impl Batched {
     pub(crate) fn new(mut stream: TlsStream<ClientSocket>) -> Self {
         stream.get_mut().1.set_buffer_limit(Some(BATCH_BYTES));
-        Self {
-            stream,
-            is_draining: false,
-        }
+        Self(stream)
     }
 }
 
@@ -49,15 +41,17 @@ impl AsyncWrite for Batched {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut written = 0;
-        if !self.is_draining {
-            written = self.stream.get_mut().1.writer().write_vectored(bufs)?;
+        // A task that its timer wakes must not refill a full batch before that has left: the timers of many slow downloads
+        // fire in one tick, and their work would add up to a pause for every other client.
+        if !self.0.get_ref().0.is_batch_full() {
+            written = self.0.get_mut().1.writer().write_vectored(bufs)?;
         }
         if written == 0 {
-            self.is_draining = true;
+            self.0.get_ref().0.set_batch_full(true);
             ready!(self.as_mut().poll_flush(cx))?;
-            written = self.stream.get_mut().1.writer().write_vectored(bufs)?;
+            written = self.0.get_mut().1.writer().write_vectored(bufs)?;
         }
-        self.stream.get_ref().0.count_encrypted(written);
+        self.0.get_ref().0.count_encrypted(written);
         fairness::charge(written, cx);
         Poll::Ready(Ok(written))
     }
@@ -67,13 +61,13 @@ impl AsyncWrite for Batched {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
-        self.is_draining = false;
+        ready!(Pin::new(&mut self.0).poll_flush(cx))?;
+        self.0.get_ref().0.set_batch_full(false);
         Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }
 
@@ -83,16 +77,16 @@ impl AsyncRead for Batched {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        Pin::new(&mut self.0).poll_read(cx, buf)
     }
 }
 
 impl AsyncBufRead for Batched {
     fn poll_fill_buf(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
-        Pin::new(&mut self.get_mut().stream).poll_fill_buf(cx)
+        Pin::new(&mut self.get_mut().0).poll_fill_buf(cx)
     }
 
     fn consume(mut self: Pin<&mut Self>, amount: usize) {
-        Pin::new(&mut self.stream).consume(amount);
+        Pin::new(&mut self.0).consume(amount);
     }
 }

@@ -37,6 +37,8 @@ struct State {
     framed: Cell<usize>,
     exempt: Cell<usize>,
     is_discarded: Cell<bool>,
+    /// Here and not in the TLS stream, where it would move each connection's task into a larger size class.
+    is_batch_full: Cell<bool>,
 }
 
 /// Counts an admitted request on its connection until dropped.
@@ -58,6 +60,7 @@ impl ClientSocket {
             framed: Cell::new(0),
             exempt: Cell::new(0),
             is_discarded: Cell::new(false),
+            is_batch_full: Cell::new(false),
         }))
     }
 
@@ -116,6 +119,15 @@ impl ClientSocket {
     #[inline]
     pub(crate) fn count_encrypted(&self, bytes: usize) {
         self.0.encrypted.update(|it| it + bytes);
+    }
+
+    /// Whether a full batch of TLS records is still being sent.
+    pub(crate) fn is_batch_full(&self) -> bool {
+        self.0.is_batch_full.get()
+    }
+
+    pub(crate) fn set_batch_full(&self, is_full: bool) {
+        self.0.is_batch_full.set(is_full);
     }
 
     /// How long ago the client last accepted data.
