@@ -5,7 +5,7 @@ set -eu
 HYPERVISOR_PACKAGES='libvirt-daemon-system libvirt-clients qemu-system-x86 qemu-utils xorriso jq fdisk grub-pc-bin e2fsprogs'
 # The core of Debian's cloud image, and what the provider asks cloud-init for: the guest cannot reach a mirror.
 GUEST_PACKAGES='linux-image-cloud-amd64 systemd-sysv systemd-resolved libpam-systemd dbus udev apparmor cloud-init cloud-guest-utils
-    netplan.io openssh-server sudo e2fsprogs linux-sysctl-defaults zstd needrestart ca-certificates iproute2 iptables nftables'
+    netplan.io openssh-server sudo e2fsprogs btrfs-progs linux-sysctl-defaults zstd needrestart ca-certificates iproute2 iptables nftables'
 
 # Makes it unless it is there already. A copy of both recipes marks it.
 libvirt_root() (

@@ -5,7 +5,7 @@
 set -eu
 
 HOST_PACKAGES='systemd systemd-sysv dbus libpam-systemd openssh-server iproute2 iptables nftables procps conntrack ethtool
-    socat kmod curl ca-certificates mount libseccomp2 libdevmapper1.02.1 sudo bpftool'
+    socat kmod curl ca-certificates mount libseccomp2 libdevmapper1.02.1 sudo bpftool btrfs-progs'
 
 # Units that are of no use in a host, or would reach the machine's own kernel; console-getty alone makes it `degraded`.
 HOST_MASKED='console-getty.service getty@tty1.service getty-static.service apt-daily.timer apt-daily-upgrade.timer
