@@ -11,9 +11,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 pub(crate) use self::objects::{
-    Data, Event, Ingress, Lease, Node, Service, WebhookConfiguration, Workload,
+    Data, Event, Ingress, Lease, Node, Service, Taint, WebhookConfiguration, Workload,
 };
-pub(crate) use self::rows::{Pod, Summary};
+pub(crate) use self::rows::{Constraints, Pod, Summary};
 
 /// Some objects of one type. It covers all namespaces unless one is set.
 pub(crate) struct Selection<T> {
@@ -33,6 +33,11 @@ pub(crate) fn nodes() -> Selection<Node> {
 
 pub(crate) fn pods() -> Selection<Pod> {
     Selection::new("pods", Pod::format())
+}
+
+/// Which nodes each pod accepts.
+pub(crate) fn constraints() -> Selection<Constraints> {
+    Selection::new("pods", Constraints::format())
 }
 
 pub(crate) fn deployments() -> Selection<Workload> {

@@ -11,6 +11,7 @@ pub(crate) mod nodes;
 pub(crate) mod records;
 pub(crate) mod registry;
 mod requests;
+mod scheduling;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -44,6 +45,8 @@ pub(crate) struct ClusterState {
     pub nodes: Option<BTreeMap<String, Node>>,
     /// All pods.
     pub pods: Option<Vec<Pod>>,
+    /// Which nodes each pod accepts.
+    pub constraints: Option<Vec<kube::Constraints>>,
     /// Disruption budgets that currently allow no eviction: `shop/web`.
     pub blocking_budgets: Option<Vec<String>>,
     /// The volumes that have, or had, a claim.
@@ -110,6 +113,10 @@ pub(crate) fn queries(addon_kinds: &str) -> BTreeMap<String, Call> {
         ),
         (addons::INGRESS.to_owned(), addons::ingress_service().call()),
         (records::QUERY.to_owned(), Call::File(records::path())),
+        (
+            scheduling::CONSTRAINTS.to_owned(),
+            kube::constraints().call(),
+        ),
         (VERSION.to_owned(), Call::Get("/version".to_owned())),
     ]);
     queries
@@ -147,6 +154,7 @@ impl ClusterState {
             nodes: masters.list(nodes::NODES, &kube::nodes()).map(nodes::nodes),
             requests: pods.as_deref().map(Requests::sum),
             pods,
+            constraints: masters.list(scheduling::CONSTRAINTS, &kube::constraints()),
             blocking_budgets: masters.list(nodes::BUDGETS, &kube::blocking_budgets()),
             provided: volumes
                 .as_ref()

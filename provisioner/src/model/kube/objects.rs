@@ -58,9 +58,11 @@ pub(crate) struct NodeSpec {
     pub taints: Vec<Taint>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Taint {
+    pub key: String,
+    pub value: String,
     pub effect: String,
 }
 
@@ -69,6 +71,7 @@ pub(crate) struct Taint {
 pub(crate) struct NodeStatus {
     pub conditions: Vec<Condition>,
     pub capacity: BTreeMap<String, String>,
+    pub allocatable: BTreeMap<String, String>,
     pub node_info: NodeInfo,
 }
 

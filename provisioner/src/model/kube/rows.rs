@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use serde_json::Value;
+
 use super::Format;
 
 /// A pod.
@@ -81,6 +83,32 @@ impl Pod {
 
     pub(super) fn format() -> Format<Self> {
         (paths(POD), |text| Some(parse(POD, text)))
+    }
+}
+
+/// The fields of a pod that restrict its nodes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Constraints {
+    /// `shop/web-1`
+    pub pod: String,
+    pub selector: Value,
+    /// Those of its required node affinity.
+    pub terms: Value,
+    pub tolerations: Value,
+}
+
+#[rustfmt::skip]
+const CONSTRAINTS: &[Column<Constraints>] = &[
+    ("$.metadata.namespace $.metadata.name", |row, it| row.pod = it.replace(' ', "/")),
+    ("$.spec.nodeSelector", |row, it| row.selector = it.parse().unwrap_or_default()),
+    ("$.spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms",
+        |row, it| row.terms = it.parse().unwrap_or_default()),
+    ("$.spec.tolerations", |row, it| row.tolerations = it.parse().unwrap_or_default()),
+];
+
+impl Constraints {
+    pub(super) fn format() -> Format<Self> {
+        (paths(CONSTRAINTS), |text| Some(parse(CONSTRAINTS, text)))
     }
 }
 

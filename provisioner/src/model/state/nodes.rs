@@ -33,6 +33,10 @@ pub(crate) struct Node {
     pub vacated: bool,
     /// Whether it is closed to new pods, by us or somebody else.
     pub cordoned: bool,
+    /// Its taints.
+    pub taints: Vec<kube::Taint>,
+    /// What its pods may request, by resource.
+    pub allocatable: BTreeMap<String, String>,
     /// kubelet's version.
     pub version: Option<Version>,
 }
@@ -61,6 +65,8 @@ pub(super) fn nodes(items: Vec<kube::Node>) -> BTreeMap<String, Node> {
             labels: item.metadata.labels,
             vacated: item.metadata.annotations.contains_key(VACATED),
             cordoned: item.spec.unschedulable,
+            taints: item.spec.taints,
+            allocatable: item.status.allocatable,
             version: numbers(&item.status.node_info.kubelet_version),
         };
         (item.metadata.name, node)

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::nodes::Node;
+use super::scheduling::{list, matches, requirements};
 
 /// A volume that has, or had, a claim.
 #[derive(Clone, Debug)]
@@ -59,43 +60,16 @@ impl Volume {
             !self.terms.is_empty()
                 && nodes
                     .iter()
-                    .filter(|(name, node)| self.admits(name, node))
+                    .filter(|(name, node)| matches(&self.terms, name, node))
                     .count()
                     == 1
         };
         self.terms.iter().flat_map(requirements).any(names_it)
-            || nodes.get(host).is_some_and(|it| self.admits(host, it))
+            || nodes
+                .get(host)
+                .is_some_and(|it| matches(&self.terms, host, it))
                 && (self.is_local || is_only_one())
     }
-
-    fn admits(&self, name: &str, node: &Node) -> bool {
-        let holds = |requirement: &Value| {
-            let value = match requirement["key"].as_str().unwrap_or_default() {
-                "metadata.name" => Some(name),
-                label => node.labels.get(label).map(String::as_str),
-            };
-            let is_listed = value
-                .is_some_and(|value| list(&requirement["values"]).iter().any(|it| it == value));
-            match requirement["operator"].as_str() {
-                Some("In") => is_listed,
-                Some("NotIn") => !is_listed,
-                Some("DoesNotExist") => value.is_none(),
-                // `Gt` and `Lt` count as `Exists`, which errs towards keeping the host.
-                _ => value.is_some(),
-            }
-        };
-        self.terms.is_empty() || self.terms.iter().any(|it| requirements(it).all(holds))
-    }
-}
-
-fn requirements(term: &Value) -> impl Iterator<Item = &Value> {
-    list(&term["matchExpressions"])
-        .iter()
-        .chain(list(&term["matchFields"]))
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 #[cfg(test)]
