@@ -24,6 +24,7 @@ mod status;
 mod terminal;
 mod unit_user;
 mod verify;
+mod volume;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -130,6 +131,8 @@ enum Command {
     /// masters stop, receive the etcd data and the keys, and restart; their previous data is kept in
     /// /var/lib/etcd/data.before-TIME. An interrupted restore can be run again.
     Restore(restore::RestoreArgs),
+    /// Move and convert volumes, and take and list their restore points
+    Volume(volume::VolumeArgs),
     /// Maintain the cluster's etcd
     Etcd(etcd::EtcdArgs),
     /// Show certificate expiry, renew certificates, and rotate the CAs or the encryption key for secrets
@@ -281,6 +284,7 @@ fn execute(command: Command, scope: Scope<'_>) -> anyhow::Result<u8> {
         Command::Certs(args) => certs::run(&args, scope),
         Command::Backup(args) => backup::run(&args, scope),
         Command::Restore(args) => restore::run(&args, scope),
+        Command::Volume(args) => volume::run(&args, scope),
         Command::Etcd(args) => etcd::run(&args, scope),
         Command::Host(_) => unreachable!("`main` runs these itself"),
     }

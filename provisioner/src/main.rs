@@ -4,7 +4,7 @@
 
 use std::process::ExitCode;
 
-linking::capabilities!(Oidc, Platform);
+linking::capabilities!(Oidc, Platform, VolumeSnapshots);
 
 fn main() -> ExitCode {
     linking::disable_nss_modules();

@@ -13,6 +13,7 @@ mod destroy;
 mod expiry;
 mod locks;
 mod maintain;
+mod move_volume;
 mod plan;
 pub mod platform;
 mod restore;
@@ -26,8 +27,9 @@ pub use self::destroy::{DestroyOptions, Destroyed, clean_registry, destroy, rese
 pub use self::expiry::{CertificateStatus, HostCertificate, certificate_status};
 pub use self::locks::{break_locks, locks};
 pub use self::maintain::{MaintainOptions, maintain};
+pub use self::move_volume::{VolumeTarget, move_volume};
 pub use self::plan::{Departures, Preview, plan};
-pub use self::restore::{RestoreOptions, RestoredVolumes, restore, restore_claims};
+pub use self::restore::{ClaimRestore, RestoreOptions, RestoredVolumes, restore, restore_claims};
 pub use self::status::{NodeState, Status, StatusOptions, status};
 pub use self::verify::{VerifyOptions, verify};
 pub use crate::checks::verify::{Check, Outcome};

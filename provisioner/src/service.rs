@@ -145,6 +145,7 @@ impl Driver for Provisioner {
                     bundle: None,
                     previous: self.newest_volumes(target),
                     is_final: target.is_being_deleted,
+                    ..VolumeOptions::default()
                 },
             };
             let created = backup::create(&wanted.spec, options, environment)?;
@@ -190,6 +191,7 @@ impl Driver for Provisioner {
             revoked: Some(&revoked),
             volumes: RestoredVolumes::Missing,
             volume_directory: None,
+            uses_newest_points: false,
         };
         Session::open(self, target, context)?
             .without_removal_gate()

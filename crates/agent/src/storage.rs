@@ -1,4 +1,5 @@
-//! Persistent volumes on a worker. Each is a preallocated ext4 image, mounted through a loop device.
+//! Persistent volumes on a worker. Each is an ext4 image, mounted through a loop device. One that is backed up lies in a Btrfs
+//! container of its own, which provides snapshots and the differences between them.
 //!
 //! A PersistentVolume names the worker and the copy that hold its data ([`volume`]), so one API request commits a move or a
 //! restore. The controller makes the worker follow those objects. The provisioner copies data with [`jobs`].
@@ -7,15 +8,21 @@
 
 mod sparse;
 pub mod stream;
+mod system;
 pub mod volume;
 
+mod blocks;
 mod mounts;
+pub mod snapshot;
+
+mod container;
+mod pause;
 
 mod disk;
-mod pause;
 
 mod export;
 mod import;
+mod receive;
 
 mod server;
 

@@ -18,6 +18,13 @@ pub fn rfc3339_seconds(time: SystemTime) -> String {
     format!("{:.19}Z", rfc3339(time))
 }
 
+/// Whether text has the form of [`rfc3339_seconds`], up to its day, hour, minute, second or end.
+#[must_use]
+pub fn is_rfc3339_prefix(text: &str) -> bool {
+    let form = text.replace(|it: char| it.is_ascii_digit(), "0");
+    [10, 13, 16, 19, 20].contains(&text.len()) && "0000-00-00T00:00:00Z".starts_with(&form)
+}
+
 /// `2026-11-23`, in UTC.
 #[must_use]
 pub fn date(time: SystemTime) -> String {

@@ -20,6 +20,8 @@ pub enum Capability {
     Oidc,
     /// The provisioner runs on edge hosts.
     Platform,
+    /// The storage controller keeps volumes with snapshots, and the provisioner takes restore points.
+    VolumeSnapshots,
 }
 
 impl Capability {
@@ -33,6 +35,7 @@ impl Capability {
             Self::MutualTls => "mutual-tls",
             Self::Oidc => "oidc",
             Self::Platform => "platform",
+            Self::VolumeSnapshots => "volume-snapshots",
         }
     }
 }

@@ -20,8 +20,9 @@ use crate::host::remote::Pipe;
 use crate::model::bundle::Bundle;
 use crate::model::catalog::{Entry, VolumeBackup};
 
-/// The one file of each snapshot.
-const FILE: &str = "/volume.tar";
+/// The one file of a snapshot: a tar archive, or a stream of `btrfs send`.
+const ARCHIVE: &str = "/volume.tar";
+const STREAM: &str = "/volume.btrfs";
 /// restic's exit code, since 0.17, if the repository does not exist.
 const NO_REPOSITORY: i32 = 10;
 /// What restic may need of this process's environment. Other variables could select other credentials.
@@ -116,7 +117,7 @@ impl Restic {
         })?;
         for entry in entries {
             ensure!(
-                found.contains(&entry.snapshot),
+                entry.parts().iter().all(|it| found.contains(it.0)),
                 "{place} no longer has the data of {}: use a newer backup",
                 entry.source.claim
             );
@@ -124,26 +125,66 @@ impl Restic {
         Ok(())
     }
 
-    /// Checks that no file is missing. New snapshots would refer to its data too.
-    pub(super) fn check(&self) -> Result<()> {
-        let checked = self.run(&["check", "--no-lock"]).map(drop);
-        checked.context("the repository is damaged: repair it with restic, or move its directory away to start a new one")
+    /// Checks the repository's structure, and reads the `n`th of `parts` parts of its data. `Some`: it is damaged, with these packs.
+    pub(super) fn find_damage(&self, subset: Option<(u64, u64)>) -> Result<Option<Vec<String>>> {
+        #[derive(Deserialize)]
+        struct Summary {
+            broken_packs: Option<Vec<String>>,
+        }
+        let subset = subset.map(|(n, parts)| format!("--read-data-subset={n}/{parts}"));
+        let arguments = ["check", "--no-lock", "--json"]
+            .into_iter()
+            .chain(subset.as_deref());
+        let mut pipe = self.start(&Vec::from_iter(arguments))?;
+        pipe.allow(self.quota);
+        pipe.close_input();
+        let text = io::read_to_string(&mut pipe)?;
+        let result = match pipe.exit_code()? {
+            Some(0) => Ok(None),
+            // restic 0.17 prints no summary.
+            Some(1) => Ok(Some(
+                summary::<Summary>(&text)
+                    .ok()
+                    .and_then(|it| it.broken_packs)
+                    .unwrap_or_default(),
+            )),
+            _ => Err(anyhow::anyhow!("restic failed")),
+        };
+        pipe.finish(result)
+    }
+
+    /// Drops what cannot be read, so that no new snapshot refers to it. A snapshot that needed it gets another ID.
+    pub(super) fn repair(&self, packs: &[String]) -> Result<()> {
+        self.run(&["unlock"])?;
+        self.run(&["repair", "index"])?;
+        if !packs.is_empty() {
+            self.run(&Vec::from_iter(
+                ["repair", "packs"]
+                    .into_iter()
+                    .chain(packs.iter().map(String::as_str)),
+            ))?;
+        }
+        self.run(&["repair", "snapshots", "--forget"]).map(drop)
     }
 
     pub(super) fn init(&self) -> Result<()> {
         self.run(&["init"]).map(drop)
     }
 
-    /// The bytes that all snapshots take together.
-    pub(super) fn size(&self) -> Result<u64> {
+    /// The bytes that these snapshots take together.
+    pub(super) fn size(&self, snapshots: &BTreeSet<&str>) -> Result<u64> {
         #[derive(Deserialize)]
         struct Stats {
             total_size: u64,
         }
-        Ok(
-            summary::<Stats>(&self.run(&["stats", "--no-lock", "--json", "--mode=raw-data"])?)?
-                .total_size,
-        )
+        if snapshots.is_empty() {
+            return Ok(0);
+        }
+        let arguments = ["stats", "--no-lock", "--json", "--mode=raw-data"].into_iter();
+        let output = self.run(&Vec::from_iter(
+            arguments.chain(snapshots.iter().map(|it| short(it))),
+        ))?;
+        Ok(summary::<Stats>(&output)?.total_size)
     }
 
     /// Deletes these snapshots, and all data that no snapshot needs.
@@ -154,7 +195,7 @@ impl Restic {
             self.run(&Vec::from_iter(
                 ["forget"]
                     .into_iter()
-                    .chain(snapshots.iter().map(String::as_str)),
+                    .chain(snapshots.iter().map(|it| short(it))),
             ))?;
         }
         self.run(&["prune"]).map(drop)
@@ -169,6 +210,7 @@ impl Restic {
     pub(super) fn store<T>(
         &self,
         tag: &str,
+        is_stream: bool,
         produce: impl FnOnce(&mut dyn Write) -> Result<T>,
     ) -> Result<(T, Stored)> {
         let mut pipe = self.start(&[
@@ -177,7 +219,7 @@ impl Restic {
             "--force",
             "--stdin",
             "--stdin-filename",
-            FILE,
+            file(is_stream),
             &format!("--tag={tag}"),
         ])?;
         let result =
@@ -185,24 +227,44 @@ impl Restic {
         pipe.finish(result)
     }
 
-    /// Passes a snapshot's archive to `consume`, which must read all of it.
+    /// Passes the file of one of an entry's snapshots to `consume`, which must read all of it.
     pub(crate) fn read(
         &self,
         entry: &Entry,
+        snapshot: &str,
         consume: impl FnOnce(&mut dyn Read) -> Result<()>,
     ) -> Result<()> {
-        let mut pipe = self.start(&["dump", "--no-lock", "--", &entry.snapshot, FILE])?;
+        let mut pipe = self.start(&[
+            "dump",
+            "--no-lock",
+            "--",
+            snapshot,
+            file(!entry.links.is_empty()),
+        ])?;
         consume(&mut pipe)?;
         let result = output(&mut pipe).map(drop);
         pipe.finish(result)
     }
 
-    /// Reads a snapshot, and compares it with what the worker sent.
+    /// Reads all of an entry's snapshots, and compares them with what the worker sent.
     pub(crate) fn verify(&self, entry: &Entry) -> Result<()> {
+        entry
+            .parts()
+            .into_iter()
+            .try_for_each(|it| self.verify_part(entry, it))
+    }
+
+    pub(super) fn verify_part(
+        &self,
+        entry: &Entry,
+        (snapshot, digest): (&str, &str),
+    ) -> Result<()> {
         let mut hasher = blake3::Hasher::new();
-        self.read(entry, |it| Ok(hasher.update_reader(it).map(drop)?))?;
+        self.read(entry, snapshot, |it| {
+            Ok(hasher.update_reader(it).map(drop)?)
+        })?;
         ensure!(
-            hasher.finalize().to_string() == entry.digest,
+            hasher.finalize().to_string() == digest,
             "the data does not match its checksum"
         );
         Ok(())
@@ -226,13 +288,19 @@ impl Restic {
                 std::env::vars_os()
                     .filter(|(name, _)| INHERITED.iter().any(|it| name.eq_ignore_ascii_case(it))),
             )
+            // `repair packs` saves copies there.
+            .current_dir(self.scratch.path())
             .env("TMPDIR", self.scratch.path())
             .env("RESTIC_REPOSITORY", &self.repository)
             .env("RESTIC_PASSWORD", &*self.password);
         if let Some(s3) = &self.s3 {
-            command
-                .envs(credentials(s3)?)
-                .envs(s3.ca.iter().map(|it| ("RESTIC_CACERT", it)));
+            command.envs(credentials(s3)?).envs(
+                s3.ca
+                    .as_ref()
+                    .map(path::absolute)
+                    .transpose()?
+                    .map(|it| ("RESTIC_CACERT", it)),
+            );
         }
         Pipe::start(command, &self.cancel)
     }
@@ -279,6 +347,15 @@ fn parse_credentials(text: &str) -> Option<Vec<(&'static str, String)>> {
             .chain(variable("AWS_SESSION_TOKEN"))
             .collect(),
     )
+}
+
+fn file(is_stream: bool) -> &'static str {
+    if is_stream { STREAM } else { ARCHIVE }
+}
+
+/// A unique prefix of an ID. The IDs of 500 volumes' snapshots then fit on a command line.
+fn short(snapshot: &str) -> &str {
+    snapshot.get(..12).unwrap_or(snapshot)
 }
 
 fn output(pipe: &mut Pipe) -> Result<String> {

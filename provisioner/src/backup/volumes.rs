@@ -1,40 +1,39 @@
-//! Backs up the data of volumes. A volume that cannot be read keeps its previous snapshot, and never holds up the rest.
+//! Backs up the data of volumes. A volume counts once its new data has been read back. One that fails keeps its previous
+//! backup, as do the other volumes of its pods, and never holds up the rest.
 
+mod capture;
+mod chain;
 mod index;
+mod outcome;
+pub(crate) mod points;
+mod quota;
+mod repository;
 pub(crate) mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
 
 use agent::storage::jobs::Job;
-use agent::storage::stream;
-use agent::storage::volume::{self, BACKED_UP, BACKUP_ERROR};
+use agent::storage::volume;
 use anyhow::{Context as _, Result, bail, ensure};
-use config::phrases::BACKUP_QUOTA;
-use config::ports::VOLUME_EXPORT;
-use daemon::timestamp::rfc3339_seconds;
-use indicatif::HumanBytes;
-use serde_json::json;
 use zeroize::Zeroizing;
 
+use self::capture::{Depth, Fault, Reader};
 use self::index::Index;
 pub use self::index::Retention;
+pub use self::outcome::{VolumeFailure, VolumeOutcome, VolumesOutcome};
+use self::quota::Limit;
+pub use self::quota::SharedQuota;
+use self::repository::{Check, Repository};
 use super::restic::Restic;
-use crate::host::remote::Pipe;
-use crate::host::site::{Refusal, Site};
+use crate::host::site::Site;
 use crate::model::bundle::Bundle;
 use crate::model::catalog::{Catalog, Entry, Source, VolumeBackup};
 use crate::model::kube;
-use crate::model::render::admin;
 use crate::model::render::etcd::etcdctl;
-use crate::model::untrusted;
 
 /// The etcd key with restic's password. Neither the Kubernetes API nor a worker can read it.
 const PASSWORD: &str = "/gatehouse/volume-backups/password";
-/// The time that each volume adds to a backup's limit, besides that for its bytes.
-const TIME_PER_VOLUME: Duration = Duration::from_secs(20);
 
 /// The volumes' part of a backup.
 #[derive(Clone, Debug, Default)]
@@ -43,10 +42,17 @@ pub struct VolumeOptions {
     pub directory: Option<(PathBuf, Retention)>,
     /// The bundle with restic. Default: the spec's.
     pub bundle: Option<PathBuf>,
-    /// An earlier backup, whose password counts. On a single host the tenant could replace the cluster's, and so evade the quota.
+    /// An earlier backup, whose password and repository count. On a single host the tenant could replace the cluster's password,
+    /// and so evade the quota.
     pub previous: Option<VolumeBackup>,
-    /// Stop the pods first and leave them stopped, so that the backup has every write. `apply` starts them again.
+    /// After an ordinary backup, stop the pods and take another, which has every write. `apply` starts them again.
     pub is_final: bool,
+    /// A quota besides `volume_backups.quota`.
+    pub shared_quota: Option<SharedQuota>,
+    /// Let no earlier backup expire.
+    pub keeps_all: bool,
+    /// Leave out the volumes without snapshots, whose pods would have to wait for a copy.
+    pub is_only_snapshots: bool,
 }
 
 /// One backup of a cluster's volumes. It keeps their directory locked.
@@ -57,36 +63,8 @@ pub(crate) struct Run<'a> {
     is_scheduled: bool,
     /// `None` if the API does not respond.
     sources: Option<Vec<Source>>,
-    index: Option<Index>,
-    /// The time of each volume's new snapshot, or why it has none.
-    results: BTreeMap<String, Result<String, Failure>>,
-}
-
-/// Why a volume has no new snapshot.
-#[derive(Clone, Debug, thiserror::Error)]
-enum Failure {
-    /// With the quota in bytes.
-    #[error("it exceeds {BACKUP_QUOTA} of {}: delete data, or raise the quota", HumanBytes(*.0))]
-    OverQuota(u64),
-    #[error("{0}")]
-    Other(String),
-}
-
-impl From<anyhow::Error> for Failure {
-    fn from(error: anyhow::Error) -> Self {
-        error
-            .downcast()
-            .unwrap_or_else(|error| Self::Other(untrusted::line(&format!("{error:#}"))))
-    }
-}
-
-/// What a backup may still take.
-struct Budget {
-    /// Bytes in the repository.
-    stored: u64,
-    /// Bytes from the workers.
-    read: u64,
-    deadline: Instant,
+    repository: Option<Repository>,
+    outcome: VolumesOutcome,
 }
 
 impl<'a> Run<'a> {
@@ -101,12 +79,12 @@ impl<'a> Run<'a> {
             options,
             is_scheduled,
             sources,
-            index: None,
-            results: BTreeMap::new(),
+            repository: None,
+            outcome: VolumesOutcome::default(),
         }
     }
 
-    /// Takes the snapshots. Only a final backup fails for a volume, and only if it could be saved.
+    /// Backs up the volumes. Only a final backup fails for a volume, and only if it could be saved.
     pub(crate) fn take(&mut self, master: &str) -> Result<Option<VolumeBackup>> {
         let site = self.site;
         let mut sources = self
@@ -114,8 +92,18 @@ impl<'a> Run<'a> {
             .clone()
             .unwrap_or_else(|| sources::on_workers(site));
         let directory = self.options.directory.clone();
-        if sources.is_empty() && directory.as_ref().is_none_or(|it| !it.0.exists()) {
-            return Ok(None);
+        let is_point = directory
+            .as_ref()
+            .is_some_and(|it| it.1 == Retention::Point);
+        if sources.is_empty() && (is_point || directory.as_ref().is_none_or(|it| !it.0.exists())) {
+            // Later restore points need a backup file with their password.
+            let has_points = self.is_scheduled && !is_point;
+            let password = has_points.then(|| self.password(master)).transpose()?;
+            return Ok(password.map(|password| VolumeBackup {
+                catalog: Catalog::default(),
+                password,
+                directory: PathBuf::new(),
+            }));
         }
         let bundle = (!self.is_scheduled).then(|| self.bundle()).transpose();
         // Clusters with only static volumes may have an older bundle.
@@ -130,67 +118,33 @@ impl<'a> Run<'a> {
             ));
             return Ok(None);
         };
-        let index = Index::open(&directory).with_context(|| directory.display().to_string());
-        let (bundle, mut index) = match bundle.and_then(|it| Ok((it, index?))) {
+        let opened = bundle.and_then(|it| self.open(master, &directory, it.as_ref(), is_point));
+        let (mut backup, mut repository) = match opened {
             Err(error) if !self.options.is_final => {
-                self.results.extend(sources.into_iter().map(|it| {
-                    (
-                        it.location.volume,
-                        Err(Failure::Other(format!("{error:#}"))),
-                    )
-                }));
+                site.environment.cancel.check()?;
+                let failure = VolumeFailure::from(error);
+                let outcome = |it| VolumeOutcome::new(it, None, Some(Err(failure.clone())));
+                self.outcome.volumes = sources.iter().map(outcome).collect();
                 return Ok(self.options.previous.clone());
             }
             opened => opened?,
         };
-        let password = self.password(master)?;
-        // Masters never get the bucket's credentials.
-        let s3 = site
-            .spec
-            .volume_backups
-            .s3
-            .as_ref()
-            .filter(|_| !self.is_scheduled)
-            .map(|it| it.url.clone());
-        let catalog = Catalog {
-            repository: index.repository(&password, s3.is_some())?,
-            s3,
-            volumes: Vec::new(),
-        };
-        let earlier = Vec::from_iter(
-            index
-                .catalogs
-                .iter()
-                .filter(|it| (&it.repository, &it.s3) == (&catalog.repository, &catalog.s3)),
-        );
-        if let (None, Some(newest)) = (&self.sources, earlier.first()) {
-            sources::complete(&mut sources, newest);
+        if repository.was_repaired {
+            self.outcome.was_repaired = true;
+            site.environment.notice("warning: the volumes' repository was damaged and is repaired; some earlier backups may be lost: check its disk");
         }
-        let mut backup = VolumeBackup {
-            catalog,
-            password,
-            directory,
-        };
-        let mut needed = BTreeSet::from_iter(
-            earlier
-                .iter()
-                .flat_map(|it| &it.volumes)
-                .map(|it| it.snapshot.clone()),
-        );
-        let mut opened = Restic::new(
-            &backup,
-            site.spec,
-            bundle.as_ref(),
-            &site.environment.cancel,
-        )
-        .and_then(|restic| {
-            Ok((
-                self.prepare(&restic, &mut needed, index.was_interrupted)?,
-                restic,
-            ))
-        })
-        .map_err(Failure::from);
-        if let (true, Ok(_)) = (self.options.is_final, &opened) {
+        if let (None, Some(newest)) = (&self.sources, repository.records().next()) {
+            sources::complete(&mut sources, &newest.catalog);
+        }
+        if self.options.is_final {
+            // Whatever would make it fail shows while the pods still run.
+            self.pass(
+                &sources,
+                &directory,
+                Retention::Anchor,
+                false,
+                &mut repository,
+            )?;
             let workers = BTreeSet::from_iter(
                 sources
                     .iter()
@@ -201,82 +155,210 @@ impl<'a> Run<'a> {
                 .into_iter()
                 .try_for_each(|it| site.storage(it, &Job::StopPods))?;
         }
-        for source in &sources {
-            let entry = match &mut opened {
-                Ok((budget, restic)) => self
-                    .snapshot(source, restic, budget, &backup)
-                    .map_err(Failure::from),
-                Err(error) => Err(error.clone()),
-            };
-            site.environment.cancel.check()?;
-            if let (true, Err(error)) = (self.options.is_final, &entry)
-                && self.could_be_saved(source)
-            {
-                bail!("cannot back up the volume of {}: {error}", source.claim);
-            }
-            self.results.insert(
-                source.location.volume.clone(),
-                entry.clone().map(|it| it.taken),
-            );
-            let previous = || {
-                earlier
-                    .iter()
-                    .filter_map(|it| it.entry(source))
-                    .find(|it| needed.contains(&it.snapshot))
-                    .cloned()
-            };
-            backup.catalog.volumes.extend(entry.ok().or_else(previous));
-        }
-        index.add(
-            backup.catalog.clone(),
+        let retention = if is_point {
+            repository.index.next_point()
+        } else {
+            retention
+        };
+        backup.catalog = self.pass(
+            &sources,
+            &directory,
             retention,
-            opened.is_ok() && self.results.values().all(Result::is_ok),
+            self.options.is_final,
+            &mut repository,
         )?;
-        self.index = Some(index);
+        repository.index.set_unfinished(repository.has_leftovers)?;
+        self.outcome.stored_bytes = Some(repository.stored);
+        self.outcome.needed_bytes = backup
+            .catalog
+            .volumes
+            .iter()
+            .map(Entry::stream_bytes)
+            .fold(0, u64::saturating_add)
+            .min(repository.stored);
+        self.outcome
+            .expired_files
+            .clone_from(&repository.expired_files);
+        self.repository = Some(repository);
         Ok(Some(backup))
     }
 
-    /// Records the results in the PersistentVolumes, once the backup is written. Returns the failures.
-    pub(crate) fn finish(self) -> Vec<String> {
-        if let Some(index) = self.index {
-            index.commit();
+    /// Records the results in the PersistentVolumes, once the backup is written.
+    pub(crate) fn finish(self) -> VolumesOutcome {
+        if let Some(repository) = self.repository {
+            repository.index.commit();
         }
-        let (mut failures, mut is_accepted) = (Vec::new(), self.sources.is_some());
-        for (name, result) in &self.results {
-            let source = self
-                .sources
-                .iter()
-                .flatten()
-                .find(|it| it.location.volume == *name);
-            let claim = source.map_or(name, |it| &it.claim);
-            let annotations = match result {
-                Ok(taken) => json!({BACKED_UP: taken, BACKUP_ERROR: null}),
-                Err(error) => {
-                    failures.push(format!("the volume of {claim} was not backed up: {error}"));
-                    match error {
-                        Failure::OverQuota(_) => json!({BACKUP_ERROR: error.to_string()}),
-                        // The tenant reads this, and the cause may name the operator's paths and servers.
-                        Failure::Other(_) => {
-                            json!({BACKUP_ERROR: "the backup's log has the cause"})
-                        }
-                    }
-                }
+        if self.sources.is_some() {
+            self.outcome.annotate(self.site);
+        }
+        self.outcome
+    }
+
+    fn open(
+        &self,
+        master: &str,
+        directory: &Path,
+        bundle: Option<&Bundle>,
+        is_point: bool,
+    ) -> Result<(VolumeBackup, Repository)> {
+        let site = self.site;
+        let index = Index::open(directory, self.is_scheduled)
+            .with_context(|| directory.display().to_string())?;
+        let password = self.password(master)?;
+        // Masters never get the bucket's credentials.
+        let s3 = site
+            .spec
+            .volume_backups
+            .s3
+            .as_ref()
+            .filter(|_| !self.is_scheduled)
+            .map(|it| it.url.clone());
+        let previous = self.options.previous.as_ref().map(|it| &it.catalog);
+        // A bucket's repository keeps its name when the directory moves.
+        let repository = match previous.filter(|it| s3.is_some() && it.s3 == s3) {
+            Some(previous) => previous.repository.clone(),
+            None => index.repository(&password, s3.is_some())?,
+        };
+        let backup = VolumeBackup {
+            catalog: Catalog {
+                repository,
+                s3,
+                volumes: Vec::new(),
+            },
+            password,
+            directory: directory.to_owned(),
+        };
+        let check = match (is_point, index.next_point()) {
+            (true, Retention::Point) => Check::None,
+            (true, _) => Check::Structure,
+            // It is the only copy from now on.
+            (false, _) if self.options.is_final => Check::AllData,
+            (false, _) => Check::SomeData,
+        };
+        let restic = Restic::new(&backup, site.spec, bundle, &site.environment.cancel)?;
+        let repository = Repository::open(
+            restic,
+            index,
+            backup.catalog.clone(),
+            check,
+            !self.options.keeps_all,
+        )?;
+        Ok((backup, repository))
+    }
+
+    /// Backs up each group of volumes, and adds a record of them all.
+    fn pass(
+        &mut self,
+        sources: &[Source],
+        directory: &Path,
+        retention: Retention,
+        is_stopped: bool,
+        repository: &mut Repository,
+    ) -> Result<Catalog> {
+        let site = self.site;
+        let local = repository.identity.s3.is_none().then_some(directory);
+        let free = local.map(quota::free_space).transpose()?;
+        let limit = Limit::new(
+            site.spec.volume_backups.quota,
+            self.options.shared_quota,
+            repository.stored,
+            free,
+        );
+        let mut reader = Reader::new(site, self.is_scheduled, is_stopped, local);
+        let workers = BTreeSet::from_iter(sources.iter().map(|it| &it.node));
+        let inventories = BTreeMap::from_iter(
+            workers
+                .into_iter()
+                .filter_map(|it| Some((it.clone(), reader.inventory(it).ok()?))),
+        );
+        let depth = if retention == Retention::Point {
+            Depth::Any
+        } else {
+            Depth::Anchor
+        };
+        let (mut new, mut results) = (Vec::<Entry>::new(), BTreeMap::new());
+        let current = |new: &[Entry], repository: &Repository| {
+            let entry = |source: &Source| {
+                let own = new.iter().find(|it| it.source.location == source.location);
+                own.or_else(|| repository.previous(source)).cloned()
             };
-            let patch = json!({"metadata": {"annotations": annotations}});
-            if is_accepted
-                && let Err(error) = self
-                    .site
-                    .kube()
-                    .patch("persistentvolumes", None, name, &patch)
-            {
-                // Any other error would repeat, perhaps slowly.
-                is_accepted = Refusal::status(&error) == Some(404);
-                self.site.environment.notice(&format!(
-                    "warning: `status` will not show the backup of {claim}: {error:#}"
-                ));
+            Vec::from_iter(sources.iter().filter_map(entry))
+        };
+        let has_snapshots = |source: &Source, repository: &Repository| match inventories
+            .get(&source.node)
+            .filter(|it| it.has(&source.location))
+        {
+            Some(inventory) => inventory.has_snapshots(&source.location),
+            None => {
+                repository
+                    .previous(source)
+                    .is_none_or(|it| !it.links.is_empty())
+                    && !source.is_static()
             }
+        };
+        let mut frequent = BTreeSet::new();
+        for group in sources::groups(sources, &inventories, |it| repository.previous(it)) {
+            if group.iter().all(|it| has_snapshots(it, repository)) {
+                frequent.extend(group.iter().map(|it| it.location.volume.clone()));
+            } else if self.options.is_only_snapshots {
+                continue;
+            }
+            let fits = |entries: &[Entry], repository: &Repository| {
+                repository.can_hold(&current(&[&new, entries].concat(), repository), limit.bytes)
+            };
+            let result = back_up(&group, depth, limit, &mut reader, repository, fits);
+            site.environment.cancel.check()?;
+            if let (true, Err(error)) = (self.options.is_final, &result)
+                && let Some(source) = group.iter().find(|it| self.could_be_saved(it))
+            {
+                bail!("cannot back up the volume of {}: {error}", source.claim);
+            }
+            let status = result.as_ref().map(drop).map_err(Clone::clone);
+            results.extend(
+                group
+                    .into_iter()
+                    .map(|it| (it.location.volume, status.clone())),
+            );
+            new.extend(result.unwrap_or_default());
         }
-        failures
+        let catalog = Catalog {
+            volumes: current(&new, repository),
+            ..repository.identity.clone()
+        };
+        let is_point = matches!(retention, Retention::Point | Retention::Anchor);
+        // Without a new backup, the old ones stay.
+        let needs_room = repository.stored > limit.with_history && !new.is_empty();
+        if !new.is_empty() && (is_point || needs_room) {
+            // Unlike a backup file's record, a point holds the new data at once.
+            let retention = if is_point {
+                retention.clone()
+            } else {
+                Retention::Point
+            };
+            repository
+                .index
+                .add(catalog.clone(), retention, repository.stored)?;
+        }
+        if needs_room {
+            repository.make_room(limit.with_history)?;
+        } else if repository.stored > limit.bytes && repository.has_leftovers {
+            repository.prune()?;
+        }
+        if !is_point {
+            repository
+                .index
+                .add(catalog.clone(), retention, repository.stored)?;
+        }
+        let outcome = |source: &Source| VolumeOutcome {
+            is_frequent: frequent.contains(&source.location.volume),
+            ..VolumeOutcome::new(
+                source,
+                catalog.entry(source),
+                results.remove(&source.location.volume),
+            )
+        };
+        self.outcome.volumes = sources.iter().map(outcome).collect();
+        Ok(catalog)
     }
 
     fn bundle(&self) -> Result<Bundle> {
@@ -307,124 +389,6 @@ impl<'a> Run<'a> {
         )
     }
 
-    /// Creates the repository or deletes what has expired in it. Afterwards `needed` has only snapshots that exist.
-    fn prepare(
-        &self,
-        restic: &Restic,
-        needed: &mut BTreeSet<String>,
-        was_interrupted: bool,
-    ) -> Result<Budget> {
-        let found = match restic.snapshots()? {
-            Some(found) => restic.check().map(|()| found)?,
-            None => restic.init().map(|()| BTreeSet::new())?,
-        };
-        needed.retain(|it| found.contains(it));
-        if was_interrupted || found != *needed {
-            restic.prune(&(&found - needed))?;
-        }
-        let (quota, used) = (
-            self.site.spec.volume_backups.quota,
-            if needed.is_empty() { 0 } else { restic.size()? },
-        );
-        Ok(Budget {
-            stored: quota.saturating_sub(used),
-            read: quota,
-            deadline: Instant::now() + 2 * Pipe::time_for(0),
-        })
-    }
-
-    fn snapshot(
-        &self,
-        source: &Source,
-        restic: &Restic,
-        budget: &mut Budget,
-        backup: &VolumeBackup,
-    ) -> Result<Entry> {
-        let (site, location) = (self.site, source.location.clone());
-        budget.deadline += TIME_PER_VOLUME;
-        ensure!(
-            Instant::now() < budget.deadline,
-            "the other volumes took too long: check the workers"
-        );
-        let worker = site
-            .spec
-            .hosts()
-            .find(|(role, it)| role.is_worker() && it.name == source.node);
-        let worker = worker
-            .with_context(|| format!("its worker {} is not in the cluster", source.node))?
-            .1;
-        let (host, job) = match site.masters().next().filter(|_| self.is_scheduled) {
-            Some(master) => (
-                master,
-                Job::Fetch {
-                    location,
-                    worker: SocketAddr::new(worker.address, VOLUME_EXPORT),
-                    identity: admin::STEM.to_owned(),
-                },
-            ),
-            None => (
-                &*worker.name,
-                Job::Export {
-                    location,
-                    is_stopped: self.options.is_final,
-                },
-            ),
-        };
-        let over_quota = Failure::OverQuota(site.spec.volume_backups.quota);
-        let (taken, what) = (
-            rfc3339_seconds(SystemTime::now()),
-            format!("backing up {}", source.claim),
-        );
-        let (mut announced, mut read) = (0, 0);
-        let result = site.export(host, &job, |bytes, input| {
-            announced = bytes;
-            ensure!(bytes <= budget.read, over_quota.clone());
-            let mut progress = site.progress(&source.node, &what, bytes);
-            let check = |total| {
-                read = total;
-                ensure!(total <= budget.read, over_quota.clone());
-                if backup.catalog.s3.is_none() {
-                    check_free_space(&backup.directory)?;
-                }
-                progress(total)
-            };
-            let ((_, digest), stored) = restic.store(&source.claim, |output| {
-                stream::receive(input, |it| stream::copy(it, output, check))
-            })?;
-            Ok((
-                Entry {
-                    source: source.clone(),
-                    taken,
-                    snapshot: stored.snapshot_id,
-                    bytes,
-                    digest,
-                },
-                stored.data_added_packed,
-            ))
-        });
-        let fits = announced.max(read) <= budget.read;
-        budget.read = budget.read.saturating_sub(read);
-        budget.deadline += Pipe::time_for(read) - Pipe::time_for(0);
-        // The pipes have turned that error into text.
-        ensure!(fits, over_quota);
-        let (entry, added) = result?;
-        if added > budget.stored {
-            restic.prune(&[entry.snapshot].into())?;
-            bail!(over_quota);
-        }
-        budget.stored -= added;
-        site.say(
-            &source.node,
-            &format!(
-                "backed up {}: {} read, {} added",
-                source.claim,
-                HumanBytes(read),
-                HumanBytes(added)
-            ),
-        );
-        Ok(entry)
-    }
-
     fn password(&self, master: &str) -> Result<Zeroizing<String>> {
         if let Some(previous) = &self.options.previous {
             return Ok(previous.password.clone());
@@ -446,16 +410,47 @@ impl<'a> Run<'a> {
     }
 }
 
-/// The disk may also hold etcd, or other clusters' backups.
-fn check_free_space(directory: &Path) -> Result<()> {
-    let disk = nix::sys::statvfs::statvfs(directory)?;
-    let reserve = (disk.blocks() * disk.fragment_size() / 10).clamp(1 << 30, 10 << 30);
-    ensure!(
-        disk.blocks_available() * disk.fragment_size() > reserve,
-        "the backups' disk has less than {} free: free some space",
-        HumanBytes(reserve)
-    );
-    Ok(())
+/// Stores and verifies one group. `fits` says whether the repository can hold its entries.
+fn back_up(
+    group: &[Source],
+    mut depth: Depth,
+    limit: Limit,
+    reader: &mut Reader<'_>,
+    repository: &mut Repository,
+    fits: impl Fn(&[Entry], &Repository) -> Result<bool>,
+) -> Result<Vec<Entry>, VolumeFailure> {
+    loop {
+        repository.is_written = false;
+        let captured = reader.capture(group, depth, repository);
+        let had_leftovers = repository.has_leftovers;
+        repository.has_leftovers |= repository.is_written;
+        let entries = match captured {
+            Ok(entries) => entries,
+            Err(Fault::TooLarge) => return Err(VolumeFailure::over(reader.limit())),
+            Err(Fault::Other(error)) => return Err(error.into()),
+        };
+        // The earlier links were verified when they were new, and are read again in turn.
+        for entry in &entries {
+            let verified = repository
+                .restic
+                .verify_part(entry, (&entry.snapshot, &entry.digest));
+            if let Err(error) = verified {
+                repository.index.set_suspect(true)?;
+                return Err(error
+                    .context("the repository does not return what was stored")
+                    .into());
+            }
+        }
+        if fits(&entries, repository)? {
+            repository.has_leftovers = had_leftovers;
+            return Ok(entries);
+        }
+        // A full backup needs none of the earlier ones.
+        if entries.iter().all(|it| it.links.len() <= 1) {
+            return Err(VolumeFailure::over(limit));
+        }
+        depth = Depth::Full;
+    }
 }
 
 fn random() -> Result<String> {

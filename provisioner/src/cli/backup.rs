@@ -213,9 +213,13 @@ pub(super) fn required_volumes(
     file: &Path,
     identity: &Path,
     directory: Option<&Path>,
+    uses_newest_points: bool,
 ) -> Result<VolumeBackup> {
-    let volumes =
-        backup::volumes_of(file, identity, directory)?.filter(|it| !it.catalog.volumes.is_empty());
+    let mut volumes = backup::volumes_of(file, identity, directory)?;
+    if uses_newest_points {
+        volumes = volumes.map(backup::with_newest_points).transpose()?;
+    }
+    volumes.take_if(|it| it.catalog.volumes.is_empty());
     volumes.with_context(|| format!("{} has no volumes: use another backup", file.display()))
 }
 

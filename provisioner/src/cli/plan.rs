@@ -46,7 +46,7 @@ pub(super) struct DepartureArgs {
 /// Where the volumes of abandoned workers come from.
 #[derive(Debug, Args)]
 pub(super) struct RescueArgs {
-    /// Restore the volumes of abandoned workers from this backup
+    /// Restore the unreadable volumes of abandoned workers from this backup, or from a newer restore point in its directory
     #[arg(
         long,
         value_name = "BACKUP",
@@ -70,8 +70,13 @@ impl RescueArgs {
             .zip(self.restore_identity.as_ref())
         {
             departures.backup = Some(
-                super::backup::required_volumes(file, identity, self.volume_directory.as_deref())?
-                    .into(),
+                super::backup::required_volumes(
+                    file,
+                    identity,
+                    self.volume_directory.as_deref(),
+                    true,
+                )?
+                .into(),
             );
         }
         Ok(departures)

@@ -1,6 +1,6 @@
 //! `provisioner restore`.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Args;
 
 use super::backup::{BackupFile, required_volumes};
@@ -9,7 +9,7 @@ use super::plan::DepartureArgs;
 use super::scope::Scope;
 use super::terminal::approver;
 use crate::model::plan::Approval;
-use crate::operations::{self, Departures, RestoreOptions, RestoredVolumes};
+use crate::operations::{self, ClaimRestore, Departures, RestoreOptions, RestoredVolumes};
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
@@ -29,6 +29,15 @@ pub(super) struct RestoreArgs {
     /// Restore only this claim's volume, and nothing else. May be repeated
     #[arg(long, value_name = "NAMESPACE/NAME", conflicts_with_all = ["volumes", "abandon", "previous", "accept_data_loss"])]
     claim: Vec<String>,
+    /// Restore the claim as a new one with this name, and leave the original as it is. Give it once for each --claim
+    #[arg(long = "as", value_name = "NAME", requires = "claim")]
+    new_name: Vec<String>,
+    /// Use the claims' newest restore point at or before this time in UTC, such as 2026-12-24T10:15
+    #[arg(long, value_name = "TIME", requires = "claim", value_parser = time)]
+    at: Option<String>,
+    /// Give the volumes their newest restore points, not their data as of the backup
+    #[arg(long, conflicts_with = "at")]
+    newest_volumes: bool,
 }
 
 pub(super) fn run(args: &RestoreArgs, scope: Scope<'_>) -> Result<u8> {
@@ -43,11 +52,29 @@ pub(super) fn run(args: &RestoreArgs, scope: Scope<'_>) -> Result<u8> {
     environment.approve = approver(scope, &wanted.spec, Approval::of_harmless_steps(), args.yes);
     let volume_directory = volume_directory.as_deref();
     if !args.claim.is_empty() {
-        let volumes = required_volumes(backup, identity, volume_directory)?;
+        let (claims, names) = (&args.claim, &args.new_name);
+        ensure!(
+            names.is_empty() || names.len() == claims.len(),
+            "--as is given {} times for {} claims: give it once for each",
+            names.len(),
+            claims.len()
+        );
+        let restore = |(index, claim): (usize, &String)| ClaimRestore {
+            claim: claim.clone(),
+            new_name: names.get(index).cloned(),
+        };
+        let claims = Vec::from_iter(claims.iter().enumerate().map(restore));
+        let volumes = required_volumes(
+            backup,
+            identity,
+            volume_directory,
+            args.newest_volumes || args.at.is_some(),
+        )?;
         return exit_code(operations::restore_claims(
             &wanted,
             volumes,
-            &args.claim,
+            &claims,
+            args.at.as_deref(),
             &environment,
         ));
     }
@@ -63,6 +90,14 @@ pub(super) fn run(args: &RestoreArgs, scope: Scope<'_>) -> Result<u8> {
         skip_verify: args.skip_verify,
         volumes: args.volumes,
         volume_directory,
+        uses_newest_points: args.newest_volumes,
     };
     exit_code(operations::restore(&wanted, &options, &environment))
+}
+
+fn time(text: &str) -> Result<String, &'static str> {
+    let is_valid = daemon::timestamp::is_rfc3339_prefix(text);
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or("write a date or a time in UTC, such as 2026-12-24 or 2026-12-24T10:15")
 }

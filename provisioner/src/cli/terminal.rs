@@ -111,6 +111,18 @@ pub(super) fn approver<'a>(
             Proposal::RestoreClaim { claim, taken } => Some(format!(
                 "All changes to the volume of {claim} since {taken} will be lost, and its pods restart."
             )),
+            Proposal::MoveVolumes {
+                claims,
+                to,
+                is_live,
+            } => Some(format!(
+                "The volumes of {claims} are copied to {to}. Their pods {}.",
+                if is_live {
+                    "restart afterwards"
+                } else {
+                    "are down meanwhile"
+                }
+            )),
             Proposal::Defragment => Some(DEFRAGMENT.to_owned()),
             Proposal::FinishCaRotation => Some(
                 "Pods that started before the new CAs were trusted will lose access to the \

@@ -36,6 +36,8 @@ pub struct Removal<'a> {
     pub is_up: Option<bool>,
     /// The bound claims whose volumes are on it, as `NAMESPACE/NAME`.
     pub claims: Option<Vec<String>>,
+    /// The claims that are about to be restored in their place, with the times of their backups: `2026-12-23T14:00:00Z`.
+    pub rollbacks: Vec<(String, String)>,
 }
 
 /// The surroundings of one operation.
@@ -177,6 +179,15 @@ pub enum Proposal<'a> {
     Restore {
         /// When the backup was taken: `2026-12-23T14:00:00Z`.
         taken: &'a str,
+    },
+    /// Volumes get a new copy, and their pods restart.
+    MoveVolumes {
+        /// Their claims.
+        claims: &'a str,
+        /// The worker.
+        to: &'a str,
+        /// Whether the pods run during the copy.
+        is_live: bool,
     },
     /// One claim's data is replaced with a backup's.
     RestoreClaim {

@@ -131,9 +131,13 @@ impl<'a> Site<'a> {
     /// As [`Site::add`].
     pub(crate) fn probe(&mut self, hosts: &[Host]) -> Result<()> {
         let result = self.add(hosts);
+        self.disconnect(hosts);
+        result
+    }
+
+    pub(crate) fn disconnect(&mut self, hosts: &[Host]) {
         self.hosts
             .retain(|name, _| hosts.iter().all(|it| it.name != *name));
-        result
     }
 
     fn join(&mut self, hosts: &[Host]) -> Result<BTreeMap<String, String>> {

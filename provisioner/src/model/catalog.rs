@@ -39,8 +39,57 @@ pub(crate) struct Entry {
     pub snapshot: String,
     /// The approximate bytes in use.
     pub bytes: u64,
-    /// The BLAKE3 of the tar archive.
+    /// The BLAKE3 of the snapshot's file.
     pub digest: String,
+    /// The streams of `btrfs send` that make the volume, the full one first. The last is `snapshot`. Empty for a tar archive.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub links: Vec<Link>,
+    /// The same for the volumes that were captured at one instant, because pods share them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+}
+
+/// One stream of a volume's chain.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Link {
+    /// restic's ID.
+    pub snapshot: String,
+    /// The BLAKE3 of the stream.
+    pub digest: String,
+    /// The Btrfs snapshot that it creates.
+    pub name: String,
+    /// The stream's length.
+    pub bytes: u64,
+    /// Whether it follows the anchor before it, so that the links between the two can expire. A full stream is an anchor.
+    pub is_anchor: bool,
+}
+
+impl Entry {
+    /// The restic snapshots that it needs, with their digests.
+    pub(crate) fn parts(&self) -> Vec<(&str, &str)> {
+        match self.links.is_empty() {
+            true => vec![(&self.snapshot, &self.digest)],
+            false => self
+                .links
+                .iter()
+                .map(|it| (&*it.snapshot, &*it.digest))
+                .collect(),
+        }
+    }
+
+    /// The size of its parts, before compression.
+    pub(crate) fn stream_bytes(&self) -> u64 {
+        self.links
+            .iter()
+            .map(|it| it.bytes)
+            .reduce(u64::saturating_add)
+            .unwrap_or(self.bytes)
+    }
+
+    /// Whether it was taken at or before a time, or the start of one: `2026-12-24T10` includes that whole hour.
+    pub(crate) fn is_taken_by(&self, time: &str) -> bool {
+        self.taken.get(..time.len()).unwrap_or(&self.taken) <= time
+    }
 }
 
 /// A volume to back up.
@@ -73,6 +122,20 @@ impl fmt::Debug for VolumeBackup {
 }
 
 impl Catalog {
+    /// The restic snapshots that it needs.
+    pub(crate) fn snapshots(&self) -> impl Iterator<Item = &str> {
+        self.volumes.iter().flat_map(Entry::parts).map(|it| it.0)
+    }
+
+    /// Removes the entries that lack a snapshot, and those that were captured with them. Returns whether there were any.
+    pub(crate) fn remove_lost(&mut self, exists: impl Fn(&str) -> bool) -> bool {
+        let is_lost = |entry: &mut Entry| !entry.parts().iter().all(|it| exists(it.0));
+        let lost = Vec::from_iter(self.volumes.extract_if(.., is_lost));
+        self.volumes
+            .retain(|entry| entry.group.is_none() || lost.iter().all(|it| it.group != entry.group));
+        !lost.is_empty()
+    }
+
     /// A volume's snapshot. Static volumes reuse their names, and another claim must not get the files.
     pub(crate) fn entry(&self, wanted: &Source) -> Option<&Entry> {
         let name = &wanted.location.volume;

@@ -121,7 +121,7 @@ impl Step {
                 Action::Reset(_)
                     | Action::Resize
                     | Action::Maintain(_)
-                    | Action::Volume(VolumeChange::Move(_) | VolumeChange::Rescue(_))
+                    | Action::Volume(VolumeChange::Move(_) | VolumeChange::Rescue(_, _))
                     | Action::Node(
                         NodeChange::Vacate
                             | NodeChange::Drain

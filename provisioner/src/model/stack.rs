@@ -43,6 +43,8 @@ pub struct Stack {
     pub supports_network_policy: bool,
     /// Whether the node guard has the edge role, and the `expose` settings that came with it.
     pub supports_edge_role: bool,
+    /// Whether the bundle's binaries have snapshots of volumes, restore points and the class without backups.
+    pub supports_volume_snapshots: bool,
     /// Whether it does.
     pub network_policy: bool,
     /// The entries of `domains` whose ownership is proven.
@@ -74,6 +76,7 @@ impl Stack {
             has_old_binaries: false,
             supports_network_policy: true,
             supports_edge_role: true,
+            supports_volume_snapshots: true,
             network_policy: spec.networks.policies == Some(true),
             domains: Vec::new(),
         };

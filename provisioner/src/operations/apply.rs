@@ -195,7 +195,7 @@ impl<'a> Reconciler<'a> {
         let mut reported = Vec::new();
         let mut defragmented = None;
         for round in 0..MOST_ROUNDS {
-            let found = wanted.look(site)?;
+            let found = options.departures.look(wanted, site)?;
             let mut view = options.departures.view(wanted, &found);
             options.platform.prepare(&mut view, environment)?;
             view.accepts_answers = options.accept_response_changes;
@@ -308,13 +308,19 @@ impl<'a> Reconciler<'a> {
                         site.advise(Remedy::Abandon)
                     )
                 })?;
+            // Without their locks, which a tenant can hold.
+            let readable =
+                Vec::from_iter(view.readable.keys().filter_map(|it| view.leaving_host(it)));
+            site.add(&readable)?;
             let journal = match &mut journal {
                 Some(journal) => journal,
                 None => journal.insert(Journal::begin(
                     &environment.state.journal(&wanted.spec.name),
                 )?),
             };
-            execution::execute(site, &keys, &plan, journal, setbacks)?;
+            let executed = execution::execute(site, &keys, &plan, journal, setbacks);
+            site.disconnect(&readable);
+            executed?;
             options.platform.consume(&plan);
             if !plan.is_partial {
                 renew_before = None;

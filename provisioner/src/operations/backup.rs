@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use age::secrecy::ExposeSecret as _;
 use age::{Recipient, pq};
 use agent::layout;
+use agent::storage::jobs::Job;
 use anyhow::{Context as _, Result};
 use config::cluster::ClusterSpec;
 use zeroize::Zeroizing;
@@ -14,7 +15,11 @@ use zeroize::Zeroizing;
 pub use crate::backup::archive::Manifest;
 use crate::backup::restic::Restic;
 pub use crate::backup::secrets::Tally;
-pub use crate::backup::volumes::{Retention, VolumeOptions};
+use crate::backup::volumes::points;
+pub use crate::backup::volumes::points::RestorePoint;
+pub use crate::backup::volumes::{
+    Retention, SharedQuota, VolumeFailure, VolumeOptions, VolumeOutcome, VolumesOutcome,
+};
 use crate::backup::{archive, destination, kept, take, trial, volumes};
 use crate::host::environment::{CancelToken, Environment};
 use crate::host::site::Site;
@@ -44,6 +49,8 @@ pub struct Created {
     pub manifest: Manifest,
     /// A message for each volume that could not be read. The backup has that volume's previous data, if there is any.
     pub failed_volumes: Vec<String>,
+    /// The result for each volume.
+    pub volumes: VolumesOutcome,
 }
 
 /// Where a backup goes.
@@ -88,14 +95,88 @@ pub(crate) fn create_on_leader(
     options: BackupOptions<'_>,
     environment: &Environment<'_>,
 ) -> Result<Option<Created>> {
-    spec.masters.retain(|it| it.name == host);
-    let site = Site::connect_masters(&spec, None, environment)?;
-    if !site.etcd(host).status()?.leads() {
+    let Some(site) = as_leader(&mut spec, host, environment)? else {
         return Ok(None);
-    }
+    };
     let created = write(site, options, true)?;
     std::fs::write(STAMP, format!("{}\n", created.manifest.taken)).context(STAMP)?;
     Ok(Some(created))
+}
+
+/// Adds a restore point to the directory of [`VolumeOptions`], whose retention is ignored. Any backup file of that directory that
+/// has volumes opens it.
+///
+/// # Errors
+/// If no master is reachable, or the directory cannot be written.
+pub fn create_point(
+    spec: &ClusterSpec,
+    options: VolumeOptions,
+    environment: &Environment<'_>,
+) -> Result<VolumesOutcome, Error> {
+    Ok(write_point(
+        Site::reach_masters(spec, environment)?,
+        options,
+        false,
+    )?)
+}
+
+/// The scheduled restore point. Returns `None` unless `host` is the etcd leader.
+pub(crate) fn create_point_on_leader(
+    mut spec: ClusterSpec,
+    host: &str,
+    options: VolumeOptions,
+    environment: &Environment<'_>,
+) -> Result<Option<VolumesOutcome>> {
+    let site = as_leader(&mut spec, host, environment)?;
+    site.map(|it| write_point(it, options, true)).transpose()
+}
+
+/// Starts the pods that a final backup has stopped.
+///
+/// # Errors
+/// If a worker that responds does not start its kubelet.
+pub fn start_pods(spec: &ClusterSpec, environment: &Environment<'_>) -> Result<(), Error> {
+    let (site, unreachable) = Site::reach(spec, None, environment)?;
+    let workers = spec
+        .hosts()
+        .filter(|(role, it)| role.is_worker() && !unreachable.contains_key(&it.name));
+    let results =
+        Vec::from_iter(workers.map(|(_, it)| site.storage::<()>(&it.name, &Job::StartPods)));
+    Ok(results.into_iter().collect::<Result<()>>()?)
+}
+
+fn as_leader<'a>(
+    spec: &'a mut ClusterSpec,
+    host: &str,
+    environment: &'a Environment<'a>,
+) -> Result<Option<Site<'a>>> {
+    spec.masters.retain(|it| it.name == host);
+    let site = Site::connect_masters(spec, None, environment)?;
+    let leads = site.etcd(host).status()?.leads();
+    Ok(leads.then_some(site))
+}
+
+fn write_point(
+    mut site: Site<'_>,
+    mut options: VolumeOptions,
+    is_scheduled: bool,
+) -> Result<VolumesOutcome> {
+    let sources = volumes::sources::list(&site);
+    if !is_scheduled && sources.as_ref().is_none_or(|it| !it.is_empty()) {
+        site.add_workers()?;
+    }
+    options
+        .directory
+        .as_mut()
+        .context("a restore point needs a directory")?
+        .1 = Retention::Point;
+    let master = site
+        .masters()
+        .find(|it| site.host(it).is_ok())
+        .context("no master is reachable")?;
+    let mut run = volumes::Run::new(&site, sources, options, is_scheduled);
+    run.take(master)?;
+    Ok(run.finish())
 }
 
 fn write(
@@ -152,9 +233,11 @@ fn write(
             .err()
             .unwrap_or_else(|| error.into())
     })?;
+    let volumes = volumes.finish();
     Ok(Created {
         manifest,
-        failed_volumes: volumes.finish(),
+        failed_volumes: volumes.failures(),
+        volumes,
     })
 }
 
@@ -174,6 +257,22 @@ pub fn volumes_of(
         Path::to_owned,
     );
     Ok(backup.volumes.map(|it| VolumeBackup { directory, ..it }))
+}
+
+/// The same backup, with the newest restore point that its directory has of each volume.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn with_newest_points(backup: VolumeBackup) -> Result<VolumeBackup, Error> {
+    Ok(points::newest(backup)?)
+}
+
+/// The restore points in a directory of volume data, by claim and then oldest first.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn restore_points(directory: &Path) -> Result<Vec<RestorePoint>, Error> {
+    Ok(points::list(directory)?)
 }
 
 /// Reads all data of a backup's volumes, and compares it with its checksums. Returns a line about each.
@@ -196,6 +295,7 @@ pub fn verify_volumes(
         let what = format!("the volume of {} as of {}", entry.source.claim, entry.taken);
         restic
             .verify(entry)
+            .inspect_err(|_| points::suspect(backup))
             .with_context(|| format!("cannot read {what}"))?;
         lines.push(format!("{what}: {}", indicatif::HumanBytes(entry.bytes)));
     }

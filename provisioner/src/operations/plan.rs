@@ -7,7 +7,7 @@ use crate::host::environment::Environment;
 use crate::host::site::Site;
 use crate::model::catalog::VolumeBackup;
 use crate::model::error::Error;
-use crate::model::plan::{Plan, View};
+use crate::model::plan::{Plan, View, placement};
 use crate::model::problem::{Code, Problem};
 use crate::phases::etcd::defragment::Defragmentation;
 use crate::planning::survey::{Found, Wanted};
@@ -32,7 +32,7 @@ pub struct Preview {
 /// What happens to hosts that are no longer in the spec. By default they are drained and reset, so they must be reachable.
 #[derive(Clone, Debug, Default)]
 pub struct Departures {
-    /// These are removed from the cluster without a connection to them.
+    /// These are removed from the cluster without a drain or a reset. One that has volumes is asked for them first.
     pub abandon: BTreeSet<String>,
     /// All of them are, and so are the nodes and route registry tokens of hosts that no master lists, as after a restore to new
     /// hosts.
@@ -53,7 +53,7 @@ pub fn plan(
     environment: &Environment<'_>,
 ) -> Result<Preview, Error> {
     let site = Site::connect_skipping_workers(&wanted.spec, Some(&wanted.bundle), environment)?;
-    let found = wanted.look(&site)?;
+    let found = departures.look(wanted, &site)?;
     Ok(Preview::of(wanted, &found, departures, &site.skipped()))
 }
 
@@ -98,6 +98,32 @@ impl Preview {
 }
 
 impl Departures {
+    /// Inspects the hosts, and the abandoned workers whose volumes are still needed.
+    pub(super) fn look(&self, wanted: &Wanted, site: &Site<'_>) -> anyhow::Result<Found> {
+        let mut found = wanted.look(site)?;
+        // After a restore to new hosts, the old ones may be another cluster's.
+        if self.abandon.is_empty() || self.abandon_all {
+            return Ok(found);
+        }
+        let view = self.view(wanted, &found);
+        let is_needed = |name: &&String| {
+            placement::volumes(&view)
+                .any(|it| it.node == **name && !placement::is_given_up(&view, it))
+        };
+        let hosts = Vec::from_iter(
+            self.abandon
+                .iter()
+                .filter(is_needed)
+                .filter_map(|it| view.leaving_host(it)),
+        );
+        for host in hosts {
+            if let Some(inventory) = site.peek(&host)? {
+                found.readable.insert(host.name, inventory);
+            }
+        }
+        Ok(found)
+    }
+
     pub(super) fn view<'a>(&self, wanted: &'a Wanted, found: &'a Found) -> View<'a> {
         let mut view = wanted.view(found);
         view.abandoned.clone_from(&self.abandon);

@@ -1,6 +1,7 @@
 //! Restores a cluster from a backup, to the same hosts or to new ones.
 
-mod volumes;
+pub(super) mod claims;
+pub(super) mod volumes;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,7 +9,8 @@ use std::sync::Arc;
 use agent::facts::{Facts, Query};
 use anyhow::{Context as _, Result};
 
-pub use self::volumes::{RestoredVolumes, restore_claims};
+pub use self::claims::{ClaimRestore, restore_claims};
+pub use self::volumes::RestoredVolumes;
 use super::Departures;
 use super::apply::{Anew, ApplyOptions, Reconciler, report_unfinished_run};
 use super::credentials::{Revoked, accounts};
@@ -41,6 +43,8 @@ pub struct RestoreOptions<'a> {
     pub volumes: RestoredVolumes,
     /// Where that data is. Default: beside the backup file.
     pub volume_directory: Option<&'a Path>,
+    /// Give volumes their newest restore points, not the data as of the backup.
+    pub uses_newest_points: bool,
 }
 
 /// Checks everything, puts a backup on all masters, applies the file, and restores volumes.
@@ -78,7 +82,10 @@ pub fn restore(
         trial::verify(file, identity, &wanted.bundle)
             .context("the backup failed verification, and nothing was changed")?;
     }
-    let data = super::backup::volumes_of(file, identity, options.volume_directory)?;
+    let mut data = super::backup::volumes_of(file, identity, options.volume_directory)?;
+    if options.uses_newest_points {
+        data = data.map(super::backup::with_newest_points).transpose()?;
+    }
     let data = data
         .filter(|_| options.volumes != RestoredVolumes::None)
         .map(Arc::new);

@@ -177,7 +177,11 @@ pub fn status(
     environment: &Environment<'_>,
 ) -> Result<Status, Error> {
     let (site, mut unreachable) = Site::reach(&wanted.spec, Some(&wanted.bundle), environment)?;
-    let found = wanted.look(&site)?;
+    let found = options
+        .plan
+        .clone()
+        .unwrap_or_default()
+        .look(wanted, &site)?;
     unreachable.extend(site.skipped());
     let mut view = wanted.view(&found);
     view.backup = options.plan.as_ref().and_then(|it| it.backup.clone());

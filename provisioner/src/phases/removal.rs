@@ -8,6 +8,7 @@ use config::roles::Role;
 
 use crate::host::environment::Removal;
 use crate::host::site::{self, Site};
+use crate::model::plan::placement::Transfer;
 use crate::model::state::{self, ClusterState, Seen};
 
 /// How long busy masters may take to report. After that the facts are passed on as unknown.
@@ -21,12 +22,12 @@ pub(crate) fn confirm(site: &Site<'_>, role: Role, host: &str) -> Result<()> {
     confirm_except(site, role, host, &[])
 }
 
-/// As [`confirm`], when the volumes of these claims are already restored elsewhere.
+/// As [`confirm`], when these volumes get a copy elsewhere. The gate learns which of those are older than their data.
 pub(super) fn confirm_except(
     site: &Site<'_>,
     role: Role,
     host: &str,
-    restored: &[String],
+    transfers: &[Transfer],
 ) -> Result<()> {
     let Some(gate) = &site.environment.confirm_removal else {
         return Ok(());
@@ -35,6 +36,7 @@ pub(super) fn confirm_except(
         host,
         is_up: None,
         claims: None,
+        rollbacks: transfers.iter().filter_map(Transfer::rollback).collect(),
     };
     site.poll(
         host,
@@ -48,7 +50,11 @@ pub(super) fn confirm_except(
         Ok(removal.is_up.is_some() && removal.claims.is_some())
     })?;
     if let Some(claims) = &mut removal.claims {
-        claims.retain(|it| !restored.contains(it));
+        claims.retain(|it| {
+            transfers
+                .iter()
+                .all(|transfer| transfer.volume.claim() != *it)
+        });
     }
     gate(&removal)
 }

@@ -13,7 +13,7 @@ use super::Phase;
 use crate::host::site::Site;
 use crate::model::kube;
 use crate::model::plan::action::VolumeChange;
-use crate::model::plan::placement::{self, Origin, Placement, Transfer};
+use crate::model::plan::placement::{self, Placement, Transfer};
 use crate::model::plan::{Action, Plan, Step, View};
 use crate::model::problem::{Code, Problem};
 use crate::model::target::Remedy;
@@ -33,23 +33,25 @@ pub(super) fn departure(
     };
     if view.abandoned.contains(host) {
         let all = placement.groups.concat();
-        let losses = Vec::from_iter(all.iter().filter_map(|it| match &it.from {
-            Origin::Backup(_, entry) => {
-                Some(format!("{} since {}", it.volume.claim(), entry.taken))
-            }
-            _ => None,
-        }));
-        let rescue = step(
-            "restore its volumes on other workers".to_owned(),
-            &all,
-            VolumeChange::Rescue(all.clone()),
+        let rollbacks = all.iter().filter_map(Transfer::rollback);
+        let losses =
+            Vec::from_iter(rollbacks.map(|(claim, taken)| format!("{claim} since {taken}")))
+                .join(", ");
+        let (what, interrupted) = match losses.is_empty() {
+            true => ("move its volumes to other workers", "their pods".to_owned()),
+            false => (
+                "restore its volumes on other workers",
+                format!("their pods. DATA LOSS: the changes to {losses}"),
+            ),
+        };
+        let source = view
+            .leaving_host(host)
+            .filter(|_| !view.accepted_losses.contains(host));
+        let change = VolumeChange::Rescue(all.clone(), source.map(Box::new));
+        return Vec::from_iter(
+            (!all.is_empty())
+                .then(|| step(what.to_owned(), &all, change).interrupting(&interrupted)),
         );
-        return Vec::from_iter((!all.is_empty()).then(|| {
-            rescue.interrupting(&format!(
-                "their pods. DATA LOSS: the changes to {}",
-                losses.join(", ")
-            ))
-        }));
     }
     let mut steps = Vec::from_iter(placement.groups.iter().map(|group| {
         let claims = Vec::from_iter(group.iter().map(|it| it.volume.claim())).join(", ");
@@ -58,7 +60,10 @@ pub(super) fn departure(
             group,
             VolumeChange::Move(group.clone()),
         )
-        .interrupting("the pods that use it, until it is copied")
+        .interrupting(match group.iter().all(|it| it.volume.has_snapshots()) {
+            true => "the pods that use it, which restart",
+            false => "the pods that use it, until it is copied",
+        })
     }));
     if view.stack.has_storage() && !view.accepted_losses.contains(host) {
         let action = Action::Volume(VolumeChange::ConfirmEmpty(
@@ -83,6 +88,9 @@ pub(crate) fn problems(view: &View<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (host, placement) in placement::departures(view) {
         let mut report = |fatal, what| problems.push(Code::Volume.at(host.clone(), fatal, what));
+        for pod in &placement.unsuited {
+            report(false, unsuited(pod));
+        }
         let saved = placement.claims();
         let left = placement::volumes(view)
             .filter(|it| it.node == host && !placement::is_given_up(view, it));
@@ -114,6 +122,13 @@ pub(crate) fn problems(view: &View<'_>) -> Vec<Problem> {
         }
     }
     problems
+}
+
+/// The warning for a pod that cannot follow its volumes.
+pub(crate) fn unsuited(pod: &str) -> String {
+    format!(
+        "the pod {pod} will stay Pending, because its volumes' new worker does not suit its node selector, affinity, tolerations or requests: change those or the worker"
+    )
 }
 
 pub(super) fn plan_repairs(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
@@ -156,7 +171,9 @@ pub(super) fn plan_repairs(phase: &Phase, view: &View<'_>, plan: &mut Plan) {
 pub(crate) fn run(site: &Site<'_>, host: &str, change: &VolumeChange) -> Result<()> {
     match change {
         VolumeChange::Move(group) => transfer::move_from(site, host, group),
-        VolumeChange::Rescue(transfers) => transfer::rescue(site, host, transfers),
+        VolumeChange::Rescue(transfers, source) => {
+            transfer::rescue(site, host, source.as_deref(), transfers)
+        }
         VolumeChange::ConfirmEmpty(given_up) => confirm_empty(site, host, given_up),
         VolumeChange::Resume(name) => transfer::hold(site, name, false),
         VolumeChange::Forget(name) => site.kube().replace_volume(name, None),
@@ -204,7 +221,7 @@ fn confirm_empty(site: &Site<'_>, host: &str, given_up: &[String]) -> Result<()>
 pub(super) fn prepare(site: &Site<'_>, objects: &mut Vec<Value>) -> Result<()> {
     if let Some(class) = objects
         .iter_mut()
-        .find(|it| it["provisioner"] == PROVISIONER)
+        .find(|it| it["provisioner"] == PROVISIONER && it["parameters"].is_null())
     {
         // The tenant's own default stays the default.
         let others = kube::values(

@@ -15,6 +15,7 @@ use std::time::SystemTime;
 use agent::facts::{Facts, Query};
 use agent::identity::Identity;
 use agent::isolation::Isolation;
+use agent::storage::volume::Inventory;
 use anyhow::{Context as _, Result, bail};
 use config::cluster::{ClusterSpec, IngressController};
 use config::guard::InboundMode;
@@ -65,6 +66,8 @@ pub struct Wanted {
 /// What is.
 pub(crate) struct Found {
     pub domains: Vec<Domain>,
+    /// The abandoned workers that still respond, with their volumes.
+    pub readable: BTreeMap<String, Inventory>,
     target: Target,
     stack: Stack,
     facts: BTreeMap<String, Facts>,
@@ -149,6 +152,8 @@ impl Wanted {
         stack.supports_network_policy =
             !bundle.binary_lacks("nodeguard", Capability::NetworkPolicy);
         stack.supports_edge_role = !bundle.binary_lacks("nodeguard", Capability::EdgeRole);
+        stack.supports_volume_snapshots =
+            !bundle.binary_lacks(stack.agent(), Capability::VolumeSnapshots);
         if spec.oidc.is_some() && bundle.binary_lacks(stack.agent(), Capability::Oidc) {
             bail!(
                 "the Gatehouse binaries in {} are too old for `oidc`: create a new bundle",
@@ -337,6 +342,7 @@ impl Wanted {
             checked: environment.state.checked(),
             has_resizer: environment.resize.is_some(),
             domains: Vec::new(),
+            readable: BTreeMap::new(),
             registry: None,
             router_sources: BTreeMap::new(),
             mutual_tls: Decision::default(),
@@ -436,6 +442,7 @@ impl Wanted {
         let facts = &found.facts;
         let mut view = View::new(&self.spec, &found.stack, &self.images, facts, items, now);
         view.target.clone_from(&found.target);
+        view.readable.clone_from(&found.readable);
         view.registry.clone_from(&found.registry);
         view.router_sources.clone_from(&found.router_sources);
         view.mutual_tls.clone_from(&found.mutual_tls);

@@ -78,9 +78,11 @@ impl<'a> Session<'a> {
                 Ok(context.approve(match proposal {
                     Proposal::Plan(plan) => plan.is_destructive(),
                     Proposal::Defragment => false,
-                    Proposal::Restore { .. }
-                    | Proposal::RestoreClaim { .. }
-                    | Proposal::FinishCaRotation => true,
+                    // The tenant has asked for it.
+                    Proposal::RestoreClaim { .. } | Proposal::MoveVolumes { .. } => {
+                        return Ok(true);
+                    }
+                    Proposal::Restore { .. } | Proposal::FinishCaRotation => true,
                 }))
             }),
             resize: Some(Box::new(|host| Ok(context.resize(&host.name)?))),

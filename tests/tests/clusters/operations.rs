@@ -82,6 +82,7 @@ fn a_cluster_gains_a_master_is_restored_and_shrinks() {
         revoked: None,
         volumes: operations::RestoredVolumes::Missing,
         volume_directory: None,
+        uses_newest_points: false,
     };
     operator
         .run(|| operations::restore(&wanted, &options, &environment))

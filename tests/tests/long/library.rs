@@ -222,6 +222,7 @@ fn a_cluster_is_restored_to_a_new_host(operator: &Operator<'_>, acme: &Wanted) {
         revoked: None,
         volumes: operations::RestoredVolumes::Missing,
         volume_directory: None,
+        uses_newest_points: false,
         backup: &file,
         identity: &identity,
         departures: abandon_all(),

@@ -3,6 +3,7 @@
 mod api;
 mod fence;
 mod tasks;
+mod upkeep;
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
@@ -15,12 +16,12 @@ use serde_json::{Value, json};
 
 use self::api::{Api, Objects};
 use self::tasks::Task;
-use super::volume::{self, Image, MAX_PER_WORKER, USED, Volume, to_quantity};
-use super::{disk, server};
+use super::volume::{self, Image, MAX_PER_WORKER, SNAPSHOTS, USED, Volume, to_quantity};
+use super::{container, disk, server, system};
 
 /// The time between rounds while no object changes.
 const IDLE: Duration = Duration::from_secs(15);
-/// The same after a new failure, or while a volume waits to grow.
+/// The same after a new failure, or while a volume waits for its pods to stop.
 const RETRY: Duration = Duration::from_secs(2);
 /// mke2fs's default for a disk.
 const BYTES_PER_INODE: u32 = 16_384;
@@ -37,7 +38,8 @@ pub struct ControllerArgs {
 }
 
 pub(crate) fn run(args: &ControllerArgs) -> Result<()> {
-    // It fails only if a provider is installed already.
+    system::create_directory(&container::directory())?;
+    upkeep::start();
     if let Some(address) = args.listen {
         let listener =
             TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?;
@@ -57,7 +59,7 @@ async fn control(node: &str) -> Result<()> {
             api: &api,
             node,
             errors: BTreeSet::new(),
-            growing: Vec::new(),
+            withheld: Vec::new(),
         };
         let objects = api.list().await;
         match &objects {
@@ -76,7 +78,7 @@ async fn control(node: &str) -> Result<()> {
             tracing::warn!(error, "will retry");
         }
         match objects {
-            Ok(objects) if round.errors.is_subset(&logged) && round.growing.is_empty() => {
+            Ok(objects) if round.errors.is_subset(&logged) && round.withheld.is_empty() => {
                 api.wait_for_change(&objects, IDLE).await
             }
             _ => tokio::time::sleep(RETRY).await,
@@ -90,8 +92,8 @@ struct Round<'a> {
     api: &'a Api,
     node: &'a str,
     errors: BTreeSet<String>,
-    /// Volumes that take no new pod, so that they can grow once the current one has stopped.
-    growing: Vec<String>,
+    /// Volumes that take no new pod, so that they can grow or be repaired once the current one has stopped.
+    withheld: Vec<String>,
 }
 
 impl Round<'_> {
@@ -112,7 +114,7 @@ impl Round<'_> {
             self.note(result);
         }
         let inventory = disk::inventory()?;
-        volumes.retain(|it| !self.growing.iter().any(|name| name == it.name()));
+        volumes.retain(|it| !self.withheld.iter().any(|name| name == it.name()));
         self.api
             .label_node(tasks::label_changes(&objects.node, &volumes, &inventory))
             .await?;
@@ -133,14 +135,14 @@ impl Round<'_> {
             Task::Provision(volume) => self.provision(volume).await,
             Task::Warn(claim, reason, message) => self.api.warn(claim, reason, message).await,
             Task::Mount(_, image) => disk::publish(image).map(drop),
+            Task::Repair(volume, image) => self.repair(volume, image).await,
             Task::Keep(image) => disk::keep(image),
             Task::Retire(image) => disk::retire(image),
-            Task::Report(volume, used) => {
+            Task::Report(volume, used, has_snapshots) => {
+                let annotations =
+                    json!({USED: used.to_string(), SNAPSHOTS: has_snapshots.to_string()});
                 self.api
-                    .patch_volume(
-                        volume,
-                        &json!({"metadata": {"annotations": {USED: used.to_string()}}}),
-                    )
+                    .patch_volume(volume, &json!({"metadata": {"annotations": annotations}}))
                     .await
             }
             Task::Grow(volume, image, bytes) => self.grow(volume, image, *bytes).await,
@@ -159,6 +161,7 @@ impl Round<'_> {
             volume: volume.name().to_owned(),
             bytes: volume.capacity,
             is_staged: true,
+            has_snapshots: volume.is_backed_up() && container::is_supported(),
             ..Image::default()
         };
         // The name contains the claim's UID, so an existing image is this claim's own.
@@ -203,9 +206,39 @@ impl Round<'_> {
         self.api.create_volume(volume).await
     }
 
+    /// Stops the pods of a volume that has become read-only, then checks and mounts it again.
+    async fn repair(&mut self, volume: &Volume, image: &Image) -> Result<()> {
+        if !disk::inventory()?.in_use.contains(volume.name()) {
+            tracing::warn!(
+                volume = volume.name(),
+                "checking a volume that became read-only"
+            );
+            return disk::publish(image).map(drop);
+        }
+        self.withheld.push(volume.name().to_owned());
+        // First, or their replacements would mount it again.
+        let label = (volume::node_label(volume.name()), Value::Null);
+        self.api.label_node([label].into_iter().collect()).await?;
+        let message = "the volume became read-only after an error: it is checked and mounted again once its pods have stopped. \
+                       Pods with a controller are deleted; delete any other yourself";
+        self.api
+            .warn(claim(volume), "VolumeReadOnly", message)
+            .await?;
+        for pod in self
+            .api
+            .pods()
+            .await?
+            .iter()
+            .filter(|it| tasks::is_replaceable_user(it, volume))
+        {
+            self.api.delete_pod(pod).await?;
+        }
+        Ok(())
+    }
+
     async fn grow(&mut self, volume: &Volume, image: &Image, bytes: u64) -> Result<()> {
         if !disk::grow(image, bytes)? {
-            self.growing.push(volume.name().to_owned());
+            self.withheld.push(volume.name().to_owned());
             let message = "this worker cannot grow a mounted file system: delete the pod to finish the resize";
             return self
                 .api

@@ -1,113 +1,106 @@
 //! Creates, mounts, grows and deletes images. Each function can be repeated after an interruption.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
-use std::io::ErrorKind;
-use std::os::unix::fs::{
-    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
-};
-use std::time::{Duration, SystemTime};
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::thread;
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
 
+use super::blocks::BLOCK_BYTES;
+use super::container::{self, Container};
 use super::mounts::Mounts;
+use super::system::{self, names, unless_missing};
 use super::volume::{self, Image, Inventory, MAX_PER_WORKER, ROOT, mount_point};
 use crate::host::run;
 use crate::protocol::Command;
 
 /// How long an image is kept that no PersistentVolume names, as after a restore of an older etcd.
 const KEEP_UNUSED: Duration = Duration::from_secs(7 * 86_400);
-const COMMAND_SECONDS: u64 = 3600;
-pub(super) const BLOCK_BYTES: u64 = 4096;
+/// Covers a snapshot, but not the copy of a volume.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The file system that holds the images.
+pub(super) struct Space {
+    pub available: u64,
+    /// What no volume may claim. It is for container images, logs and snapshots.
+    pub reserve: u64,
+}
+
+impl Space {
+    pub(super) fn read() -> Result<Self> {
+        let disk = statvfs(ROOT).or_else(|_| statvfs("/var/lib"))?;
+        Ok(Self {
+            available: disk.blocks_available() * disk.fragment_size(),
+            // kubelet evicts pods below 1 GiB.
+            reserve: (disk.blocks() * disk.fragment_size() / 10).clamp(2 << 30, 20 << 30),
+        })
+    }
+}
 
 pub(super) fn inventory() -> Result<Inventory> {
     let (mounts, mut images, mut unallocated) = (Mounts::read()?, Vec::new(), 0);
-    for name in names(&directory())? {
-        let Some(mut image) = parse(&name) else {
-            continue;
-        };
-        let Ok(metadata) = fs::metadata(path(&image)) else {
-            continue;
-        };
-        image.bytes = metadata.len();
-        unallocated += metadata.len().saturating_sub(metadata.blocks() * 512);
-        if mounts.images.get(&image.volume) == Some(&name) {
+    for (mut image, allocated) in files()? {
+        if !image.is_staged {
+            unallocated += image.bytes.saturating_sub(allocated);
+        }
+        if mounts.images.get(&image.volume) == Some(&image.copy) {
             let usage = statvfs(&*mount_point(&image.volume)).ok();
             image.used = usage.map(|it| (it.blocks() - it.blocks_free()) * it.fragment_size());
+            image.is_read_only = mounts.read_only.contains(&image.volume)
+                || mounts.read_only.contains(&image.stem());
         }
         images.push(image);
     }
-    let disk = statvfs(ROOT).or_else(|_| statvfs("/var/lib"))?;
-    // For container images and logs. kubelet evicts pods below 1 GiB.
-    let reserve = (disk.blocks() * disk.fragment_size() / 10).clamp(2 << 30, 20 << 30);
+    let space = Space::read()?;
     let numbers = names(volume::STATIC_ROOT)?
         .into_iter()
         .filter_map(|it| it.parse().ok());
     Ok(Inventory {
-        room: (disk.blocks_available() * disk.fragment_size())
-            .saturating_sub(reserve + unallocated),
+        room: space.available.saturating_sub(space.reserve + unallocated),
         images,
         directories: numbers
             .filter(|it| !names(&volume::directory(it)).is_ok_and(|it| it.is_empty()))
             .collect(),
+        used_together: mounts.used_together(),
         in_use: mounts.pods.into_keys().collect(),
+        has_btrfs: container::has_btrfs(),
     })
 }
 
-pub(super) fn path(image: &Image) -> String {
-    let extension = if image.is_staged { "staged" } else { "img" };
-    format!(
-        "{}/{}.{}.{extension}",
-        directory(),
-        image.volume,
-        image.copy
-    )
-}
-
-fn parse(file: &str) -> Option<Image> {
-    let (rest, extension) = file
-        .rsplit_once('.')
-        .filter(|it| matches!(it.1, "img" | "staged"))?;
-    let (volume, copy) = rest.rsplit_once('.')?;
-    Some(Image {
-        volume: volume.to_owned(),
-        copy: copy.parse().ok()?,
-        is_staged: extension == "staged",
-        ..Image::default()
-    })
+/// Each image, with the bytes that its file takes on the disk.
+pub(super) fn files() -> Result<Vec<(Image, u64)>> {
+    let read = |name: &String| {
+        let mut image = Image::from_file_name(name)?;
+        let metadata = fs::metadata(image.path()).ok()?;
+        image.bytes = match image.has_snapshots {
+            true => container::image_bytes(metadata.len()),
+            false => metadata.len(),
+        };
+        Some((image, metadata.blocks() * 512))
+    };
+    Ok(names(&directory())?.iter().filter_map(read).collect())
 }
 
 fn directory() -> String {
     format!("{ROOT}/images")
 }
 
-/// A missing directory is empty.
-fn names(directory: &str) -> Result<Vec<String>> {
-    let mut names = Vec::new();
-    match fs::read_dir(directory) {
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        entries => {
-            for entry in entries.with_context(|| format!("cannot list {directory}"))? {
-                names.push(entry?.file_name().to_string_lossy().into_owned());
-            }
-        }
-    }
-    names.retain(|it| it != "lost+found");
-    Ok(names)
+/// Creates or extends an image's file, and reserves blocks for all its data.
+pub(super) fn allocate(image: &Image) -> Result<File> {
+    allocate_part(image, image.bytes)
 }
 
-/// Creates or extends an image's file, and reserves all its blocks.
-pub(super) fn allocate(image: &Image) -> Result<File> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(directory())?;
+/// The same for `reserved` bytes.
+pub(super) fn allocate_part(image: &Image, reserved: u64) -> Result<File> {
+    system::create_directory(&directory())?;
     let turn = File::open(directory())?;
     turn.lock()?;
-    let (path, found) = (path(image), inventory()?);
-    let before = fs::metadata(&path).map_or(0, |it| it.len());
-    let needed = image.bytes.saturating_sub(before);
+    let (path, found) = (image.path(), inventory()?);
+    let before = found.images.iter().find(|it| it.path() == path);
+    let needed = reserved.saturating_sub(before.map_or(0, |it| it.bytes));
     ensure!(
         needed <= found.room,
         "there is no room for {} more MiB: free some space on this worker, or use another",
@@ -129,8 +122,16 @@ pub(super) fn allocate(image: &Image) -> Result<File> {
         .truncate(false)
         .mode(0o600)
         .open(&path)?;
-    if let Err(error) = fallocate(&file, FallocateFlags::empty(), 0, image.bytes.try_into()?) {
-        file.set_len(before)?;
+    let old_length = file.metadata()?.len();
+    let length = match image.has_snapshots {
+        true => container::file_length(image.bytes),
+        false => image.bytes,
+    };
+    let extended = file
+        .set_len(length.max(old_length))
+        .map_err(anyhow::Error::from);
+    if let Err(error) = extended.and_then(|()| reserve(&file, reserved)) {
+        file.set_len(old_length)?;
         bail!("cannot allocate {path}: {error}");
     }
     file.sync_all()?;
@@ -138,10 +139,52 @@ pub(super) fn allocate(image: &Image) -> Result<File> {
     Ok(file)
 }
 
+/// What a staged container with so much data reserves. One that replaces a copy on this worker inherits that one's room.
+pub(super) fn initial_reservation(image: &Image, data_bytes: u64) -> Result<u64> {
+    let is_replacement = files()?
+        .iter()
+        .any(|(it, _)| it.volume == image.volume && !it.is_staged);
+    Ok(if is_replacement {
+        data_bytes.min(image.bytes)
+    } else {
+        image.bytes
+    })
+}
+
+/// Fills a file's holes from its start, where Btrfs allocates first, until it takes so many bytes.
+fn reserve(file: &File, bytes: u64) -> Result<()> {
+    const MIN_STEP: u64 = 16 << 20;
+    let mut offset = 0;
+    loop {
+        let metadata = file.metadata()?;
+        let missing = bytes.saturating_sub(metadata.blocks() * 512);
+        let step = missing.max(MIN_STEP).min(metadata.len() - offset);
+        if missing == 0 || step == 0 {
+            return Ok(());
+        }
+        fallocate(
+            file,
+            FallocateFlags::empty(),
+            offset.try_into()?,
+            step.try_into()?,
+        )?;
+        offset += step;
+    }
+}
+
+/// Creates a staged image's file, and returns the one for its ext4 file system.
+pub(super) fn create_blank(image: &Image, reserved: u64) -> Result<File> {
+    remove(image)?;
+    match image.has_snapshots {
+        true => allocate_part(image, reserved)
+            .and_then(|_| Container::create(image)?.create_image(image.bytes)),
+        false => allocate(image),
+    }
+}
+
 /// Creates a staged image with an empty file system.
 pub(super) fn create(image: &Image, bytes_per_inode: u32) -> Result<()> {
-    remove(image)?;
-    let file = allocate(image)?;
+    let file = create_blank(image, image.bytes)?;
     let content = tempfile::tempdir()?;
     let data = content.path().join("data");
     fs::create_dir(&data)?;
@@ -151,98 +194,123 @@ pub(super) fn create(image: &Image, bytes_per_inode: u32) -> Result<()> {
     let options = format!(
         "mkfs.ext4 -qF -m0 -b{BLOCK_BYTES} -I256 -i{bytes_per_inode} -Enodiscard,lazy_itable_init=1,lazy_journal_init=1 -d"
     );
-    system(&Vec::from_iter(
+    system::run(&Vec::from_iter(
         options
             .split(' ')
-            .chain([&*content.path().to_string_lossy(), &path(image)]),
+            .chain([&*content.path().to_string_lossy(), &ext4_file(image)?]),
     ))?;
     Ok(file.sync_all()?)
+}
+
+/// The file with an image's ext4 file system. Mounts its container, if it has one.
+pub(super) fn ext4_file(image: &Image) -> Result<String> {
+    match image.has_snapshots {
+        true => Ok(Container::open(image)?.image()),
+        false => Ok(image.path()),
+    }
 }
 
 /// Excludes other operations on an image or a directory, until the file is closed.
 pub(super) fn lock(path: &str) -> Result<File> {
     let file = File::open(path).with_context(|| format!("cannot open {path}"))?;
-    file.try_lock()
-        .ok()
-        .context("another operation is using the volume: try again")?;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    while file.try_lock().is_err() {
+        ensure!(
+            Instant::now() < deadline,
+            "another operation is using the volume: try again"
+        );
+        thread::sleep(Duration::from_millis(20));
+    }
     Ok(file)
 }
 
-/// Puts an image into service, in place of any other copy of its volume.
+/// Checks an image and puts it into service, in place of any other copy of its volume.
 pub(super) fn publish(image: &Image) -> Result<Image> {
-    let _lock = lock(&path(image))?;
+    let _lock = lock(&image.path())?;
     unmount(&image.volume)?;
+    if image.is_staged && image.has_snapshots {
+        Container::open(image)?.activate()?;
+    }
     let published = Image {
         is_staged: false,
+        is_read_only: false,
         ..image.clone()
     };
-    let (file, target) = (path(&published), mount_point(&image.volume));
-    fs::rename(path(image), &file)?;
+    fs::rename(image.path(), published.path())?;
     File::open(directory())?.sync_all()?;
-    if device(&file)?.is_none() {
+    let file = ext4_file(&published)?;
+    if system::device(&file)?.is_none() {
         check(&file, "-p")?;
     }
-    mount(&file, &target)?;
+    mount(&file, &mount_point(&image.volume))?;
     Ok(published)
 }
 
 pub(super) fn mount(file: &str, target: &str) -> Result<()> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(target)?;
-    // The loop device goes with the last mount. Zeroing inode tables would punch holes into the file.
-    system(&[
-        "mount",
-        "-t",
-        "ext4",
-        "-o",
-        "loop,nodev,noinit_itable,errors=remount-ro",
-        file,
-        target,
-    ])?;
-    if let Some(device) = device(file)? {
-        // It avoids a second page cache, where the host's file system supports it.
-        let _ = system(&["losetup", "--direct-io=on", &device]);
-    }
-    Ok(())
+    // Zeroing inode tables would punch holes into the file.
+    system::mount(file, target, "ext4", "noinit_itable,errors=remount-ro")
 }
 
+/// Unmounts the copy that is in service, and its container.
 pub(super) fn unmount(volume: &str) -> Result<()> {
     let mounts = Mounts::read()?;
-    if mounts.images.contains_key(volume) {
+    let copy = mounts.images.get(volume);
+    if copy.is_some() {
         ensure!(
             !mounts.pods.contains_key(volume),
             "a pod still uses {volume}"
         );
+        // A frozen file system would outlive its mount.
+        thaw(volume);
         nix::mount::umount(&*mount_point(volume))
             .with_context(|| format!("cannot unmount {volume}"))?;
     }
     // This also detaches the mount's copies in other namespaces.
-    unless_missing(fs::remove_dir(mount_point(volume)))
+    unless_missing(fs::remove_dir(mount_point(volume)))?;
+    copy.map_or(Ok(()), |it| {
+        Container::at(&format!("{volume}.{it}")).close()
+    })
+}
+
+/// Returns whether a mounted volume was frozen. The caller holds its lock.
+pub(super) fn thaw(volume: &str) -> bool {
+    system::run(&["fsfreeze", "--unfreeze", &mount_point(volume)]).is_ok()
+}
+
+/// Frees the blocks of a mounted volume's deleted files in its container.
+pub(super) fn trim(volume: &str) {
+    // It only saves space.
+    let _ = system::run(&["fstrim", "--minimum=256K", &mount_point(volume)]);
 }
 
 /// Grows a mounted image. Returns `false` if that has to wait until no pod uses it.
 pub(super) fn grow(image: &Image, bytes: u64) -> Result<bool> {
-    let file = path(image);
-    let _lock = lock(&file)?;
+    let _lock = lock(&image.path())?;
     allocate(&Image {
         bytes,
         ..image.clone()
     })?;
-    let online = device(&file)?.context("the volume is not mounted")?;
-    system(&["losetup", "--set-capacity", &online])?;
+    let file = ext4_file(image)?;
+    if image.has_snapshots {
+        Container::open(image)?.expand(image)?;
+        let inner = OpenOptions::new().write(true).open(&file)?;
+        inner.set_len(bytes.max(inner.metadata()?.len()))?;
+        inner.sync_all()?;
+    }
+    let online = system::device(&file)?.context("the volume is not mounted")?;
+    system::run(&["losetup", "--set-capacity", &online])?;
     // It needs CAP_SYS_RESOURCE, which a host in a container lacks.
-    if system(&["resize2fs", &online]).is_ok() {
+    if system::run(&["resize2fs", &online]).is_ok() {
         return Ok(true);
     }
     if Mounts::read()?.pods.contains_key(&image.volume) {
         return Ok(false);
     }
     unmount(&image.volume)?;
-    ensure!(device(&file)?.is_none(), "{online} is still in use");
+    let file = ext4_file(image)?;
+    ensure!(system::device(&file)?.is_none(), "{online} is still in use");
     check(&file, "-fp")?;
-    system(&["resize2fs", &file])?;
+    system::run(&["resize2fs", &file])?;
     mount(&file, &mount_point(&image.volume))?;
     Ok(true)
 }
@@ -250,7 +318,7 @@ pub(super) fn grow(image: &Image, bytes: u64) -> Result<bool> {
 /// Deletes the images that match.
 pub(super) fn delete(is_obsolete: impl Fn(&Image) -> bool) -> Result<()> {
     for image in inventory()?.images.iter().filter(|it| is_obsolete(it)) {
-        let _lock = lock(&path(image))?;
+        let _lock = lock(&image.path())?;
         if image.used.is_some() {
             unmount(&image.volume)?;
         }
@@ -260,14 +328,17 @@ pub(super) fn delete(is_obsolete: impl Fn(&Image) -> bool) -> Result<()> {
 }
 
 pub(super) fn remove(image: &Image) -> Result<()> {
+    if image.has_snapshots {
+        Container::at(&image.stem()).close()?;
+    }
     unless_missing(fs::remove_file(unused_marker(image)))?;
-    unless_missing(fs::remove_file(path(image)))
+    unless_missing(fs::remove_file(image.path()))
 }
 
 /// Maintains an image that is in service: `fstrim` gives its free blocks back to the host, and they are reserved again.
 pub(super) fn keep(image: &Image) -> Result<()> {
     unless_missing(fs::remove_file(unused_marker(image)))?;
-    if fs::metadata(path(image))?.blocks() * 512 < image.bytes {
+    if !image.is_staged && fs::metadata(image.path())?.blocks() * 512 < image.bytes {
         allocate(image)?;
     }
     Ok(())
@@ -276,7 +347,7 @@ pub(super) fn keep(image: &Image) -> Result<()> {
 /// Unmounts an image that is out of service, and deletes it after [`KEEP_UNUSED`].
 pub(super) fn retire(image: &Image) -> Result<()> {
     if image.used.is_some() {
-        let _lock = lock(&path(image))?;
+        let _lock = lock(&image.path())?;
         unmount(&image.volume)?;
     }
     let marker = OpenOptions::new()
@@ -284,13 +355,13 @@ pub(super) fn retire(image: &Image) -> Result<()> {
         .create(true)
         .open(unused_marker(image))?;
     match marker.metadata()?.modified()?.elapsed() {
-        Ok(age) if age > KEEP_UNUSED => remove(image),
+        Ok(age) if age > KEEP_UNUSED => lock(&image.path()).and_then(|_lock| remove(image)),
         _ => Ok(()),
     }
 }
 
 fn unused_marker(image: &Image) -> String {
-    format!("{}/{}.{}.unused", directory(), image.volume, image.copy)
+    format!("{}/{}.unused", directory(), image.stem())
 }
 
 /// Moves a static directory's files out of the next claim's reach.
@@ -307,24 +378,13 @@ pub(super) fn set_aside(number: u32) -> Result<()> {
     Ok(fs::create_dir_all(&path)?)
 }
 
-fn device(file: &str) -> Result<Option<String>> {
-    let listed = system(&[
-        "losetup",
-        "--noheadings",
-        "--output=NAME",
-        "--associated",
-        file,
-    ])?;
-    Ok(listed.split_whitespace().next().map(str::to_owned))
-}
-
 /// Status 1 of e2fsck means that it has repaired everything.
 fn check(file: &str, flags: &str) -> Result<()> {
     let line = ["e2fsck", flags, file].map(str::to_owned).into();
     let end = run::run(
         &Command {
             line,
-            seconds: COMMAND_SECONDS,
+            seconds: system::COMMAND_SECONDS,
             ..Command::default()
         },
         || false,
@@ -335,15 +395,4 @@ fn check(file: &str, flags: &str) -> Result<()> {
         run::complaint(&end)
     );
     Ok(())
-}
-
-pub(super) fn system(line: &[&str]) -> Result<String> {
-    run::system(line, COMMAND_SECONDS).map_err(anyhow::Error::msg)
-}
-
-pub(super) fn unless_missing(result: std::io::Result<()>) -> Result<()> {
-    match result {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
-        _ => Ok(()),
-    }
 }

@@ -1,209 +1,360 @@
-//! Sends a volume as it was at one moment.
+//! Sends volumes as they were at one instant.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read as _, Seek as _, SeekFrom, Write};
-use std::ops::Range;
-use std::process::{ChildStdout, Command, Stdio};
-use std::time::Duration;
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write};
+use std::thread;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
-use nix::errno::Errno;
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use nix::unistd::{Whence, lseek};
+use anyhow::{Context as _, Result, bail};
 
-use super::disk::{self, BLOCK_BYTES};
+use super::container::Container;
 use super::pause::Pause;
-use super::sparse::Map;
-use super::stream;
-use super::volume::{self, Location, ROOT, Store};
-use crate::host::run::SYSTEM_PATH;
+use super::snapshot::{self, Capture, Captured, Request, Snapshot};
+use super::volume::{self, Image, Inventory, Location, ROOT, Store, mount_point};
+use super::{blocks, disk, stream, system};
 
-/// The longest time for which pods cannot write.
-const MAX_PAUSE: Duration = Duration::from_secs(600);
+/// The longest time for which pods cannot write, if every volume has snapshots.
+const MAX_SNAPSHOT_PAUSE: Duration = Duration::from_secs(30);
+/// The same if one has to be copied.
+const MAX_COPY_PAUSE: Duration = Duration::from_secs(600);
 /// The same if the caller has stopped them.
 const MAX_TRANSFER: Duration = Duration::from_secs(7 * 86_400);
-/// Smaller gaps between used blocks are copied too, which keeps the map short.
-const MIN_GAP: u64 = 256 << 10;
+/// A flush that is this quick leaves little for the freeze to write.
+const QUICK_FLUSH: Duration = Duration::from_millis(100);
+const MAX_FLUSHES: usize = 8;
 
-type Producer = Box<dyn FnOnce(&mut dyn Write) -> Result<()>>;
+type Producer = Box<dyn FnOnce(&mut dyn Write) -> Result<()> + Send>;
 
-/// Writes a result with the approximate size, and then the data as a tar archive.
+/// A locked volume.
+struct Source<'a> {
+    request: &'a Request,
+    kind: Kind<'a>,
+    /// Whether it is an image that takes writes.
+    is_writable: bool,
+    lock: File,
+}
+
+enum Kind<'a> {
+    Snapshot {
+        container: Container,
+        owner: &'a str,
+        parent: Option<String>,
+    },
+    /// The path of an ext4 file.
+    Image(String),
+    Directory(String),
+}
+
+/// A volume's data, ready to be sent.
+struct Prepared {
+    captured: Captured,
+    produce: Producer,
+    /// Whether `produce` reads the volume itself, which must then stay paused.
+    is_direct: bool,
+}
+
+/// Writes a result with a [`Captured`] for each volume, and then each one's data.
 ///
-/// Pods wait only for a local copy if there is room for one, and otherwise for the whole transfer.
-pub(super) fn run(location: &Location, is_stopped: bool, mut output: impl Write) -> Result<()> {
-    let prepared = match location.store {
-        Store::Image(_) => image(location, is_stopped),
-        Store::Directory(number) => {
-            directory(&location.volume, volume::directory(number), is_stopped)
-        }
+/// Pods wait for the snapshots. A volume without snapshots makes them wait for a local copy, or for the whole transfer if there
+/// is no room for one.
+pub(super) fn capture(request: &Capture, output: impl Write) -> Result<()> {
+    respond(request, output, <[_]>::to_vec)
+}
+
+/// Writes a result with one volume's approximate size, and then its data as a tar archive.
+pub(super) fn archive(location: Location, is_stopped: bool, output: impl Write) -> Result<()> {
+    let request = Capture {
+        volumes: vec![Request::whole(location)],
+        owner: None,
+        is_stopped,
     };
-    match prepared {
-        Ok((bytes, produce)) => {
-            stream::write_result(&mut output, Ok(bytes))?;
-            stream::send(output, None, produce)
+    respond(&request, output, |it| it[0].bytes)
+}
+
+/// Writes a result with a [`Captured`], and then the rest of an existing snapshot's full stream.
+pub(super) fn resume(
+    location: &Location,
+    name: &str,
+    skip: u64,
+    mut output: impl Write,
+) -> Result<()> {
+    let open = || {
+        let container = Container::open(find(&disk::inventory()?, location)?)?;
+        anyhow::Ok((describe(&container, name, false)?, container))
+    };
+    match open() {
+        Ok((captured, container)) => {
+            stream::write_result(&mut output, Ok(captured))?;
+            stream::send(output, None, |it| container.send(name, None, skip, it))
         }
         Err(error) => stream::write_result::<()>(output, Err(error)),
     }
 }
 
-fn limit(is_stopped: bool) -> Duration {
-    if is_stopped { MAX_TRANSFER } else { MAX_PAUSE }
+fn respond<T: serde::Serialize>(
+    request: &Capture,
+    mut output: impl Write,
+    header: impl FnOnce(&[Captured]) -> T,
+) -> Result<()> {
+    let (all, pauses, mut locks) = match prepare(request) {
+        Ok(prepared) => prepared,
+        Err(error) => return stream::write_result::<()>(output, Err(error)),
+    };
+    let mut pauses = Some(pauses);
+    let mut resume = || {
+        let resumed = pauses.take().into_iter().flatten().try_for_each(Pause::end);
+        locks.clear();
+        resumed
+    };
+    let mut direct = all.iter().filter(|it| it.is_direct).count();
+    if direct == 0
+        && let Err(error) = resume()
+    {
+        return stream::write_result::<()>(output, Err(error));
+    }
+    let captured = Vec::from_iter(all.iter().map(|it| it.captured.clone()));
+    stream::write_result(&mut output, Ok(header(&captured)))?;
+    for prepared in all {
+        direct -= usize::from(prepared.is_direct);
+        stream::send(&mut output, None, |output| {
+            (prepared.produce)(output)?;
+            if direct == 0 { resume() } else { Ok(()) }
+        })?;
+    }
+    Ok(())
 }
 
-fn image(location: &Location, is_stopped: bool) -> Result<(u64, Producer)> {
+/// Returns the volumes' data, their pauses and their locks.
+///
+/// No volume resumes before all are paused, so none has a write that depends on one that another lacks.
+fn prepare(request: &Capture) -> Result<(Vec<Prepared>, Vec<Pause>, Vec<File>)> {
     let inventory = disk::inventory()?;
-    let path = disk::path(
-        &match inventory.image(location).context("its image is missing")? {
-            image if image.used.is_some() => image.clone(),
-            image => disk::publish(image)?,
-        },
-    );
-    let mut file = disk::lock(&path)?;
-    let pause = Pause::file_system(&location.volume, limit(is_stopped))?;
-    let map = used_parts(&file, &path)?;
-    let bytes = map.bytes();
-    if is_stopped || bytes > inventory.room {
-        return Ok((
-            bytes,
-            Box::new(move |output| map.archive(&file, output).and(pause.end())),
-        ));
+    let open = |it| Source::open(it, request.owner.as_deref(), &inventory);
+    let sources = request
+        .volumes
+        .iter()
+        .map(open)
+        .collect::<Result<Vec<_>>>()?;
+    let limit = if request.is_stopped {
+        MAX_TRANSFER
+    } else if sources
+        .iter()
+        .all(|it| matches!(it.kind, Kind::Snapshot { .. }))
+    {
+        MAX_SNAPSHOT_PAUSE
+    } else {
+        MAX_COPY_PAUSE
+    };
+    for _ in 0..MAX_FLUSHES {
+        let start = Instant::now();
+        sources.iter().try_for_each(Source::flush)?;
+        if start.elapsed() < QUICK_FLUSH {
+            break;
+        }
     }
-    let mut snapshot = tempfile::tempfile_in(ROOT)?;
-    for range in &map.ranges {
-        file.seek(SeekFrom::Start(range.start))?;
-        snapshot.seek(SeekFrom::Start(range.start))?;
-        // This is copy_file_range, which shares the blocks on XFS and Btrfs.
-        io::copy(&mut (&file).take(range.end - range.start), &mut snapshot)
-            .context("cannot make a local copy")?;
+    let mut pauses = Vec::new();
+    for source in &sources {
+        pauses.extend(source.pause(limit)?);
     }
-    pause.end()?;
+    let room = (!request.is_stopped).then(|| inventory.room / sources.len().max(1) as u64);
+    let prepared = thread::scope(|scope| {
+        let threads = Vec::from_iter(
+            sources
+                .iter()
+                .map(|it| scope.spawn(move || it.prepare(room))),
+        );
+        let results = threads
+            .into_iter()
+            .map(|it| it.join().ok().context("the capture panicked")?);
+        results.collect::<Result<Vec<_>>>()
+    })?;
     Ok((
-        bytes,
-        Box::new(move |output| map.archive(&snapshot, output)),
+        prepared,
+        pauses,
+        sources.into_iter().map(|it| it.lock).collect(),
     ))
 }
 
-fn directory(volume: &str, path: String, is_stopped: bool) -> Result<(u64, Producer)> {
+impl<'a> Source<'a> {
+    fn open(request: &'a Request, owner: Option<&'a str>, inventory: &Inventory) -> Result<Self> {
+        if let Store::Directory(number) = request.location.store {
+            let path = volume::directory(number);
+            return Ok(Self {
+                request,
+                lock: disk::lock(&path)?,
+                kind: Kind::Directory(path),
+                is_writable: false,
+            });
+        }
+        let image = find(inventory, &request.location)?;
+        if image.used.is_none() {
+            // One that cannot be mounted is sent as it is.
+            let _ = disk::publish(image);
+        }
+        let lock = disk::lock(
+            &Image {
+                is_staged: false,
+                ..image.clone()
+            }
+            .path(),
+        )?;
+        // Under the lock, it stays mounted or unmounted.
+        let inventory = disk::inventory()?;
+        let image = find(&inventory, &request.location)?;
+        let is_writable = image.used.is_some() && !image.is_read_only;
+        if is_writable {
+            disk::thaw(&image.volume);
+        }
+        let kind = match owner.filter(|_| image.has_snapshots) {
+            None => Kind::Image(disk::ext4_file(image)?),
+            Some(owner) => {
+                let container = Container::open(image)?;
+                let existing = container.snapshots()?;
+                let parent = request.parent.clone().filter(|it| existing.contains(it));
+                let is_needed = |name: &str| {
+                    request
+                        .parent
+                        .iter()
+                        .chain(&request.keep)
+                        .any(|it| it == name)
+                };
+                // One that is still being sent goes next time.
+                let _ = container
+                    .delete_snapshots(|it| snapshot::owner(it) == Some(owner) && !is_needed(it));
+                // An increment would carry the freed blocks as zeros.
+                if parent.is_none() && is_writable {
+                    disk::trim(&image.volume);
+                }
+                Kind::Snapshot {
+                    container,
+                    owner,
+                    parent,
+                }
+            }
+        };
+        Ok(Self {
+            request,
+            kind,
+            is_writable,
+            lock,
+        })
+    }
+
+    fn flush(&self) -> Result<()> {
+        if self.is_writable {
+            nix::unistd::syncfs(File::open(mount_point(&self.request.location.volume))?)?;
+        }
+        match &self.kind {
+            Kind::Snapshot { container, .. } => container.sync(),
+            _ => Ok(()),
+        }
+    }
+
+    fn pause(&self, limit: Duration) -> Result<Option<Pause>> {
+        let volume = &self.request.location.volume;
+        match self.kind {
+            Kind::Directory(_) => Pause::pods(volume, limit).map(Some),
+            _ if self.is_writable => Pause::file_system(volume, limit).map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// `room`: the bytes that a local copy may take.
+    fn prepare(&self, room: Option<u64>) -> Result<Prepared> {
+        match &self.kind {
+            Kind::Snapshot {
+                container,
+                owner,
+                parent,
+            } => {
+                let name = container.snapshot(owner)?;
+                let (container, parent) = (container.clone(), parent.clone());
+                Ok(Prepared {
+                    captured: describe(&container, &name, parent.is_some())?,
+                    produce: Box::new(move |it| container.send(&name, parent.as_deref(), 0, it)),
+                    is_direct: false,
+                })
+            }
+            Kind::Image(path) => image(path, self.is_writable, room),
+            Kind::Directory(path) => directory(path.clone(), room),
+        }
+    }
+}
+
+impl Prepared {
+    fn archive(bytes: u64, is_direct: bool, produce: Producer) -> Result<Self> {
+        let captured = Captured {
+            bytes,
+            snapshot: None,
+        };
+        Ok(Self {
+            captured,
+            produce,
+            is_direct,
+        })
+    }
+}
+
+fn find<'a>(inventory: &'a Inventory, location: &Location) -> Result<&'a Image> {
+    match inventory.image(location) {
+        Some(image) => Ok(image),
+        None => bail!("the image of {} is missing", location.volume),
+    }
+}
+
+fn describe(container: &Container, name: &str, is_incremental: bool) -> Result<Captured> {
+    let (size, bytes) = container.measure(name)?;
+    let snapshot = Snapshot {
+        name: name.to_owned(),
+        size,
+        is_incremental,
+    };
+    Ok(Captured {
+        bytes,
+        snapshot: Some(snapshot),
+    })
+}
+
+fn image(path: &str, is_frozen: bool, room: Option<u64>) -> Result<Prepared> {
+    let mut file = File::open(path)?;
+    let map = blocks::used_parts(&file, path, is_frozen)?;
+    let bytes = map.bytes();
+    if room.is_none_or(|it| bytes > it) {
+        return Prepared::archive(bytes, true, Box::new(move |it| map.archive(&file, it)));
+    }
+    let mut copy = tempfile::tempfile_in(ROOT)?;
+    for range in &map.ranges {
+        file.seek(SeekFrom::Start(range.start))?;
+        copy.seek(SeekFrom::Start(range.start))?;
+        // This is copy_file_range, which shares the blocks on XFS and Btrfs.
+        io::copy(&mut (&file).take(range.end - range.start), &mut copy)
+            .context("cannot make a local copy")?;
+    }
+    Prepared::archive(bytes, false, Box::new(move |it| map.archive(&copy, it)))
+}
+
+fn directory(path: String, room: Option<u64>) -> Result<Prepared> {
     // du fails if a file is deleted meanwhile, and still prints the sum.
-    let usage = disk::system(&["sh", "-c", r#"cd "$0" && du -sxB1 . | cut -f1"#, &path])?;
+    let usage = system::run(&["sh", "-c", r#"cd "$0" && du -sxB1 . | cut -f1"#, &path])?;
     let bytes: u64 = usage.trim().parse()?;
-    let lock = disk::lock(&path)?;
-    let pause = Pause::pods(volume, limit(is_stopped))?;
     let archive = move |output: &mut dyn Write| {
         // The order and the headers are stable, so that unchanged files deduplicate.
         let flags = "tar --create --sparse --xattrs --numeric-owner --one-file-system --sort=name --format=posix \
                      --pax-option=exthdr.name=%d/PaxHeaders/%f,delete=atime,delete=ctime --directory";
-        read_command(
+        system::read_command(
             &Vec::from_iter(flags.split(' ').chain([&*path, "."])),
-            |it| stream::copy(it, output, |_| Ok(())),
-        )?;
-        pause.end().map(|()| drop(lock))
+            |it| stream::copy(it, output, |_| Ok(())).map(drop),
+        )
     };
-    if is_stopped || bytes > disk::inventory()?.room {
-        return Ok((bytes, Box::new(archive)));
+    if room.is_none_or(|it| bytes > it) {
+        return Prepared::archive(bytes, true, Box::new(archive));
     }
-    let mut snapshot =
-        tempfile::tempfile_in(ROOT).or_else(|_| tempfile::tempfile_in("/var/lib"))?;
-    archive(&mut snapshot)?;
-    snapshot.rewind()?;
-    Ok((
+    let mut copy = tempfile::tempfile_in(ROOT).or_else(|_| tempfile::tempfile_in("/var/lib"))?;
+    archive(&mut copy)?;
+    copy.rewind()?;
+    Prepared::archive(
         bytes,
-        Box::new(|output| stream::copy(snapshot, output, |_| Ok(())).map(drop)),
-    ))
-}
-
-/// The blocks that the frozen file system uses, without those that were never written.
-fn used_parts(file: &File, path: &str) -> Result<Map> {
-    // The loop device bypasses the page cache, and cached zeros count as data.
-    let drop_cache = || posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
-    let mut map = Map {
-        size: file.metadata()?.len(),
-        ranges: Vec::new(),
-    };
-    drop_cache()?;
-    let used = read_command(&["dumpe2fs", path], |it| {
-        used_ranges(BufReader::new(it), map.size)
-    })?;
-    drop_cache()?;
-    let mut data = 0..0;
-    for Range { mut start, end } in used {
-        while start < end {
-            if data.end <= start {
-                data = match lseek(file, start.cast_signed(), Whence::SeekData) {
-                    Err(Errno::ENXIO) => return Ok(map),
-                    found => {
-                        found?.cast_unsigned()
-                            ..lseek(file, found?, Whence::SeekHole)?.cast_unsigned()
-                    }
-                };
-            }
-            push(&mut map.ranges, start.max(data.start)..end.min(data.end));
-            start = data.end;
-        }
-    }
-    Ok(map)
-}
-
-/// Everything that dumpe2fs does not list as free, so an unknown format only costs time.
-fn used_ranges(listing: impl BufRead, size: u64) -> Result<Vec<Range<u64>>> {
-    let (mut used, mut start) = (Vec::new(), 0);
-    for line in listing.split(b'\n') {
-        let line = line?;
-        let Some(free) = line.strip_prefix(b"  Free blocks: ") else {
-            continue;
-        };
-        for (first, last) in str::from_utf8(free)?
-            .split(", ")
-            .filter_map(|it| it.split_once('-'))
-        {
-            push(&mut used, start..first.parse::<u64>()? * BLOCK_BYTES);
-            start = (last.parse::<u64>()? + 1) * BLOCK_BYTES;
-        }
-    }
-    push(&mut used, start..size);
-    Ok(used)
-}
-
-fn push(ranges: &mut Vec<Range<u64>>, range: Range<u64>) {
-    match ranges.last_mut() {
-        _ if range.is_empty() => {}
-        Some(last) if range.start < last.end + MIN_GAP => last.end = range.end,
-        _ => ranges.push(range),
-    }
-}
-
-fn read_command<T>(line: &[&str], read: impl FnOnce(ChildStdout) -> Result<T>) -> Result<T> {
-    let mut command = Command::new(line[0]);
-    command
-        .args(&line[1..])
-        .env_clear()
-        .env("PATH", SYSTEM_PATH)
-        .stdout(Stdio::piped());
-    let mut child = command
-        .spawn()
-        .with_context(|| format!("cannot run {}", line[0]))?;
-    let value = read(child.stdout.take().expect("it is piped"));
-    let status = child.wait()?;
-    ensure!(
-        status.success() || value.is_err(),
-        "{} failed with {status}",
-        line[0]
-    );
-    value
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_large_free_ranges_are_left_out() {
-        let listing = "Free blocks:   9-999\nGroup 0: (Blocks 0-999)\n  Free blocks: 3, 10-12, 100-999\n  Free inodes: 12-2048\n\
-                       Group 1:\n  Free blocks: 1000-1499\nGroup 2:\n  Free blocks: \n";
-        let used = used_ranges(listing.as_bytes(), 3000 * BLOCK_BYTES).unwrap();
-        assert_eq!(
-            used,
-            [0..100 * BLOCK_BYTES, 1500 * BLOCK_BYTES..3000 * BLOCK_BYTES]
-        );
-    }
+        false,
+        Box::new(|it| stream::copy(copy, it, |_| Ok(())).map(drop)),
+    )
 }

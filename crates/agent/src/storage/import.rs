@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io::BufRead;
-use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use nix::fcntl::{AT_FDCWD, PosixFadviseAdvice, RenameFlags, posix_fadvise, renameat2};
@@ -11,16 +10,16 @@ use nix::sched::{CloneFlags, unshare};
 
 use super::sparse::Map;
 use super::volume::{self, Image};
-use super::{disk, stream};
-use crate::host::run::SYSTEM_PATH;
+use super::{disk, stream, system};
 
 /// Stages the archive of an image, and reads it back from the disk.
 pub(super) fn image(image: &Image, input: impl BufRead) -> Result<()> {
-    let create = |bytes| {
-        disk::allocate(&Image {
-            bytes,
+    let create = |map: &Map| {
+        let image = Image {
+            bytes: map.size,
             ..image.clone()
-        })
+        };
+        disk::create_blank(&image, disk::initial_reservation(&image, map.bytes())?)
     };
     let ((map, file), digest) = stream::receive(input, |it| Map::extract(it, create))?;
     let drop_cache = || posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
@@ -39,6 +38,7 @@ pub(super) fn image(image: &Image, input: impl BufRead) -> Result<()> {
 pub(super) fn files_as_image(image: &Image, input: impl BufRead) -> Result<()> {
     // The size follows from the blocks in use, and each may be a file of its own.
     disk::create(image, 4096)?;
+    let file = disk::ext4_file(image)?;
     // No pod sees this mount, and it ends with this process.
     unshare(CloneFlags::CLONE_NEWNS)?;
     nix::mount::mount(
@@ -49,7 +49,7 @@ pub(super) fn files_as_image(image: &Image, input: impl BufRead) -> Result<()> {
         None::<&str>,
     )?;
     let target = format!("{}/import", volume::ROOT);
-    disk::mount(&disk::path(image), &target)?;
+    disk::mount(&file, &target)?;
     extract(&format!("{target}/data"), input)?;
     Ok(nix::mount::umount(&*target)?)
 }
@@ -73,7 +73,7 @@ pub(super) fn directory(number: u32, input: impl BufRead) -> Result<()> {
 }
 
 pub(super) fn discard_replaced(number: u32) -> Result<()> {
-    disk::unless_missing(fs::remove_dir_all(replaced(number)))
+    system::unless_missing(fs::remove_dir_all(replaced(number)))
 }
 
 fn replaced(number: u32) -> String {
@@ -81,24 +81,11 @@ fn replaced(number: u32) -> String {
 }
 
 fn extract(directory: &str, input: impl BufRead) -> Result<()> {
-    let mut tar = Command::new("tar")
-        .args([
-            "--extract",
-            "--ignore-zeros",
-            "--xattrs",
-            "--xattrs-include=*",
-            "--numeric-owner",
-            "--directory",
-            directory,
-        ])
-        .env_clear()
-        .env("PATH", SYSTEM_PATH)
-        .stdin(Stdio::piped())
-        .spawn()?;
-    let pipe = tar.stdin.take().expect("it is piped");
-    let received = stream::receive(input, |it| stream::copy(it, pipe, |_| Ok(())));
-    let status = tar.wait()?;
-    received?;
-    ensure!(status.success(), "tar failed with {status}");
+    let flags =
+        "tar --extract --ignore-zeros --xattrs --xattrs-include=* --numeric-owner --directory";
+    let line = Vec::from_iter(flags.split(' ').chain([directory]));
+    system::write_command(&line, |pipe| {
+        stream::receive(input, |it| stream::copy(it, pipe, |_| Ok(())))
+    })?;
     Ok(nix::unistd::syncfs(File::open(directory)?)?)
 }

@@ -8,9 +8,10 @@ use std::os::fd::AsFd as _;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
+use super::snapshot::{Capture, Receive};
 use super::stream::write_result;
 use super::volume::{Image, Location, Store};
-use super::{disk, export, import, pause, server};
+use super::{container, disk, export, import, pause, receive, server};
 
 /// One job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -18,23 +19,43 @@ use super::{disk, export, import, pause, server};
 pub enum Job {
     /// Report the [`Inventory`](super::volume::Inventory).
     List,
-    /// Report a volume's approximate size, then send its data.
+    /// Send some volumes as they are at one instant.
+    Capture(Capture),
+    /// Send the rest of a snapshot's full stream.
+    Resume {
+        /// The volume.
+        location: Location,
+        /// The snapshot's name.
+        snapshot: String,
+        /// The bytes that have arrived before.
+        skip: u64,
+    },
+    /// Report a volume's approximate size, then send its data as a tar archive.
     Export {
         /// The volume.
         location: Location,
         /// Whether its pods are stopped, so that no local copy is needed.
         is_stopped: bool,
     },
-    /// On a master: the same, from a worker's controller.
+    /// On a master: a capture by a worker's controller, or else its inventory.
     Fetch {
-        /// The volume.
-        location: Location,
+        /// What to capture.
+        capture: Option<Capture>,
         /// Where the controller listens.
         worker: SocketAddr,
         /// The stem of the client certificate.
         identity: String,
     },
-    /// Receive a volume's data.
+    /// Report the [`Progress`](super::snapshot::Progress) of an interrupted transfer, if there is one.
+    Progress {
+        /// The name of the PersistentVolume.
+        volume: String,
+        /// The copy that it names.
+        current: Option<u64>,
+    },
+    /// Receive a snapshot.
+    Receive(Receive),
+    /// Receive a tar archive.
     Import {
         /// Where it goes.
         location: Location,
@@ -42,6 +63,9 @@ pub enum Job {
         current: Option<u64>,
         /// If a static volume's files become an image: its size.
         convert: Option<u64>,
+        /// Whether an image gets snapshots, if this worker supports them.
+        #[serde(default)]
+        wants_snapshots: bool,
     },
     /// Delete all other copies of this volume.
     KeepOnly(Location),
@@ -49,6 +73,8 @@ pub enum Job {
     SetAside(Vec<u32>),
     /// Stop kubelet, and the pods that use local volumes.
     StopPods,
+    /// Undo [`Job::StopPods`].
+    StartPods,
 }
 
 impl Job {
@@ -76,31 +102,50 @@ pub(crate) fn run(job: &str) -> Result<()> {
         Job::Export {
             location,
             is_stopped,
-        } => return export::run(&location, is_stopped, output),
-        Job::Fetch {
+        } => return export::archive(location, is_stopped, output),
+        Job::Capture(capture) => return export::capture(&capture, output),
+        Job::Resume {
             location,
+            snapshot,
+            skip,
+        } => return export::resume(&location, &snapshot, skip, output),
+        Job::Fetch {
+            capture,
             worker,
             identity,
-        } => return server::fetch(worker, &identity, &location, output),
+        } => return server::fetch(worker, &identity, capture.as_ref(), output),
+        Job::Progress { volume, current } => {
+            return write_result(output, receive::progress(&volume, current));
+        }
+        Job::Receive(request) => receive::run(&request, BufReader::new(io::stdin())),
         Job::Import {
             location,
             current,
             convert,
-        } => receive(location, current, convert, BufReader::new(io::stdin())),
+            wants_snapshots,
+        } => import(
+            location,
+            current,
+            convert,
+            wants_snapshots,
+            BufReader::new(io::stdin()),
+        ),
         Job::KeepOnly(Location { volume, store }) => match store {
             Store::Image(copy) => disk::delete(|it| it.volume == volume && it.copy != copy),
             Store::Directory(number) => import::discard_replaced(number),
         },
         Job::SetAside(numbers) => numbers.into_iter().try_for_each(disk::set_aside),
         Job::StopPods => pause::stop_pods(),
+        Job::StartPods => pause::start_pods(),
     };
     write_result(output, result)
 }
 
-fn receive(
+fn import(
     Location { volume, store }: Location,
     current: Option<u64>,
     convert: Option<u64>,
+    wants_snapshots: bool,
     input: impl BufRead,
 ) -> Result<()> {
     let copy = match store {
@@ -113,7 +158,8 @@ fn receive(
         copy,
         bytes: convert.unwrap_or_default(),
         is_staged: true,
-        used: None,
+        has_snapshots: wants_snapshots && container::is_supported(),
+        ..Image::default()
     };
     let result = match convert {
         Some(_) => import::files_as_image(&image, input),

@@ -6,12 +6,21 @@ use std::fs;
 use anyhow::Result;
 use nix::unistd::Pid;
 
+use super::volume::ROOT;
+
+/// The path of the ext4 image in a container.
+pub(super) const LIVE_IMAGE: &str = "/live/volume.img";
 /// Part of the path at which kubelet mounts a `local` volume for a pod.
 const POD_VOLUME: &str = "/volumes/kubernetes.io~local-volume/";
 
+#[derive(Default)]
 pub(super) struct Mounts {
-    /// The file name of each mounted image, by volume.
-    pub images: BTreeMap<String, String>,
+    /// The copy that is mounted, by volume.
+    pub images: BTreeMap<String, u64>,
+    /// The mounted containers, as `VOLUME.COPY`.
+    pub containers: BTreeSet<String>,
+    /// The volumes and containers that take no writes after an error.
+    pub read_only: BTreeSet<String>,
     /// The UIDs of the pods that use each volume.
     pub pods: BTreeMap<String, BTreeSet<String>>,
 }
@@ -19,35 +28,67 @@ pub(super) struct Mounts {
 impl Mounts {
     pub(super) fn read() -> Result<Self> {
         // The operator may have linked the directory to another disk.
-        let own =
-            fs::canonicalize(super::volume::mount_point("")).map(|it| format!("{}/", it.display()));
-        let mut mounts = Self {
-            images: BTreeMap::new(),
-            pods: BTreeMap::new(),
+        let real = |name| {
+            let path = fs::canonicalize(format!("{ROOT}/{name}"));
+            path.ok().map(|it| format!("{}/", it.display()))
         };
+        let (images, containers) = (real("mounts"), real("containers"));
+        let mut mounts = Self::default();
         for line in String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).lines() {
-            let [_, _, device, _, path, ..] = Vec::from_iter(line.split(' '))[..] else {
+            let [_, _, device, _, path, .., options] = Vec::from_iter(line.split(' '))[..] else {
                 continue;
             };
             let path = path.replace(r"\040", " ");
+            let name_in = |directory: &Option<String>| {
+                let name = path.strip_prefix(directory.as_ref()?)?;
+                (!name.contains('/')).then(|| name.to_owned())
+            };
+            // Since Linux 6.15, ext4 stays `rw` after an error.
+            let is_read_only = options
+                .split(',')
+                .any(|it| matches!(it, "ro" | "emergency_ro" | "shutdown"));
             if let Some((pod, volume)) = path.split_once(POD_VOLUME) {
                 mounts
                     .pods
                     .entry(volume.to_owned())
                     .or_default()
                     .insert(file_name(pod));
-            } else if let Some(volume) = own.as_ref().ok().and_then(|it| path.strip_prefix(it))
+            } else if let Some(stem) = name_in(&containers) {
+                mounts.read_only.extend(is_read_only.then(|| stem.clone()));
+                mounts.containers.insert(stem);
+            } else if let Some(volume) = name_in(&images)
                 && let Ok(file) =
                     fs::read_to_string(format!("/sys/dev/block/{device}/loop/backing_file"))
-                && !volume.contains('/')
+                && let Some(copy) = copy_in(file.trim_end())
             {
                 mounts
-                    .images
-                    .insert(volume.to_owned(), file_name(file.trim_end()));
+                    .read_only
+                    .extend(is_read_only.then(|| volume.clone()));
+                mounts.images.insert(volume, copy);
             }
         }
         Ok(mounts)
     }
+
+    /// The volumes of each pod that has more than one.
+    pub(super) fn used_together(&self) -> BTreeSet<BTreeSet<String>> {
+        let mut volumes = BTreeMap::<_, BTreeSet<_>>::new();
+        for (volume, pods) in &self.pods {
+            for pod in pods {
+                volumes.entry(pod).or_default().insert(volume.clone());
+            }
+        }
+        volumes.into_values().filter(|it| it.len() > 1).collect()
+    }
+}
+
+/// The copy that a loop device's file belongs to.
+fn copy_in(file: &str) -> Option<u64> {
+    let stem = match file.strip_suffix(LIVE_IMAGE) {
+        Some(container) => container,
+        None => file.rsplit_once('.')?.0,
+    };
+    stem.rsplit_once('.')?.1.parse().ok()
 }
 
 /// The processes of these pods.

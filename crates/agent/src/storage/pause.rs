@@ -123,3 +123,8 @@ pub(super) fn stop_pods() -> Result<()> {
     }
     anyhow::bail!("the pods with volumes do not stop: check the worker's disks")
 }
+
+/// Starts kubelet, which starts the pods.
+pub(super) fn start_pods() -> Result<()> {
+    super::system::run(&["systemctl", "start", "--no-block", "kubelet.service"]).map(drop)
+}

@@ -12,8 +12,9 @@ use certificates::pem;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConnection, ServerConfig, ServerConnection, StreamOwned};
 
-use super::volume::{IDENTITY, Location};
-use super::{export, stream};
+use super::snapshot::Capture;
+use super::volume::IDENTITY;
+use super::{disk, export, stream};
 use crate::component::{Authority, Shared};
 use crate::host::get::Trust;
 use crate::layout;
@@ -41,7 +42,7 @@ fn respond(socket: TcpStream) -> Result<()> {
             pem::parse_key(&fs::read(format!("{IDENTITY}.key"))?)?,
         )?;
     let mut tls = StreamOwned::new(ServerConnection::new(Arc::new(config))?, socket);
-    let location: Location = stream::read_result(BufReader::new(&mut tls))?;
+    let capture: Option<Capture> = stream::read_result(BufReader::new(&mut tls))?;
     let client = tls
         .conn
         .peer_certificates()
@@ -53,16 +54,19 @@ fn respond(socket: TcpStream) -> Result<()> {
         .iter_organization()
         .any(|it| it.as_str() == Ok("system:masters"));
     ensure!(is_admin, "the client is not a cluster administrator");
-    export::run(&location, false, &mut tls)?;
+    match capture {
+        Some(capture) => export::capture(&capture, &mut tls)?,
+        None => stream::write_result(&mut tls, disk::inventory())?,
+    }
     tls.conn.send_close_notify();
     Ok(tls.flush()?)
 }
 
-/// Copies a worker's export to `output`. `identity` is the stem of an administrator's certificate.
+/// Copies a worker's capture, or else its inventory, to `output`. `identity` is the stem of an administrator's certificate.
 pub(super) fn fetch(
     worker: SocketAddr,
     identity: &str,
-    location: &Location,
+    capture: Option<&Capture>,
     output: impl Write,
 ) -> Result<()> {
     let trust = Trust::read(Path::new(ca()), Some(Path::new(identity)))?;
@@ -70,7 +74,7 @@ pub(super) fn fetch(
         .with_context(|| format!("cannot connect to {worker}"))?;
     socket.set_read_timeout(Some(DATA_TIMEOUT))?;
     let mut tls = StreamOwned::new(ClientConnection::new(trust.0, worker.ip().into())?, socket);
-    stream::write_result(&mut tls, Ok(location))?;
+    stream::write_result(&mut tls, Ok(capture))?;
     stream::copy(tls, output, |_| Ok(())).map(drop)
 }
 

@@ -54,10 +54,10 @@ impl Map {
         Ok(tar.finish()?)
     }
 
-    /// Writes an archive's data to the file that `create` makes for its size.
+    /// Writes an archive's data to the file that `create` makes for its map.
     pub(super) fn extract(
         input: impl Read,
-        create: impl FnOnce(u64) -> Result<File>,
+        create: impl FnOnce(&Self) -> Result<File>,
     ) -> Result<(Self, File)> {
         let mut archive = tar::Archive::new(input);
         // Raw, so that the extended header is skipped and not buffered.
@@ -93,7 +93,7 @@ impl Map {
             io::sink(),
             length.next_multiple_of(BLOCK) - length,
         )?;
-        let file = create(map.size)?;
+        let file = create(&map)?;
         map.copy(&file, |bytes| copy_exactly(&mut entry, &file, bytes))?;
         Ok((map, file))
     }
@@ -164,9 +164,9 @@ mod tests {
         (map, archive, expected)
     }
 
-    fn create(size: u64) -> Result<File> {
+    fn create(map: &Map) -> Result<File> {
         let file = tempfile::tempfile()?;
-        file.set_len(size)?;
+        file.set_len(map.size)?;
         Ok(file)
     }
 

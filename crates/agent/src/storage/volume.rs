@@ -37,6 +37,10 @@ pub const BACKUP_ERROR: &str = "storage.gatehouse/backup-error";
 pub const RESTORED: &str = "storage.gatehouse/restored";
 /// The annotation with the time of the backup that was restored.
 pub const RESTORED_FROM: &str = "storage.gatehouse/restored-from";
+/// The annotation that is `false` for a volume without backups. It comes from the StorageClass's parameter `backup`.
+pub const BACKUP: &str = "storage.gatehouse/backup";
+/// The annotation that is `true` for a volume with snapshots. Its worker maintains it.
+pub const SNAPSHOTS: &str = "storage.gatehouse/snapshots";
 pub(super) const FINALIZER: &str = "storage.gatehouse/data";
 pub(super) const LABEL_PREFIX: &str = "volume.gatehouse/";
 
@@ -83,6 +87,12 @@ pub struct Inventory {
     pub directories: BTreeSet<u32>,
     /// The volumes that pods have mounted.
     pub in_use: BTreeSet<String>,
+    /// The volumes of each pod that has more than one.
+    #[serde(default)]
+    pub used_together: BTreeSet<BTreeSet<String>>,
+    /// Whether it has Btrfs and its tools, which volumes with snapshots need.
+    #[serde(default)]
+    pub has_btrfs: bool,
 }
 
 /// One copy of a volume.
@@ -98,6 +108,44 @@ pub struct Image {
     pub is_staged: bool,
     /// The bytes in use, if it is mounted.
     pub used: Option<u64>,
+    /// Whether it lies in a Btrfs container.
+    #[serde(default)]
+    pub has_snapshots: bool,
+    /// Whether it is mounted, but takes no writes after an error.
+    #[serde(default)]
+    pub is_read_only: bool,
+}
+
+impl Image {
+    /// Its file on the worker's disk.
+    pub(super) fn path(&self) -> String {
+        let extension = match (self.has_snapshots, self.is_staged) {
+            (false, false) => "img",
+            (false, true) => "staged",
+            (true, false) => "btrfs",
+            (true, true) => "btrfs-staged",
+        };
+        format!("{ROOT}/images/{}.{extension}", self.stem())
+    }
+
+    /// `VOLUME.COPY`
+    pub(super) fn stem(&self) -> String {
+        format!("{}.{}", self.volume, self.copy)
+    }
+
+    /// The image whose file has this name. Its size is not set.
+    pub(super) fn from_file_name(name: &str) -> Option<Self> {
+        let (stem, extension) = name.rsplit_once('.')?;
+        let (volume, copy) = stem.rsplit_once('.')?;
+        let image = Self {
+            volume: volume.to_owned(),
+            copy: copy.parse().ok()?,
+            is_staged: extension.ends_with("staged"),
+            has_snapshots: extension.starts_with("btrfs"),
+            ..Self::default()
+        };
+        image.path().ends_with(name).then_some(image)
+    }
 }
 
 impl Volume {
@@ -219,6 +267,18 @@ impl Volume {
         self.is_bound() || self.copy().is_some() && !self.is_reclaimed() && !is_deleted
     }
 
+    /// Whether backups include it.
+    #[must_use]
+    pub fn is_backed_up(&self) -> bool {
+        self.annotation(BACKUP) != Some("false")
+    }
+
+    /// Whether it has snapshots, as its worker last reported.
+    #[must_use]
+    pub fn has_snapshots(&self) -> bool {
+        self.annotation(SNAPSHOTS) == Some("true")
+    }
+
     /// One of its annotations.
     #[must_use]
     pub fn annotation(&self, key: &str) -> Option<&str> {
@@ -270,6 +330,18 @@ impl Inventory {
                 && self.in_use.contains(*name)
                 && volumes.iter().all(|it| it.name() != *name)
         })
+    }
+
+    /// Whether the image at a location has snapshots.
+    #[must_use]
+    pub fn has_snapshots(&self, at: &Location) -> bool {
+        self.image(at).is_some_and(|it| it.has_snapshots)
+    }
+
+    /// Whether the image at a location is mounted, and takes no writes.
+    #[must_use]
+    pub fn is_read_only(&self, at: &Location) -> bool {
+        self.image(at).is_some_and(|it| it.is_read_only)
     }
 
     /// Whether the image at a location is mounted.
@@ -404,6 +476,23 @@ mod tests {
                 Volume::parse(&Volume::new(name, "w1", 0, 1 << 30, json!({})).object),
                 None
             );
+        }
+    }
+
+    #[test]
+    fn only_an_images_file_name_gives_an_image() {
+        for name in ["a.b.7.img", "a.0.staged", "a.0.btrfs", "a.0.btrfs-staged"] {
+            let image = Image::from_file_name(name).unwrap();
+            assert_eq!(image.path(), format!("{ROOT}/images/{name}"));
+        }
+        for name in [
+            "a.0.unused",
+            "a.img",
+            "a.x.img",
+            "a.0.btrfs.bak",
+            "a.00.img",
+        ] {
+            assert_eq!(Image::from_file_name(name), None, "{name}");
         }
     }
 }

@@ -10,11 +10,18 @@ use agent::sha256;
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
+use super::chain::ANCHOR_EVERY;
 use crate::backup::destination::{self, KEPT};
 use crate::model::catalog::Catalog;
 
 /// Exists during a backup. An interrupted one leaves data that belongs to no snapshot.
 const UNFINISHED: &str = "unfinished";
+
+/// Exists from a failed read until the next check of all data.
+pub(super) const SUSPECT: &str = "suspect";
+/// With a restore point every 15 minutes, these cover a day and a week.
+const POINTS_KEPT: usize = 96;
+const ANCHORS_KEPT: usize = 28;
 
 /// How long the data of a backup's volumes is kept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,20 +33,29 @@ pub enum Retention {
     WithFile(PathBuf),
     /// While it is among the newest seven.
     Newest,
+    /// A restore point: while it is among the newest 96.
+    Point,
+    /// A restore point that outlasts its neighbours: while it is among the newest 28 of these.
+    Anchor,
 }
 
+/// One backup or restore point.
 #[derive(Serialize, Deserialize)]
-struct Record {
-    retention: Retention,
+pub(super) struct Record {
+    pub retention: Retention,
     #[serde(flatten)]
-    catalog: Catalog,
+    pub catalog: Catalog,
+    /// The repository's size with this backup. Records of 0.2.0 have none.
+    pub stored_bytes: Option<u64>,
+    #[serde(skip)]
+    file: PathBuf,
 }
 
 /// The records of one directory, locked.
 pub(super) struct Index {
     path: PathBuf,
-    /// Of the backups that are retained, newest first.
-    pub catalogs: Vec<Catalog>,
+    /// Newest first.
+    pub records: Vec<Record>,
     pub was_interrupted: bool,
     /// The record of a backup that is not written yet. It is deleted on drop, so that it makes no delivered backup expire.
     pending: Option<PathBuf>,
@@ -47,45 +63,96 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// Deletes the records that have expired.
-    pub(super) fn open(directory: &Path) -> Result<Self> {
+    /// `waits`: whether to wait for another backup to finish.
+    pub(super) fn open(directory: &Path, waits: bool) -> Result<Self> {
         let path = directory.join("backups");
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&path)?;
         let lock = File::create(path.join("lock"))?;
-        lock.try_lock()
-            .ok()
-            .context("another backup is running: try again when it is done")?;
-        let mut files = fs::read_dir(&path)?
-            .map(|it| Ok(it?.path()))
-            .collect::<Result<Vec<_>>>()?;
-        files.retain(|it| it.extension().is_some_and(|it| it == "json"));
-        files.sort();
-        let mut catalogs = Vec::new();
-        for file in files.iter().rev() {
-            let record: Record = serde_json::from_slice(&fs::read(file)?)
-                .with_context(|| file.display().to_string())?;
-            let is_retained = match record.retention {
-                Retention::Manual => true,
-                Retention::WithFile(name) => fs::exists(directory.with_file_name(name))?,
-                Retention::Newest => catalogs.len() < KEPT,
-            };
-            match is_retained {
-                true => catalogs.push(record.catalog),
-                false => fs::remove_file(file)?,
-            }
+        match waits {
+            true => lock.lock()?,
+            false => lock
+                .try_lock()
+                .ok()
+                .context("another backup is running: try again when it is done")?,
         }
         let was_interrupted = fs::exists(path.join(UNFINISHED))?;
-        File::create(path.join(UNFINISHED))?;
         Ok(Self {
+            records: records(directory)?.collect::<Result<_>>()?,
             path,
-            catalogs,
             was_interrupted,
             pending: None,
             _lock: lock,
         })
+    }
+
+    /// Deletes the records that have expired. It counts and reads no clock, so nothing expires while backups fail.
+    pub(super) fn expire(&mut self) -> Result<()> {
+        let (mut backups, mut points, mut anchors, mut index) = (0, 0, 0, 0);
+        while let Some(record) = self.records.get(index) {
+            let is_retained = match &record.retention {
+                Retention::Manual => true,
+                Retention::WithFile(name) => fs::exists(
+                    self.path
+                        .parent()
+                        .unwrap_or(&self.path)
+                        .with_file_name(name),
+                )?,
+                Retention::Newest => backups < KEPT,
+                Retention::Point => points < POINTS_KEPT,
+                Retention::Anchor => anchors < ANCHORS_KEPT,
+            };
+            // No point follows the last volume, and the backups alone then push its points out.
+            let is_abandoned =
+                record.is_point() && points == 0 && backups >= KEPT && !self.has_volumes();
+            if !is_retained || is_abandoned {
+                self.remove(index)?;
+                continue;
+            }
+            backups += usize::from(!record.is_point());
+            points += usize::from(record.is_point());
+            anchors += usize::from(record.retention == Retention::Anchor);
+            index += 1;
+        }
+        Ok(())
+    }
+
+    fn has_volumes(&self) -> bool {
+        self.records
+            .first()
+            .is_some_and(|it| !it.catalog.volumes.is_empty())
+    }
+
+    /// The retention of the next restore point.
+    pub(super) fn next_point(&self) -> Retention {
+        let points = self.records.iter().filter(|it| it.is_point());
+        match points
+            .take_while(|it| it.retention == Retention::Point)
+            .count()
+            + 1
+            < ANCHOR_EVERY
+        {
+            true => Retention::Point,
+            false => Retention::Anchor,
+        }
+    }
+
+    pub(super) fn remove(&mut self, index: usize) -> Result<Record> {
+        fs::remove_file(&self.records[index].file)?;
+        Ok(self.records.remove(index))
+    }
+
+    /// Counts the checks of the repository's data, and returns the number of this one.
+    pub(super) fn count_check(&self) -> Result<u64> {
+        let file = self.path.join("checks");
+        let count = fs::read_to_string(&file)
+            .ok()
+            .and_then(|it| it.parse::<u32>().ok());
+        let count = u64::from(count.unwrap_or_default());
+        fs::write(file, (count + 1).to_string())?;
+        Ok(count)
     }
 
     /// The name of the repository with this password. It is unique to these records, which decide what is deleted from it.
@@ -103,33 +170,116 @@ impl Index {
         if is_remote {
             id += &fs::metadata(&file)?.ino().to_string();
         }
-        Ok(format!("restic-{}", &sha256::of(id + password)[..12]))
+        Ok(repository_name(&id, password))
     }
 
-    /// `is_clean`: the repository has nothing left over.
+    /// Records whether the repository may have data that no record needs.
+    pub(super) fn set_unfinished(&self, is_unfinished: bool) -> Result<()> {
+        self.set(UNFINISHED, is_unfinished)
+    }
+
+    /// Records whether all the repository's data has to be checked.
+    pub(super) fn set_suspect(&self, is_suspect: bool) -> Result<()> {
+        self.set(SUSPECT, is_suspect)
+    }
+
+    pub(super) fn is_suspect(&self) -> bool {
+        self.path.join(SUSPECT).exists()
+    }
+
+    fn set(&self, marker: &str, exists: bool) -> Result<()> {
+        let marker = self.path.join(marker);
+        if exists {
+            File::create(marker)?;
+        } else if fs::exists(&marker)? {
+            fs::remove_file(marker)?;
+        }
+        Ok(())
+    }
+
+    /// Adds a record. That of a backup file needs a [commit](Index::commit).
     pub(super) fn add(
         &mut self,
         catalog: Catalog,
         retention: Retention,
-        is_clean: bool,
+        stored_bytes: u64,
     ) -> Result<()> {
-        let file = self.path.join(format!(
-            "{}.json",
-            daemon::timestamp::rfc3339(SystemTime::now())
-        ));
-        destination::file(&file, |it| {
-            Ok(it.write_all(&serde_json::to_vec_pretty(&Record { retention, catalog })?)?)
-        })?;
-        self.pending = Some(file);
-        if is_clean {
-            fs::remove_file(self.path.join(UNFINISHED))?;
+        let last = self
+            .records
+            .first()
+            .and_then(|it| it.file.file_stem()?.to_str());
+        let name = next_name(
+            last.unwrap_or_default(),
+            daemon::timestamp::rfc3339(SystemTime::now()),
+        );
+        let record = Record {
+            retention,
+            catalog,
+            stored_bytes: Some(stored_bytes),
+            file: self.path.join(format!("{name}.json")),
+        };
+        record.save()?;
+        if !record.is_point() {
+            self.pending = Some(record.file.clone());
         }
+        self.records.insert(0, record);
         Ok(())
     }
 
     /// Keeps the added record.
     pub(super) fn commit(mut self) {
         self.pending = None;
+    }
+}
+
+impl Record {
+    pub(super) fn is_point(&self) -> bool {
+        matches!(self.retention, Retention::Point | Retention::Anchor)
+    }
+
+    pub(super) fn save(&self) -> Result<()> {
+        destination::file(&self.file, |it| {
+            Ok(it.write_all(&serde_json::to_vec_pretty(self)?)?)
+        })
+    }
+}
+
+/// A directory's records, newest first. It needs no lock.
+pub(super) fn records(directory: &Path) -> Result<impl Iterator<Item = Result<Record>> + use<>> {
+    let mut files = match fs::read_dir(directory.join("backups")) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        entries => entries?.map(|it| Ok(it?.path())).collect::<Result<_>>()?,
+    };
+    files.retain(|it| it.extension().is_some_and(|it| it == "json"));
+    files.sort();
+    let read = |file: PathBuf| {
+        let record = match fs::read(&file) {
+            // It has just expired.
+            Err(error) if error.kind() == ErrorKind::NotFound => return None,
+            bytes => bytes.and_then(|it| Ok(serde_json::from_slice::<Record>(&it)?)),
+        };
+        let record = record.with_context(|| file.display().to_string());
+        Some(record.map(|it| Record { file, ..it }))
+    };
+    Ok(files.into_iter().rev().filter_map(read))
+}
+
+/// The name of a directory's local repository with this password, if the directory has been used.
+pub(super) fn local_repository(directory: &Path, password: &str) -> Option<String> {
+    let id = fs::read_to_string(directory.join("backups/id")).ok()?;
+    Some(repository_name(&id, password))
+}
+
+fn repository_name(id: &str, password: &str) -> String {
+    format!("restic-{}", &sha256::of(format!("{id}{password}"))[..12])
+}
+
+/// A name that sorts after the last one, even if the clock was set back.
+fn next_name(last: &str, now: String) -> String {
+    let (time, count) = last.split_once('_').unwrap_or((last, "0"));
+    match now.as_str() > time {
+        true => now,
+        false => format!("{time}_{:08}", count.parse::<u64>().unwrap_or_default() + 1),
     }
 }
 
@@ -150,35 +300,93 @@ mod tests {
             backups.path().join("a.backup"),
             backups.path().join("a.volumes"),
         );
-        let open = || Index::open(&directory).unwrap();
         fs::write(&file, "").unwrap();
-        let mut index = open();
+        let mut index = open(&directory);
         index
             .add(
                 Catalog::default(),
                 Retention::WithFile("a.backup".into()),
-                true,
+                0,
             )
             .unwrap();
         index.commit();
         // This one's backup was never delivered.
-        open()
-            .add(Catalog::default(), Retention::Newest, true)
+        open(&directory)
+            .add(Catalog::default(), Retention::Newest, 0)
             .unwrap();
-        let index = open();
-        assert_eq!((index.catalogs.len(), index.was_interrupted), (1, false));
-        assert!(Index::open(&directory).is_err());
+        let index = open(&directory);
+        assert_eq!((index.records.len(), index.was_interrupted), (1, false));
+        assert!(Index::open(&directory, false).is_err());
+        index.set_unfinished(true).unwrap();
         drop(index);
         fs::remove_file(file).unwrap();
-        let index = open();
-        assert_eq!((index.catalogs.len(), index.was_interrupted), (0, true));
+        let index = open(&directory);
+        assert_eq!((index.records.len(), index.was_interrupted), (0, true));
+    }
+
+    #[test]
+    fn restore_points_cover_a_day_and_their_anchors_a_week() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut index = open(directory.path());
+        let total = 8 * 96;
+        for number in 1..=total {
+            index
+                .add(Catalog::default(), index.next_point(), number)
+                .unwrap();
+            index.expire().unwrap();
+        }
+        drop(index);
+        let ages = open(directory.path())
+            .records
+            .iter()
+            .map(|it| total - it.stored_bytes.unwrap())
+            .collect::<Vec<_>>();
+        assert_eq!(
+            ages,
+            Vec::from_iter((0..96).chain((96..7 * 96).step_by(24)))
+        );
+    }
+
+    #[test]
+    fn the_points_of_the_last_volume_expire_with_the_backups() {
+        let directory = tempfile::tempdir().unwrap();
+        open(directory.path())
+            .add(Catalog::default(), Retention::Anchor, 0)
+            .unwrap();
+        for _ in 0..KEPT {
+            let mut index = open(directory.path());
+            assert!(index.records.iter().any(Record::is_point));
+            index.add(Catalog::default(), Retention::Newest, 0).unwrap();
+            index.commit();
+        }
+        assert!(!open(directory.path()).records.iter().any(Record::is_point));
+    }
+
+    #[test]
+    fn records_stay_in_order_when_the_clock_is_set_back() {
+        let mut last = "2027-01-01T00:00:00.000Z".to_owned();
+        for now in [
+            "2026-01-01T00:00:00.000Z",
+            "2026-01-02T00:00:00.000Z",
+            "2027-01-01T00:00:01.000Z",
+        ] {
+            let next = next_name(&last, now.to_owned());
+            assert!(format!("{next}.json") > format!("{last}.json"), "{next}");
+            last = next;
+        }
+    }
+
+    fn open(directory: &Path) -> Index {
+        let mut index = Index::open(directory, false).unwrap();
+        index.expire().unwrap();
+        index
     }
 
     #[test]
     fn only_the_original_records_use_a_bucket_repository() {
         let [original, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let name = |directory: &Path, is_remote| {
-            Index::open(directory)
+            Index::open(directory, false)
                 .unwrap()
                 .repository("secret", is_remote)
                 .unwrap()

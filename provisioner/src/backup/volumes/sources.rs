@@ -1,16 +1,20 @@
 //! Finds the volumes to back up, with or without the API.
 
-use agent::storage::volume::{self, Location, MAX_PER_WORKER, Store};
+use std::collections::{BTreeMap, BTreeSet};
+
+use agent::storage::volume::{self, Inventory, Location, MAX_PER_WORKER, Store};
 
 use crate::host::site::Site;
-use crate::model::catalog::{Catalog, Source};
+use crate::model::catalog::{Catalog, Entry, Source};
 
 /// The volumes to back up, if the API responds. A tenant can create any number of objects, so the list is cut at what the hosts can hold.
 pub(crate) fn list(site: &Site<'_>) -> Option<Vec<Source>> {
     let volumes = site
         .masters()
         .find_map(|it| site.kube().on(it).volumes().ok())?;
-    let wanted = volumes.iter().filter(|it| it.is_wanted());
+    let wanted = volumes
+        .iter()
+        .filter(|it| it.is_wanted() && it.is_backed_up());
     Some(
         wanted
             .take(2 * MAX_PER_WORKER * site.spec.hosts().count())
@@ -60,5 +64,104 @@ pub(super) fn complete(sources: &mut Vec<Source>, previous: &Catalog) {
             Some(found) => (found.claim, found.claim_uid) = (known.claim, known.claim_uid),
             None => sources.push(known),
         }
+    }
+}
+
+/// Sorts volumes into those that are captured at one instant, and that fall back to an older backup together. Pure.
+///
+/// Pods join them. A volume that no pod uses now stays with those of its last backup.
+pub(super) fn groups<'a>(
+    sources: &[Source],
+    inventories: &BTreeMap<String, Inventory>,
+    previous: impl Fn(&Source) -> Option<&'a Entry>,
+) -> Vec<Vec<Source>> {
+    let mut groups: Vec<(BTreeSet<String>, Vec<Source>)> = Vec::new();
+    for source in sources {
+        let (node, name) = (&source.node, &source.location.volume);
+        let inventory = inventories.get(node);
+        let pods = inventory
+            .into_iter()
+            .flat_map(|it| it.used_together.iter().enumerate());
+        let mut ties = BTreeSet::from_iter(
+            pods.filter(|it| it.1.contains(name))
+                .map(|it| format!("{node} pod {}", it.0)),
+        );
+        if inventory.is_none_or(|it| !it.in_use.contains(name)) {
+            ties.extend(
+                previous(source)
+                    .and_then(|it| Some(format!("{node} group {}", it.group.as_ref()?))),
+            );
+        }
+        let mut members = Vec::new();
+        for (other_ties, others) in
+            Vec::from_iter(groups.extract_if(.., |it| !it.0.is_disjoint(&ties)))
+        {
+            ties.extend(other_ties);
+            members.extend(others);
+        }
+        members.push(source.clone());
+        groups.push((ties, members));
+    }
+    groups.into_iter().map(|it| it.1).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::{btree_set, vec};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn source(name: &str) -> Source {
+        Source::of(&volume::Volume::new(
+            name,
+            "w1",
+            0,
+            1 << 30,
+            serde_json::json!({}),
+        ))
+    }
+
+    fn names(groups: Vec<Vec<Source>>) -> Vec<BTreeSet<String>> {
+        let names = |group: Vec<Source>| group.into_iter().map(|it| it.location.volume).collect();
+        groups.into_iter().map(names).collect()
+    }
+
+    proptest! {
+        #[test]
+        fn no_pod_is_split_and_other_volumes_stay_apart(pods in vec(btree_set("[a-f]", 2..4), 0..4)) {
+            let sources = ["a", "b", "c", "d", "e", "f"].map(source);
+            let inventory = Inventory { used_together: pods.iter().cloned().collect(), ..Inventory::default() };
+            let groups = names(groups(&sources, &[("w1".to_owned(), inventory)].into(), |_| None));
+            prop_assert_eq!(groups.iter().map(BTreeSet::len).sum::<usize>(), sources.len());
+            prop_assert!(pods.iter().all(|pod| groups.iter().any(|it| it.is_superset(pod))));
+            for group in groups.iter().filter(|it| it.len() > 1) {
+                prop_assert!(group.iter().all(|name| pods.iter().any(|it| it.contains(name))));
+            }
+        }
+    }
+
+    #[test]
+    fn a_stopped_pods_volumes_stay_together_and_are_lost_together() {
+        let entry = |name: &str| Entry {
+            source: source(name),
+            taken: String::new(),
+            snapshot: name.to_owned(),
+            bytes: 0,
+            digest: String::new(),
+            links: Vec::new(),
+            group: (name != "other").then(|| "data".to_owned()),
+        };
+        let all = ["data", "other", "log"];
+        let mut catalog = Catalog {
+            volumes: all.map(entry).into(),
+            ..Catalog::default()
+        };
+        let groups = names(groups(&all.map(source), &BTreeMap::new(), |it| {
+            catalog.entry(it)
+        }));
+        assert_eq!(groups[1], ["data", "log"].map(str::to_owned).into());
+        assert!(catalog.remove_lost(|it| it != "log"));
+        assert_eq!(catalog.volumes, [entry("other")]);
     }
 }

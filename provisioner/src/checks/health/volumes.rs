@@ -15,11 +15,13 @@ use crate::model::pki::DAY;
 use crate::model::plan::View;
 use crate::model::plan::placement::{self, Origin, Placer, Transfer};
 use crate::model::problem::{Code, Owner, Problem, messages};
-use crate::model::target::Remedy;
+use crate::model::target::{Remedy, Target};
 use crate::model::untrusted;
 
 /// A failed backup becomes a problem when the last good one is this old. Until then, the next may succeed.
 const STALE_SECONDS: i64 = 2 * DAY;
+/// However short the interval of backups, one may take this long.
+const MIN_GAP_SECONDS: i64 = 3600;
 /// How long a restore is shown.
 const RESTORE_SECONDS: i64 = 30 * DAY;
 const CLOCK_SKEW_SECONDS: i64 = 10;
@@ -35,6 +37,12 @@ pub(crate) struct Report {
     /// By worker: the claims that can be moved off it or, if it is down, restored.
     #[serde(skip)]
     pub portable: BTreeMap<String, Vec<String>>,
+    /// By worker that is down: those of its portable claims that would be restored, with the times of their backups.
+    #[serde(skip)]
+    pub rollbacks: BTreeMap<String, Vec<(String, String)>>,
+    /// The claims that should have backups.
+    #[serde(skip)]
+    pub protected: Vec<String>,
     /// The workers for whose portable volumes the others have no room.
     #[serde(skip)]
     pub without_room: Vec<String>,
@@ -48,6 +56,9 @@ pub(crate) struct Item {
     capacity_bytes: u64,
     used_bytes: Option<u64>,
     backup_age_seconds: Option<u64>,
+    /// Whether its class has backups.
+    backup: bool,
+    snapshots: bool,
 }
 
 impl Report {
@@ -67,9 +78,15 @@ impl Report {
                 .filter(|it| !is_new || it.is_mounted(&volume.location));
             report.add(view, volume, inventory);
             let transfer = match view.cluster.is_up(Role::Worker, &volume.node) {
-                Some(true) => (!is_unmounted(volume, inventory))
-                    .then(|| Transfer::new(volume, Origin::Worker)),
-                _ => Transfer::from_backup(volume, view.backup.as_ref()),
+                Some(true) => {
+                    (!is_missing(volume, inventory)).then(|| Transfer::new(volume, Origin::Worker))
+                }
+                _ => {
+                    let readable = inventories
+                        .get(&volume.node)
+                        .or(view.readable.get(&volume.node));
+                    Transfer::rescue(volume, readable, view.backup.as_ref())
+                }
             };
             if view.peers.iter().any(|it| it.name == volume.node) {
                 portable.entry(&volume.node).or_default().extend(transfer);
@@ -79,6 +96,10 @@ impl Report {
             report.portable.insert(
                 worker.clone(),
                 transfers.iter().map(|it| it.volume.claim()).collect(),
+            );
+            report.rollbacks.insert(
+                worker.clone(),
+                transfers.iter().filter_map(Transfer::rollback).collect(),
             );
             let placement = Placer::new(view).without(worker).place(transfers);
             report
@@ -111,11 +132,14 @@ impl Report {
     fn add(&mut self, view: &View<'_>, volume: &Volume, inventory: Option<&Inventory>) {
         let (claim, node) = (volume.claim(), &volume.node);
         let age = |key| volume.time(key).map(|it| (view.known.now - it).max(0));
+        let limit = longest_gap(view, volume);
         if is_missing(volume, inventory) || view.peers.iter().all(|it| it.name != *node) {
-            let restore = view.target.command("restore --claim");
-            let what = format!(
-                "{claim} has lost its data on {node}: use `{restore}`, or delete the claim"
-            );
+            let restore = match &view.target {
+                Target::Ordered(_) => "the parameter restore_volumes".to_owned(),
+                target => format!("`{}`", target.command("restore --claim")),
+            };
+            let what =
+                format!("{claim} has lost its data on {node}: use {restore}, or delete the claim");
             self.problems
                 .push(Code::Volume.problem(what).owned_by(Owner::Tenant));
         } else if volume.annotation(HELD).is_some() {
@@ -128,19 +152,51 @@ impl Report {
                 "{claim} is not mounted: see `journalctl --unit gatehouse-storage` on {node}"
             );
             self.problems.push(Code::Volume.problem(what));
+        } else if let Some(inventory) = inventory.filter(|it| it.is_read_only(&volume.location)) {
+            let what = format!(
+                "{claim} is read-only after an error: delete the pods that use it, so that {node} can check it"
+            );
+            let owner = Owner::tenant_if(inventory.in_use.contains(volume.name()));
+            self.problems
+                .push(Code::Volume.problem(what).owned_by(owner));
         } else if let Some(error) = volume.annotation(BACKUP_ERROR) {
-            let owner = Owner::tenant_if(error.contains(config::phrases::BACKUP_QUOTA));
+            // A tenant can write this annotation, so a broker goes by its own records.
+            let is_ordered = matches!(view.target, Target::Ordered(_));
+            let owner =
+                Owner::tenant_if(is_ordered || error.contains(config::phrases::BACKUP_QUOTA));
             let what = format!(
                 "the last backup of {claim} failed: {}",
                 untrusted::line(error)
             );
-            match owner == Owner::Tenant || age(BACKED_UP).is_none_or(|it| it > STALE_SECONDS) {
+            match owner == Owner::Tenant
+                || age(BACKED_UP).is_none_or(|it| it > limit.unwrap_or(STALE_SECONDS))
+            {
                 true => self
                     .problems
                     .push(Code::VolumeBackup.problem(what).owned_by(owner)),
                 false => self.notices.push(format!(
                     "the last backup of {claim} failed, so its newest is older than the cluster's"
                 )),
+            }
+        } else if let Some(age) = age(BACKED_UP).or(volume.created().map(|it| view.known.now - it))
+            && limit.is_some_and(|it| age > it)
+        {
+            let what = format!(
+                "{claim} has had no backup for {}: see `journalctl --unit 'gatehouse-*backup'` on the masters",
+                span(age.unsigned_abs())
+            );
+            self.problems.push(Code::VolumeBackup.problem(what));
+        }
+        let has_snapshots = inventory.map_or(volume.has_snapshots(), |it| {
+            it.has_snapshots(&volume.location)
+        });
+        if volume.is_backed_up() {
+            self.protected.push(claim.clone());
+            if let Some(inventory) =
+                inventory.filter(|_| !has_snapshots && view.stack.supports_volume_snapshots)
+            {
+                self.notices
+                    .push(without_snapshots(view, volume, inventory));
             }
         }
         if let (Some(..RESTORE_SECONDS), Some(from)) = (age(RESTORED), volume.time(RESTORED_FROM)) {
@@ -156,6 +212,8 @@ impl Report {
             capacity_bytes: volume.capacity,
             used_bytes: inventory.and_then(|it| it.image(&volume.location)?.used),
             backup_age_seconds: age(BACKED_UP).map(i64::unsigned_abs),
+            backup: volume.is_backed_up(),
+            snapshots: has_snapshots,
         });
     }
 
@@ -166,9 +224,14 @@ impl Report {
                 .used_bytes
                 .map(|it| format!("{} of ", HumanBytes(it)))
                 .unwrap_or_default();
-            let backup = it.backup_age_seconds.map_or("no backup".to_owned(), |it| {
-                format!("backed up {} ago", span(it))
-            });
+            let none = if it.backup {
+                "no backup"
+            } else {
+                "no backups by its class"
+            };
+            let backup = it
+                .backup_age_seconds
+                .map_or(none.to_owned(), |it| format!("backed up {} ago", span(it)));
             format!(
                 "{} on {}: {used}{}, {backup}",
                 it.claim,
@@ -178,6 +241,42 @@ impl Report {
         };
         self.items.iter().map(line).collect()
     }
+}
+
+/// The age, in seconds, at which a volume's scheduled backup is overdue.
+fn longest_gap(view: &View<'_>, volume: &Volume) -> Option<i64> {
+    let schedule = view
+        .spec
+        .backup
+        .as_ref()
+        .filter(|_| volume.is_backed_up())?;
+    // A pod's volumes get restore points only if all of them have snapshots.
+    let companions = Placer::companions_in(
+        view.cluster.pods.as_deref().unwrap_or_default(),
+        &volume.claim(),
+    );
+    let mut together =
+        placement::volumes(view).filter(|it| it.is_backed_up() && companions.contains(&it.claim()));
+    let gap = match !schedule.volumes_every.is_zero()
+        && volume.has_snapshots()
+        && together.all(Volume::has_snapshots)
+    {
+        true => 4 * schedule.volumes_every.min(schedule.every),
+        false => 2 * schedule.every,
+    };
+    Some(gap.as_secs().cast_signed().max(MIN_GAP_SECONDS))
+}
+
+fn without_snapshots(view: &View<'_>, volume: &Volume, inventory: &Inventory) -> String {
+    let remedy = match &view.target {
+        _ if !inventory.has_btrfs => format!("{} needs btrfs-progs for that", volume.node),
+        Target::Ordered(_) => "convert it with the parameter convert_volume".to_owned(),
+        target => format!("convert it with `{}`", target.command("volume convert")),
+    };
+    format!(
+        "{} has no snapshots, so it has no frequent restore points and each backup pauses its writes: {remedy}",
+        volume.claim()
+    )
 }
 
 fn is_missing(volume: &Volume, inventory: Option<&Inventory>) -> bool {

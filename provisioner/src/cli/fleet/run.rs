@@ -19,7 +19,7 @@ use crate::cli::{Cli, execute};
 use crate::operations::credentials::Revoked;
 use crate::service::{self, Workspace};
 
-const COMMANDS: [&str; 11] = [
+const COMMANDS: [&str; 12] = [
     "status",
     "maintain",
     "plan",
@@ -30,6 +30,7 @@ const COMMANDS: [&str; 11] = [
     "etcd",
     "backup",
     "restore",
+    "volume",
     "lock",
 ];
 
@@ -57,7 +58,7 @@ Examples:
 pub(super) struct RunArgs {
     /// Name or instance ID of the cluster
     cluster: String,
-    /// One of status, plan, verify, maintain, kubeconfig, credentials, certs, etcd, backup, restore and lock, with its arguments
+    /// One of status, plan, verify, maintain, kubeconfig, credentials, certs, etcd, backup, restore, volume and lock, with its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<String>,
 }
@@ -99,6 +100,7 @@ pub(super) fn run(args: &RunArgs, config: &BrokerConfig) -> Result<u8> {
     // These change the hosts.
     if matches!(words[0], "restore" | "certs" | "maintain")
         && !words.starts_with(&["certs", "status"])
+        || matches!(words[..], ["volume", "move" | "convert", ..])
     {
         ensure_settled(&client, &target)?;
     }
@@ -134,6 +136,9 @@ fn defaults(
     // With passthrough, a kubeconfig trusts the cluster's own CA.
     if words[0] == "verify" || !service::parse(&target.file, target)?.edge.api.passthrough {
         defaults.extend(config.router_ca.clone().map(|it| ("ca", it)));
+    }
+    if words.starts_with(&["volume", "restore-points"]) {
+        defaults.push(("directory", config.backups.directory.join(&target.name)));
     }
     if words.starts_with(&["backup", "create"]) {
         let file = scratch.join("recipients");

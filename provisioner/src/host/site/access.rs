@@ -122,7 +122,7 @@ impl<'a> Site<'a> {
         Ok(refused)
     }
 
-    fn owner(&self, host: &str) -> Result<Option<Identity>> {
+    pub(super) fn owner(&self, host: &str) -> Result<Option<Identity>> {
         match self.call(host, Request::Owner)? {
             Answer::Owner(owner) => Ok(owner),
             _ => bail!("the host did not report which cluster it belongs to"),

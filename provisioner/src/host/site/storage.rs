@@ -1,16 +1,18 @@
 //! Jobs on a worker's volumes.
 
 use std::io::{BufRead, BufReader, Write};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use agent::storage::jobs::Job;
 use agent::storage::stream;
 use agent::storage::volume::Inventory;
 use anyhow::{Context as _, Result, anyhow, ensure};
+use config::cluster::Host;
 use indicatif::HumanBytes;
 use serde::de::DeserializeOwned;
 
-use super::Site;
+use super::{Connected, Site};
 use crate::host::remote::Pipe;
 use crate::host::wait;
 use crate::model::untrusted;
@@ -33,18 +35,39 @@ impl Site<'_> {
         self.storage(host, &Job::List)
     }
 
-    /// Runs an export. `consume` gets the volume's approximate size and the stream.
-    pub(crate) fn export<T>(
+    /// The inventory of a worker outside the file, if it responds and still belongs to this cluster.
+    pub(crate) fn peek(&self, host: &Host) -> Result<Option<Inventory>> {
+        let Ok(remote) = self.log_in(host) else {
+            return Ok(self.environment.cancel.check().map(|()| None)?);
+        };
+        let mut site = Site::new(self.spec, None, self.environment)?;
+        let connected = Connected {
+            host: host.clone(),
+            remote: Mutex::new(Some(Arc::from(remote))),
+        };
+        site.hosts.insert(host.name.clone(), connected);
+        let owner = site.owner(&host.name).ok().flatten();
+        let is_own = owner.is_some_and(|it| self.identity.owns(&it).is_ok());
+        let inventory = is_own.then(|| site.inventory(&host.name).ok()).flatten();
+        self.environment.cancel.check()?;
+        Ok(inventory)
+    }
+
+    /// Runs a job that sends data. `consume` gets its first result and the stream.
+    pub(crate) fn export<H: DeserializeOwned + Send, T>(
         &self,
         host: &str,
         job: &Job,
-        consume: impl FnOnce(u64, &mut dyn BufRead) -> Result<T>,
+        consume: impl FnOnce(H, &mut dyn BufRead) -> Result<T>,
     ) -> Result<T> {
         let mut input = BufReader::new(self.pipe(host, &job.arguments())?);
-        let size = wait::reporting(self.environment, host, "a snapshot of the volume", || {
+        if let Job::Resume { skip, .. } = job {
+            input.get_ref().allow(*skip);
+        }
+        let header = wait::reporting(self.environment, host, "a snapshot of the volume", || {
             stream::read_result(&mut input)
         });
-        let result = size.and_then(|it| consume(it, &mut input));
+        let result = header.and_then(|it| consume(it, &mut input));
         input.into_inner().finish(result)
     }
 
@@ -56,6 +79,9 @@ impl Site<'_> {
         produce: impl FnOnce(&mut dyn Write) -> Result<()>,
     ) -> Result<()> {
         let mut pipe = self.pipe(host, &job.arguments())?;
+        if let Job::Receive(request) = job {
+            pipe.allow(request.resume_at.unwrap_or_default());
+        }
         let sent = produce(&mut pipe);
         pipe.close_input();
         let received = wait::reporting(self.environment, host, "the copy to be verified", || {

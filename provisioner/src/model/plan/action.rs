@@ -219,8 +219,9 @@ pub(crate) enum NodeChange {
 pub(crate) enum VolumeChange {
     /// Their pods are evicted, and they are copied from the host to another worker.
     Move(Vec<Transfer>),
-    /// The host is dead, and they are restored on other workers.
-    Rescue(Vec<Transfer>),
+    /// The host is down. They are copied from it where that is possible, and otherwise restored. With the host, if it may be asked
+    /// for its data once more.
+    Rescue(Vec<Transfer>, Option<Box<config::cluster::Host>>),
     /// The host must have no volumes left, except those of these claims.
     ConfirmEmpty(Vec<String>),
     /// Pods may use this volume again, after an interrupted transfer.

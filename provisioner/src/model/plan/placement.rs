@@ -10,6 +10,7 @@ use indicatif::HumanBytes;
 use super::View;
 use crate::model::catalog::{Entry, Source, VolumeBackup};
 use crate::model::kube::Pod;
+use crate::model::state::ClusterState;
 
 /// A volume that gets another copy.
 #[derive(Clone, Debug)]
@@ -36,6 +37,8 @@ pub(crate) struct Placement {
     /// Each group goes to one worker, because a pod may need all its volumes.
     pub groups: Vec<Vec<Transfer>>,
     pub without_room: Vec<Transfer>,
+    /// The pods that will not start, because no worker with room for their volumes suits them.
+    pub unsuited: Vec<String>,
 }
 
 /// The workers that can take volumes, as they will be after the transfers so far.
@@ -45,6 +48,9 @@ pub(crate) struct Placer<'a> {
     /// The worker of each claim.
     claims: BTreeMap<String, String>,
     pods: &'a [Pod],
+    cluster: Option<&'a ClusterState>,
+    /// The pods that follow their volumes, with their new workers.
+    arrivals: Vec<(String, &'a Pod)>,
 }
 
 impl Transfer {
@@ -58,11 +64,56 @@ impl Transfer {
 
     /// `None` if the backup does not have the volume.
     pub(crate) fn from_backup(volume: &Volume, backup: Option<&Arc<VolumeBackup>>) -> Option<Self> {
-        let entry = backup?.catalog.entry(&Source::of(volume))?;
+        let entry = backup
+            .filter(|_| volume.is_backed_up())?
+            .catalog
+            .entry(&Source::of(volume))?;
         Some(Self::new(
             volume,
             Origin::Backup(Arc::clone(backup?), Box::new(entry.clone())),
         ))
+    }
+
+    /// For a volume whose worker is down. Data that can be read is moved, and only other data is restored.
+    pub(crate) fn rescue(
+        volume: &Volume,
+        inventory: Option<&Inventory>,
+        backup: Option<&Arc<VolumeBackup>>,
+    ) -> Option<Self> {
+        match inventory.is_some_and(|it| it.has(&volume.location)) {
+            true => Some(Self::new(volume, Origin::Worker)),
+            false => Self::from_backup(volume, backup),
+        }
+    }
+
+    /// If it goes back in time: its claim, and the time of its backup.
+    pub(crate) fn rollback(&self) -> Option<(String, String)> {
+        match &self.from {
+            Origin::Backup(_, entry) => Some((self.volume.claim(), entry.taken.clone())),
+            _ => None,
+        }
+    }
+
+    /// Whether only a worker with Btrfs can take it.
+    fn needs_btrfs(&self) -> bool {
+        matches!(&self.from, Origin::Backup(_, entry) if !entry.links.is_empty())
+    }
+
+    /// The room that it needs on a worker. Beside the copy that it replaces, a container needs only that of its data.
+    fn size_on(&self, inventory: &Inventory) -> u64 {
+        let is_thin = inventory.has_btrfs
+            && self.volume.is_backed_up()
+            && inventory.image(&self.volume.location).is_some();
+        self.used()
+            .filter(|_| is_thin)
+            .map_or(self.size(), |it| it.min(self.size()))
+    }
+
+    fn used(&self) -> Option<u64> {
+        match &self.from {
+            Origin::Backup(_, entry) => Some(entry.bytes),
+            _ => self.volume.used(),
+        }
     }
 
     /// The space that it takes on the target.
@@ -76,12 +127,8 @@ impl Transfer {
 
     /// The bytes to copy, for a plan.
     pub(crate) fn amount(&self) -> String {
-        let used = match &self.from {
-            Origin::Backup(_, entry) => Some(entry.bytes),
-            _ => self.volume.used(),
-        };
         let (claim, size) = (self.volume.claim(), HumanBytes(self.size()));
-        match used {
+        match self.used() {
             Some(used) => format!(
                 "{claim} has {} of data, in a volume of {size}",
                 HumanBytes(used)
@@ -131,7 +178,7 @@ pub(crate) fn is_given_up(view: &View<'_>, volume: &Volume) -> bool {
     view.accepted_losses.contains(&volume.node) || view.accepted_losses.contains(&volume.claim())
 }
 
-/// Where the volumes of each leaving host go, by host. Those of an abandoned host are restored, as far as the backup has them.
+/// Where the volumes of each leaving host go, by host. Those of an abandoned host that cannot be read are restored, as far as the backup has them.
 pub(crate) fn departures(view: &View<'_>) -> BTreeMap<String, Placement> {
     let mut placer = Placer::new(view);
     let mut place = |host: &String| {
@@ -139,7 +186,7 @@ pub(crate) fn departures(view: &View<'_>) -> BTreeMap<String, Placement> {
             .filter(|it| it.node == *host)
             .filter_map(|it| match view.abandoned.contains(host) {
                 true if view.accepted_losses.contains(&it.claim()) => None,
-                true => Transfer::from_backup(it, view.backup.as_ref()),
+                true => Transfer::rescue(it, view.readable.get(host), view.backup.as_ref()),
                 false => (!is_given_up(view, it)).then(|| Transfer::new(it, Origin::Worker)),
             });
         let mut placement = placer.place(transfers.collect());
@@ -171,12 +218,20 @@ impl<'a> Placer<'a> {
                 .map(|it| (it.claim(), it.node.clone()))
                 .collect(),
             pods: view.cluster.pods.as_deref().unwrap_or_default(),
+            cluster: Some(&view.cluster),
+            arrivals: Vec::new(),
         }
     }
 
     /// The same, if this worker left.
     pub(crate) fn without(mut self, worker: &str) -> Self {
         self.workers.remove(worker);
+        self
+    }
+
+    /// The same, if only this worker could take volumes.
+    pub(crate) fn only(mut self, worker: &str) -> Self {
+        self.workers.retain(|name, _| name == worker);
         self
     }
 
@@ -197,11 +252,16 @@ impl<'a> Placer<'a> {
                 placement.without_room.extend(group);
                 continue;
             };
+            placement
+                .unsuited
+                .extend(self.unsuited(&worker, &group).map(Pod::full_name));
+            let arrivals = Vec::from_iter(self.users(&group).map(|it| (worker.clone(), it)));
+            self.arrivals.extend(arrivals);
             let inventory = self
                 .workers
                 .get_mut(&worker)
                 .expect("it was chosen among them");
-            inventory.room = room_for(inventory, &group) - total(&group);
+            inventory.room = room_for(inventory, &group) - needed(inventory, &group);
             for transfer in &mut group {
                 inventory.images.push(Image::default());
                 self.claims.insert(transfer.volume.claim(), worker.clone());
@@ -224,7 +284,8 @@ impl<'a> Placer<'a> {
             .find(|it| self.workers.contains_key(*it));
         let fits = |(name, it): &(&String, &Inventory)| {
             required.is_none_or(|it| it == *name)
-                && room_for(it, group) >= total(group)
+                && room_for(it, group) >= needed(it, group)
+                && (it.has_btrfs || !group.iter().any(Transfer::needs_btrfs))
                 && it.images.len() + group.len() <= MAX_PER_WORKER
         };
         // Replicas often must not share a worker.
@@ -237,6 +298,10 @@ impl<'a> Placer<'a> {
         let best = self.workers.iter().filter(fits).max_by_key(|(name, it)| {
             (
                 group[0].volume.node == **name,
+                self.unsuited(name, group).next().is_none(),
+                it.has_btrfs,
+                // An interrupted transfer resumes.
+                staged(it, group).next().is_some(),
                 Reverse(replicas(name)),
                 it.room,
             )
@@ -244,10 +309,35 @@ impl<'a> Placer<'a> {
         best.map(|it| it.0.clone())
     }
 
+    fn users(&self, group: &[Transfer]) -> impl Iterator<Item = &'a Pod> + use<'a> {
+        let claims = BTreeSet::from_iter(group.iter().map(|it| it.volume.claim()));
+        self.pods
+            .iter()
+            .filter(move |pod| !pod.is_finished && pod.full_claims().any(|it| claims.contains(&it)))
+    }
+
+    /// The group's pods that could not run on a worker.
+    fn unsuited(&self, worker: &str, group: &[Transfer]) -> impl Iterator<Item = &'a Pod> {
+        let arrivals = Vec::from_iter(
+            self.arrivals
+                .iter()
+                .filter(|it| it.0 == worker)
+                .map(|it| it.1),
+        );
+        self.users(group).filter(move |pod| {
+            self.cluster
+                .is_some_and(|it| !it.suits(worker, pod, &arrivals))
+        })
+    }
+
     /// The claims of the pods that use this one.
-    fn companions(&self, claim: &str) -> BTreeSet<String> {
-        let users = self
-            .pods
+    pub(crate) fn companions(&self, claim: &str) -> BTreeSet<String> {
+        Self::companions_in(self.pods, claim)
+    }
+
+    /// The same among these pods.
+    pub(crate) fn companions_in(pods: &[Pod], claim: &str) -> BTreeSet<String> {
+        let users = pods
             .iter()
             .filter(|it| it.full_claims().any(|it| it == claim));
         users.flat_map(Pod::full_claims).collect()
@@ -286,20 +376,27 @@ fn total(group: &[Transfer]) -> u64 {
         .fold(0, u64::saturating_add)
 }
 
-/// An import first deletes what an interrupted one has staged.
+fn needed(inventory: &Inventory, group: &[Transfer]) -> u64 {
+    group
+        .iter()
+        .map(|it| it.size_on(inventory))
+        .fold(0, u64::saturating_add)
+}
+
+/// A transfer continues or deletes what an interrupted one has staged.
 fn room_for(inventory: &Inventory, group: &[Transfer]) -> u64 {
-    let is_stale = |image: &&Image| {
+    staged(inventory, group)
+        .map(|it| it.bytes)
+        .fold(inventory.room, u64::saturating_add)
+}
+
+fn staged<'a>(inventory: &'a Inventory, group: &[Transfer]) -> impl Iterator<Item = &'a Image> {
+    inventory.images.iter().filter(|image| {
         image.is_staged
             && group
                 .iter()
                 .any(|it| it.volume.name() == image.volume && it.volume.copy() != Some(image.copy))
-    };
-    inventory
-        .images
-        .iter()
-        .filter(is_stale)
-        .map(|it| it.bytes)
-        .fold(inventory.room, u64::saturating_add)
+    })
 }
 
 /// A claim's name without a StatefulSet's ordinal.
@@ -342,6 +439,8 @@ mod tests {
             workers: rooms.iter().enumerate().map(worker).collect(),
             claims: BTreeMap::new(),
             pods,
+            cluster: None,
+            arrivals: Vec::new(),
         }
     }
 
@@ -379,16 +478,19 @@ mod tests {
     }
 
     #[test]
-    fn the_copy_of_an_interrupted_move_does_not_block_the_next() {
-        let mut placer = placer(&[0], &[]);
+    fn an_interrupted_move_resumes_on_its_target() {
+        let mut placer = placer(&[0, 99], &[]);
         let staged = Image {
             volume: "data".to_owned(),
             copy: 9,
             bytes: 5,
             is_staged: true,
-            used: None,
+            ..Image::default()
         };
         placer.workers.get_mut("w0").unwrap().images.push(staged);
-        assert_eq!(placer.place(vec![transfer("data", 5)]).shortage(), None);
+        assert_eq!(
+            placer.place(vec![transfer("data", 5)]).groups[0][0].to,
+            "w0"
+        );
     }
 }

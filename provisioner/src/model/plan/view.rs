@@ -9,6 +9,7 @@ use agent::facts::{Facts, FileFact};
 use agent::identity::Identity;
 use agent::isolation::Isolation;
 use agent::layout;
+use agent::storage::volume::Inventory;
 use config::cluster::{ClusterSpec, Host};
 use serde_json::Value;
 
@@ -56,6 +57,8 @@ pub(crate) struct View<'a> {
     pub identity: Identity,
     /// Names of those among the leaving that are given up: nothing is done on them.
     pub abandoned: BTreeSet<String>,
+    /// The abandoned workers that still respond. Their volumes are moved, not restored.
+    pub readable: BTreeMap<String, Inventory>,
     /// Whether nodes and route registry tokens of hosts outside the file are deleted, even if no master lists those hosts.
     pub deletes_unlisted: bool,
     /// The hosts and claims whose volumes may be deleted.
@@ -150,6 +153,7 @@ impl<'a> View<'a> {
             inventory: Vec::new(),
             identity: Identity::default(),
             abandoned: BTreeSet::new(),
+            readable: BTreeMap::new(),
             deletes_unlisted: false,
             accepted_losses: BTreeSet::new(),
             backup: None,
@@ -240,6 +244,12 @@ impl<'a> View<'a> {
         leaving
             .filter_map(|it| Some(self.confirmed(it)?.host()))
             .collect()
+    }
+
+    /// How to connect to a leaving host, if the operator's side knows that.
+    pub(crate) fn leaving_host(&self, name: &str) -> Option<Host> {
+        let listed = self.leaving.iter().find(|it| it.name == name)?;
+        Some(self.confirmed(listed)?.host())
     }
 
     /// Whether the cluster has an API server, and its nodes or add-ons could not be read. Nothing that depends on them is

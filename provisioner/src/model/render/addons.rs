@@ -12,7 +12,7 @@ pub mod ingress;
 pub(crate) mod linkerd;
 pub(crate) mod metrics_server;
 pub(crate) mod network_policies;
-mod storage;
+pub(crate) mod storage;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};

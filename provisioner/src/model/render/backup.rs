@@ -9,6 +9,8 @@ const CLUSTER: &str = "/etc/gatehouse/cluster.yaml";
 const RECIPIENTS: &str = "/etc/gatehouse/backup.pub";
 /// The unit that starts them.
 pub const TIMER: &str = "gatehouse-backup.timer";
+/// The stem of the units that take restore points in between.
+const POINTS: &str = "gatehouse-volume-backup";
 /// Stays when the cluster goes: it may be all that is left.
 pub const FOLDER: &str = "/var/backups/gatehouse";
 /// Touched after each scheduled backup that succeeds.
@@ -34,23 +36,19 @@ pub(super) fn component(context: &Context<'_>) -> Component {
         "{program} backup create --here {} --file {CLUSTER} --recipients {RECIPIENTS} {destination}",
         context.host.name
     );
-    let service = format!(
-        "[Unit]\n\
-         Description=Backup of the cluster\n\
-         After=etcd.service\n\
-         \n\
-         [Service]\n\
-         Type=oneshot\n\
-         ExecStart={start}\n\
-         Nice=10\n\
-         IOSchedulingClass=idle\n\
-         NoNewPrivileges=yes\n\
-         PrivateTmp=yes\n"
-    );
+    let service = service("Backup of the cluster", &start);
+    let stack = context.stack;
+    let points = backup.map(|it| it.volumes_every.as_secs());
+    let points = points.filter(|it| {
+        (1..every).contains(it) && stack.has_storage() && stack.supports_volume_snapshots
+    });
+    let wants = points
+        .map(|_| format!("Wants={POINTS}.timer\n"))
+        .unwrap_or_default();
     let timer = format!(
         "[Unit]\n\
          Description=Backups of the cluster\n\
-         \n\
+         {wants}\n\
          [Timer]\n\
          OnActiveSec=5min\n\
          OnUnitActiveSec={every}s\n\
@@ -82,5 +80,44 @@ pub(super) fn component(context: &Context<'_>) -> Component {
     component
         .files
         .extend(context.stack.has_storage().then(|| item("restic")));
+    if let Some(every) = points {
+        let start = format!(
+            "{program} volume backup --here {} --file {CLUSTER} --directory {FOLDER}",
+            context.host.name
+        );
+        let timer = format!(
+            "[Unit]\n\
+             Description=Restore points of the volumes\n\
+             PartOf={TIMER}\n\
+             \n\
+             [Timer]\n\
+             OnActiveSec=6min\n\
+             OnUnitActiveSec={every}s\n\
+             AccuracySec=1s\n"
+        );
+        component.files.extend([
+            unit_file(
+                &format!("{POINTS}.service"),
+                self::service("Restore point of the volumes", &start),
+            ),
+            unit_file(&format!("{POINTS}.timer"), timer),
+        ]);
+    }
     component
+}
+
+fn service(description: &str, start: &str) -> String {
+    format!(
+        "[Unit]\n\
+         Description={description}\n\
+         After=etcd.service\n\
+         \n\
+         [Service]\n\
+         Type=oneshot\n\
+         ExecStart={start}\n\
+         Nice=10\n\
+         IOSchedulingClass=idle\n\
+         NoNewPrivileges=yes\n\
+         PrivateTmp=yes\n"
+    )
 }

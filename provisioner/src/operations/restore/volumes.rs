@@ -1,4 +1,4 @@
-//! Restores the data of volumes: after a cluster's restore, or for single claims.
+//! Restores the data of volumes after a cluster's restore.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,6 @@ use agent::storage::volume::{Inventory, STATIC_ROOT, Volume};
 use anyhow::{Context as _, Result, bail};
 
 use crate::backup::restic::Restic;
-use crate::host::environment::{Environment, Proposal};
 use crate::host::site::Site;
 use crate::model::catalog::{Source, VolumeBackup};
 use crate::model::error::Error;
@@ -75,17 +74,7 @@ impl Recovery<'_> {
                     node,
                     Request::Leaves(vec![Trace::Folder(STATIC_ROOT.to_owned())]),
                 )?;
-                transfer::import(
-                    site,
-                    node,
-                    &Job::Import {
-                        location: location.clone(),
-                        current: None,
-                        convert: None,
-                    },
-                    backup,
-                    entry,
-                )?;
+                transfer::import_directory(site, node, location, backup, entry)?;
                 site.storage::<()>(node, &Job::KeepOnly(location.clone()))?;
             }
         }
@@ -150,68 +139,7 @@ impl Recovery<'_> {
     }
 }
 
-/// Replaces the data of these claims (`NAMESPACE/NAME`) with a backup's, and restarts their pods. Nothing else is changed.
-///
-/// # Errors
-/// If the backup or the cluster lacks a claim, or its data cannot be copied. That claim then keeps its data.
-pub fn restore_claims(
-    wanted: &Wanted,
-    backup: VolumeBackup,
-    claims: &[String],
-    environment: &Environment<'_>,
-) -> Result<(), Error> {
-    let (backup, mut entries) = (Arc::new(backup), BTreeMap::new());
-    for claim in claims {
-        let known = || backup.catalog.volumes.iter();
-        let entry = known()
-            .find(|it| it.source.claim == *claim)
-            .ok_or_else(|| {
-                let known = Vec::from_iter(known().map(|it| it.source.claim.as_str())).join(", ");
-                Error::Invalid(format!(
-                    "the backup has no claim {claim}: choose one of {known}"
-                ))
-            })?;
-        entries.insert(claim, entry);
-    }
-    Restic::new(
-        &backup,
-        &wanted.spec,
-        Some(&wanted.bundle),
-        &environment.cancel,
-    )?
-    .require(entries.values().copied())?;
-    let mut site = Site::connect_skipping_workers(&wanted.spec, Some(&wanted.bundle), environment)?;
-    site.lock_skipping_workers("restore", false)?;
-    let found = wanted.look(&site)?;
-    let view = view(wanted.view(&found), &site)?;
-    let mut transfers = Vec::new();
-    for (claim, entry) in entries {
-        let volume = placement::volumes(&view).find(|it| it.claim() == *claim);
-        let volume = volume.ok_or_else(|| {
-            Error::Invalid(format!(
-                "the cluster has no bound claim {claim}: create it with its pod first"
-            ))
-        })?;
-        let node = &volume.node;
-        // Its pod may still run there.
-        if site.is_skipped(node) || view.leaving.iter().any(|it| it.name == *node) {
-            return Err(Error::Unreachable(format!(
-                "{claim} is on {node}, which is unavailable: repair that worker, or remove it first"
-            )));
-        }
-        environment.propose(&Proposal::RestoreClaim {
-            claim,
-            taken: &entry.taken,
-        })?;
-        transfers.push(Transfer::new(
-            volume,
-            Origin::Backup(Arc::clone(&backup), Box::new(entry.clone())),
-        ));
-    }
-    Ok(restore(&site, &view, transfers)?)
-}
-
-fn view<'a>(mut view: View<'a>, site: &Site<'_>) -> Result<View<'a>> {
+pub(in crate::operations) fn view<'a>(mut view: View<'a>, site: &Site<'_>) -> Result<View<'a>> {
     view.cluster
         .provided
         .as_ref()
@@ -220,7 +148,7 @@ fn view<'a>(mut view: View<'a>, site: &Site<'_>) -> Result<View<'a>> {
     Ok(view)
 }
 
-fn restore(site: &Site<'_>, view: &View<'_>, transfers: Vec<Transfer>) -> Result<()> {
+pub(super) fn restore(site: &Site<'_>, view: &View<'_>, transfers: Vec<Transfer>) -> Result<()> {
     let mut images = Vec::new();
     for it in transfers {
         match &it.from {
@@ -240,9 +168,15 @@ fn restore(site: &Site<'_>, view: &View<'_>, transfers: Vec<Transfer>) -> Result
         .iter()
         .try_for_each(|it| transfer::restore(site, it))?;
     match placement.shortage() {
-        Some(shortage) => bail!("{shortage}: add a worker, or free some space"),
+        Some(shortage) => bail!(no_room(&shortage)),
         None => Ok(()),
     }
+}
+
+pub(in crate::operations) fn no_room(shortage: &str) -> Error {
+    Error::Invalid(format!(
+        "{shortage}: add a worker with btrfs-progs, or free some space"
+    ))
 }
 
 /// The newest copy that has been in service on any worker.

@@ -154,6 +154,20 @@ impl Api {
         send(&self.client, request?).await.map(drop)
     }
 
+    /// This worker's pods.
+    pub(super) async fn pods(&self) -> Result<Vec<Value>> {
+        let here = ListParams::default().fields(&format!("spec.nodeName={}", self.node));
+        let mut list = send(&self.kubelet, Request::new("/api/v1/pods").list(&here)?).await?;
+        Ok(serde_json::from_value(list["items"].take())?)
+    }
+
+    pub(super) async fn delete_pod(&self, pod: &Value) -> Result<()> {
+        let [namespace, name] = ["namespace", "name"].map(|it| text(&pod["metadata"][it]));
+        let request = Request::new(format!("/api/v1/namespaces/{namespace}/pods"))
+            .delete(name, &DeleteParams::default())?;
+        allowing(404, send(&self.kubelet, request).await.map(drop))
+    }
+
     pub(super) async fn label_node(&self, labels: Map<String, Value>) -> Result<()> {
         if !labels.is_empty() {
             let patch = json!({"metadata": {"labels": labels}});

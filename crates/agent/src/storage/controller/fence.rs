@@ -45,7 +45,7 @@ impl Fence {
     pub(super) fn lift(&mut self) -> Result<()> {
         self.due = None;
         if fs::exists(MARKER)? {
-            disk::system(&["systemctl", "start", "--no-block", "kubelet.service"])?;
+            pause::start_pods()?;
             fs::remove_file(MARKER)?;
         }
         Ok(())

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::api::{Objects, text};
-use crate::storage::volume::{self, HELD, Image, Inventory, LABEL_PREFIX, Volume};
+use crate::storage::volume::{self, BACKUP, HELD, Image, Inventory, LABEL_PREFIX, Volume};
 
 /// The scheduler's choice for a claim.
 pub(super) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
@@ -14,11 +14,13 @@ pub(super) enum Task {
     /// A claim gets an event with this reason and message.
     Warn(Value, &'static str, String),
     Mount(Volume, Image),
+    /// It has become read-only.
+    Repair(Volume, Image),
     Keep(Image),
     /// No volume names this image.
     Retire(Image),
-    /// Publish the bytes in use.
-    Report(Volume, u64),
+    /// Publish the bytes in use, and whether it has snapshots.
+    Report(Volume, u64, bool),
     Grow(Volume, Image, u64),
     /// Delete the object, and the data if the reclaim policy says so.
     Release(Volume),
@@ -29,7 +31,7 @@ impl Task {
     pub(super) fn subject(&self) -> Option<(&Value, &'static str)> {
         let (volume, reason) = match self {
             Self::Provision(volume) => (volume, "ProvisioningFailed"),
-            Self::Mount(volume, _) => (volume, "FailedMount"),
+            Self::Mount(volume, _) | Self::Repair(volume, _) => (volume, "FailedMount"),
             Self::Grow(volume, ..) => (volume, "VolumeResizeFailed"),
             _ => return None,
         };
@@ -89,14 +91,19 @@ pub(super) fn plan(node: &str, objects: &Objects, disk: &Inventory) -> Vec<Task>
 
 fn for_image(volume: &Volume, image: &Image, objects: &Objects) -> Vec<Task> {
     let mut tasks = vec![Task::Keep(image.clone())];
+    if image.is_read_only {
+        tasks.push(Task::Repair(volume.clone(), image.clone()));
+        return tasks;
+    }
     match image.used {
         None => tasks.push(Task::Mount(volume.clone(), image.clone())),
         Some(used)
             if volume
                 .used()
-                .is_none_or(|it| it.abs_diff(used) > (used / 20).max(8 << 20)) =>
+                .is_none_or(|it| it.abs_diff(used) > (used / 20).max(8 << 20))
+                || volume.has_snapshots() != image.has_snapshots =>
         {
-            tasks.push(Task::Report(volume.clone(), used))
+            tasks.push(Task::Report(volume.clone(), used, image.has_snapshots))
         }
         Some(_) => {}
     }
@@ -153,12 +160,17 @@ fn for_new_claim(node: &str, claim: &Value, objects: &Objects) -> Option<Task> {
         "mountOptions": class["mountOptions"],
     });
     let bytes = requested(claim).filter(|_| metadata["annotations"][SELECTED_NODE] == node)?;
-    Some(Task::Provision(Volume::new(&name, node, 0, bytes, spec)))
+    let mut volume = Volume::new(&name, node, 0, bytes, spec);
+    if class["parameters"]["backup"] == "false" {
+        volume.object["metadata"]["annotations"][BACKUP] = "false".into();
+    }
+    Some(Task::Provision(volume))
 }
 
 fn unsupported(claim: &Value, class: &Value) -> Option<&'static str> {
     let is_set = |it: &Value| it.as_object().is_some_and(|it| !it.is_empty());
     let mut modes = claim["accessModes"].as_array().into_iter().flatten();
+    let mut parameters = class["parameters"].as_object().into_iter().flatten();
     let rules = [
         (
             modes.any(|it| text(it).ends_with("Many")),
@@ -185,8 +197,9 @@ fn unsupported(claim: &Value, class: &Value) -> Option<&'static str> {
             "the StorageClass must set volumeBindingMode: WaitForFirstConsumer",
         ),
         (
-            is_set(&class["parameters"]),
-            "this provisioner has no parameters: remove them from the StorageClass",
+            parameters
+                .any(|(name, value)| name != "backup" || !matches!(text(value), "true" | "false")),
+            r#"the only parameter is backup, "true" or "false": correct the StorageClass"#,
         ),
     ];
     rules
@@ -198,15 +211,34 @@ fn requested(claim: &Value) -> Option<u64> {
     volume::bytes(&claim["spec"]["resources"]["requests"]["storage"]).map(volume::image_size)
 }
 
+/// Whether a pod uses a volume, and a controller would replace it.
+pub(super) fn is_replaceable_user(pod: &Value, volume: &Volume) -> bool {
+    let metadata = &pod["metadata"];
+    let list = |it: &Value| it.as_array().cloned().unwrap_or_default();
+    let claim = volume.claim_field("name");
+    let is_claim = |it: &Value| match it["ephemeral"].is_object() {
+        true => format!("{}-{}", text(&metadata["name"]), text(&it["name"])) == claim,
+        false => it["persistentVolumeClaim"]["claimName"] == claim,
+    };
+    metadata["namespace"] == volume.claim_field("namespace")
+        && !metadata["deletionTimestamp"].is_string()
+        && list(&metadata["ownerReferences"])
+            .iter()
+            .any(|it| it["controller"] == true)
+        && list(&pod["spec"]["volumes"]).iter().any(is_claim)
+}
+
 /// A merge patch, after which the Node has the labels of exactly the volumes that pods may use here.
 pub(super) fn label_changes(
     node: &Value,
     volumes: &[Volume],
     disk: &Inventory,
 ) -> Map<String, Value> {
-    let usable = volumes
-        .iter()
-        .filter(|it| it.annotation(HELD).is_none() && disk.is_mounted(&it.location));
+    let usable = volumes.iter().filter(|it| {
+        it.annotation(HELD).is_none()
+            && disk.is_mounted(&it.location)
+            && !disk.is_read_only(&it.location)
+    });
     let mut changes = Map::from_iter(usable.map(|it| (volume::node_label(it.name()), json!(""))));
     let labels = node["metadata"]["labels"]
         .as_object()
@@ -269,6 +301,38 @@ mod tests {
                 "{field}"
             );
         }
+    }
+
+    #[test]
+    fn a_class_can_turn_backups_off_and_has_no_other_parameter() {
+        let is_backed_up = |parameters| {
+            let mut objects = objects();
+            objects.classes[0]["parameters"] = parameters;
+            match &plan("w1", &objects, &Inventory::default())[0] {
+                Task::Provision(volume) => Some(volume.is_backed_up()),
+                _ => None,
+            }
+        };
+        assert_eq!(is_backed_up(Value::Null), Some(true));
+        assert_eq!(is_backed_up(json!({"backup": "false"})), Some(false));
+        assert_eq!(is_backed_up(json!({"backup": "no"})), None);
+        assert_eq!(is_backed_up(json!({"type": "ssd"})), None);
+    }
+
+    #[test]
+    fn a_repair_deletes_only_the_volumes_pods_that_would_be_replaced() {
+        let claim = json!({"claimRef": {"namespace": "shop", "name": "data", "uid": "1"}});
+        let volume = Volume::new("pvc-1", "w1", 0, 1 << 30, claim);
+        let is_deleted = |namespace, claim, is_controlled| {
+            let metadata =
+                json!({"namespace": namespace, "ownerReferences": [{"controller": is_controlled}]});
+            let spec = json!({"volumes": [{"persistentVolumeClaim": {"claimName": claim}}]});
+            is_replaceable_user(&json!({"metadata": metadata, "spec": spec}), &volume)
+        };
+        assert!(is_deleted("shop", "data", true));
+        assert!(!is_deleted("shop", "data", false));
+        assert!(!is_deleted("shop", "log", true));
+        assert!(!is_deleted("other", "data", true));
     }
 
     proptest! {

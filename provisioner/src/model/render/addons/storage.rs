@@ -1,4 +1,4 @@
-//! The storage class `gatehouse`, and the rights of the workers' storage controllers.
+//! The storage classes, and the rights of the workers' storage controllers.
 
 use agent::storage::volume::{NODE, PROVISIONER, data_path};
 use serde_json::{Value, json};
@@ -8,6 +8,10 @@ use super::{Addon, Enabled, Input};
 use crate::model::render::manifest::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, Manifest, object, rule};
 use crate::model::render::storage::GROUP;
 
+/// The class of volumes with backups.
+pub(crate) const CLASS: &str = "gatehouse";
+/// The class for applications that replicate their data themselves.
+const CLASS_WITHOUT_BACKUP: &str = "gatehouse-no-backup";
 /// The first minor release with a stable CSIStorageCapacity.
 const WITH_CAPACITY: u16 = 24;
 
@@ -35,12 +39,13 @@ fn manifest(input: &Input<'_>) -> Manifest {
         ));
     }
     let fields = json!({"provisioner": PROVISIONER, "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true});
-    let mut class = object(
-        ["storage.k8s.io/v1", "StorageClass"],
-        None,
-        "gatehouse",
-        fields,
-    );
+    let mut class = object(["storage.k8s.io/v1", "StorageClass"], None, CLASS, fields);
+    if input.stack.supports_volume_snapshots {
+        let mut other = class.clone();
+        other["metadata"]["name"] = CLASS_WITHOUT_BACKUP.into();
+        other["parameters"] = json!({"backup": "false"});
+        objects.push(other);
+    }
     let is_default = input.spec.volumes.is_none().to_string();
     class["metadata"]["annotations"] =
         json!({"storageclass.kubernetes.io/is-default-class": is_default});

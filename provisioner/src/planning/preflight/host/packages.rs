@@ -51,6 +51,16 @@ pub(super) fn check(host: &Host<'_>, wrong: &mut impl FnMut(bool, String)) {
             ),
         );
     }
+    let lacks_btrfs = host.seen.inventory().is_some_and(|it| !it.has_btrfs);
+    if lacks_btrfs && host.has("storage") && host.view.stack.supports_volume_snapshots {
+        let fix = install("btrfs-progs");
+        wrong(
+            false,
+            format!(
+                "it lacks Btrfs or its tools, so its volumes get no snapshots and each backup pauses their writes: {fix}"
+            ),
+        );
+    }
     if !setup.lacks_ca_certificates {
         return;
     }

@@ -1,0 +1,326 @@
+//! The Btrfs file system around one ext4 image.
+//!
+//! Pods never see Btrfs. It keeps overwritten data until a whole extent is unused, so a database that has 60% of a Btrfs file
+//! system can fill it. Inside a sparse file with room to spare, that costs space on the worker, which [`Container::compact`] frees.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context as _, Result, ensure};
+use nix::mount::{MntFlags, umount, umount2};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::mounts::{LIVE_IMAGE, Mounts};
+use super::volume::{Image, ROOT};
+use super::{snapshot, stream, system};
+use crate::host::run::SYSTEM_PATH;
+
+/// The subvolume that is in service.
+const LIVE: &str = "live";
+/// A file with the name of the last snapshot that a staged copy has received.
+const RECEIVED: &str = "received";
+/// A container's file is this many times as long as its image, up to [`MAX_SPARE`] more, plus [`BASE`].
+const FACTOR: u64 = 8;
+/// ext4 limits a file to 16 TiB.
+const MAX_SPARE: u64 = 7 << 39;
+const BASE: u64 = 1 << 30;
+/// How much of an image is rewritten before the old extents are freed.
+const COMPACT_STEP: u64 = 256 << 20;
+
+/// A mounted container.
+#[derive(Clone)]
+pub(super) struct Container {
+    root: String,
+}
+
+impl Container {
+    /// Mounts it, if necessary.
+    pub(super) fn open(image: &Image) -> Result<Self> {
+        let container = Self::at(&image.stem());
+        if !Mounts::read()?.containers.contains(&image.stem()) {
+            // Without `nodatacow`, every write would leave a partly used extent. Discarding would give reserved blocks back.
+            let options = "nosuid,noexec,noatime,nodatacow,nodiscard";
+            system::mount(&image.path(), &container.root, "btrfs", options)?;
+        }
+        Ok(container)
+    }
+
+    /// One that is mounted already.
+    pub(super) fn at(stem: &str) -> Self {
+        Self {
+            root: format!("{}/{stem}", directory()),
+        }
+    }
+
+    /// Formats an image's file.
+    pub(super) fn create(image: &Image) -> Result<Self> {
+        // With mixed block groups, neither data nor metadata can run out while the other has room, and a sync writes less.
+        system::run(&[
+            "mkfs.btrfs",
+            "--quiet",
+            "--nodiscard",
+            "--mixed",
+            &image.path(),
+        ])?;
+        Self::open(image)
+    }
+
+    /// Creates the ext4 image's file, empty.
+    pub(super) fn create_image(&self, bytes: u64) -> Result<File> {
+        btrfs(&["subvolume", "create", &self.path(LIVE)])?;
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .open(self.image())?;
+        file.set_len(bytes)?;
+        Ok(file)
+    }
+
+    /// The ext4 image that is in service.
+    pub(super) fn image(&self) -> String {
+        format!("{}{LIVE_IMAGE}", self.root)
+    }
+
+    pub(super) fn path(&self, name: &str) -> String {
+        format!("{}/{name}", self.root)
+    }
+
+    /// Unmounts it. One that is still being sent is detached.
+    pub(super) fn close(self) -> Result<()> {
+        // The image's loop device is released a moment after its unmount.
+        let is_unmounted = (0..20).any(|_| {
+            let is_busy = umount(&*self.root) == Err(nix::errno::Errno::EBUSY);
+            if is_busy {
+                thread::sleep(Duration::from_millis(50));
+            }
+            !is_busy
+        });
+        if !is_unmounted {
+            self.stop_senders();
+            umount2(&*self.root, MntFlags::MNT_DETACH)?;
+        }
+        system::unless_missing(fs::remove_dir(&self.root))
+    }
+
+    /// Makes it use all of its file, which has grown.
+    pub(super) fn expand(&self, image: &Image) -> Result<()> {
+        let device = system::device(&image.path())?.context("the container is not mounted")?;
+        system::run(&["losetup", "--set-capacity", &device])?;
+        btrfs(&["filesystem", "resize", "max", &self.root])
+    }
+
+    pub(super) fn sync(&self) -> Result<()> {
+        Ok(nix::unistd::syncfs(File::open(&self.root)?)?)
+    }
+
+    pub(super) fn snapshots(&self) -> Result<Vec<String>> {
+        let mut names = system::names(&self.root)?;
+        names.retain(|it| snapshot::is_valid(it));
+        Ok(names)
+    }
+
+    /// Takes a snapshot, and returns its name. The image must be frozen or unmounted: direct I/O could still change the snapshot.
+    pub(super) fn snapshot(&self, owner: &str) -> Result<String> {
+        let mut random = [0; 4];
+        aws_lc_rs::rand::fill(&mut random)
+            .ok()
+            .context("cannot generate random bytes")?;
+        let name = snapshot::name(owner, SystemTime::now(), u32::from_le_bytes(random));
+        ensure!(snapshot::is_valid(&name), "invalid snapshot owner");
+        btrfs(&[
+            "subvolume",
+            "snapshot",
+            "-r",
+            &self.path(LIVE),
+            &self.path(&name),
+        ])?;
+        Ok(name)
+    }
+
+    /// The size of a snapshot's image, and the bytes that it has.
+    pub(super) fn measure(&self, snapshot: &str) -> Result<(u64, u64)> {
+        let metadata = fs::symlink_metadata(self.path(&format!("{snapshot}/volume.img")))
+            .ok()
+            .filter(|it| it.is_file() && snapshot::is_valid(snapshot))
+            .context("the snapshot has no image")?;
+        Ok((metadata.len(), metadata.blocks() * 512))
+    }
+
+    /// Tries every snapshot that matches. One that is being sent cannot be deleted.
+    pub(super) fn delete_snapshots(&self, is_obsolete: impl Fn(&str) -> bool) -> Result<()> {
+        let mut result = Ok(());
+        for name in self.snapshots()?.iter().filter(|it| is_obsolete(it)) {
+            result = result.and(btrfs(&["subvolume", "delete", &self.path(name)]));
+        }
+        result
+    }
+
+    /// Writes a snapshot's stream, without its first `skip` bytes.
+    pub(super) fn send(
+        &self,
+        snapshot: &str,
+        parent: Option<&str>,
+        skip: u64,
+        output: &mut dyn Write,
+    ) -> Result<()> {
+        let (snapshot, parent) = (self.path(snapshot), parent.map(|it| self.path(it)));
+        let mut line = vec!["btrfs", "--quiet", "send"];
+        line.extend(parent.iter().flat_map(|it| ["-p", it]));
+        line.push(&snapshot);
+        system::read_command(&line, |mut input| {
+            io::copy(&mut input.by_ref().take(skip), &mut io::sink())?;
+            stream::copy(input, output, |_| Ok(())).map(drop)
+        })
+    }
+
+    /// Creates the snapshot whose stream `produce` writes, and keeps only that one.
+    pub(super) fn receive(
+        &self,
+        snapshot: &str,
+        produce: impl FnOnce(&mut dyn Write) -> Result<()>,
+    ) -> Result<()> {
+        let parent = self.received().filter(|it| it != snapshot);
+        self.delete_snapshots(|it| Some(it) != parent.as_deref())?;
+        // The stream is another worker's, and must not reach this host's files through a link.
+        let line = ["btrfs", "--quiet", "receive", "--chroot", &self.root];
+        system::write_command(&line, |mut input| produce(&mut input))?;
+        self.measure(snapshot)?;
+        self.sync()?;
+        let mut marker = tempfile::NamedTempFile::new_in(&self.root)?;
+        marker.write_all(snapshot.as_bytes())?;
+        marker.persist(self.path(RECEIVED))?;
+        self.sync()?;
+        self.delete_snapshots(|it| it != snapshot)
+    }
+
+    /// The last snapshot that arrived completely.
+    pub(super) fn received(&self) -> Option<String> {
+        let name = fs::read_to_string(self.path(RECEIVED)).ok()?;
+        self.measure(&name).is_ok().then_some(name)
+    }
+
+    /// Makes the received snapshot, if there is one, the data of a staged copy.
+    pub(super) fn activate(&self) -> Result<()> {
+        let Some(name) = self.received() else {
+            return Ok(());
+        };
+        if fs::exists(self.path(LIVE))? {
+            btrfs(&["subvolume", "delete", &self.path(LIVE)])?;
+        }
+        btrfs(&["subvolume", "snapshot", &self.path(&name), &self.path(LIVE)])?;
+        fs::remove_file(self.path(RECEIVED))?;
+        self.delete_snapshots(|_| true)
+    }
+
+    /// Deletes all snapshots, and gives their space back to the host. The next backup is then a full one.
+    pub(super) fn drop_snapshots(&self) -> Result<()> {
+        self.stop_senders();
+        self.delete_snapshots(|_| true)?;
+        // The first commit starts the cleaner, and the second frees what it has found.
+        self.sync()?;
+        btrfs(&["subvolume", "sync", &self.root])?;
+        self.trim()
+    }
+
+    /// Rewrites the image, which frees the overwritten parts of its extents. That needs a container without snapshots.
+    pub(super) fn compact(&self) -> Result<()> {
+        let (image, length) = (self.image(), COMPACT_STEP.to_string());
+        for start in (0..fs::metadata(&image)?.len()).step_by(COMPACT_STEP as usize) {
+            // A new snapshot would keep the old extents.
+            if !self.snapshots()?.is_empty() {
+                break;
+            }
+            let start = start.to_string();
+            btrfs(&[
+                "filesystem",
+                "defragment",
+                "-f",
+                "-s",
+                &start,
+                "-l",
+                &length,
+                &image,
+            ])?;
+            self.sync()?;
+        }
+        self.trim()
+    }
+
+    fn trim(&self) -> Result<()> {
+        self.sync()?;
+        system::run(&["fstrim", &self.root]).map(drop)
+    }
+
+    fn stop_senders(&self) {
+        let prefix = format!("\0{}/", self.root);
+        for name in system::names("/proc").unwrap_or_default() {
+            let line = fs::read_to_string(format!("/proc/{name}/cmdline")).unwrap_or_default();
+            if line.starts_with("btrfs\0--quiet\0send\0")
+                && line.contains(&prefix)
+                && let Ok(pid) = name.parse()
+            {
+                // It may have exited.
+                let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+            }
+        }
+    }
+}
+
+/// Where containers are mounted. The controller creates it, which shows that it is new enough to mount them.
+pub(super) fn directory() -> String {
+    format!("{ROOT}/containers")
+}
+
+/// Whether the host has Btrfs and its tools.
+pub(super) fn has_btrfs() -> bool {
+    let is_installed = |program| {
+        let mut directories = SYSTEM_PATH.split(':');
+        directories.any(|it| Path::new(it).join(program).exists())
+    };
+    let is_loaded =
+        || fs::read_to_string("/proc/filesystems").is_ok_and(|it| it.contains("\tbtrfs\n"));
+    let is_module = || system::run(&["modprobe", "--dry-run", "btrfs"]).is_ok();
+    is_installed("btrfs") && is_installed("mkfs.btrfs") && (is_loaded() || is_module())
+}
+
+/// Whether new images can get containers.
+pub(super) fn is_supported() -> bool {
+    Path::new(&directory()).is_dir() && has_btrfs()
+}
+
+/// The length of the container's file for an image of this size.
+pub(super) fn file_length(image_bytes: u64) -> u64 {
+    image_bytes + image_bytes.saturating_mul(FACTOR - 1).min(MAX_SPARE) + BASE
+}
+
+/// The inverse of [`file_length`].
+pub(super) fn image_bytes(file_length: u64) -> u64 {
+    let length = file_length.saturating_sub(BASE);
+    (length / FACTOR).max(length.saturating_sub(MAX_SPARE))
+}
+
+fn btrfs(arguments: &[&str]) -> Result<()> {
+    system::run(&[&["btrfs", "--quiet"], arguments].concat()).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_containers_length_gives_its_images_size(mebibytes in 16..(12_u64 << 20), shift in 0..20_u32) {
+            let bytes = (mebibytes >> shift).max(16) << 20;
+            prop_assert_eq!(image_bytes(file_length(bytes)), bytes);
+            prop_assert!(file_length(bytes) < 16 << 40);
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! `provisioner volume`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use clap::{Args, Subcommand};
+use daemon::output;
+use indicatif::HumanBytes;
+
+use super::scope::Scope;
+use super::terminal::approver;
+use super::{ClusterArgs, FAILED, OK, SpecArgs, exit_code};
+use crate::model::plan::Approval;
+use crate::operations::backup::{self, Retention, VolumeBackup, VolumeOptions};
+use crate::operations::{self, VolumeTarget};
+
+const EXAMPLES: &str = "\
+Examples:
+  provisioner volume move shop/data-db-0 --to worker-2
+  provisioner volume backup --directory backups
+  provisioner volume restore-points --directory backups
+  provisioner restore FILE --identity backup.key --claim shop/data-db-0 --at 2026-12-24T10:15 --as data-copy";
+
+/// `provisioner volume`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct VolumeArgs {
+    #[command(subcommand)]
+    command: VolumeCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum VolumeCommand {
+    /// Move a claim's volume, and the others that its pods use, to another worker
+    ///
+    /// Volumes with snapshots are copied while their pods run. An interrupted move resumes when it is run again.
+    Move {
+        #[command(flatten)]
+        claim: ClaimArgs,
+        /// Target worker; default: the one that suits it best
+        #[arg(long, value_name = "WORKER")]
+        to: Option<String>,
+    },
+    /// Give snapshots to a volume that lacks them, and to the others that its pods use
+    ///
+    /// The pods are down while the data is copied.
+    Convert(ClaimArgs),
+    /// Add a restore point of the volumes that have snapshots to a backup directory
+    ///
+    /// The directory must also get backups from `backup create --directory`, which hold the password.
+    Backup {
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Backup directory
+        #[arg(long, value_name = "DIR")]
+        directory: PathBuf,
+        /// Run locally on this master; does nothing unless it is the etcd leader
+        #[arg(long, value_name = "HOST", hide = true)]
+        here: Option<String>,
+    },
+    /// List the restore points in a backup directory
+    RestorePoints {
+        #[command(flatten)]
+        cluster: SpecArgs,
+        /// Backup directory
+        #[arg(long, value_name = "DIR")]
+        directory: PathBuf,
+        /// Print JSON: {"restore_points": [...]}
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+struct ClaimArgs {
+    /// The claim
+    #[arg(value_name = "NAMESPACE/NAME")]
+    claim: String,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub(super) fn run(args: &VolumeArgs, scope: Scope<'_>) -> Result<u8> {
+    match &args.command {
+        VolumeCommand::Move { claim, to } => move_to(
+            claim,
+            to.as_deref()
+                .map_or(VolumeTarget::Elsewhere, VolumeTarget::Worker),
+            scope,
+        ),
+        VolumeCommand::Convert(claim) => move_to(claim, VolumeTarget::Converted, scope),
+        VolumeCommand::Backup {
+            cluster,
+            directory,
+            here,
+        } => back_up(cluster, directory, here.as_deref(), scope),
+        VolumeCommand::RestorePoints {
+            cluster,
+            directory,
+            json,
+        } => list(&existing(directory, &cluster.read(scope)?.0.name)?, *json),
+    }
+}
+
+fn move_to(args: &ClaimArgs, target: VolumeTarget<'_>, scope: Scope<'_>) -> Result<u8> {
+    let wanted = args.cluster.wanted(scope)?;
+    let mut environment = args.cluster.spec.interruptible(scope, true)?;
+    environment.approve = approver(scope, &wanted.spec, Approval::of_harmless_steps(), args.yes);
+    exit_code(operations::move_volume(
+        &wanted,
+        &args.claim,
+        target,
+        &environment,
+    ))
+}
+
+fn back_up(
+    args: &ClusterArgs,
+    directory: &Path,
+    here: Option<&str>,
+    scope: Scope<'_>,
+) -> Result<u8> {
+    let spec = args.spec.read(scope)?.0;
+    let directory = match here {
+        Some(_) => VolumeBackup::directory_in(directory, &spec.name),
+        None => existing(directory, &spec.name)?,
+    };
+    let environment = SpecArgs {
+        is_here: here.is_some(),
+        ..args.spec.clone()
+    }
+    .interruptible(scope, false)?;
+    let options = VolumeOptions {
+        directory: Some((directory, Retention::Point)),
+        bundle: args.bundle.clone(),
+        is_only_snapshots: true,
+        ..VolumeOptions::default()
+    };
+    let outcome = match here {
+        None => backup::create_point(&spec, options, &environment)?,
+        Some(host) => {
+            backup::create_point_on_leader(spec, host, options, &environment)?.unwrap_or_default()
+        }
+    };
+    for skipped in outcome.volumes.iter().filter(|it| it.result.is_none()) {
+        let claim = &skipped.claim;
+        output::complain(&format!(
+            "warning: {claim} is left out, because a volume of its pods has no snapshots: see `volume convert`\n"
+        ));
+    }
+    let failures = outcome.failures();
+    for failure in &failures {
+        output::complain(&format!("error: {failure}\n"));
+    }
+    Ok(if failures.is_empty() { OK } else { FAILED })
+}
+
+/// The volume data in a backup directory.
+fn existing(directory: &Path, cluster: &str) -> Result<PathBuf> {
+    let volumes = VolumeBackup::directory_in(directory, cluster);
+    ensure!(
+        volumes.is_dir(),
+        "{} has no backup of {cluster} with volumes: run `backup create --directory` first",
+        directory.display()
+    );
+    Ok(volumes)
+}
+
+fn list(directory: &Path, is_json: bool) -> Result<u8> {
+    let points = backup::restore_points(directory)?;
+    let text = match is_json {
+        true => format!("{:#}\n", serde_json::json!({"restore_points": points})),
+        false => {
+            let rows = points
+                .into_iter()
+                .map(|it| [it.claim, it.time, HumanBytes(it.bytes).to_string()]);
+            daemon::table::table(["CLAIM", "TIME", "DATA"], rows)
+        }
+    };
+    output::print(&text)?;
+    Ok(OK)
+}
