@@ -36,9 +36,11 @@ pub struct Backups {
     pub key: PathBuf,
     /// The interval between backups; zero for none but the final one.
     pub every: Duration,
+    /// The interval between restore points of volumes; zero for none between backups.
+    pub volumes_every: Duration,
     /// How many backups of a cluster are kept.
     pub keep: usize,
-    /// The disk space for one tenant's backups.
+    /// The space for one tenant's backups, with the data of their volumes.
     pub quota_bytes: u64,
     /// How long a deleted cluster's backups are kept; zero for no final backup.
     pub undelete_within: Duration,

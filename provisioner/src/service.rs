@@ -4,6 +4,7 @@ mod causes;
 mod report;
 mod session;
 mod ssh_config;
+mod volumes;
 mod workspace;
 
 use std::path::{Path, PathBuf};
@@ -11,11 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use broker::driver::{Context, Credentials, Driver, Report, Target};
+use broker::driver::{
+    BackupReport, BackupRules, Context, Credentials, Driver, Report, RestorePoint, Target,
+};
 use broker::model::clock::Millis;
 use broker::model::failure::{Failure, FailureKind};
 use broker::model::parameters::Access;
-use broker::model::record::Binding;
+use broker::model::record::{Binding, VolumeRequest};
 use broker::service::Service;
 use clap::ValueEnum as _;
 use config::broker::BrokerConfig;
@@ -24,9 +27,7 @@ use config::plans::Plan;
 
 use self::session::Session;
 pub(crate) use self::workspace::Workspace;
-use crate::operations::backup::{
-    self, BackupOptions, Destination, Recipients, Retention, VolumeBackup, VolumeOptions,
-};
+use crate::operations::backup;
 use crate::operations::credentials::{self, Revoked, Role};
 use crate::operations::{
     self, ApplyOptions, Departures, DestroyOptions, Error, Executable, MaintainOptions,
@@ -52,11 +53,6 @@ impl Provisioner {
             build: own.sha256().to_owned(),
             recipients: service.key.recipients(),
         })
-    }
-
-    /// The volumes in the cluster's newest backup. One that cannot be read has none, so their worker is held.
-    fn newest_volumes(&self, target: &Target) -> Option<VolumeBackup> {
-        backup::volumes_of(target.backup.as_ref()?, &self.config.backups.key, None).ok()?
     }
 
     fn departures(&self, target: &Target) -> Departures {
@@ -126,51 +122,27 @@ impl Driver for Provisioner {
         ))
     }
 
-    fn backup(&self, target: &Target, file: &Path, context: &dyn Context) -> Result<(), Failure> {
-        let wanted = wanted(target)?;
-        Session::open(self, target, context)?.run(|environment| {
-            // `file` moves into the cluster's directory once it is verified.
-            let directory = VolumeBackup::directory_in(
-                &self.config.backups.directory.join(&target.name),
-                &target.name,
-            );
-            let retention = Retention::WithFile(file.file_name().unwrap_or_default().into());
-            let options = BackupOptions {
-                spec_text: &target.file,
-                recipients: &Recipients::parse(&self.recipients, "backups.key")?,
-                destination: Destination::File(file),
-                pre_change: false,
-                volumes: VolumeOptions {
-                    directory: Some((directory.clone(), retention)),
-                    bundle: None,
-                    previous: self.newest_volumes(target),
-                    is_final: target.is_being_deleted,
-                    ..VolumeOptions::default()
-                },
-            };
-            let created = backup::create(&wanted.spec, options, environment)?;
-            for error in &created.failed_volumes {
-                tracing::warn!(cluster = target.name, error, "a backup is incomplete");
-            }
-            context.progress("verifying it");
-            if let Some(volumes) =
-                backup::volumes_of(file, &self.config.backups.key, Some(&directory))?
-            {
-                backup::verify_volumes(
-                    &volumes,
-                    &wanted.spec,
-                    &wanted.bundle,
-                    &environment.cancel,
-                )?;
-            }
-            backup::verify_untrusted(
-                file,
-                &self.config.backups.key,
-                &wanted.bundle,
-                &environment.cancel,
-            )
-            .map(drop)
-        })
+    fn backup(
+        &self,
+        target: &Target,
+        file: Option<&Path>,
+        rules: &BackupRules,
+        context: &dyn Context,
+    ) -> Result<BackupReport, Failure> {
+        self.back_up(target, file, rules, context)
+    }
+
+    fn change_volumes(
+        &self,
+        target: &Target,
+        request: &VolumeRequest,
+        context: &dyn Context,
+    ) -> Result<(), Failure> {
+        self.fulfil(target, request, context)
+    }
+
+    fn restore_points(&self, cluster: &str) -> Result<Vec<RestorePoint>, Failure> {
+        self.list_points(cluster)
     }
 
     fn restore(&self, target: &Target, file: &Path, context: &dyn Context) -> Result<(), Failure> {
@@ -191,7 +163,8 @@ impl Driver for Provisioner {
             revoked: Some(&revoked),
             volumes: RestoredVolumes::Missing,
             volume_directory: None,
-            uses_newest_points: false,
+            // The cluster may have been deleted without a final backup.
+            uses_newest_points: target.backup.as_deref() == Some(file),
         };
         Session::open(self, target, context)?
             .without_removal_gate()
@@ -200,7 +173,7 @@ impl Driver for Provisioner {
 
     fn purge(&self, target: &Target) -> Result<(), Failure> {
         let Some(volumes) = self
-            .newest_volumes(target)
+            .backed_up_volumes(target)
             .filter(|it| it.catalog.s3.is_some())
         else {
             return Ok(());

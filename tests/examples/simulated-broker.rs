@@ -14,10 +14,13 @@ use std::sync::atomic::Ordering;
 
 use age::secrecy::ExposeSecret as _;
 use anyhow::{Context as _, Result, bail};
-use broker::driver::{Context, Credentials, Driver, Report, Target};
+use broker::driver::{
+    BackupReport, BackupRules, Context, Credentials, Driver, Report, RestorePoint, Target,
+};
 use broker::hosts::provider::NO_CAPACITY;
 use broker::model::failure::{Failure, FailureKind};
 use broker::model::parameters::Access;
+use broker::model::record::VolumeRequest;
 use broker::service::Service;
 use daemon::logging::{self, LogFormat};
 use serde::de::DeserializeOwned;
@@ -124,8 +127,39 @@ impl Driver for Simulated {
         self.call("check", target, json!({}), Some(context))
     }
 
-    fn backup(&self, target: &Target, file: &Path, context: &dyn Context) -> Result<(), Failure> {
-        self.call("backup", target, json!({"file": file}), Some(context))
+    fn backup(
+        &self,
+        target: &Target,
+        file: Option<&Path>,
+        _: &BackupRules,
+        context: &dyn Context,
+    ) -> Result<BackupReport, Failure> {
+        let verb = if file.is_some() {
+            "backup"
+        } else {
+            "volume-backup"
+        };
+        let report: Option<BackupReport> =
+            self.call(verb, target, json!({"file": file}), Some(context))?;
+        Ok(report.unwrap_or_default())
+    }
+
+    fn change_volumes(
+        &self,
+        target: &Target,
+        request: &VolumeRequest,
+        context: &dyn Context,
+    ) -> Result<(), Failure> {
+        self.call(
+            "change-volumes",
+            target,
+            json!({"request": request}),
+            Some(context),
+        )
+    }
+
+    fn restore_points(&self, _: &str) -> Result<Vec<RestorePoint>, Failure> {
+        Ok(Vec::new())
     }
 
     fn restore(&self, target: &Target, file: &Path, context: &dyn Context) -> Result<(), Failure> {

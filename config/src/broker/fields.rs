@@ -193,6 +193,12 @@ impl Mapping for Backups {
             up_to_a_year().usually(30 * MINUTE, 31 * DAY),
             json!("24h"),
         );
+        let volumes_every = f.defaulted(
+            "volumes_every",
+            "Interval between restore points of a cluster's volumes; 0 for none between backups.",
+            up_to_a_year().usually(MINUTE, 31 * DAY),
+            json!("15m"),
+        );
         let keep = f.defaulted(
             "keep",
             "Number of backups to keep of each cluster.",
@@ -201,10 +207,10 @@ impl Mapping for Backups {
         );
         let quota = f.defaulted(
             "quota",
-            "Disk space for one tenant's backups. Above it, older backups are deleted early and \
-             new clusters are refused.",
+            "Space for one tenant's backups, with the data of their volumes. Above it, older backups \
+             are deleted early and new clusters are refused.",
             size(1, 1 << 50).usually(256 << 20, 16 << 40),
-            json!("20GiB"),
+            json!("200GiB"),
         );
         let undelete_within = f.defaulted(
             "undelete_within",
@@ -216,6 +222,7 @@ impl Mapping for Backups {
             directory: directory?,
             key: key?,
             every: every?,
+            volumes_every: volumes_every?,
             keep: keep? as usize,
             quota_bytes: quota?,
             undelete_within: undelete_within?,
@@ -231,6 +238,8 @@ declare_mapping! {
         pub check_every: Duration = defaulted(duration().usually(30 * SECOND, 4 * HOUR), json!("5m")),
         /// How long a worker, or one master of three, must be down before it is replaced; 0 for never.
         pub replace_after: Duration = defaulted(duration().usually(MINUTE, DAY).or_zero(), json!("10m")),
+        /// How long a dead worker is kept, with its newer data, after its volumes were restored from a backup; 0 to release it at once.
+        pub keep_replaced_for: Duration = defaulted(up_to_a_year().usually(HOUR, 31 * DAY), json!("3d")),
         /// Maintenance window, in UTC, of clusters whose tenant has not chosen one: `02:00-06:00`, `Sat,Sun 22:00-04:00` or
         /// `Mon-Fri 01:00-03:00`. Default: any time.
         pub window: Option<Window> = optional(text("a maintenance window", None, Window::parse)),
@@ -243,11 +252,13 @@ declare_mapping! {
     pub struct Operations {
         /// Concurrent creates, updates and deletes.
         pub orders: usize = defaulted(integer(1..=256), json!(8)) => orders? as usize,
-        /// Concurrent repairs, host replacements, backups and fleet upgrades.
+        /// Concurrent repairs, host replacements and fleet upgrades.
         pub maintenance: usize = defaulted(integer(1..=256), json!(4)) => maintenance? as usize,
+        /// Concurrent backups. Those that take longer than a minute do not count, up to four times as many in all.
+        pub backups: usize = defaulted(integer(1..=64), json!(8)) => backups? as usize,
         /// Concurrent health checks.
         pub checks: usize = defaulted(integer(1..=256), json!(8)) => checks? as usize,
-        /// How long one attempt may run. It is then cancelled after its running steps.
+        /// How long one attempt may run. It is then cancelled after its running steps. A backup gets at least a day.
         pub timeout: Duration = defaulted(duration().usually(10 * MINUTE, DAY), json!("2h")),
         /// How often an order is tried before it fails.
         pub attempts: u32 = defaulted(integer(1..=100), json!(5)) => attempts? as u32,

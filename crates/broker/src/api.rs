@@ -49,6 +49,10 @@ pub(crate) fn routes(broker: &Arc<Broker>, auditor: &Arc<Auditor>, accounts: Acc
             get(instances::last_operation),
         )
         .route(
+            &format!("{instance}/restore_points"),
+            get(instances::restore_points),
+        )
+        .route(
             &binding,
             put(bindings::bind)
                 .get(bindings::fetch)

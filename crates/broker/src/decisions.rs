@@ -5,6 +5,8 @@
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
+pub(crate) mod volumes;
+
 pub(crate) mod gate;
 pub(crate) mod limits;
 pub(crate) mod orders;

@@ -1,6 +1,7 @@
 //! What the broker needs from the provisioner. Every call blocks, and can be repeated after an interruption.
 
 mod cluster_file;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,9 +14,10 @@ use crate::model::clock::Millis;
 use crate::model::failure::Failure;
 use crate::model::parameters::Access;
 use crate::model::record::Drift;
-use crate::model::record::{Host, System};
+use crate::model::record::{Host, System, VolumeRequest};
 
 pub(crate) use cluster_file::{in_file, target};
+pub use volumes::{BackupReport, BackupRules, RestorePoint, VolumeResult};
 
 /// Works on the hosts of clusters.
 pub trait Driver: Send + Sync {
@@ -51,11 +53,34 @@ pub trait Driver: Send + Sync {
     /// If the check could not be made.
     fn check(&self, target: &Target, context: &dyn Context) -> Result<Report, Failure>;
 
-    /// Writes a backup to `file`, and verifies it.
+    /// Writes a backup to `file`, and verifies it. Without a file, it adds a restore point of the volumes.
     ///
     /// # Errors
-    /// If either fails.
-    fn backup(&self, target: &Target, file: &Path, context: &dyn Context) -> Result<(), Failure>;
+    /// If either fails. A single volume's failure is in the report, except in a final backup, after whose failure the pods run again.
+    fn backup(
+        &self,
+        target: &Target,
+        file: Option<&Path>,
+        rules: &BackupRules,
+        context: &dyn Context,
+    ) -> Result<BackupReport, Failure>;
+
+    /// Restores or converts volumes. A restore has its time set.
+    ///
+    /// # Errors
+    /// [`Rejected`](crate::model::failure::FailureKind::Rejected) if the request cannot be fulfilled.
+    fn change_volumes(
+        &self,
+        target: &Target,
+        request: &VolumeRequest,
+        context: &dyn Context,
+    ) -> Result<(), Failure>;
+
+    /// Lists the restore points of a cluster's volumes, without contacting a host.
+    ///
+    /// # Errors
+    /// If its backup directory cannot be read.
+    fn restore_points(&self, cluster: &str) -> Result<Vec<RestorePoint>, Failure>;
 
     /// Creates the cluster from a backup. The hosts in the backup are gone, and its bindings' credentials are revoked.
     ///
@@ -153,6 +178,9 @@ pub struct NodeFacts {
     pub is_up: Option<bool>,
     /// The bound claims whose volumes would be lost with it, as `NAMESPACE/NAME`.
     pub claims: Option<Vec<String>>,
+    /// The claims whose data cannot be read, and would be restored from backups of these times.
+    #[serde(default)]
+    pub rollbacks: BTreeMap<String, Millis>,
 }
 
 /// The result of [`Driver::check`]. It covers the nodes of both files, and those in [`Target::abandon`].
@@ -179,8 +207,12 @@ pub struct Report {
     pub unreachable: Vec<String>,
     /// The bound claims of the nodes that have any. `None` if they cannot be listed.
     pub claims: Option<BTreeMap<String, Vec<String>>>,
-    /// Those whose volumes can be moved or, if their node is down, restored from [`Target::backup`].
+    /// Those whose volumes can be moved or, if their node is down and cannot be read, restored.
     pub portable: BTreeMap<String, Vec<String>>,
+    /// Of those, the ones that would be restored, with the times of their backups.
+    pub rollbacks: BTreeMap<String, BTreeMap<String, Millis>>,
+    /// The claims that should have backups.
+    pub protected: Vec<String>,
     /// The nodes for whose portable volumes the other workers have no room.
     pub without_room: Vec<String>,
     /// What the tenant must know about its volumes, such as the age of restored data.
@@ -212,6 +244,7 @@ impl Report {
         let is_lost = |claim: &String| !has_room || !self.is_portable(node, claim);
         NodeFacts {
             is_up: self.is_up(node),
+            rollbacks: self.rollbacks.get(node).cloned().unwrap_or_default(),
             claims: self
                 .claims_on(node)
                 .map(|it| it.into_iter().filter(is_lost).collect()),

@@ -10,15 +10,16 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use config::broker::PlansFile;
+use config::roles::Role;
 
 pub use self::report::*;
-use crate::decisions::health;
 use crate::decisions::limits::Breaker;
 use crate::decisions::rollout;
 use crate::decisions::schedule;
+use crate::decisions::{gate, health, volumes};
 use crate::model::clock::{DAY, Millis};
 use crate::model::record::{
-    Chore, Cluster, Operation, OperationKind, Phase, Rollout, RolloutState,
+    Chore, Cluster, Operation, OperationKind, Phase, Rollout, RolloutState, SlotState,
 };
 use crate::model::situation::Situation;
 use crate::storage::backups;
@@ -84,7 +85,25 @@ impl Reporter<'_> {
             down_since: health.and_then(|it| it.down.get(&slot.name).copied().map(seconds)),
             claims: cluster.claims_on(&slot.name).to_vec(),
             replace_requested: slot.request.is_some(),
+            kept_until: None,
         });
+        let kept = cluster
+            .kept_hosts
+            .iter()
+            .enumerate()
+            .map(|(index, it)| Node {
+                name: it.node.clone(),
+                role: Role::Worker,
+                state: SlotState::Releasing,
+                id: Some(it.host.id.clone()),
+                address: Some(it.host.address),
+                down_since: None,
+                claims: it.claims.clone(),
+                replace_requested: false,
+                kept_until: Some(seconds(
+                    gate::release_at(cluster, index, &self.at).max(self.at.now),
+                )),
+            });
         let backups = cluster.backups.iter().map(|it| BackupFile {
             taken: seconds(it.taken),
             kubernetes: it.release.kubernetes,
@@ -100,7 +119,7 @@ impl Reporter<'_> {
             store_connected: self.store_connected,
             checked: health.map(|it| seconds(it.checked)),
             maintenance_window: window.or(self.at.config.maintenance.window),
-            nodes: nodes.collect(),
+            nodes: nodes.chain(kept).collect(),
             operations: operations.map(operation).collect(),
             backups: backups.collect(),
             restoring: cluster
@@ -113,6 +132,7 @@ impl Reporter<'_> {
     pub(crate) fn summary(&self, cluster: &Cluster, is_claimed: bool) -> Summary {
         let plan = self.plans.plan(&cluster.shape.plan_id);
         let health = cluster.health.as_ref();
+        let oldest_volume = volumes::oldest(cluster);
         Summary {
             name: cluster.name.clone(),
             account: cluster.account.clone(),
@@ -123,18 +143,28 @@ impl Reporter<'_> {
             kubernetes: cluster.release.kubernetes,
             phase: cluster.phase,
             health: (cluster.phase == Phase::Running).then(|| match health {
-                Some(_) if !cluster.is_healthy() => Condition::Unhealthy,
+                Some(_)
+                    if !cluster.is_healthy()
+                        || volumes::at_risk(cluster, &self.at).next().is_some() =>
+                {
+                    Condition::Unhealthy
+                }
                 Some(_) if !health::is_overdue(cluster, &self.at) => Condition::Healthy,
                 _ => Condition::Unchecked,
             }),
             hosts: cluster.slots.iter().filter(|it| it.host.is_some()).count(),
             activity: activity(cluster, is_claimed),
             problems: self.problems(cluster, is_claimed),
-            notices: notices::all(cluster, self.at.now),
+            notices: notices::all(cluster, &self.at),
             paused: self.at.is_paused(cluster),
             last_loss: cluster.losses.first().map(|it| seconds(it.at)),
             due: self.due(cluster),
-            last_backup: cluster.backups.first().map(|it| seconds(it.taken)),
+            last_backup: cluster
+                .backups
+                .first()
+                .map(|it| seconds(it.taken.min(oldest_volume.unwrap_or(it.taken)))),
+            last_volume_backup: oldest_volume.map(seconds),
+            backup_bytes: cluster.backup_bytes(),
             certificate_days: health.and_then(|it| it.certificate_days),
             systems: health.map(|it| it.systems.clone()).unwrap_or_default(),
         }
@@ -183,7 +213,11 @@ fn totals(clusters: &[Summary]) -> Totals {
 
 fn activity(cluster: &Cluster, is_claimed: bool) -> Option<String> {
     // The progress of a broker that has died stays in the record.
-    let progress = cluster.progress.clone().filter(|_| is_claimed);
+    let progress = cluster
+        .progress
+        .clone()
+        .or(cluster.volumes.progress.clone())
+        .filter(|_| is_claimed);
     let operation = &cluster.operation;
     if !operation.is_in_progress() {
         return progress;

@@ -2,6 +2,7 @@
 //!
 //! The modules below stand on floors; see CONTRIBUTING.md.
 
+pub(crate) mod bounds;
 pub mod clock;
 pub mod failure;
 pub mod obstacle;

@@ -10,6 +10,7 @@ mod provisioner;
 mod rules;
 #[cfg(test)]
 mod tests;
+mod volumes;
 mod world;
 
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use self::world::{HOUR, MINUTE, START, World};
-use crate::decisions::schedule;
+use crate::decisions::schedule::{self, Lane};
 use crate::model::clock::Millis;
 use crate::storage::view::Job;
 use crate::tasks;
@@ -94,13 +95,25 @@ impl Simulation {
         world.advance_rollouts();
         let policy = Arc::clone(&world.policy);
         let at = policy.at(world.controls, world.now());
-        let free = world
-            .records
-            .values()
-            .filter(|it| world.jobs.iter().all(|job| job.key != it.name));
-        let mut tasks: Vec<_> = free
-            .filter_map(|it| Some((schedule::next(it, &at)?, Arc::clone(it))))
-            .collect();
+        let mut tasks = Vec::new();
+        for cluster in world.records.values() {
+            let lanes = || {
+                world
+                    .jobs
+                    .iter()
+                    .filter(|it| it.key == cluster.name)
+                    .map(|it| it.task.lane())
+            };
+            let is_backing_up = lanes().any(|it| it == Lane::Backups);
+            let next = schedule::next(cluster, is_backing_up, &at)
+                .filter(|_| lanes().all(|it| it == Lane::Backups));
+            let backup = schedule::next_backup(cluster, &at).filter(|_| !is_backing_up);
+            tasks.extend(
+                next.into_iter()
+                    .chain(backup)
+                    .map(|it| (it, Arc::clone(cluster))),
+            );
+        }
         let earliest = tasks.iter().map(|it| it.0.0).min().unwrap_or(Millis::MAX);
         tasks.retain(|it| it.0.0 <= at.now);
         let Some(((_, task), cluster)) = world.pick(tasks) else {
@@ -111,9 +124,15 @@ impl Simulation {
             task,
             lease: store::LeaseId(1),
             cancelled: Arc::default(),
+            started: Instant::now(),
             deadline: Instant::now() + Duration::from_millis(HOUR),
             tenant: cluster.tenant.clone(),
             operation: cluster.operation.id.clone(),
+            nodes: cluster
+                .working_nodes()
+                .filter(|_| task.lane() == Lane::Backups)
+                .map(|it| it.name.clone())
+                .collect(),
         };
         world.check_start(&job, &cluster);
         world.jobs.push(job.clone());

@@ -12,6 +12,7 @@ mod order;
 mod replace;
 mod rollout;
 mod session;
+mod volumes;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -22,7 +23,7 @@ use self::claim::Claim;
 use self::session::Session;
 use crate::decisions::schedule::{self, Task};
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Binding, Cluster};
+use crate::model::record::{Binding, Chore, Cluster};
 use crate::shared::Broker;
 use crate::storage::database::decode;
 use crate::storage::view::Job;
@@ -45,8 +46,12 @@ pub(crate) fn run(broker: &Broker, job: &Job) -> Revision {
         task => {
             let is_due = |it: &Cluster| {
                 let at = broker.view.situation();
+                let next = match task.lane() {
+                    schedule::Lane::Backups => schedule::next_backup(it, &at),
+                    _ => schedule::next(it, false, &at),
+                };
                 it.operation.id == job.operation
-                    && schedule::next(it, &at).is_some_and(|it| it.0 <= at.now && it.1 == task)
+                    && next.is_some_and(|it| it.0 <= at.now && it.1 == task)
             };
             let cluster = claim.take(|entry| Ok(Some(decode(entry)?).filter(is_due)));
             cluster.map(|cluster| run_on(&claim, job, cluster))
@@ -69,8 +74,8 @@ pub(crate) fn run(broker: &Broker, job: &Job) -> Revision {
                 "failed"
             }
         };
-        match job.task.lane() {
-            schedule::Lane::Checks => {
+        match job.task {
+            Task::Chore(Chore::Check | Chore::VolumeBackup) => {
                 tracing::debug!(task, record, result = label, "a task has finished")
             }
             _ => tracing::info!(task, record, result = label, "a task has finished"),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use broker::driver::{Report, Target};
+use broker::model::clock::Millis;
 use broker::model::record::Drift;
 use config::cluster::ClusterSpec;
 use config::roles::Role;
@@ -68,6 +69,13 @@ pub(super) fn of<'a>(
             .filter(|it| it.as_ref().is_none_or(|it| !it.1.is_empty()))
             .collect(),
         portable: status.volumes.portable.clone(),
+        rollbacks: status
+            .volumes
+            .rollbacks
+            .iter()
+            .map(|(node, it)| (node.clone(), rollbacks(it)))
+            .collect(),
+        protected: status.volumes.protected.clone(),
         without_room: status.volumes.without_room.clone(),
         volume_notices: status.volumes.notices.clone(),
         systems: status
@@ -78,6 +86,14 @@ pub(super) fn of<'a>(
         is_blocked: !blockers.is_empty(),
         drift: status.pending.as_ref().map_or(Drift::None, drift),
     }
+}
+
+/// A time that cannot be read counts as long ago.
+pub(super) fn rollbacks(claims: &[(String, String)]) -> BTreeMap<String, Millis> {
+    claims
+        .iter()
+        .map(|(claim, taken)| (claim.clone(), super::millis(taken).unwrap_or_default()))
+        .collect()
 }
 
 fn drift(pending: &Preview) -> Drift {

@@ -61,6 +61,7 @@ impl<'a> Session<'a> {
             let facts = NodeFacts {
                 is_up: removal.is_up,
                 claims: removal.claims.clone(),
+                rollbacks: super::report::rollbacks(&removal.rollbacks),
             };
             let verdict = context.confirm_removal(removal.host, &facts);
             Ok(verdict.inspect_err(|it| held().causes.refusal = Some(it.clone()))?)

@@ -76,12 +76,17 @@ impl Numbers<'_> {
             /// 1 for the state of the latest fleet upgrade: running, stopped, cancelled or done.
             gatehouse_broker_fleet_upgrade_state{state: name} = self.upgrade.is_some_and(|it| it.state == state),
                 for (name, state) in upgrade_states;
-            /// 1 if a running cluster passed its last health check and the next is not overdue, by cluster and tenant.
+            /// 1 if a running cluster passed its last health check, the next is not overdue, and its volumes' backups work, by cluster and tenant.
             gatehouse_broker_cluster_healthy{cluster: it.name, tenant: it.tenant} = it.health == Some(Condition::Healthy),
                 for it in running();
-            /// When a running cluster's newest verified backup was taken; 0 if it has none.
+            /// The time up to which a running cluster and each of its volumes have a verified backup; 0 if it has none.
             gatehouse_broker_cluster_last_backup_timestamp_seconds{cluster: it.name, tenant: it.tenant} = it.last_backup.unwrap_or(0),
                 for it in running();
+            /// The time up to which each volume of a running cluster has a verified backup; absent if it has no volumes.
+            gatehouse_broker_cluster_last_volume_backup_timestamp_seconds{cluster: it.name, tenant: it.tenant} = time,
+                for (it, time) in running().filter_map(|it| Some((it, it.last_volume_backup?)));
+            /// The size of a cluster's backups with the data of their volumes, which counts against `backups.quota`.
+            gatehouse_broker_cluster_backup_bytes{cluster: it.name, tenant: it.tenant} = it.backup_bytes, for it in self.clusters;
             /// When volumes of a running cluster were last deleted with a host; absent if never.
             gatehouse_broker_cluster_last_data_loss_timestamp_seconds{cluster: it.name, tenant: it.tenant} = time,
                 for (it, time) in running().filter_map(|it| Some((it, it.last_loss?)));

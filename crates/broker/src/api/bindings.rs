@@ -30,7 +30,7 @@ fn unfinished(call: &Call, operation: &Operation) -> Response {
     if call.query.accepts_incomplete {
         return accepted(operation, json!({}));
     }
-    let state = state(operation, None);
+    let state = state(operation, None, None);
     let description = state["description"].as_str().unwrap_or_default();
     error(
         StatusCode::SERVICE_UNAVAILABLE,
@@ -112,7 +112,7 @@ pub(super) async fn last_operation(
         .ok_or_else(|| call.query.missing(UNKNOWN))?
         .operation;
     if call.query.operation.is_none_or(|id| id == operation.id) {
-        return Ok(polled(&operation, state(&operation, None)));
+        return Ok(polled(&operation, state(&operation, None, None)));
     }
     match operation.kind {
         OperationKind::Unbind => Ok(Json(

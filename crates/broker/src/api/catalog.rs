@@ -56,6 +56,10 @@ fn plan(plan: &ServicePlan, plans: &PlansFile) -> Value {
             "properties": {"issuer": text, "client_id": text, "username_claim": text, "groups_claim": text, "ca": text},
             "additionalProperties": false,
         },
+        "max_data_loss": {
+            "description": "The most writes that may be lost when a dead worker's volumes are restored automatically, such as 30m or 1d; 0 for never",
+            "type": "string",
+        },
         "maintenance_window": {
             "description": "When upgrades and disruptive repairs may start, in UTC: Sat,Sun 22:00-04:00",
             "type": "string",
@@ -84,6 +88,23 @@ fn plan(plan: &ServicePlan, plans: &PlansFile) -> Value {
         "type": "array",
         "items": {"type": "string"},
         "maxItems": MAX_CLAIMS,
+    });
+    update["back_up_volumes"] =
+        json!({"description": "Add a restore point of all volumes now", "type": "boolean"});
+    update["restore_volumes"] = json!({
+        "description": "Claims, as NAMESPACE/NAME, to restore in place, or as new claims with the names in `as`",
+        "type": "array",
+        "items": {"type": "object", "properties": {"claim": text, "as": text}, "required": ["claim"], "additionalProperties": false},
+        "minItems": 1,
+        "maxItems": MAX_CLAIMS,
+    });
+    update["backup"] = json!({
+        "description": "With restore_volumes: use the newest restore point at or before this time in UTC, such as 2026-12-24T10:15",
+        "type": "string",
+    });
+    update["convert_volume"] = json!({
+        "description": "A claim, as NAMESPACE/NAME, whose volume gets snapshots; its pods are down while it is copied",
+        "type": "string",
     });
     let bind = json!({
         "role": {"description": "RBAC role", "type": "string", "enum": ROLES, "default": ROLES[0]},

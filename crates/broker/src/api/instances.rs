@@ -9,11 +9,13 @@ use axum::extract::rejection::BytesRejection;
 use axum::response::{IntoResponse as _, Response};
 use config::broker::Account;
 use serde_json::{Value, json};
+use tokio::sync::Semaphore;
 
 use super::request::{Body, Call, check_id};
 use super::response::{accepted, polled, state};
 use crate::api::catalog;
 use crate::decisions::orders::{Change, Order};
+use crate::decisions::volumes;
 use crate::fleet::notices;
 use crate::model::clock;
 use crate::model::parameters::{Parameters, invalid};
@@ -51,9 +53,15 @@ pub(super) async fn provision(
     if !order.parameters.accept_data_loss.is_empty() {
         return Err(invalid("accept_data_loss", "applies only to an update"));
     }
+    if order.parameters.volume_request.is_some() {
+        return Err(Rejection::Invalid(
+            "a new instance has no volumes to back up, restore or convert: use an update"
+                .to_owned(),
+        ));
+    }
     call.query.require_async()?;
     let cluster = instances::provision(&broker, &order).await?;
-    let body = json!({"metadata": metadata(&cluster)});
+    let body = json!({"metadata": metadata(&cluster, &broker)});
     Ok(match cluster.phase {
         Phase::Running => Json(body).into_response(),
         _ => accepted(&cluster.operation, body),
@@ -115,8 +123,40 @@ pub(super) async fn fetch(
         "plan_id": cluster.shape.plan_id,
         "parameters": cluster.shape.parameters,
         "maintenance_info": catalog::maintenance_info(&cluster.release),
-        "metadata": metadata(&cluster),
+        "metadata": metadata(&cluster, &broker),
     })))
+}
+
+/// An extension of the specification.
+pub(super) async fn restore_points(
+    State(broker): State<Arc<Broker>>,
+    call: Call,
+) -> Result<Json<Value>, Rejection> {
+    /// Each reads a directory, on a thread of its own.
+    static READERS: Semaphore = Semaphore::const_new(4);
+    let cluster = instances::live(
+        &mut broker.transaction(),
+        &call.account.name,
+        &call.instance_id,
+    )
+    .await?;
+    let name = cluster
+        .ok_or_else(|| Rejection::NotFound(UNKNOWN.to_owned()))?
+        .name;
+    let turn = READERS.acquire().await;
+    let read = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        let points = broker.driver.restore_points(&name);
+        points.inspect_err(
+            |error| tracing::error!(cluster = name, %error, "cannot list the restore points"),
+        )
+    });
+    let points = read
+        .await
+        .ok()
+        .and_then(Result::ok)
+        .ok_or(Rejection::Unavailable)?;
+    Ok(Json(json!({"restore_points": points})))
 }
 
 pub(super) async fn last_operation(
@@ -133,10 +173,20 @@ pub(super) async fn last_operation(
     let operation = operation.ok_or_else(|| {
         Rejection::Invalid("the instance has no recent operation with this ID".to_owned())
     })?;
-    let mut body = state(operation, cluster.progress.as_deref());
+    let request = cluster
+        .volumes
+        .request
+        .as_ref()
+        .filter(|_| operation.id == cluster.operation.id);
+    let progress = if request.is_some() {
+        &cluster.volumes.progress
+    } else {
+        &cluster.progress
+    };
+    let mut body = state(operation, request, progress.as_deref());
     if let Value::String(description) = &mut body["description"] {
         description.extend(
-            notices::of_data(&cluster, clock::now())
+            notices::of_data(&cluster, &broker.view.situation())
                 .iter()
                 .chain(notices::of_domains(&cluster))
                 .map(|it| format!("; {it}")),
@@ -151,11 +201,16 @@ pub(super) async fn last_operation(
     Ok(polled(operation, body))
 }
 
-fn metadata(cluster: &Cluster) -> Value {
+fn metadata(cluster: &Cluster, broker: &Broker) -> Value {
     let (mut attributes, notices) = (
         json!({"cluster": cluster.name}),
-        notices::all(cluster, clock::now()),
+        notices::all(cluster, &broker.view.situation()),
     );
+    if cluster.volumes.backups.iter().all(|it| it.exists)
+        && let Some(time) = volumes::oldest(cluster)
+    {
+        attributes["volumes_backed_up"] = json!(clock::rfc3339_seconds(time));
+    }
     if !notices.is_empty() {
         attributes["notices"] = json!(notices.join("; "));
     }

@@ -6,7 +6,7 @@ use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use crate::model::record::{Operation, OperationKind, OperationState};
+use crate::model::record::{Operation, OperationKind, OperationState, VolumeRequest};
 use crate::model::rejection::Rejection;
 
 /// How long a platform should wait before it polls again.
@@ -47,7 +47,11 @@ pub(super) fn accepted(operation: &Operation, mut body: Value) -> Response {
 }
 
 /// The body of `last_operation`.
-pub(super) fn state(operation: &Operation, progress: Option<&str>) -> Value {
+pub(super) fn state(
+    operation: &Operation,
+    request: Option<&VolumeRequest>,
+    progress: Option<&str>,
+) -> Value {
     let (doing, done) = match operation.kind {
         OperationKind::Create => ("Creating the cluster", "The cluster is ready"),
         OperationKind::Update => ("Updating the cluster", "The cluster is updated"),
@@ -55,6 +59,7 @@ pub(super) fn state(operation: &Operation, progress: Option<&str>) -> Value {
         OperationKind::Bind => ("Issuing the kubeconfig", "The kubeconfig is ready"),
         OperationKind::Unbind => ("Revoking the kubeconfig", "The kubeconfig is revoked"),
     };
+    let [doing, done] = request.map_or([doing, done], VolumeRequest::titles);
     let cause = operation.failure.as_ref().map(|it| it.for_tenant());
     let description = match (operation.state, progress, cause) {
         (OperationState::Succeeded, ..) => done.to_owned(),

@@ -102,6 +102,15 @@ fn replace(
             "{node} cannot be replaced: {why}"
         )))
     };
+    if let Some(kept) = cluster.kept_hosts.iter_mut().find(|it| it.node == node) {
+        kept.is_given_up |= accept_data_loss;
+        return match accept_data_loss {
+            true => Ok(()),
+            false => refuse(
+                "it is replaced already, and kept for its data; use --accept-data-loss to release it",
+            ),
+        };
+    }
     let (role, claims) = (
         find(cluster, node)?.role,
         cluster.claims_at_risk(node).join(", "),
@@ -118,7 +127,7 @@ fn replace(
         return refuse("automatic changes are paused; run `provisioner fleet resume` first");
     } else if !claims.is_empty() && !accept_data_loss {
         return refuse(&format!(
-            "it holds the volumes of {claims}; use --accept-data-loss to delete them"
+            "it holds the volumes of {claims}; use --accept-data-loss to delete them, or to restore them from an old backup"
         ));
     }
     let request = cluster

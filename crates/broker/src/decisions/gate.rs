@@ -2,11 +2,15 @@
 //!
 //! Every call that destroys something takes a [`Permit`], which only [`decide`] makes.
 
+use crate::decisions::volumes;
 use crate::driver::NodeFacts;
 use crate::model::clock::{Millis, after};
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Cluster, Phase, Slot, SlotState, Stage};
 use crate::model::situation::Situation;
+
+/// A tenant can kill its own workers, and must not hold the provider's hosts that way.
+const MAX_KEPT_HOSTS: usize = 2;
 
 /// Something of a cluster that can be given up.
 #[derive(Clone, Copy)]
@@ -17,7 +21,7 @@ pub(crate) enum Asset<'a> {
     Installation,
     /// The provider's host with this key, and its disks.
     Host(&'a str),
-    /// An older backup, just after a new one was verified. The tenant's other clusters' backups take `other_bytes`.
+    /// An older backup, just after a new one was verified. The tenant's other clusters' backups and all its volumes' take `other_bytes`.
     Backup { index: usize, other_bytes: u64 },
     /// All backups, and the record.
     Archive,
@@ -45,10 +49,10 @@ pub(crate) fn decide(
     at: &Situation<'_>,
 ) -> Result<Permit, Refusal> {
     let is_unneeded = match asset {
-        Asset::Node(slot, facts) => check_node(slot, facts).map(|()| true)?,
+        Asset::Node(slot, facts) => check_node(cluster, slot, facts, at).map(|()| true)?,
         // A failed cluster was never handed over, and `Deleting` follows a request and the final backup.
         Asset::Installation => matches!(cluster.phase, Phase::Failed | Phase::Deleting),
-        Asset::Host(key) => has_left(cluster, key)?,
+        Asset::Host(key) => has_left(cluster, key, at)?,
         Asset::Backup { index, other_bytes } => is_superseded(cluster, index, other_bytes, at),
         Asset::Archive => {
             cluster.phase == Phase::Deleted && purge_at(cluster, at).is_some_and(|it| it <= at.now)
@@ -57,7 +61,12 @@ pub(crate) fn decide(
     is_unneeded.then_some(Permit(())).ok_or(Refusal::Needed)
 }
 
-fn check_node(slot: &Slot, facts: &NodeFacts) -> Result<(), Refusal> {
+fn check_node(
+    cluster: &Cluster,
+    slot: &Slot,
+    facts: &NodeFacts,
+    at: &Situation<'_>,
+) -> Result<(), Refusal> {
     if slot.stage == Stage::Unused {
         return Ok(());
     }
@@ -68,8 +77,14 @@ fn check_node(slot: &Slot, facts: &NodeFacts) -> Result<(), Refusal> {
     if is_up && slot.state == SlotState::Dead {
         return Err(Refusal::Recovered);
     }
+    // Going back in time is a loss too.
+    let too_old = facts
+        .rollbacks
+        .iter()
+        .filter(|it| volumes::is_too_old(cluster, &slot.name, *it.1, at));
     let needed: Vec<String> = claims
         .iter()
+        .chain(too_old.map(|it| it.0).filter(|it| !claims.contains(it)))
         .filter(|it| !slot.may_lose(it))
         .cloned()
         .collect();
@@ -79,13 +94,20 @@ fn check_node(slot: &Slot, facts: &NodeFacts) -> Result<(), Refusal> {
     }
 }
 
-fn has_left(cluster: &Cluster, key: &str) -> Result<bool, Refusal> {
+fn has_left(cluster: &Cluster, key: &str, at: &Situation<'_>) -> Result<bool, Refusal> {
+    if let Some(index) = cluster
+        .kept_hosts
+        .iter()
+        .position(|it| cluster.key_of(&it.node) == key)
+    {
+        return Ok(release_at(cluster, index, at) <= at.now);
+    }
     if let Some(slot) = cluster
         .slots
         .iter()
         .find(|it| cluster.key_of(&it.name) == key)
     {
-        return Ok(slot.state == SlotState::Releasing);
+        return Ok(slot.state == SlotState::Releasing && slot.rolled_back.is_empty());
     }
     // An interrupted `acquire` has a number that this record gave out. Any other host is newer than the record.
     let number = key.rsplit('-').next().and_then(|it| it.parse::<u32>().ok());
@@ -106,7 +128,20 @@ fn is_superseded(cluster: &Cluster, index: usize, other_bytes: u64, at: &Situati
         return false;
     }
     let own_bytes: u64 = cluster.backups[..=index].iter().map(|it| it.bytes).sum();
-    index >= config.keep || own_bytes + other_bytes > config.quota_bytes
+    backup.is_expired || index >= config.keep || own_bytes + other_bytes > config.quota_bytes
+}
+
+/// When one of the kept hosts may be released. After a gap in the clock, its time starts again.
+pub(crate) fn release_at(cluster: &Cluster, index: usize, at: &Situation<'_>) -> Millis {
+    let kept = &cluster.kept_hosts[index];
+    let is_surplus = index + MAX_KEPT_HOSTS < cluster.kept_hosts.len();
+    match kept.is_given_up || is_surplus || cluster.phase != Phase::Running {
+        true => 0,
+        false => after(
+            kept.since.min(at.now).max(at.controls.steady_since),
+            at.config.maintenance.keep_replaced_for,
+        ),
+    }
 }
 
 /// When a deleted cluster's backups expire. After a gap in the clock, their retention starts again.
@@ -170,6 +205,8 @@ mod tests {
                 release: cluster.release.clone(),
                 bytes: 1 << 30,
                 keys: vec![key.to_owned()],
+                has_volumes: false,
+                is_expired: false,
             };
             cluster.backups = vec![backup; 9];
             let is_kept = |&index: &usize| {
@@ -183,9 +220,9 @@ mod tests {
             (0..9).filter(is_kept).count()
         };
         assert_eq!(kept("key", 0, MONDAY), 7);
-        assert_eq!(kept("key", 17 << 30, MONDAY), 3);
-        assert_eq!(kept("key", 99 << 30, MONDAY), 1);
-        assert_eq!(kept("other", 99 << 30, MONDAY), 9);
+        assert_eq!(kept("key", 197 << 30, MONDAY), 3);
+        assert_eq!(kept("key", 999 << 30, MONDAY), 1);
+        assert_eq!(kept("other", 999 << 30, MONDAY), 9);
         assert_eq!(kept("other", 0, MONDAY + 7 * 24 * HOUR), 7);
     }
 }

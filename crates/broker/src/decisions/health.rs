@@ -1,12 +1,16 @@
 //! Records the result of a health check, and judges its age. Pure.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use config::net::format_duration;
 use config::roles::Role;
 
 use crate::decisions::slots::Review;
-use crate::driver::Report;
-use crate::model::clock::{Millis, after};
+use crate::decisions::volumes;
+use crate::driver::{NodeFacts, Report};
+use crate::model::bounds::{MAX_ITEMS, bounded, cut};
+use crate::model::clock::{Millis, after, rfc3339_seconds};
 use crate::model::record::{
     Chore, Cluster, Consent, Drift, Health, LONGEST_GAP, Loss, ReplaceRequest, Settings, Stage,
 };
@@ -16,10 +20,6 @@ use crate::model::situation::Situation;
 const UNHEALTHY_EVERY: Duration = Duration::from_secs(60);
 /// However short the interval, a check may take this long.
 const SHORTEST_VALIDITY: Duration = Duration::from_secs(20);
-/// A tenant can cause any number of problems, claims and losses.
-const MAX_ITEMS: usize = 20;
-/// Fits a claim's `NAMESPACE/NAME`.
-const MAX_ITEM_CHARS: usize = 320;
 const MAX_LOSSES: usize = 10;
 
 pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>) {
@@ -66,6 +66,7 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
         match facts.is_up {
             Some(true) if slot.is_member() || slot.is_departing() => {
                 slot.stage = Stage::Joined;
+                slot.rolled_back.clear();
                 slot.request.take_if(|it| *it == ReplaceRequest::WhileDown);
             }
             Some(false) => {
@@ -113,6 +114,7 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
             .retain(|chore, it| *chore != Chore::Repair || it.failures == 0);
     }
     (cluster.drift, cluster.health) = (report.drift, Some(health));
+    record_volumes(cluster, report, at);
     let review = Review {
         shape: &cluster.shape,
         previous: None,
@@ -129,8 +131,59 @@ pub(crate) fn record(cluster: &mut Cluster, report: &Report, at: &Situation<'_>)
     }
 }
 
+/// Adds the claims whose backups are too old to those at risk, and forgets the backups of deleted claims.
+fn record_volumes(cluster: &mut Cluster, report: &Report, at: &Situation<'_>) {
+    if report.claims.is_some() {
+        let protected = BTreeSet::from_iter(report.protected.iter().map(|it| cut(it)));
+        cluster.volumes.exist = !protected.is_empty();
+        cluster
+            .volumes
+            .backups
+            .retain(|it| protected.contains(&it.claim));
+    }
+    let limit = format_duration(&volumes::max_data_loss(cluster, &at.config.backups));
+    for (node, rollbacks) in &report.rollbacks {
+        let too_old = Vec::from_iter(
+            rollbacks
+                .iter()
+                .filter(|it| volumes::is_too_old(cluster, node, *it.1, at)),
+        );
+        let (Some(health), Some(oldest)) =
+            (&mut cluster.health, too_old.iter().map(|it| *it.1).min())
+        else {
+            continue;
+        };
+        // Without an entry, all its claims are at risk already.
+        if let Some(claims) = health.at_risk.get_mut(node) {
+            claims.extend(too_old.iter().map(|it| it.0.clone()));
+            *claims = bounded(claims);
+        }
+        health.volume_notices.push(format!(
+            "restoring the volumes of {node} would lose the changes since {}, which exceeds {limit}: to restore them, raise the parameter max_data_loss",
+            rfc3339_seconds(oldest)
+        ));
+    }
+}
+
+/// Records that a node is about to go, and what is lost or goes back in time with it.
+pub(crate) fn record_removal(cluster: &mut Cluster, node: &str, facts: &NodeFacts, now: Millis) {
+    record_loss(
+        cluster,
+        node,
+        facts.claims.as_deref().unwrap_or_default(),
+        now,
+    );
+    if let Some(slot) = cluster.slot_mut(node) {
+        // If it stays after all, it has to join again.
+        slot.stage = Stage::Joining;
+        if !facts.rollbacks.is_empty() {
+            slot.rolled_back = bounded(&Vec::from_iter(facts.rollbacks.keys().cloned()));
+        }
+    }
+}
+
 /// Records that a node goes with the volumes of these claims.
-pub(crate) fn record_loss(cluster: &mut Cluster, node: &str, claims: &[String], now: Millis) {
+fn record_loss(cluster: &mut Cluster, node: &str, claims: &[String], now: Millis) {
     let loss = Loss {
         at: now,
         node: node.to_owned(),
@@ -154,14 +207,6 @@ pub(crate) fn is_overdue(cluster: &Cluster, at: &Situation<'_>) -> bool {
     let checked = cluster.health.as_ref().map_or(first_due, |it| it.checked);
     let validity = SHORTEST_VALIDITY.max(3 * at.config.maintenance.check_every);
     at.now > after(checked, validity) || checked > at.now + LONGEST_GAP
-}
-
-fn bounded(items: &[String]) -> Vec<String> {
-    let cut = |text: &String| {
-        daemon::output::printable(&text.chars().take(MAX_ITEM_CHARS).collect::<String>())
-    };
-    let more = (items.len() > MAX_ITEMS).then(|| format!("and {} more", items.len() - MAX_ITEMS));
-    items.iter().take(MAX_ITEMS).map(cut).chain(more).collect()
 }
 
 #[cfg(test)]

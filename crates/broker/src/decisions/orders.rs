@@ -16,6 +16,7 @@ use crate::model::clock::Millis;
 use crate::model::parameters::{Parameters, invalid};
 use crate::model::record::{
     Cluster, Consent, Drift, Operation, OperationKind, Phase, ReplaceRequest, Shape, SlotState,
+    Volumes,
 };
 use crate::model::rejection::Rejection;
 
@@ -79,6 +80,7 @@ pub(crate) fn create(
         awaits_substitute: false,
         losses: Vec::new(),
         slots: Vec::new(),
+        kept_hosts: Vec::new(),
         slots_created: 0,
         operation: Operation::new(OperationKind::Create, now),
         history: Vec::new(),
@@ -87,6 +89,7 @@ pub(crate) fn create(
         check_at: 0,
         drift: Drift::None,
         backups: Vec::new(),
+        volumes: Volumes::default(),
         attempts: BTreeMap::new(),
         upgrade: None,
         reconfiguration: None,
@@ -148,8 +151,15 @@ pub(crate) fn update(
     let is_behind = cluster.release.version < latest.version
         || (cluster.release.version == latest.version && !cluster.is_settled);
     let target = (change.upgrades && is_behind).then(|| latest.clone());
+    let request = change.parameters.volume_request.as_ref();
+    if request.is_some() && (shape != cluster.shape || target.is_some() || !claims.is_empty()) {
+        return Err(Rejection::Invalid(
+            "an update that backs up, restores or converts volumes can change nothing else: send it alone".to_owned(),
+        ));
+    }
     if cluster.operation.is_in_progress() {
         let is_repeat = cluster.operation.kind == OperationKind::Update
+            && request == cluster.volume_request()
             && shape == cluster.shape
             && (claims.is_empty()
                 || cluster
@@ -169,6 +179,15 @@ pub(crate) fn update(
         return Err(Rejection::Unprocessable(
             "the instance was not created: delete it".to_owned(),
         ));
+    }
+    if let Some(request) = request {
+        cluster.begin(OperationKind::Update, now);
+        cluster.volumes.request = Some(request.clone());
+        return Ok(());
+    }
+    if shape.parameters.max_data_loss != cluster.shape.parameters.max_data_loss {
+        // A held worker may now be replaced.
+        cluster.check_at = 0;
     }
     check_sizes(cluster, &shape)?;
     accept_loss(cluster, &shape, claims)?;
@@ -249,15 +268,7 @@ pub(crate) fn check_quota(
 /// The size of a tenant's backups.
 pub(crate) fn backup_bytes<'a>(tenant: &str, clusters: impl Iterator<Item = &'a Cluster>) -> u64 {
     let own = clusters.filter(|it| it.tenant == tenant);
-    own.flat_map(|it| &it.backups).map(|it| it.bytes).sum()
-}
-
-/// The size of the backups of the tenant's other clusters.
-pub(crate) fn other_backup_bytes<'a>(
-    cluster: &Cluster,
-    fleet: impl Iterator<Item = &'a Cluster>,
-) -> u64 {
-    backup_bytes(&cluster.tenant, fleet.filter(|it| it.name != cluster.name))
+    own.map(Cluster::backup_bytes).sum()
 }
 
 fn plan<'a>(plans: &'a PlansFile, id: &str) -> Result<&'a ServicePlan, Rejection> {

@@ -9,7 +9,7 @@ use crate::decisions::slots;
 use crate::model::clock::{Millis, after, plausible};
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{
-    Chore, Cluster, Drift, Operation, Phase, Shape, SlotState, Subject, Upgrade,
+    Chore, Cluster, Drift, Operation, OperationKind, Phase, Shape, SlotState, Subject, Upgrade,
 };
 use crate::model::situation::Situation;
 
@@ -18,12 +18,17 @@ const URGENT_CERTIFICATE_DAYS: i64 = 21;
 const LONGEST_BACKOFF: Duration = Duration::from_secs(60 * 60);
 /// A platform notices a new cluster within one `Retry-After`, and then binds.
 const TIME_TO_BIND: Duration = Duration::from_secs(10);
+/// How soon a cluster whose backup has no volumes is backed up again, once it has some.
+const FIRST_VOLUME_BACKUP: Duration = Duration::from_secs(10 * 60);
+const SLOW_BACKUP: Duration = Duration::from_secs(60);
 
 /// What a worker thread does for one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Task {
     /// The cluster's operation.
     Order,
+    /// The cluster's update, if it concerns only volumes.
+    Volumes,
     /// The binding's operation.
     Binding,
     Chore(Chore),
@@ -36,6 +41,8 @@ pub(crate) enum Lane {
     Bindings,
     Maintenance,
     Checks,
+    /// Its tasks run beside a cluster's others.
+    Backups,
 }
 
 impl Task {
@@ -44,6 +51,7 @@ impl Task {
             Self::Order => Lane::Orders,
             Self::Binding => Lane::Bindings,
             Self::Chore(Chore::Check) => Lane::Checks,
+            Self::Volumes | Self::Chore(Chore::Backup | Chore::VolumeBackup) => Lane::Backups,
             Self::Chore(_) => Lane::Maintenance,
         }
     }
@@ -52,6 +60,7 @@ impl Task {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Order => "order",
+            Self::Volumes => "volumes",
             Self::Binding => "binding",
             Self::Chore(Chore::Release) => "release",
             Self::Chore(Chore::Replace) => "replace",
@@ -61,17 +70,19 @@ impl Task {
             Self::Chore(Chore::Repair) => "repair",
             Self::Chore(Chore::Check) => "check",
             Self::Chore(Chore::Backup) => "backup",
+            Self::Chore(Chore::VolumeBackup) => "volume-backup",
             Self::Chore(Chore::Purge) => "purge",
         }
     }
 }
 
 impl Lane {
-    pub(crate) const ALL: [Self; 4] = [
+    pub(crate) const ALL: [Self; 5] = [
         Self::Orders,
         Self::Bindings,
         Self::Maintenance,
         Self::Checks,
+        Self::Backups,
     ];
 
     pub(crate) fn threads(self, config: &Operations) -> usize {
@@ -79,16 +90,73 @@ impl Lane {
             Self::Orders | Self::Bindings => config.orders,
             Self::Maintenance => config.maintenance,
             Self::Checks => config.checks,
+            Self::Backups => 4 * config.backups,
+        }
+    }
+
+    /// How many of its tasks one tenant may run. A tenant can stall its own clusters.
+    pub(crate) fn share(self, config: &Operations) -> usize {
+        match self {
+            Self::Backups => 2,
+            _ => self.threads(config).div_ceil(2),
+        }
+    }
+
+    /// Whether a task may start beside ones that have run for these times. A slow backup waits for its worker, and loads the broker
+    /// little, so it does not count.
+    pub(crate) fn has_room(
+        self,
+        running: impl Iterator<Item = Duration>,
+        config: &Operations,
+    ) -> bool {
+        self != Self::Backups || running.filter(|it| *it < SLOW_BACKUP).count() < config.backups
+    }
+
+    /// How long a task may run. A volume's first backup copies all its data, and cannot resume.
+    pub(crate) fn timeout(self, config: &Operations) -> Duration {
+        match self {
+            Self::Backups => config.timeout.max(Duration::from_secs(86_400)),
+            _ => config.timeout,
         }
     }
 }
 
-/// The cluster's next task: the most urgent of those that are due, or else the earliest.
-pub(crate) fn next(cluster: &Cluster, at: &Situation<'_>) -> Option<(Millis, Task)> {
-    if cluster.operation.is_in_progress() {
+/// The cluster's next task outside the backups' lane. A delete waits for the backup that it has cancelled, because it takes one itself.
+pub(crate) fn next(
+    cluster: &Cluster,
+    is_backing_up: bool,
+    at: &Situation<'_>,
+) -> Option<(Millis, Task)> {
+    if cluster.operation.is_doing(OperationKind::Delete) && is_backing_up {
+        return None;
+    }
+    if cluster.operation.is_in_progress() && cluster.volume_request().is_none() {
         return Some((next_attempt(&cluster.operation, at), Task::Order));
     }
-    let chores = chores(cluster, at).into_iter();
+    most_urgent(cluster, at, |it| !it.is_backup())
+}
+
+/// Its next task in the backups' lane.
+pub(crate) fn next_backup(cluster: &Cluster, at: &Situation<'_>) -> Option<(Millis, Task)> {
+    let operation = &cluster.operation;
+    if cluster.volume_request().is_some() {
+        return Some((next_attempt(operation, at), Task::Volumes));
+    }
+    // The cluster itself is backed up between its changes, and its volumes during them too.
+    most_urgent(cluster, at, |chore| match chore {
+        Chore::Backup => !operation.is_in_progress(),
+        Chore::VolumeBackup => !operation.is_doing(OperationKind::Delete),
+        _ => false,
+    })
+}
+
+/// The most urgent of the chores that are due, or else the earliest.
+fn most_urgent(
+    cluster: &Cluster,
+    at: &Situation<'_>,
+    is_wanted: impl Fn(Chore) -> bool,
+) -> Option<(Millis, Task)> {
+    let chores = chores(cluster, at).into_iter().filter(|it| is_wanted(it.1));
     let allowed = chores.filter(|it| !(it.1.is_change() && at.is_paused(cluster)));
     let (due, chore) = allowed.min_by_key(|(due, chore)| (at.now.max(*due), *chore))?;
     Some((due, Task::Chore(chore)))
@@ -116,8 +184,12 @@ pub(crate) fn chores(cluster: &Cluster, at: &Situation<'_>) -> Vec<(Millis, Chor
     let sweep_at = cluster
         .sweep_at
         .map(|it| plausible(it, config.provider.timeout, now));
+    let kept = (0..cluster.kept_hosts.len()).map(|it| gate::release_at(cluster, it, at));
     let mut wanted = vec![
-        (Chore::Release, has_surplus.then_some(0).or(sweep_at)),
+        (
+            Chore::Release,
+            kept.chain(sweep_at).chain(has_surplus.then_some(0)).min(),
+        ),
         (
             Chore::Purge,
             gate::purge_at(cluster, at).filter(|_| sweep_at.is_none()),
@@ -126,8 +198,25 @@ pub(crate) fn chores(cluster: &Cluster, at: &Situation<'_>) -> Vec<(Millis, Chor
     if cluster.phase == Phase::Running {
         let every = config.backups.every;
         let check = plausible(cluster.check_at, config.maintenance.check_every, now);
-        let backup = match (cluster.backups.first(), &cluster.health) {
-            (Some(last), _) if !at.policy.lacks_key(last) => {
+        let usable = cluster
+            .backups
+            .first()
+            .filter(|it| !at.policy.lacks_key(it));
+        let (volumes, volumes_every) = (&cluster.volumes, config.backups.volumes_every);
+        // Restore points need a backup with their password.
+        let has_points = volumes.exist
+            && usable.is_some_and(|it| it.has_volumes)
+            && !every.is_zero()
+            && !volumes_every.is_zero();
+        let point = plausible(after(volumes.last_run, volumes_every), volumes_every, now);
+        let backup = match (usable, &cluster.health) {
+            (Some(last), _) => {
+                let lacks_volumes = volumes.exist && !last.has_volumes;
+                let every = if lacks_volumes {
+                    every.min(FIRST_VOLUME_BACKUP)
+                } else {
+                    every
+                };
                 plausible(after(last.taken, every), every, now)
             }
             (_, Some(_)) => 0,
@@ -154,6 +243,7 @@ pub(crate) fn chores(cluster: &Cluster, at: &Situation<'_>) -> Vec<(Millis, Chor
             (Chore::Repair, needs_repair(cluster, at).then_some(0)),
             (Chore::Check, Some(check)),
             (Chore::Backup, (!every.is_zero()).then_some(backup)),
+            (Chore::VolumeBackup, has_points.then_some(point)),
         ]);
     }
     let timed = wanted.into_iter().filter_map(|(chore, due)| {
@@ -263,22 +353,40 @@ mod tests {
         let (mut cluster, config) = (fixtures::running(), fixtures::config());
         (cluster.health, cluster.check_at) = (None, first_check(&config, MONDAY));
         let check = (MONDAY + 10_000, Task::Chore(Chore::Check));
-        assert_eq!(next(&cluster, &fixtures::at(MONDAY)), Some(check));
+        assert_eq!(next(&cluster, false, &fixtures::at(MONDAY)), Some(check));
     }
 
     #[test]
-    fn a_failing_repair_does_not_starve_backups() {
+    fn slow_backups_make_room_for_others() {
+        let has_room = |seconds: [u64; 8]| {
+            Lane::Backups.has_room(
+                seconds.into_iter().map(Duration::from_secs),
+                &fixtures::config().operations,
+            )
+        };
+        assert!(!has_room([59; 8]));
+        assert!(has_room([7200, 1, 1, 1, 1, 1, 1, 1]));
+    }
+
+    #[test]
+    fn a_failing_repair_backs_off_and_backups_do_not_wait_for_it() {
         let mut cluster = fixtures::running();
         (cluster.drift, cluster.check_at) = (Drift::Harmless, MONDAY + MINUTE);
-        let task = |cluster: &Cluster| next(cluster, &fixtures::at(MONDAY)).unwrap().1;
-        assert_eq!(task(&cluster), Task::Chore(Chore::Repair));
+        let at = fixtures::at(MONDAY);
+        assert_eq!(
+            next(&cluster, true, &at),
+            Some((0, Task::Chore(Chore::Repair)))
+        );
+        assert_eq!(
+            next_backup(&cluster, &at),
+            Some((0, Task::Chore(Chore::Backup)))
+        );
         let attempt = Attempt {
             finished: MONDAY,
             failures: 99,
             failure: Some(Failure::new(FailureKind::Step, "")),
         };
         cluster.attempts.insert(Chore::Repair, attempt);
-        assert_eq!(task(&cluster), Task::Chore(Chore::Backup));
         assert_eq!(when(&cluster, Chore::Repair), Some(MONDAY + HOUR));
     }
 

@@ -12,7 +12,7 @@ use crate::decisions::limits;
 use crate::driver::NodeFacts;
 use crate::model::clock::Millis;
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Cluster, Phase, Shape, Slot, SlotState, Stage};
+use crate::model::record::{Cluster, KeptHost, Phase, Shape, Slot, SlotState, Stage};
 use crate::model::situation::Situation;
 
 /// A host that has failed to join this often is exchanged for another.
@@ -116,6 +116,20 @@ pub(crate) fn charge(cluster: &mut Cluster, shape: &Shape, failure: &Failure, at
 
 fn cannot_join(slot: &Slot) -> bool {
     slot.stage != Stage::Joined && (slot.unfit.is_some() || slot.join_failures >= JOIN_ATTEMPTS)
+}
+
+/// Sets aside the hosts that have left with data that is newer than what was restored.
+pub(crate) fn keep_for_data(cluster: &mut Cluster, now: Millis) {
+    let has_data = |it: &mut Slot| it.state == SlotState::Releasing && !it.rolled_back.is_empty();
+    for slot in cluster.slots.extract_if(.., has_data) {
+        cluster.kept_hosts.extend(slot.host.map(|host| KeptHost {
+            node: slot.name,
+            host,
+            claims: slot.rolled_back,
+            since: now,
+            is_given_up: false,
+        }));
+    }
 }
 
 /// Takes a slot out of service. Giving up a host that the shape needs is a substitution.

@@ -2,14 +2,16 @@
 
 use config::roles::Role;
 
-use crate::model::clock::{DAY, Millis, rfc3339};
-use crate::model::record::{Chore, Cluster, Phase, Slot};
+use crate::decisions::{gate, volumes};
+use crate::model::clock::{DAY, Millis, rfc3339, rfc3339_seconds};
+use crate::model::record::{Chore, Cluster, Phase, Slot, VolumeBackup};
+use crate::model::situation::Situation;
 
 /// How long a loss is shown.
 const LOSS_MILLIS: Millis = 30 * DAY;
 
-pub(crate) fn all(cluster: &Cluster, now: Millis) -> Vec<String> {
-    let mut notices = of_data(cluster, now);
+pub(crate) fn all(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
+    let mut notices = of_data(cluster, at);
     if cluster.phase != Phase::Running {
         return notices;
     }
@@ -48,9 +50,12 @@ pub(crate) fn all(cluster: &Cluster, now: Millis) -> Vec<String> {
     notices
 }
 
-/// The volumes that are lost, unavailable or restored.
-pub(crate) fn of_data(cluster: &Cluster, now: Millis) -> Vec<String> {
-    let recent = cluster.losses.iter().filter(|it| now < it.at + LOSS_MILLIS);
+/// The volumes that are lost, unavailable, restored or not backed up.
+pub(crate) fn of_data(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
+    let recent = cluster
+        .losses
+        .iter()
+        .filter(|it| at.now < it.at + LOSS_MILLIS);
     let lost = recent.map(|it| {
         format!(
             "the volumes of {} were deleted with {} on {}, as the {} had accepted",
@@ -71,7 +76,32 @@ pub(crate) fn of_data(cluster: &Cluster, now: Millis) -> Vec<String> {
         .health
         .iter()
         .flat_map(|it| it.volume_notices.clone());
-    lost.chain(held).chain(restored).collect()
+    let kept = cluster.kept_hosts.iter().enumerate().map(|(index, it)| {
+        format!(
+            "the disk of {} has newer data of {}, and is kept until {}: ask the operator if you need it",
+            it.node,
+            it.claims.join(", "),
+            rfc3339_seconds(gate::release_at(cluster, index, at).max(at.now))
+        )
+    });
+    let unprotected = volumes::at_risk(cluster, at)
+        .map(|it| without_backup(it, it.failure.as_ref().map(|it| &*it[1])));
+    lost.chain(held)
+        .chain(restored)
+        .chain(kept)
+        .chain(unprotected)
+        .collect()
+}
+
+pub(super) fn without_backup(volume: &VolumeBackup, cause: Option<&str>) -> String {
+    let (claim, cause) = (&volume.claim, cause.unwrap_or("its backups are overdue"));
+    match volume.exists {
+        true => format!(
+            "the newest backup of {claim} is from {}: {cause}",
+            rfc3339_seconds(volume.since)
+        ),
+        false => format!("{claim} has no backup: {cause}"),
+    }
 }
 
 /// The domains that are not ready.

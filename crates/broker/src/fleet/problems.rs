@@ -2,8 +2,8 @@
 
 use super::{Problem, Reporter, notices, verb};
 use crate::decisions::health;
-use crate::decisions::limits;
 use crate::decisions::schedule::{self, Task};
+use crate::decisions::{limits, volumes};
 use crate::model::clock::{DAY, Millis};
 use crate::model::record::{
     Cluster, OperationKind, OperationState, Phase, RolloutState, Slot, UpgradeState,
@@ -86,11 +86,23 @@ impl Reporter<'_> {
             };
             for slot in notices::held(cluster).chain(cluster.slots.iter().filter(waits)) {
                 let text = format!(
-                    "{1} is held for its volumes: to delete them, run `provisioner fleet replace {0} {1} --accept-data-loss`",
+                    "{1} is held for its volumes: to delete them, or restore an old backup of them, run `provisioner fleet replace {0} {1} --accept-data-loss`",
                     cluster.name, slot.name
                 );
                 problems.push(problem("replace", 0, &text));
             }
+        }
+        for volume in volumes::at_risk(cluster, &self.at) {
+            let text = notices::without_backup(volume, volume.failure.as_ref().map(|it| &*it[0]));
+            problems.push(problem("backup", 0, &text));
+        }
+        if cluster
+            .volumes
+            .repaired
+            .is_some_and(|it| self.at.now < it + DAY)
+        {
+            let text = "its volumes' repository was damaged and is repaired, and older restore points may be lost: check the backups' disk";
+            problems.push(problem("backup", 0, text));
         }
         if cluster
             .backups

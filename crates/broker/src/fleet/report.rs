@@ -102,8 +102,14 @@ pub struct Summary {
     pub last_loss: Option<Seconds>,
     /// Earliest first.
     pub due: Vec<Due>,
-    /// When its newest backup was taken.
+    /// The time up to which it and each of its volumes are backed up.
     pub last_backup: Option<Seconds>,
+    /// The same for its volumes alone.
+    #[serde(default)]
+    pub last_volume_backup: Option<Seconds>,
+    /// The size of its backups, with the data of their volumes.
+    #[serde(default)]
+    pub backup_bytes: u64,
     /// Days until its first certificate expires.
     pub certificate_days: Option<i64>,
     /// The operating system of each node, as of the last check.
@@ -189,6 +195,9 @@ pub struct Node {
     pub claims: Vec<String>,
     /// Whether the operator or the tenant has asked for its replacement.
     pub replace_requested: bool,
+    /// If it has left, and is kept for the newer data of its claims: when it is released.
+    #[serde(default)]
+    pub kept_until: Option<Seconds>,
 }
 
 /// A create, update or delete.

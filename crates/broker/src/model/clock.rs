@@ -23,6 +23,11 @@ pub fn rfc3339(moment: Millis) -> String {
     daemon::timestamp::rfc3339(UNIX_EPOCH + Duration::from_millis(moment))
 }
 
+/// The same, without a fraction of a second.
+pub(crate) fn rfc3339_seconds(moment: Millis) -> String {
+    daemon::timestamp::rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(moment))
+}
+
 /// A day.
 pub(crate) const DAY: Millis = 24 * 60 * 60 * 1000;
 

@@ -36,6 +36,8 @@ pub enum FailureKind {
     Blocked,
     /// Removing a host would delete volumes. The message is for the tenant too.
     DataLoss,
+    /// A request for volumes cannot be fulfilled. The message is for the tenant too.
+    Rejected,
     /// A replacement waits, because hosts of many clusters have failed together.
     Outage,
     /// Everything is done, removals included, except on the workers in [`Failure::nodes`].
@@ -77,7 +79,10 @@ impl Failure {
     /// Whether the tenant's own objects are the cause.
     #[must_use]
     pub fn is_tenants(&self) -> bool {
-        matches!(self.kind, FailureKind::Blocked | FailureKind::DataLoss)
+        matches!(
+            self.kind,
+            FailureKind::Blocked | FailureKind::DataLoss | FailureKind::Rejected
+        )
     }
 
     /// Whether the work was not tried in full, so that the failure says nothing about the cluster.
@@ -96,7 +101,7 @@ impl Failure {
     pub fn for_tenant(&self) -> String {
         match self.kind {
             FailureKind::Blocked => return format!("a worker cannot be drained: {}", self.message),
-            FailureKind::DataLoss => &self.message,
+            FailureKind::DataLoss | FailureKind::Rejected => &self.message,
             FailureKind::Incomplete => "a worker is down or has failed",
             FailureKind::NoCapacity => "no suitable host is available",
             FailureKind::Provider => "the host provider failed",

@@ -2,9 +2,13 @@
 
 pub(crate) mod access;
 mod settings;
+mod volumes;
+
+use std::time::Duration;
 
 use config::broker::Window;
 use config::error::quoted;
+use config::net::parse_duration;
 use config::plans::Size;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -12,6 +16,7 @@ use serde_json::{Map, Value};
 
 pub use self::access::Access;
 pub use self::settings::TenantSettings;
+pub use self::volumes::{ClaimRestore, VolumeRequest};
 use crate::model::rejection::Rejection;
 
 pub(crate) const MAX_CLAIMS: usize = 100;
@@ -40,6 +45,12 @@ pub struct Parameters {
     /// The claims whose volumes this one update may delete.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accept_data_loss: Vec<String>,
+    /// The most recent writes that an automatic restore of a dead worker's volumes may lose, as a duration.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_data_loss: Option<String>,
+    /// What this one update does to volumes.
+    #[serde(skip)]
+    pub volume_request: Option<VolumeRequest>,
     /// Domains, login and allow lists.
     #[serde(flatten)]
     pub settings: TenantSettings,
@@ -54,10 +65,16 @@ impl Parameters {
             "restore",
             "backup",
             "accept_data_loss",
+            "max_data_loss",
         ];
         only(
             given,
-            &[&known[..], &settings::FIELDS.map(|it| it.0)].concat(),
+            &[
+                &known[..],
+                &volumes::NAMES,
+                &settings::FIELDS.map(|it| it.0),
+            ]
+            .concat(),
         )?;
         let claims: Vec<String> = field(given, "accept_data_loss")
             .map_err(|_| invalid("accept_data_loss", CLAIMS))?
@@ -69,10 +86,21 @@ impl Parameters {
         {
             return Err(invalid("accept_data_loss", CLAIMS));
         }
-        if given.contains_key("backup") && !given.contains_key("restore") {
-            return Err(invalid("backup", "applies only together with restore"));
+        if given.contains_key("backup")
+            && !given.contains_key("restore")
+            && !given.contains_key("restore_volumes")
+        {
+            return Err(invalid(
+                "backup",
+                "applies only together with restore or restore_volumes",
+            ));
         }
+        let max_data_loss: Option<String> = field(given, "max_data_loss")?;
+        let checked = max_data_loss.as_deref().map(duration).transpose();
+        checked.map_err(|reason| invalid("max_data_loss", reason))?;
         Ok(Self {
+            max_data_loss,
+            volume_request: volumes::parse(given)?,
             workers: field(given, "workers")?,
             size: field(given, "size")?,
             maintenance_window: field(given, "maintenance_window")?,
@@ -89,9 +117,24 @@ impl Parameters {
             workers: self.workers.or(earlier.workers),
             size: self.size.or(earlier.size),
             maintenance_window: self.maintenance_window.or(earlier.maintenance_window),
+            max_data_loss: self.max_data_loss.clone().or(earlier.max_data_loss.clone()),
             settings: self.settings.or(&earlier.settings),
             ..Self::default()
         }
+    }
+
+    pub(crate) fn max_data_loss(&self) -> Option<Duration> {
+        duration(self.max_data_loss.as_ref()?).ok()
+    }
+}
+
+fn duration(text: &str) -> Result<Duration, config::error::InvalidValue> {
+    match text {
+        "0" => Ok(Duration::ZERO),
+        _ => parse_duration(
+            text,
+            Duration::from_secs(60)..=Duration::from_secs(7 * 86_400),
+        ),
     }
 }
 
@@ -143,6 +186,32 @@ mod tests {
                 "parameters.accept_data_loss",
             ),
             (json!({"backup": "2026"}), "parameters.backup"),
+            (json!({"max_data_loss": "some"}), "parameters.max_data_loss"),
+            (
+                json!({"convert_volume": "data"}),
+                "parameters.convert_volume",
+            ),
+            (json!({"restore_volumes": []}), "parameters.restore_volumes"),
+            (
+                json!({"restore_volumes": ["a/b"]}),
+                "parameters.restore_volumes",
+            ),
+            (
+                json!({"restore_volumes": [{"claim": "a/b", "as": "c/d"}]}),
+                "parameters.restore_volumes",
+            ),
+            (
+                json!({"restore_volumes": [{"claim": "a/b"}, {"claim": "a/c", "as": "b"}]}),
+                "parameters.restore_volumes",
+            ),
+            (
+                json!({"restore_volumes": [{"claim": "a/b"}], "backup": "noon"}),
+                "parameters.backup",
+            ),
+            (
+                json!({"back_up_volumes": true, "convert_volume": "a/b"}),
+                "an update takes only one",
+            ),
             (json!({"worker": 3}), "unknown parameter `worker`"),
             (json!({"name": "acme"}), "unknown parameter `name`"),
         ] {

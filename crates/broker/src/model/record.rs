@@ -8,6 +8,7 @@ mod operation;
 mod rollout;
 mod slot;
 mod system;
+mod volumes;
 
 pub use self::system::System;
 pub use binding::Binding;
@@ -17,4 +18,7 @@ pub(crate) use controls::LONGEST_GAP;
 pub use host::Host;
 pub use operation::{Operation, OperationKind, OperationState};
 pub use rollout::{Rollout, RolloutState, Settings, Subject, Upgrade, UpgradeState};
-pub use slot::{Consent, ReplaceRequest, Slot, SlotState, Stage};
+pub use slot::{Consent, KeptHost, ReplaceRequest, Slot, SlotState, Stage};
+pub use volumes::{VolumeBackup, Volumes};
+
+pub use super::parameters::VolumeRequest;

@@ -7,13 +7,13 @@ use std::time::Duration;
 use super::Simulation;
 use super::world::{MINUTE, Machine, RACKS, State, World};
 use crate::decisions::gate::Permit;
-use crate::decisions::orders;
 use crate::decisions::schedule::{Lane, Task};
-use crate::driver::{Context, Report};
+use crate::decisions::volumes;
+use crate::driver::{BackupReport, BackupRules, Context, Report};
 use crate::hosts::provider::{Acquire, Host, Listed, Release, Resize};
 use crate::model::clock::{Millis, after};
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Cluster, Rollout, Subject};
+use crate::model::record::{Cluster, Rollout, Subject, VolumeRequest};
 use crate::model::situation::{Policy, Situation};
 use crate::storage::view::Job;
 use crate::tasks::{Backend, Desired};
@@ -89,8 +89,12 @@ impl Backend for Simulated<'_> {
         Vec::from_iter((0..count).map(call)).into_iter().collect()
     }
 
-    fn other_backup_bytes(&self, cluster: &Cluster) -> u64 {
-        orders::other_backup_bytes(cluster, self.fleet().iter().map(|it| &**it))
+    fn backup_rules(&self, cluster: &Cluster) -> BackupRules {
+        volumes::rules(
+            cluster,
+            self.fleet().iter().map(|it| &**it),
+            &self.situation(),
+        )
     }
 
     fn fleet(&self) -> Vec<Arc<Cluster>> {
@@ -177,6 +181,7 @@ impl Backend for Simulated<'_> {
                 "{} is released: {:?}",
                 request.key, request.condition
             ));
+            world.check_release_of_data(&machine);
             world.check_release(&machine, request.condition);
         }
         drop(world);
@@ -217,15 +222,53 @@ impl Backend for Simulated<'_> {
             .filter(|it| it.cluster == self.job.key)
         {
             (machine.is_node, machine.volumes) = (false, Vec::new());
+            machine.databases.clear();
         }
         Ok(())
     }
 
-    fn back_up(&self, _: &Desired<'_>, file: &str, _: &dyn Context) -> Result<u64, Failure> {
+    fn back_up(
+        &self,
+        desired: &Desired<'_>,
+        file: &str,
+        rules: &BackupRules,
+        context: &dyn Context,
+    ) -> Result<(u64, BackupReport), Failure> {
+        let report = self.back_up_volumes(desired, rules, context)?;
+        self.world()?
+            .site(&self.job.key)
+            .backups
+            .insert(file.to_owned());
+        Ok((1, report))
+    }
+
+    fn back_up_volumes(
+        &self,
+        desired: &Desired<'_>,
+        _: &BackupRules,
+        _: &dyn Context,
+    ) -> Result<BackupReport, Failure> {
         let mut world = self.wait(5000, FailureKind::Step)?;
-        world.need_api(&self.job.key)?;
-        world.site(&self.job.key).backups.insert(file.to_owned());
-        Ok(1)
+        if self.job.is_cancelled() {
+            return Err(Failure::new(FailureKind::Cancelled, "cancelled"));
+        }
+        let cluster = desired.cluster;
+        let is_own = cluster
+            .slots
+            .iter()
+            .all(|it| world.machines.contains_key(&cluster.key_of(&it.name)));
+        world.require(is_own, "a backup contacts a released host");
+        world.back_up_databases(cluster)
+    }
+
+    fn change_volumes(
+        &self,
+        _: &Desired<'_>,
+        _: &VolumeRequest,
+        _: &dyn Context,
+    ) -> Result<(), Failure> {
+        self.wait(MINUTE, FailureKind::Step)?
+            .need_api(&self.job.key)
     }
 
     fn delete_backup(&self, cluster: &str, file: &str, _: &Permit) -> Result<(), Failure> {

@@ -3,12 +3,12 @@
 use config::broker::{Release, Window};
 use config::roles::Role;
 
-use super::world::{Faults, Machine, RACKS, Site, State, World, revision};
+use super::world::{Faults, MINUTE, Machine, RACKS, Site, State, World, revision};
 use crate::decisions::commands::{self, Command};
 use crate::decisions::orders::{self, Change, Order};
 use crate::decisions::rollout;
 use crate::model::clock::DAY;
-use crate::model::record::{Cluster, Phase, RolloutState, Settings, Subject};
+use crate::model::record::{Cluster, Phase, RolloutState, Settings, Subject, VolumeRequest};
 
 const MAX_CLUSTERS: usize = 5;
 
@@ -16,7 +16,7 @@ const MAX_CLUSTERS: usize = 5;
 type Event = fn(&mut World) -> Option<()>;
 
 /// Each kind of event, with its weight.
-const EVENTS: [(Event, u64); 16] = [
+const EVENTS: [(Event, u64); 19] = [
     (World::order, 1),
     (World::update, 5),
     (World::delete_or_undelete, 1),
@@ -33,6 +33,9 @@ const EVENTS: [(Event, u64); 16] = [
     (World::jump_clock, 1),
     (World::toggle_pause, 2),
     (World::request_replacement, 1),
+    (World::write_database, 8),
+    (World::toggle_quota, 2),
+    (World::request_volumes, 2),
 ];
 
 impl World {
@@ -61,7 +64,9 @@ impl World {
         {
             machine.state = State::On;
         }
-        self.sites.values_mut().for_each(|it| it.has_budget = false);
+        self.sites
+            .values_mut()
+            .for_each(|it| (it.has_budget, it.is_over_quota) = (false, false));
         if revision(&self.plans.cluster) % 2 == 1 {
             self.edit_settings();
         }
@@ -211,6 +216,49 @@ impl World {
         Some(())
     }
 
+    fn write_database(&mut self) -> Option<()> {
+        let claim = format!("db/{}", self.below(1 << 32));
+        let is_used = |world: &Self, it: &Machine| {
+            it.role == Role::Worker
+                && it.databases.len() < 3
+                && world.is_up(it)
+                && world.has_api(&it.cluster)
+                && world.records[&it.cluster].phase == Phase::Running
+        };
+        self.any_machine(&format!("gets {claim}"), is_used)?
+            .databases
+            .push(claim);
+        Some(())
+    }
+
+    fn toggle_quota(&mut self) -> Option<()> {
+        let name = self.any_cluster()?.name;
+        let site = self.site(&name);
+        site.is_over_quota = !site.is_over_quota;
+        Some(())
+    }
+
+    fn request_volumes(&mut self) -> Option<()> {
+        let (cluster, mut change) = (self.any_cluster()?, Change::default());
+        let (name, minutes) = (
+            cluster.name.clone(),
+            self.pick(vec![None, None, Some(0), Some(20), Some(600)])?,
+        );
+        match minutes {
+            Some(minutes) => change.parameters.max_data_loss = Some(format!("{minutes}m")),
+            None => {
+                change.parameters.volume_request = self.pick(vec![
+                    VolumeRequest::BackUp,
+                    VolumeRequest::Convert(String::new()),
+                ])
+            }
+        }
+        self.request(cluster, &change)?;
+        let site = self.site(&name);
+        site.loss_limit = minutes.map(|it| it * MINUTE).or(site.loss_limit);
+        Some(())
+    }
+
     fn delete_claim(&mut self) -> Option<()> {
         self.any_machine("loses a claim", |_, it| !it.volumes.is_empty())?
             .volumes
@@ -230,6 +278,7 @@ impl World {
             State::Off,
             State::Off,
             State::KubeletStopped,
+            State::RuntimeBroken,
             State::Broken,
         ])?;
         // Only a restore helps a cluster that loses its quorum, or most of its workers, for good.
@@ -239,12 +288,15 @@ impl World {
                     .machines_of(&machine.cluster)
                     .filter(|it| it.role == machine.role)
             };
-            peers().all(|it| it.state != State::Broken)
+            peers().all(|it| !matches!(it.state, State::Broken | State::RuntimeBroken))
                 && (machine.role == Role::Worker || peers().filter(|it| it.is_node).count() == 3)
         };
         let can_fail = |world: &Self, it: &Machine| match state {
             _ if it.state != State::On => false,
             State::KubeletStopped => it.role == Role::Worker && it.is_node,
+            State::RuntimeBroken => {
+                it.role == Role::Worker && it.is_node && is_survivable(world, it)
+            }
             State::Broken => is_survivable(world, it),
             _ => true,
         };

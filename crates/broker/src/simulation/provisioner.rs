@@ -72,6 +72,7 @@ impl World {
             } else if machine.seen_down.is_some() && cluster.down_since(node).is_none() {
                 self.machine_mut(slot).seen_down = None;
             }
+            self.report_databases(self.machine(slot), &mut report);
         }
         if report.problems.is_empty() {
             self.site(&cluster.name).served = time;
@@ -90,7 +91,7 @@ impl World {
         for slot in driver::in_file(desired.cluster, desired.shape) {
             let machine = self.machine(slot);
             if self.is_reachable(machine) {
-                is_harmless |= !self.is_up(machine);
+                is_harmless |= !self.is_up(machine) && machine.state != State::RuntimeBroken;
                 is_destructive |=
                     machine.is_node && machine.release != Some(desired.release.version);
             }
@@ -248,14 +249,29 @@ impl Simulated<'_> {
             }
             world.drain(&machine)?;
         }
+        let portable = world
+            .target(&machine)
+            .map(|_| world.portable(&machine))
+            .unwrap_or_default();
+        let claims = machine.volumes.iter().chain(&machine.databases);
+        let mut rollbacks = world.rollbacks(&machine);
+        rollbacks.retain(|claim, _| portable.contains(claim));
         let facts = NodeFacts {
             is_up: Some(world.is_up(&machine)),
-            claims: Some(machine.volumes.clone()),
+            claims: Some(
+                claims
+                    .filter(|it| !portable.contains(it))
+                    .cloned()
+                    .collect(),
+            ),
+            rollbacks,
         };
         drop(world);
         context.confirm_removal(&slot.name, &facts)?;
         let mut world = self.world()?;
         world.note(&format!("{} is removed: {:?}", key(slot), slot.state));
+        world.evacuate(key(slot));
+        let machine = world.machine(slot).clone();
         world.check_removal(self, &machine, drains);
         let machine = world.machine_mut(slot);
         (machine.is_node, machine.volumes) = (false, Vec::new());

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::roles::Role;
 
 use super::backend::Simulated;
-use super::world::{Machine, State, TENANTS_FAULT, World, revision};
-use crate::decisions::schedule::Task;
+use super::world::{HOUR, Machine, State, TENANTS_FAULT, World, revision};
+use crate::decisions::schedule::{Lane, Task};
 use crate::driver;
 use crate::fleet::{Condition, Fleet, Reporter, Summary};
 use crate::hosts::provider;
@@ -31,13 +31,17 @@ impl World {
     pub(super) fn check_start(&mut self, job: &Job, cluster: &Cluster) {
         let is_automatic = !matches!(
             job.task,
-            Task::Order | Task::Chore(Chore::Check | Chore::Backup)
+            Task::Order
+                | Task::Volumes
+                | Task::Chore(Chore::Check | Chore::Backup | Chore::VolumeBackup)
         );
         self.require(
             !is_automatic || !(self.controls.is_paused || cluster.is_paused),
             "rule 2: a paused cluster is changed",
         );
-        self.site(&job.key).applies = 0;
+        if job.task.lane() != Lane::Backups {
+            self.site(&job.key).applies = 0;
+        }
         self.count("task");
     }
 
@@ -50,7 +54,10 @@ impl World {
                 _ => {}
             }
         }
-        if !matches!(job.task, Task::Chore(Chore::Check | Chore::Backup)) {
+        if !matches!(
+            job.task,
+            Task::Chore(Chore::Check | Chore::Backup | Chore::VolumeBackup)
+        ) {
             let result = result.as_ref().err().map_or("done", |it| &it.message);
             self.note(&format!("{}: {}: {result}", job.key, job.task.name()));
         }
@@ -60,7 +67,7 @@ impl World {
         let (name, count) = (&task.job.key, task.before.shape.count(role));
         let peers: Vec<Machine> = self
             .machines_of(name)
-            .filter(|it| it.role == role)
+            .filter(|it| it.role == role && it.rolled_back.is_none())
             .cloned()
             .collect();
         self.require(
@@ -117,7 +124,10 @@ impl World {
     /// A simulation lasts less than a day.
     pub(super) fn check_daily_limit(&mut self, task: &Simulated<'_>, role: Role) {
         let name = &task.job.key;
-        let peers = || self.machines_of(name).filter(|it| it.role == role);
+        let peers = || {
+            self.machines_of(name)
+                .filter(|it| it.role == role && it.rolled_back.is_none())
+        };
         if peers().count() > task.before.shape.count(role)
             && peers().all(|it| !it.is_unwanted)
             && !task.job.is_cancelled()
@@ -254,7 +264,7 @@ impl World {
 
     pub(super) fn check_release(&mut self, machine: &Machine, condition: provider::Condition) {
         self.require(
-            !machine.is_node && machine.volumes.is_empty(),
+            !machine.is_node && machine.volumes.is_empty() && machine.databases.is_empty(),
             "rule 1: a node is wiped",
         );
         self.require(
@@ -306,6 +316,21 @@ impl World {
                 it.health != Some(Condition::Healthy) || was_served,
                 "rule 4: a cluster is healthy without a recent proof",
             );
+            let points = &self.sites[&it.name].points;
+            let is_fresh = |claim: &String| {
+                points
+                    .get(claim)
+                    .is_none_or(|it| self.time <= it.1 + 2 * HOUR)
+            };
+            let is_protected = self.skew != 0
+                || self
+                    .machines_of(&it.name)
+                    .flat_map(|it| &it.databases)
+                    .all(is_fresh);
+            self.require(
+                it.health != Some(Condition::Healthy) || is_protected,
+                "rule 4: a cluster is healthy although a volume's backups have stopped",
+            );
             self.require(
                 !it.problems
                     .iter()
@@ -340,7 +365,11 @@ impl World {
         let has_shape = |role: &Role| {
             let peers = || machines().filter(|it| it.role == *role);
             let extras = peers().count().checked_sub(record.shape.count(*role));
-            extras.is_some_and(|it| it <= peers().filter(|it| !it.volumes.is_empty()).count())
+            extras.is_some_and(|it| {
+                it <= peers()
+                    .filter(|it| !it.volumes.is_empty() || !it.databases.is_empty())
+                    .count()
+            })
         };
         summary.health == Some(Condition::Healthy)
             && summary.activity.is_none()

@@ -23,7 +23,7 @@ pub(super) const RACKS: u64 = 4;
 pub(super) const TENANTS_FAULT: &str = "the tenant's";
 
 const CONFIG: &str = "{listen: '127.0.0.1:1', certificate: c, key: k, accounts: [{name: a, password_file: p}], provider: {command: [p]},
-    backups: {key: k, every: 1h, keep: 2, undelete_within: 1h}, operations: {attempts: 4}}";
+    backups: {key: k, every: 1h, keep: 2, undelete_within: 1h}, maintenance: {keep_replaced_for: 2h}, operations: {attempts: 4}}";
 const PLANS: &str = "{releases: [{kubernetes: '1.30.0', bundle: b}],
     cluster: {dns: {zone: example.org}, routers: [{name: r, addresses: [192.0.2.200]}],
         registry: {addresses: ['https://example.org'], credentials: {token: t}}},
@@ -80,8 +80,12 @@ pub(super) struct Machine {
     pub(super) release: Option<Version>,
     /// Whether it is a Node or an etcd member.
     pub(super) is_node: bool,
-    /// The claims whose data it has.
+    /// The claims whose data it has, and that can be neither moved nor backed up.
     pub(super) volumes: Vec<String>,
+    /// Those that can.
+    pub(super) databases: Vec<String>,
+    /// When its databases were restored elsewhere, which left their newest data only here.
+    pub(super) rolled_back: Option<Millis>,
     /// Whether anybody has asked for its replacement.
     pub(super) is_unwanted: bool,
     /// Whether the operator has accepted the loss of its volumes.
@@ -95,6 +99,8 @@ pub(super) enum State {
     On,
     /// An apply restarts it.
     KubeletStopped,
+    /// Its Node is not Ready, and no apply helps. SSH works.
+    RuntimeBroken,
     /// It fails a preflight check.
     Unfit,
     Off,
@@ -115,6 +121,12 @@ pub(super) struct Site {
     /// When its delete was requested.
     pub(super) deleted: Option<Millis>,
     pub(super) backups: BTreeSet<String>,
+    /// Each database's newest backup, by the broker's clock and by the true one.
+    pub(super) points: BTreeMap<String, (Millis, Millis)>,
+    /// Whether its databases' backups fail.
+    pub(super) is_over_quota: bool,
+    /// The tenant's `max_data_loss`.
+    pub(super) loss_limit: Option<Millis>,
     /// When a check last found it usable.
     pub(super) served: Millis,
     /// Spares since the operator or the clock last reset their limit.
@@ -142,6 +154,8 @@ impl Machine {
             release: None,
             is_node: false,
             volumes: Vec::new(),
+            databases: Vec::new(),
+            rolled_back: None,
             is_unwanted: false,
             is_written_off: false,
             seen_down: None,

@@ -62,6 +62,8 @@ pub(super) fn backups(directory: &Path, release: &Release) -> io::Result<Vec<Bac
             release: release.clone(),
             bytes: metadata.len(),
             keys: Vec::new(),
+            has_volumes: false,
+            is_expired: false,
         })
     };
     let files = names(directory)?.into_iter().rev();

@@ -90,14 +90,20 @@ fn hosts(cluster: &mut Cluster, hosts: &BTreeMap<String, Host>, notes: &mut Vec<
             gone.name
         ));
     }
+    cluster.kept_hosts.retain(|it| hosts.contains_key(&it.node));
     let known = std::mem::take(&mut cluster.slots);
     for (node, host) in hosts {
+        if cluster.kept_hosts.iter().any(|it| it.node == *node) {
+            continue;
+        }
         let role = role_of(cluster, node);
         let mut slot = Slot::new(node.clone(), role, cluster.shape.size_of(role));
         (slot.host, slot.stage) = (Some(host.clone()), Stage::Joined);
         match known.iter().find(|it| it.name == *node) {
             // This state is final, so it cannot be out of date.
-            Some(it) if it.state == SlotState::Releasing => slot.state = it.state,
+            Some(it) if it.state == SlotState::Releasing => {
+                (slot.state, slot.rolled_back) = (it.state, it.rolled_back.clone())
+            }
             Some(it) => slot.initial_size = it.initial_size,
             None => notes.push(format!("adopt {node} ({})", host.address)),
         }

@@ -24,22 +24,22 @@ pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
         .create(directory)
 }
 
-/// Adds the file that `write` makes, once that has succeeded, and returns its size. An interrupted attempt leaves only
+/// Adds the file that `write` makes, once that has succeeded, and returns its size with that result. An interrupted attempt leaves only
 /// the directory [`PARTIAL`], which the next one deletes.
-pub(crate) fn add<E>(
+pub(crate) fn add<T, E>(
     directory: &Path,
     file: &str,
-    write: impl FnOnce(&Path) -> Result<(), E>,
-) -> io::Result<Result<u64, E>> {
+    write: impl FnOnce(&Path) -> Result<T, E>,
+) -> io::Result<Result<(u64, T), E>> {
     let partial = directory.join(PARTIAL);
     remove_directory(&partial)?;
     create_directory(&partial)?;
     let (from, to) = (partial.join(file), directory.join(file));
     let result = match write(&from) {
-        Ok(()) => {
+        Ok(value) => {
             fs::rename(&from, &to)?;
             fs::File::open(directory)?.sync_all()?;
-            Ok(fs::metadata(&to)?.len())
+            Ok((fs::metadata(&to)?.len(), value))
         }
         Err(error) => Err(error),
     };

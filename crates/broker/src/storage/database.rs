@@ -10,8 +10,8 @@ use crate::model::rejection::Rejection;
 
 /// The format of every record. A broker neither reads nor overwrites a record of a newer one.
 ///
-/// Format 2 adds fields with defaults to format 1.
-const FORMAT: u32 = 2;
+/// Formats 2 and 3 each add fields with defaults.
+const FORMAT: u32 = 3;
 
 /// The keys. Account and cluster names hold no slash, so the text after them needs no escaping.
 pub(crate) mod keys {
@@ -21,6 +21,8 @@ pub(crate) mod keys {
     pub(crate) const BINDINGS: &str = "binding/";
     /// Followed by a record's key. Its lease is that of the broker which works on the record.
     pub(crate) const CLAIMS: &str = "claim/";
+    /// Followed by a cluster's key, it is claimed like a record's: for its backups, which run beside its other tasks.
+    pub(crate) const BACKUPS: &str = "backups-of/";
     pub(crate) const CONTROLS: &str = "controls";
 
     pub(crate) fn rollout(subject: Subject) -> &'static str {
@@ -219,10 +221,10 @@ mod tests {
             decode::<usize>(&entry(r#"{"format":1,"record":3}"#)).unwrap(),
             3
         );
-        let newer = decode::<usize>(&entry(r#"{"format":3,"record":3}"#));
+        let newer = decode::<usize>(&entry(r#"{"format":4,"record":3}"#));
         assert!(matches!(
             newer,
-            Err(DatabaseError::Format { format: 3, .. })
+            Err(DatabaseError::Format { format: 4, .. })
         ));
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct View {
     pub(crate) policy: Policy,
     state: Mutex<State>,
     /// One for each lane.
-    queued: [Condvar; 4],
+    queued: [Condvar; Lane::ALL.len()],
     advanced: Condvar,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Snapshot {
 #[derive(Default)]
 struct State {
     revision: Revision,
-    /// These three by the record's key.
+    /// These two by the record's key. Claims, due tasks and jobs are by their [subject](Job::subject).
     clusters: BTreeMap<String, Arc<Cluster>>,
     bindings: HashMap<String, Binding>,
     claims: HashMap<String, Option<LeaseId>>,
@@ -58,7 +58,7 @@ struct State {
     /// Whether the records have been read, and are being watched.
     is_following: bool,
     is_stopping: bool,
-    queues: [Queue; 4],
+    queues: [Queue; Lane::ALL.len()],
     /// The time, task and tenant of each queued record.
     due: HashMap<String, (Millis, Task, String)>,
     jobs: HashMap<String, Job>,
@@ -175,24 +175,36 @@ impl View {
         self.advanced.notify_all();
     }
 
-    fn requeue(&self, state: &mut State, key: &str) {
-        if let Some((at, task, tenant)) = state.due.remove(key) {
-            state.queues[task.lane() as usize].remove(&tenant, &(at, key.to_owned()));
+    /// Takes a record's key, or either of its subjects.
+    fn requeue(&self, state: &mut State, subject: &str) {
+        let key = record_of(subject);
+        self.requeue_subject(state, key);
+        if key.starts_with(keys::CLUSTERS) {
+            self.requeue_subject(state, &format!("{}{key}", keys::BACKUPS));
+        }
+    }
+
+    fn requeue_subject(&self, state: &mut State, subject: &str) {
+        let key = record_of(subject);
+        if let Some((at, task, tenant)) = state.due.remove(subject) {
+            state.queues[task.lane() as usize].remove(&tenant, &(at, subject.to_owned()));
         }
         let at = self.policy.at(state.controls, clock::now());
-        if let Some((job, cluster)) = state.jobs.get(key).zip(state.clusters.get(key))
+        if let Some((job, cluster)) = state.jobs.get(subject).zip(state.clusters.get(key))
             && job.is_superseded(cluster, &at)
         {
             job.cancel();
         }
-        // A claim on this broker's own lease, without a job, is left from a commit whose response was lost.
-        if state.jobs.contains_key(key)
-            || state.claims.get(key).is_some_and(|it| *it != state.lease)
-        {
+        if state.is_taken(subject) {
             return;
         }
         let due = match state.clusters.get(key) {
-            Some(cluster) => schedule::next(cluster, &at),
+            Some(cluster) if key != subject => schedule::next_backup(cluster, &at),
+            Some(cluster) => schedule::next(
+                cluster,
+                state.is_taken(&format!("{}{key}", keys::BACKUPS)),
+                &at,
+            ),
             None => {
                 let operation = state.bindings.get(key).map(|it| &it.operation);
                 operation
@@ -202,8 +214,8 @@ impl View {
         };
         if let Some(((at, task), (tenant, _))) = due.zip(state.owner(key)) {
             let tenant = tenant.to_owned();
-            state.queues[task.lane() as usize].insert(&tenant, (at, key.to_owned()));
-            state.due.insert(key.to_owned(), (at, task, tenant));
+            state.queues[task.lane() as usize].insert(&tenant, (at, subject.to_owned()));
+            state.due.insert(subject.to_owned(), (at, task, tenant));
             self.queued[task.lane() as usize].notify_one();
         }
     }
@@ -215,7 +227,7 @@ impl View {
             let now = clock::now();
             let wait = match state.first(lane, &self.policy.config) {
                 Some((at, job)) if at <= now => {
-                    state.jobs.insert(job.key.clone(), job.clone());
+                    state.jobs.insert(job.subject(), job.clone());
                     self.requeue(&mut state, &job.key);
                     // Another thread takes over the wait for the next one.
                     self.queued[lane as usize].notify_one();
@@ -237,7 +249,7 @@ impl View {
             .advanced
             .wait_timeout_while(self.lock(), limit, |it| it.revision < seen);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
-        state.jobs.remove(&job.key);
+        state.jobs.remove(&job.subject());
         self.requeue(&mut state, &job.key);
     }
 
@@ -280,8 +292,13 @@ impl View {
 
     pub(crate) fn snapshot(&self) -> Snapshot {
         let state = self.lock();
-        let cluster =
-            |(key, it): (&String, &Arc<Cluster>)| (Arc::clone(it), state.claims.contains_key(key));
+        let is_claimed = |key: &String| {
+            state.claims.contains_key(key)
+                || state
+                    .claims
+                    .contains_key(&format!("{}{key}", keys::BACKUPS))
+        };
+        let cluster = |(key, it): (&String, &Arc<Cluster>)| (Arc::clone(it), is_claimed(key));
         Snapshot {
             revision: state.revision,
             clusters: state.clusters.iter().map(cluster).collect(),
@@ -302,7 +319,17 @@ pub(crate) async fn wait_until(condition: impl Fn() -> bool) -> bool {
     condition()
 }
 
+fn record_of(subject: &str) -> &str {
+    subject.strip_prefix(keys::BACKUPS).unwrap_or(subject)
+}
+
 impl State {
+    /// A claim on this broker's own lease, without a job, is left from a commit whose response was lost.
+    fn is_taken(&self, subject: &str) -> bool {
+        self.jobs.contains_key(subject)
+            || self.claims.get(subject).is_some_and(|it| *it != self.lease)
+    }
+
     fn put(&mut self, entry: &KeyValue) -> Result<(), DatabaseError> {
         let key = entry.key.clone();
         if let Some(record) = key.strip_prefix(keys::CLAIMS) {
@@ -340,26 +367,31 @@ impl State {
         Some(&mut self.rollouts[subject as usize])
     }
 
-    /// The lane's earliest task whose tenant has less than half of the lane's threads: a tenant can stall its own clusters.
+    /// The lane's earliest task whose tenant has less than its share.
     fn first(&self, lane: Lane, config: &BrokerConfig) -> Option<(Millis, Job)> {
-        let lease = self.lease.filter(|_| self.is_following)?;
-        let share = lane.threads(&config.operations).div_ceil(2);
-        let may_start = |tenant: &str| {
-            let held = self
-                .jobs
-                .values()
-                .filter(|it| it.task.lane() == lane && it.tenant == tenant);
-            held.count() < share
-        };
-        let ((at, key), tenant) = self.queues[lane as usize].first(may_start)?;
+        let (config, now) = (&config.operations, Instant::now());
+        let running = || self.jobs.values().filter(|it| it.task.lane() == lane);
+        let has_room = lane.has_room(running().map(|it| now - it.started), config);
+        let lease = self.lease.filter(|_| self.is_following && has_room)?;
+        let may_start =
+            |tenant: &str| running().filter(|it| it.tenant == tenant).count() < lane.share(config);
+        let ((at, subject), tenant) = self.queues[lane as usize].first(may_start)?;
+        let key = record_of(subject);
+        let contacted = self.clusters.get(key).filter(|_| lane == Lane::Backups);
         let job = Job {
-            key: key.clone(),
-            task: self.due.get(key)?.1,
+            key: key.to_owned(),
+            task: self.due.get(subject)?.1,
             lease,
             cancelled: Arc::default(),
-            deadline: Instant::now() + config.operations.timeout,
+            started: now,
+            deadline: now + lane.timeout(config),
             tenant: tenant.clone(),
             operation: self.owner(key)?.1.id.clone(),
+            nodes: contacted
+                .iter()
+                .flat_map(|it| it.working_nodes())
+                .map(|it| it.name.clone())
+                .collect(),
         };
         Some((*at, job))
     }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use config::broker::{Release, Template};
 
 use crate::decisions::gate::Permit;
-use crate::driver::{Context, Report};
+use crate::driver::{BackupReport, BackupRules, Context, Report};
 use crate::hosts::provider::{self, Acquire, Host, Listed, Resize};
 use crate::model::failure::Failure;
-use crate::model::record::{Cluster, Rollout, Shape, Subject};
+use crate::model::record::{Cluster, Rollout, Shape, Subject, VolumeRequest};
 use crate::model::situation::Situation;
 
 /// One job's access to the outside. `live` has the real one, and `simulation` another.
@@ -24,8 +24,7 @@ pub(crate) trait Backend: Sync {
     ) -> Result<(), Failure>;
 
     fn fleet(&self) -> Vec<Arc<Cluster>>;
-    /// The size of the backups of the tenant's other clusters.
-    fn other_backup_bytes(&self, cluster: &Cluster) -> u64;
+    fn backup_rules(&self, cluster: &Cluster) -> BackupRules;
     fn rollout(&self, subject: Subject) -> Result<Option<Rollout>, Failure>;
     /// Changes the job's record, unless `change` fails. It may run more than once.
     fn update(
@@ -54,13 +53,26 @@ pub(crate) trait Backend: Sync {
         permit: &Permit,
     ) -> Result<(), Failure>;
 
-    /// Writes and verifies a backup. Returns its size.
+    /// Writes and verifies a backup. Returns its size and its volumes.
     fn back_up(
         &self,
         desired: &Desired<'_>,
         file: &str,
+        rules: &BackupRules,
         context: &dyn Context,
-    ) -> Result<u64, Failure>;
+    ) -> Result<(u64, BackupReport), Failure>;
+    fn back_up_volumes(
+        &self,
+        desired: &Desired<'_>,
+        rules: &BackupRules,
+        context: &dyn Context,
+    ) -> Result<BackupReport, Failure>;
+    fn change_volumes(
+        &self,
+        desired: &Desired<'_>,
+        request: &VolumeRequest,
+        context: &dyn Context,
+    ) -> Result<(), Failure>;
     fn delete_backup(&self, cluster: &str, file: &str, permit: &Permit) -> Result<(), Failure>;
     /// Deletes all of a cluster's backups, and its record.
     fn purge(&self, cluster: &Cluster, permit: &Permit) -> Result<(), Failure>;

@@ -2,30 +2,50 @@
 
 use super::session::Session;
 use crate::decisions::gate::{self, Asset};
+use crate::decisions::volumes;
+use crate::driver::{BackupReport, BackupRules};
 use crate::model::clock;
 use crate::model::failure::Failure;
 use crate::model::record::Backup;
 
 /// Takes and verifies a backup. Only then are older ones deleted.
-pub(super) fn take(session: &Session<'_>, title: &str) -> Result<(), Failure> {
+pub(super) fn take(session: &Session<'_>, title: &str) -> Result<BackupReport, Failure> {
     let (cluster, at, backend) = (session.progress(title)?, session.at(), session.backend);
     let file = format!("{}-{}.backup", cluster.name, clock::rfc3339(at.now));
+    let (working, rules) = (
+        session.with_working_nodes(&cluster),
+        backend.backup_rules(&cluster),
+    );
+    let (bytes, report) = backend.back_up(
+        &session.desired(&working),
+        &file,
+        &rules,
+        &session.call(title),
+    )?;
     let backup = Backup {
-        bytes: backend.back_up(&session.desired(&cluster), &file, &session.call(title))?,
+        bytes,
         file,
         taken: at.now,
         release: cluster.release.clone(),
         keys: at.policy.keys.clone(),
+        // One whose repository cannot be opened inherits the password.
+        has_volumes: report.bytes.is_some()
+            || (!report.volumes.is_empty()
+                && cluster.backups.first().is_some_and(|it| it.has_volumes)),
+        is_expired: false,
     };
     let cluster = session.update(|it| {
         it.backups.retain(|it| it.file != backup.file);
         it.backups.insert(0, backup.clone());
+        volumes::record(it, &report, &at);
     })?;
-    // The operator may have paused it to restore an old backup.
-    if session.at().is_paused(&cluster) {
-        return Ok(());
+    let rules = backend.backup_rules(&cluster);
+    if rules.keeps_all {
+        return Ok(report);
     }
-    let other_bytes = backend.other_backup_bytes(&cluster);
+    let other_bytes = rules.needed_elsewhere
+        - (cluster.backup_bytes() - cluster.volumes.stored_bytes)
+        + cluster.volumes.needed_bytes;
     for (index, old) in cluster.backups.iter().enumerate().rev() {
         if let Ok(permit) = gate::decide(
             &cluster,
@@ -36,7 +56,25 @@ pub(super) fn take(session: &Session<'_>, title: &str) -> Result<(), Failure> {
             session.update(|it| it.backups.retain(|it| it != old))?;
         }
     }
-    Ok(())
+    Ok(report)
+}
+
+/// Adds a restore point of the volumes, by the usual rules with these changes.
+pub(super) fn add_point(
+    session: &Session<'_>,
+    title: &str,
+    change: impl FnOnce(&mut BackupRules),
+) -> Result<BackupReport, Failure> {
+    let (cluster, at, backend) = (session.progress(title)?, session.at(), session.backend);
+    let (working, mut rules) = (
+        session.with_working_nodes(&cluster),
+        backend.backup_rules(&cluster),
+    );
+    change(&mut rules);
+    let report =
+        backend.back_up_volumes(&session.desired(&working), &rules, &session.call(title))?;
+    session.update(|it| volumes::record(it, &report, &at))?;
+    Ok(report)
 }
 
 pub(super) fn purge(session: &Session<'_>) -> Result<(), Failure> {

@@ -16,7 +16,11 @@ pub(super) fn run(session: &Session<'_>, chore: Chore) -> Result<(), Failure> {
         Chore::Maintain => rollout::run(session, chore, Subject::Hosts),
         Chore::Repair => converge::reconcile(session, "Repairing the cluster"),
         Chore::Check => session.check().map(drop),
-        Chore::Backup => backup::take(session, "Taking a backup"),
+        Chore::Backup => backup::take(session, "Taking a backup").map(drop),
+        Chore::VolumeBackup => backup::add_point(session, "Backing up the volumes", |it| {
+            it.is_only_snapshots = true
+        })
+        .map(drop),
         Chore::Purge => backup::purge(session),
     });
     let has_recorded = result.is_ok() && matches!(chore, Chore::Check | Chore::Purge);
@@ -28,7 +32,10 @@ pub(super) fn run(session: &Session<'_>, chore: Chore) -> Result<(), Failure> {
 }
 
 fn record(cluster: &mut Cluster, chore: Chore, failure: Option<&Failure>, now: Millis) {
-    cluster.progress = None;
+    match chore.is_backup() {
+        true => cluster.volumes.progress = None,
+        false => cluster.progress = None,
+    }
     // A rollout's result is in the cluster's part.
     let is_concluded = |subject| !cluster.part(subject).is_some_and(Upgrade::is_active);
     let failure = match (chore, failure.map(|it| it.kind)) {

@@ -35,7 +35,7 @@ impl<'a> Claim<'a> {
         &self,
         due: impl Fn(&KeyValue) -> Result<Option<T>, DatabaseError>,
     ) -> Option<T> {
-        let key = keys::claim(&self.job.key);
+        let key = keys::claim(&self.job.subject());
         let taken = self.transact(async |transaction| {
             let claim = transaction.entry(&key).await?;
             let record = transaction.entry(&self.job.key).await?;
@@ -60,7 +60,7 @@ impl<'a> Claim<'a> {
         write: impl AsyncFn(&mut Transaction<'_>) -> Result<Option<T>, DatabaseError>,
     ) -> Result<T, Failure> {
         let written = self.transact(async |transaction| {
-            match transaction.entry(&keys::claim(&self.job.key)).await? {
+            match transaction.entry(&keys::claim(&self.job.subject())).await? {
                 Some(claim) if claim.lease == Some(self.job.lease) => write(transaction).await,
                 _ => Ok(None),
             }
@@ -74,7 +74,7 @@ impl<'a> Claim<'a> {
 
     pub(super) fn release(&self) {
         let delete = async |transaction: &mut Transaction<'_>| {
-            transaction.delete(keys::claim(&self.job.key));
+            transaction.delete(keys::claim(&self.job.subject()));
             Ok(Some(()))
         };
         // If this fails, the claim is gone already or expires with the lease.

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use super::session::Session;
 use crate::decisions::gate::{self, Asset, Refusal};
-use crate::decisions::limits;
+use crate::decisions::{limits, slots};
 use crate::hosts::provider::{Acquire, Condition, Listed, Release};
 use crate::model::clock;
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Cluster, Slot, SlotState, Stage};
+use crate::model::record::{Cluster, KeptHost, Slot, SlotState, Stage};
 
 /// Acquires a host for every active slot that has none. Hosts that have left are released first, so they cannot pile up.
 pub(super) fn acquire(session: &Session<'_>) -> Result<(), Failure> {
@@ -52,7 +52,8 @@ pub(super) fn acquire(session: &Session<'_>) -> Result<(), Failure> {
 
 /// Releases the hosts of releasing slots, and any that an interrupted `acquire` has left behind.
 pub(super) fn release(session: &Session<'_>) -> Result<(), Failure> {
-    let (cluster, at) = (session.cluster(), session.at());
+    let at = session.at();
+    let cluster = session.update(|it| slots::keep_for_data(it, at.now))?;
     let is_released = |slot: &&Slot| slot.state == SlotState::Releasing;
     let mut listed = BTreeSet::from_iter(session.backend.list(&cluster.name)?);
     // A cloud's listing may lag behind.
@@ -61,6 +62,10 @@ pub(super) fn release(session: &Session<'_>) -> Result<(), Failure> {
             key: cluster.key_of(&slot.name),
             id: slot.host.as_ref()?.id.clone(),
         })
+    }));
+    listed.extend(cluster.kept_hosts.iter().map(|it| Listed {
+        key: cluster.key_of(&it.node),
+        id: it.host.id.clone(),
     }));
     let mut unwanted = Vec::new();
     for host in listed {
@@ -98,6 +103,17 @@ pub(super) fn release(session: &Session<'_>) -> Result<(), Failure> {
             cluster.sweep_at = Some(clock::after(at.now, timeout));
         }
         cluster.slots.retain(|it| it.state != SlotState::Releasing);
+        let is_kept = |it: &KeptHost| {
+            unwanted
+                .iter()
+                .all(|(released, _)| released.key != cluster.key_of(&it.node))
+        };
+        cluster.kept_hosts = cluster
+            .kept_hosts
+            .iter()
+            .filter(|it| is_kept(it))
+            .cloned()
+            .collect();
     });
     recorded.map(drop)
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 use super::claim::Claim;
 use super::{Backend, Desired};
 use crate::decisions::gate::Permit;
-use crate::decisions::orders;
-use crate::driver::{self, Context, Report, Target};
+use crate::decisions::volumes;
+use crate::driver::{self, BackupReport, BackupRules, Context, Report, Target};
 use crate::hosts::provider::{Acquire, Host, Listed, Provider, Release, Resize};
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Binding, Cluster, Phase, Rollout, Subject};
+use crate::model::record::{Binding, Cluster, Phase, Rollout, Subject, VolumeRequest};
 use crate::model::situation::Situation;
 use crate::storage::backups;
 use crate::storage::database::keys;
@@ -43,10 +43,11 @@ impl Backend for Claim<'_> {
         })
     }
 
-    fn other_backup_bytes(&self, cluster: &Cluster) -> u64 {
+    fn backup_rules(&self, cluster: &Cluster) -> BackupRules {
+        let at = self.situation();
         self.broker
             .view
-            .with_clusters(|all| orders::other_backup_bytes(cluster, all))
+            .with_clusters(|all| volumes::rules(cluster, all, &at))
     }
 
     fn fleet(&self) -> Vec<Arc<Cluster>> {
@@ -143,8 +144,9 @@ impl Backend for Claim<'_> {
         &self,
         desired: &Desired<'_>,
         file: &str,
+        rules: &BackupRules,
         context: &dyn Context,
-    ) -> Result<u64, Failure> {
+    ) -> Result<(u64, BackupReport), Failure> {
         let directory = self
             .broker
             .config
@@ -154,9 +156,31 @@ impl Backend for Claim<'_> {
         let write = |partial: &Path| {
             self.broker
                 .driver
-                .backup(&self.target(desired), partial, context)
+                .backup(&self.target(desired), Some(partial), rules, context)
         };
         backups::add(&directory, file, write).map_err(|it| file_failure(&directory, &it))?
+    }
+
+    fn back_up_volumes(
+        &self,
+        desired: &Desired<'_>,
+        rules: &BackupRules,
+        context: &dyn Context,
+    ) -> Result<BackupReport, Failure> {
+        self.broker
+            .driver
+            .backup(&self.target(desired), None, rules, context)
+    }
+
+    fn change_volumes(
+        &self,
+        desired: &Desired<'_>,
+        request: &VolumeRequest,
+        context: &dyn Context,
+    ) -> Result<(), Failure> {
+        self.broker
+            .driver
+            .change_volumes(&self.target(desired), request, context)
     }
 
     fn delete_backup(&self, cluster: &str, file: &str, _: &Permit) -> Result<(), Failure> {

@@ -1,9 +1,9 @@
 //! One attempt at a cluster's create, update or delete.
 
 use super::session::Session;
-use super::{attempt, backup, converge, hosts};
+use super::{attempt, backup, converge, hosts, volumes};
 use crate::decisions::gate::{self, Asset};
-use crate::decisions::schedule;
+use crate::decisions::schedule::{self, Task};
 use crate::model::clock;
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Cluster, Drift, OperationKind, Phase, SlotState, Subject};
@@ -12,9 +12,17 @@ use crate::model::situation::Situation;
 pub(super) fn run(session: &Session<'_>) -> Result<(), Failure> {
     let result = attempt(session.job, || match session.cluster().operation.kind {
         OperationKind::Create => create(session),
+        OperationKind::Update if session.job.task == Task::Volumes => {
+            volumes::run(session)?;
+            session.update(|it| it.operation.succeed()).map(drop)
+        }
         OperationKind::Update => update(session),
         _ => delete(session),
     });
+    if session.job.task == Task::Volumes {
+        // It is only shown while the job runs.
+        let _ = session.update(|it| it.volumes.progress = None);
+    }
     if let Err(failure) = &result
         && failure.kind != FailureKind::Cancelled
     {

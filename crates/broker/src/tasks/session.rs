@@ -8,10 +8,11 @@ use config::broker::Release;
 use super::{Backend, Desired, attempt, cancelled};
 use crate::decisions::gate::{self, Asset, Refusal};
 use crate::decisions::health;
+use crate::decisions::schedule::Lane;
 use crate::driver::{self, Context, NodeFacts, Report};
 use crate::hosts::provider::Resize;
 use crate::model::failure::{Failure, FailureKind};
-use crate::model::record::{Cluster, OperationKind, Shape, Stage};
+use crate::model::record::{Cluster, OperationKind, Shape, Slot, SlotState, Stage};
 use crate::model::situation::Situation;
 use crate::storage::view::Job;
 
@@ -62,6 +63,24 @@ impl<'a> Session<'a> {
             shape: &self.shape,
             release: &cluster.release,
             shared: self.at().policy.shared(cluster),
+        }
+    }
+
+    /// The cluster as its backups see it: with the nodes that are leaving, and without hosts that may be released unused.
+    pub(super) fn with_working_nodes(&self, cluster: &Cluster) -> Cluster {
+        let is_known =
+            |it: &&Slot| self.job.task.lane() != Lane::Backups || self.job.nodes.contains(&it.name);
+        let active = |it: &Slot| Slot {
+            state: SlotState::Active,
+            ..it.clone()
+        };
+        Cluster {
+            slots: cluster
+                .working_nodes()
+                .filter(is_known)
+                .map(active)
+                .collect(),
+            ..cluster.clone()
         }
     }
 
@@ -127,7 +146,10 @@ impl<'a> Session<'a> {
         if self.job.is_cancelled() {
             return Err(cancelled());
         }
-        self.update(|it| it.progress = Some(text.to_owned()))
+        self.update(|it| match self.job.task.lane() {
+            Lane::Backups => it.volumes.progress = Some(text.to_owned()),
+            _ => it.progress = Some(text.to_owned()),
+        })
     }
 }
 
@@ -175,11 +197,7 @@ impl Context for Call<'_> {
                 .ok_or(Refusal::Needed);
             slot.and_then(|it| gate::decide(cluster, Asset::Node(it, facts), &at))
                 .map_err(|it| it.of(node))?;
-            health::record_loss(cluster, node, claims, at.now);
-            // If it stays after all, it has to join again.
-            if let Some(slot) = cluster.slot_mut(node) {
-                slot.stage = Stage::Joining;
-            }
+            health::record_removal(cluster, node, facts, at.now);
             Ok(())
         })?;
         if !claims.is_empty() {

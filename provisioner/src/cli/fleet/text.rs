@@ -200,7 +200,10 @@ pub(super) fn details(details: &Details) -> String {
             it.name.clone(),
             it.address.map_or("-".to_owned(), |it| it.to_string()),
             cell(it.id.as_deref().unwrap_or("-")),
-            it.down_since.map_or_else(|| word(it.state), down)
+            it.kept_until
+                .map(|until| format!("replaced, kept until {}", time(until)))
+                .or(it.down_since.map(down))
+                .unwrap_or_else(|| word(it.state))
                 + if it.replace_requested {
                     ", to be replaced"
                 } else {

@@ -22,6 +22,8 @@ fn deleted() -> Cluster {
         release: release("1.33.0"),
         bytes: 1,
         keys: vec!["key".to_owned()],
+        has_volumes: false,
+        is_expired: false,
     });
     cluster
 }

@@ -8,8 +8,8 @@ use config::roles::Role;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Operation, OperationKind, OperationState, Settings, Slot, SlotState, Subject, System, Upgrade,
-    UpgradeState,
+    KeptHost, Operation, OperationKind, OperationState, Settings, Slot, SlotState, Stage, Subject,
+    System, Upgrade, UpgradeState, VolumeRequest, Volumes,
 };
 use crate::model::clock::Millis;
 use crate::model::failure::Failure;
@@ -75,6 +75,9 @@ pub struct Cluster {
     pub losses: Vec<Loss>,
     /// Its hosts, oldest first.
     pub slots: Vec<Slot>,
+    /// Its former hosts that are kept for their data, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_hosts: Vec<KeptHost>,
     /// How many slots it has ever had. Node names are not reused.
     pub slots_created: u32,
     /// The platform's latest request.
@@ -91,6 +94,9 @@ pub struct Cluster {
     pub drift: Drift,
     /// Its verified backups, newest first.
     pub backups: Vec<Backup>,
+    /// The backups of its volumes.
+    #[serde(default)]
+    pub volumes: Volumes,
     /// The last attempt at each chore.
     pub attempts: BTreeMap<Chore, Attempt>,
     /// Its part in the latest fleet upgrade that reached it.
@@ -221,6 +227,12 @@ pub struct Backup {
     /// The fingerprints of the keys that decrypt it; empty if unknown.
     #[serde(default)]
     pub keys: Vec<String>,
+    /// Whether it is known to hold the password of the volumes' backups.
+    #[serde(default)]
+    pub has_volumes: bool,
+    /// Whether its volumes were deleted to make room for newer ones.
+    #[serde(default)]
+    pub is_expired: bool,
 }
 
 /// Work that the broker starts by itself, most urgent first.
@@ -243,6 +255,9 @@ pub enum Chore {
     Check,
     /// Take and verify a backup.
     Backup,
+    /// Add a restore point of its volumes.
+    #[serde(rename = "volume-backup")]
+    VolumeBackup,
     /// Remove a deleted cluster's record and backups.
     Purge,
 }
@@ -261,7 +276,11 @@ pub struct Attempt {
 impl Chore {
     /// Whether a pause stops it.
     pub(crate) fn is_change(self) -> bool {
-        !matches!(self, Self::Check | Self::Backup)
+        self != Self::Check && !self.is_backup()
+    }
+
+    pub(crate) fn is_backup(self) -> bool {
+        matches!(self, Self::Backup | Self::VolumeBackup)
     }
 }
 
@@ -295,6 +314,27 @@ impl Cluster {
 
     pub(crate) fn slot_mut(&mut self, node: &str) -> Option<&mut Slot> {
         self.slots.iter_mut().find(|it| it.name == node)
+    }
+
+    /// The update in progress, if it concerns only volumes.
+    pub(crate) fn volume_request(&self) -> Option<&VolumeRequest> {
+        self.volumes
+            .request
+            .as_ref()
+            .filter(|_| self.operation.is_doing(OperationKind::Update))
+    }
+
+    /// The nodes that a backup may contact.
+    pub(crate) fn working_nodes(&self) -> impl Iterator<Item = &Slot> {
+        let is_contacted = |it: &Slot| it.is_member() || it.state == SlotState::Leaving;
+        self.slots
+            .iter()
+            .filter(move |it| it.stage != Stage::Unused && is_contacted(it))
+    }
+
+    /// The size of its backups, with the data of their volumes.
+    pub(crate) fn backup_bytes(&self) -> u64 {
+        self.backups.iter().map(|it| it.bytes).sum::<u64>() + self.volumes.stored_bytes
     }
 
     /// Since when checks have found a node down.
@@ -382,7 +422,7 @@ impl Cluster {
         }
         self.history.insert(0, last);
         self.history.truncate(HISTORY);
-        self.progress = None;
+        (self.progress, self.volumes.request) = (None, None);
         self.leave_rollout_queues();
     }
 

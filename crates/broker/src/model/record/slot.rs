@@ -5,6 +5,7 @@ use config::roles::Role;
 use serde::{Deserialize, Serialize};
 
 use super::Host;
+use crate::model::clock::Millis;
 
 /// A place for one host. It is recorded before the host is acquired, and removed after it is released.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +32,24 @@ pub struct Slot {
     pub request: Option<ReplaceRequest>,
     /// The volumes on it that may be lost. It expires with the request or the update that gave it.
     pub consent: Option<Consent>,
+    /// The claims that were restored from backups in its place. Its disk has their newer data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rolled_back: Vec<String>,
+}
+
+/// A host that has left the cluster, and is not released yet because of the data on its disk. It is never contacted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptHost {
+    /// The node's name.
+    pub node: String,
+    /// The provider's response.
+    pub host: Host,
+    /// The claims that were restored in its place.
+    pub claims: Vec<String>,
+    /// When it left.
+    pub since: Millis,
+    /// Whether the operator has given up its data.
+    pub is_given_up: bool,
 }
 
 /// The states of a [`Slot`].
@@ -93,6 +112,7 @@ impl Slot {
             unfit: None,
             request: None,
             consent: None,
+            rolled_back: Vec::new(),
         }
     }
 

@@ -6,9 +6,10 @@ use std::time::Instant;
 
 use store::LeaseId;
 
-use crate::decisions::schedule::Task;
+use crate::decisions::schedule::{Lane, Task};
 use crate::model::record::{Chore, Cluster, OperationKind};
 use crate::model::situation::Situation;
+use crate::storage::database::keys;
 
 /// A task that this broker has taken from a queue.
 #[derive(Clone)]
@@ -18,13 +19,24 @@ pub(crate) struct Job {
     pub(crate) task: Task,
     pub(crate) lease: LeaseId,
     pub(crate) cancelled: Arc<AtomicBool>,
+    pub(crate) started: Instant,
     pub(crate) deadline: Instant,
     pub(crate) tenant: String,
     /// The ID of the record's operation when the job was taken.
     pub(crate) operation: String,
+    /// For a backup: the nodes that it may contact.
+    pub(crate) nodes: Vec<String>,
 }
 
 impl Job {
+    /// What it claims: the record, or its backups.
+    pub(crate) fn subject(&self) -> String {
+        match self.task.lane() {
+            Lane::Backups => format!("{}{}", keys::BACKUPS, self.key),
+            _ => self.key.clone(),
+        }
+    }
+
     pub(crate) fn cancel(&self) {
         self.cancelled.store(true, Ordering::Relaxed);
     }
@@ -37,11 +49,13 @@ impl Job {
         Instant::now() >= self.deadline
     }
 
-    /// Whether a request or a pause cancels it.
+    /// Whether a request or a pause cancels it, or the removal of a node that it may contact.
     pub(crate) fn is_superseded(&self, cluster: &Cluster, at: &Situation<'_>) -> bool {
         let yields = cluster.operation.kind == OperationKind::Delete
-            || self.task == Task::Chore(Chore::Check);
+            || (self.task == Task::Chore(Chore::Check) && cluster.volume_request().is_none());
+        let has_left = |node: &String| cluster.working_nodes().all(|it| it.name != *node);
         (yields && cluster.operation.id != self.operation)
+            || self.nodes.iter().any(has_left)
             || (matches!(self.task, Task::Chore(chore) if chore.is_change())
                 && at.is_paused(cluster))
     }

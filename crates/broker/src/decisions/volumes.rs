@@ -1,0 +1,241 @@
+//! How old a volume's backup may be, and what a backup has achieved. Pure.
+
+use std::time::Duration;
+
+use config::broker::Backups;
+
+use crate::driver::{BackupReport, BackupRules};
+use crate::model::bounds::{MAX_ITEMS, cut};
+use crate::model::clock::{Millis, after};
+use crate::model::record::{Cluster, LONGEST_GAP, Phase, VolumeBackup};
+use crate::model::situation::Situation;
+
+/// However short the interval, a backup may take this long.
+const SHORTEST_GAP: Duration = Duration::from_secs(3600);
+
+/// The longest time between a volume's backups that is not a fault. `None` if there are no periodic backups.
+fn longest_gap(config: &Backups, is_frequent: bool) -> Option<Duration> {
+    let gap = match is_frequent && !config.volumes_every.is_zero() {
+        true => (4 * config.volumes_every).min(2 * config.every),
+        false => 2 * config.every,
+    };
+    (!config.every.is_zero()).then_some(gap.max(SHORTEST_GAP))
+}
+
+/// The writes that an automatic restore may lose. By default, no more than working restore points would.
+pub(crate) fn max_data_loss(cluster: &Cluster, config: &Backups) -> Duration {
+    let chosen = cluster.shape.parameters.max_data_loss();
+    chosen.or(longest_gap(config, true)).unwrap_or(SHORTEST_GAP)
+}
+
+/// Whether restoring a node's volume from a backup of this time would lose more than its tenant allows.
+///
+/// What counts is the time from the backup to the node's failure, however long its replacement then waits.
+pub(crate) fn is_too_old(cluster: &Cluster, node: &str, taken: Millis, at: &Situation<'_>) -> bool {
+    let limit = max_data_loss(cluster, &at.config.backups);
+    // Times from before a gap in the clock cannot be compared.
+    let failed = cluster
+        .down_since(node)
+        .unwrap_or(at.now)
+        .max(at.controls.steady_since);
+    limit.is_zero() || failed > after(taken, limit) || taken > at.now + LONGEST_GAP
+}
+
+/// The volumes whose last backup failed, or whose newest is too old.
+pub(crate) fn at_risk<'a>(
+    cluster: &'a Cluster,
+    at: &Situation<'_>,
+) -> impl Iterator<Item = &'a VolumeBackup> {
+    let is_at_risk =
+        |it: &&VolumeBackup| it.failure.is_some() || deadline(it, &at.config.backups) < at.now;
+    cluster
+        .volumes
+        .backups
+        .iter()
+        .filter(|_| cluster.phase == Phase::Running)
+        .filter(is_at_risk)
+}
+
+fn deadline(volume: &VolumeBackup, config: &Backups) -> Millis {
+    longest_gap(config, volume.is_frequent).map_or(Millis::MAX, |it| after(volume.since, it))
+}
+
+/// The time up to which every volume is backed up.
+pub(crate) fn oldest(cluster: &Cluster) -> Option<Millis> {
+    cluster.volumes.backups.iter().map(|it| it.since).min()
+}
+
+/// The rules of a cluster's next backup.
+pub(crate) fn rules<'a>(
+    cluster: &Cluster,
+    fleet: impl Iterator<Item = &'a Cluster>,
+    at: &Situation<'_>,
+) -> BackupRules {
+    let own_files = cluster.backup_bytes() - cluster.volumes.stored_bytes;
+    let mut rules = BackupRules {
+        quota_bytes: at.config.backups.quota_bytes,
+        used_elsewhere: own_files,
+        needed_elsewhere: own_files,
+        // The operator may have paused it to restore an old backup.
+        keeps_all: at.is_paused(cluster),
+        is_only_snapshots: false,
+    };
+    for other in fleet.filter(|it| it.tenant == cluster.tenant && it.name != cluster.name) {
+        let volumes = &other.volumes;
+        let makes_room = other.phase == Phase::Running && volumes.exist && !at.is_paused(other);
+        let history = if makes_room {
+            volumes.stored_bytes.saturating_sub(volumes.needed_bytes)
+        } else {
+            0
+        };
+        rules.used_elsewhere += other.backup_bytes();
+        rules.needed_elsewhere += other.backup_bytes() - history;
+    }
+    rules
+}
+
+/// Records a backup that began at `at`.
+pub(crate) fn record(cluster: &mut Cluster, report: &BackupReport, at: &Situation<'_>) {
+    let volumes = &mut cluster.volumes;
+    let mut backups = Vec::new();
+    for result in &report.volumes {
+        let claim = cut(&result.claim);
+        let before = volumes.backups.iter().find(|it| it.claim == claim);
+        // If the repository cannot be opened, its backups are unknown.
+        let known = before.filter(|it| !it.exists || report.bytes.is_none());
+        backups.push(VolumeBackup {
+            since: result.taken.or(known.map(|it| it.since)).unwrap_or(at.now),
+            exists: result.taken.is_some() || known.is_some_and(|it| it.exists),
+            is_frequent: result.is_frequent,
+            failure: match result.is_skipped {
+                true => before.and_then(|it| it.failure.clone()),
+                false => result
+                    .failure
+                    .as_ref()
+                    .map(|it| it.each_ref().map(|it| cut(it))),
+            },
+            claim,
+        });
+    }
+    // The oldest stays, whatever its deadline.
+    let oldest = backups.iter().map(|it| it.since).min();
+    backups.sort_by_key(|it| {
+        (
+            it.failure.is_none(),
+            Some(it.since) != oldest,
+            deadline(it, &at.config.backups),
+        )
+    });
+    backups.truncate(MAX_ITEMS);
+    (volumes.backups, volumes.last_run) = (backups, at.now);
+    if let Some([stored, needed]) = report.bytes {
+        (volumes.stored_bytes, volumes.needed_bytes) = (stored, needed);
+    }
+    if report.was_repaired {
+        volumes.repaired = Some(at.now);
+    }
+    for backup in &mut cluster.backups {
+        backup.is_expired |= report.expired_files.contains(&backup.file);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::VolumeResult;
+    use crate::fixtures::{self, HOUR, MINUTE, MONDAY};
+
+    fn report(volumes: impl IntoIterator<Item = (Option<Millis>, bool)>) -> BackupReport {
+        let result =
+            |(number, (taken, has_failed)): (usize, (Option<Millis>, bool))| VolumeResult {
+                claim: format!("shop/{number}"),
+                taken,
+                is_frequent: true,
+                is_skipped: false,
+                failure: has_failed.then(Default::default),
+            };
+        BackupReport {
+            volumes: volumes.into_iter().enumerate().map(result).collect(),
+            bytes: Some([0, 0]),
+            ..BackupReport::default()
+        }
+    }
+
+    fn claims_at_risk(cluster: &Cluster, now: Millis) -> Vec<&str> {
+        Vec::from_iter(at_risk(cluster, &fixtures::at(now)).map(|it| it.claim.as_str()))
+    }
+
+    #[test]
+    fn one_failed_volume_among_many_decides() {
+        let mut cluster = fixtures::running();
+        let volumes = (0..500).map(|it| {
+            if it == 400 {
+                (Some(MONDAY - HOUR), true)
+            } else {
+                (Some(MONDAY), false)
+            }
+        });
+        record(&mut cluster, &report(volumes), &fixtures::at(MONDAY));
+        assert_eq!(oldest(&cluster), Some(MONDAY - HOUR));
+        assert_eq!(claims_at_risk(&cluster, MONDAY), ["shop/400"]);
+        assert_eq!(cluster.volumes.backups.len(), MAX_ITEMS);
+    }
+
+    #[test]
+    fn a_backup_ages_without_any_report_and_so_does_a_missing_one() {
+        let mut cluster = fixtures::running();
+        record(
+            &mut cluster,
+            &report([(Some(MONDAY), false)]),
+            &fixtures::at(MONDAY),
+        );
+        assert_eq!(claims_at_risk(&cluster, MONDAY + 59 * MINUTE), [""; 0]);
+        assert_eq!(claims_at_risk(&cluster, MONDAY + 61 * MINUTE), ["shop/0"]);
+        for now in [MONDAY + HOUR, MONDAY + 9 * HOUR] {
+            record(
+                &mut cluster,
+                &report([(Some(now), false), (None, true)]),
+                &fixtures::at(now),
+            );
+        }
+        assert_eq!(oldest(&cluster), Some(MONDAY + HOUR));
+    }
+
+    #[test]
+    fn a_loss_is_measured_up_to_the_failure_against_the_tenants_limit() {
+        let mut cluster = fixtures::running();
+        fixtures::down(&mut cluster, &["worker-4"], 0);
+        let failed = cluster.down_since("worker-4").unwrap();
+        let mut is_refused = |limit: Option<&str>, age, waited| {
+            cluster.shape.parameters.max_data_loss = limit.map(str::to_owned);
+            is_too_old(
+                &cluster,
+                "worker-4",
+                failed - age,
+                &fixtures::at(failed + waited),
+            )
+        };
+        assert!(!is_refused(None, 59 * MINUTE, 48 * HOUR));
+        assert!(is_refused(None, 61 * MINUTE, 0));
+        assert!(!is_refused(Some("1d"), 23 * HOUR, 0));
+        assert!(is_refused(Some("0"), 0, 0));
+    }
+
+    #[test]
+    fn another_clusters_history_gives_way_unless_it_is_deleted() {
+        let (cluster, mut other) = (fixtures::running(), fixtures::running());
+        other.name = "k2".to_owned();
+        (
+            other.volumes.exist,
+            other.volumes.stored_bytes,
+            other.volumes.needed_bytes,
+        ) = (true, 90, 20);
+        let elsewhere = |other: &Cluster| {
+            let rules = rules(&cluster, [other].into_iter(), &fixtures::at(MONDAY));
+            (rules.used_elsewhere, rules.needed_elsewhere)
+        };
+        assert_eq!(elsewhere(&other), (90, 20));
+        other.phase = Phase::Deleted;
+        assert_eq!(elsewhere(&other), (90, 90));
+    }
+}

@@ -1,0 +1,61 @@
+//! What the broker and the provisioner tell each other about volumes' backups.
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::clock::Millis;
+
+/// The bounds of one backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupRules {
+    /// The tenant's quota.
+    pub quota_bytes: u64,
+    /// What everything but this cluster's volumes takes of it.
+    pub used_elsewhere: u64,
+    /// The part of that which would stay if the tenant's other clusters gave up their older restore points.
+    pub needed_elsewhere: u64,
+    /// Whether no earlier backup may expire.
+    pub keeps_all: bool,
+    /// Whether volumes without snapshots are left out.
+    pub is_only_snapshots: bool,
+}
+
+/// The volumes of one backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupReport {
+    /// Every volume that should have backups.
+    pub volumes: Vec<VolumeResult>,
+    /// The size of their repository, and what the newest backup needs of it. `None` if it was not opened.
+    pub bytes: Option<[u64; 2]>,
+    /// The backup files whose volumes were deleted to make room.
+    pub expired_files: Vec<String>,
+    /// Whether the repository was damaged.
+    pub was_repaired: bool,
+}
+
+/// One volume of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeResult {
+    /// `NAMESPACE/NAME`
+    pub claim: String,
+    /// When its newest verified backup was taken, if that is known.
+    pub taken: Option<Millis>,
+    /// Whether restore points include it.
+    pub is_frequent: bool,
+    /// Whether this backup left it out.
+    pub is_skipped: bool,
+    /// Why it failed, for the operator and for the tenant.
+    pub failure: Option<[String; 2]>,
+}
+
+/// A claim's data at one time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestorePoint {
+    /// `NAMESPACE/NAME`
+    pub claim: String,
+    /// `2026-12-24T10:15:00Z`
+    pub time: String,
+    /// The approximate size of the data.
+    pub bytes: u64,
+}

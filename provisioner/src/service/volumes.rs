@@ -1,0 +1,172 @@
+//! The broker's backups, and what its tenants ask of their volumes.
+
+use std::path::{Path, PathBuf};
+
+use broker::driver::{BackupReport, BackupRules, Context, RestorePoint, Target, VolumeResult};
+use broker::model::failure::{Failure, FailureKind};
+use broker::model::record::VolumeRequest;
+
+use super::session::Session;
+use super::{Provisioner, millis, wanted};
+use crate::operations::backup::{
+    self, BackupOptions, Destination, Recipients, Retention, SharedQuota, VolumeBackup,
+    VolumeOptions, VolumeOutcome, VolumesOutcome,
+};
+use crate::operations::{self, ClaimRestore, Environment, Error, VolumeTarget, Wanted};
+
+impl Provisioner {
+    /// The volumes in the cluster's newest backup. One that cannot be read has none, so their worker is held.
+    pub(super) fn backed_up_volumes(&self, target: &Target) -> Option<VolumeBackup> {
+        backup::volumes_of(target.backup.as_ref()?, &self.config.backups.key, None).ok()?
+    }
+
+    /// The same, with their newest restore points.
+    pub(super) fn newest_volumes(&self, target: &Target) -> Option<VolumeBackup> {
+        backup::with_newest_points(self.backed_up_volumes(target)?).ok()
+    }
+
+    pub(super) fn back_up(
+        &self,
+        target: &Target,
+        file: Option<&Path>,
+        rules: &BackupRules,
+        context: &dyn Context,
+    ) -> Result<BackupReport, Failure> {
+        let wanted = wanted(target)?;
+        // `file` moves into the cluster's directory once it is verified.
+        let retention =
+            Retention::WithFile(file.and_then(Path::file_name).unwrap_or_default().into());
+        let options = VolumeOptions {
+            directory: Some((self.volume_directory(&target.name), retention)),
+            bundle: None,
+            previous: self.backed_up_volumes(target),
+            is_final: target.is_being_deleted && file.is_some(),
+            shared_quota: Some(SharedQuota {
+                bytes: rules.quota_bytes,
+                used_elsewhere: rules.used_elsewhere,
+                needed_elsewhere: rules.needed_elsewhere,
+            }),
+            keeps_all: rules.keeps_all,
+            is_only_snapshots: rules.is_only_snapshots,
+        };
+        let outcome = Session::open(self, target, context)?.run(|environment| {
+            let Some(file) = file else {
+                return backup::create_point(&wanted.spec, options, environment);
+            };
+            let result = self.write_backup(target, &wanted, file, options, environment, context);
+            // If this fails too, a repair starts kubelet.
+            if result.is_err()
+                && target.is_being_deleted
+                && let Err(error) = backup::start_pods(&wanted.spec, environment)
+            {
+                tracing::warn!(cluster = target.name, %error, "cannot start the pods again");
+            }
+            result
+        })?;
+        for error in outcome.failures() {
+            tracing::warn!(cluster = target.name, error, "a backup is incomplete");
+        }
+        Ok(report(outcome))
+    }
+
+    fn write_backup(
+        &self,
+        target: &Target,
+        wanted: &Wanted,
+        file: &Path,
+        volumes: VolumeOptions,
+        environment: &Environment<'_>,
+        context: &dyn Context,
+    ) -> Result<VolumesOutcome, Error> {
+        let options = BackupOptions {
+            spec_text: &target.file,
+            recipients: &Recipients::parse(&self.recipients, "backups.key")?,
+            destination: Destination::File(file),
+            pre_change: false,
+            volumes,
+        };
+        let created = backup::create(&wanted.spec, options, environment)?;
+        context.progress("verifying it");
+        backup::verify_untrusted(
+            file,
+            &self.config.backups.key,
+            &wanted.bundle,
+            &environment.cancel,
+        )?;
+        Ok(created.volumes)
+    }
+
+    pub(super) fn fulfil(
+        &self,
+        target: &Target,
+        request: &VolumeRequest,
+        context: &dyn Context,
+    ) -> Result<(), Failure> {
+        let wanted = wanted(target)?;
+        let change = |environment: &Environment<'_>| match request {
+            VolumeRequest::BackUp => Ok(()),
+            VolumeRequest::Convert(claim) => {
+                operations::move_volume(&wanted, claim, VolumeTarget::Converted, environment)
+            }
+            VolumeRequest::Restore { claims, time } => {
+                let backup = self.backed_up_volumes(target);
+                let backup = backup.ok_or_else(|| {
+                    Error::Invalid("the cluster has no restore points yet".to_owned())
+                })?;
+                let claims = claims.iter().cloned().map(|it| ClaimRestore {
+                    claim: it.claim,
+                    new_name: it.new_name,
+                });
+                operations::restore_claims(
+                    &wanted,
+                    backup,
+                    &Vec::from_iter(claims),
+                    time.as_deref(),
+                    environment,
+                )
+            }
+        };
+        let rejection = Session::open(self, target, context)?.run(|it| match change(it) {
+            Err(Error::Invalid(message)) => Ok(Some(message)),
+            result => result.map(|()| None),
+        })?;
+        rejection.map_or(Ok(()), |it| Err(Failure::new(FailureKind::Rejected, it)))
+    }
+
+    pub(super) fn list_points(&self, cluster: &str) -> Result<Vec<RestorePoint>, Failure> {
+        let points = backup::restore_points(&self.volume_directory(cluster));
+        let points = points.map_err(|it| Failure::new(FailureKind::Step, it.to_string()))?;
+        Ok(points
+            .into_iter()
+            .map(|it| RestorePoint {
+                claim: it.claim,
+                time: it.time,
+                bytes: it.bytes,
+            })
+            .collect())
+    }
+
+    fn volume_directory(&self, cluster: &str) -> PathBuf {
+        VolumeBackup::directory_in(&self.config.backups.directory.join(cluster), cluster)
+    }
+}
+
+fn report(outcome: VolumesOutcome) -> BackupReport {
+    let result = |it: &VolumeOutcome| VolumeResult {
+        claim: it.claim.clone(),
+        taken: it.taken.as_deref().and_then(millis),
+        is_frequent: it.is_frequent,
+        is_skipped: it.result.is_none(),
+        failure: it.failure().map(|it| [it.to_string(), it.for_tenant()]),
+    };
+    BackupReport {
+        volumes: outcome.volumes.iter().map(result).collect(),
+        bytes: outcome.stored_bytes.map(|it| [it, outcome.needed_bytes]),
+        expired_files: outcome
+            .expired_files
+            .iter()
+            .map(|it| it.display().to_string())
+            .collect(),
+        was_repaired: outcome.was_repaired,
+    }
+}
