@@ -143,9 +143,11 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
 
   bench policies  Measure what a packet and a change cost with 10, 1,000 and 10,000 NetworkPolicies. Needs root. Prints the
                   figures of docs/results/network-policies.md.
-  bench volumes   Compare pgbench on a volume with a plain directory, and a move with rsync; measure the size of a second
-                  backup, and memory. Needs root and 20 GB in TMPDIR; about 10 minutes. Prints the figures of
-                  docs/results/volumes.md.
+
+  bench volumes [GIB]
+                  Measure PostgreSQL with this much data (default: 2) on a volume: its speed against a plain directory, the
+                  stalls and sizes of its backups, and a move against a restart. Needs root, and three times the data plus
+                  20 GB in TMPDIR; 10 minutes for 2 GiB. Prints the figures of docs/results/volumes.md.
 
   bench fleet     Measure the broker with 100 to 1,000 simulated clusters: latency of last_operation, time of a health
                   sweep, and memory. About 2 minutes. Prints the first table of docs/results/broker.md.
@@ -484,7 +486,7 @@ bench() {
         registry) shift; bench_beside registry release "$NEEDS_ETCD" "$@" ;;
         broker) shift; demo_cluster broker-timing "$@" ;;
         policies) bench_policies ;;
-        volumes) bench_volumes ;;
+        volumes) shift; bench_volumes "$@" ;;
         fleet) bench_fleet ;;
         *) wrong "bench: choose router, nodeguard, encryption, policies, registry, volumes, broker or fleet" ;;
     esac
@@ -498,10 +500,10 @@ bench_policies() {
 }
 
 bench_volumes() {
-    prepare_cluster 'kubernetes postgres rsync:rsync'
+    prepare_cluster 'kubernetes postgres'
     build_shipped
     export GATEHOUSE_PROVISIONER="$target/release/provisioner" GATEHOUSE_PROVISIONER_AGENT="$target/release/provisioner-agent"
-    exec_as_root "$target/debug/demo" volume-timing
+    exec_as_root "$target/debug/demo" volume-timing "$@"
 }
 
 bench_fleet() {

@@ -31,14 +31,14 @@ use report::Report;
 use stage::Stage;
 
 const USAGE: &str = "\
-usage: demo [--loopback | cluster | broker | broker-timing [ROUNDS] | policy-timing | volume-timing]
+usage: demo [--loopback | cluster | broker | broker-timing [ROUNDS] | policy-timing | volume-timing [GIB]]
 
   --loopback     use addresses in 127.0.0.0/8 instead of network namespaces (the default without root)
   cluster        provision and destroy a cluster; needs root
   broker         order, grow, delete and restore clusters through the broker; needs root
   broker-timing  time an order against `provisioner apply` (default: 5 rounds); needs root
   policy-timing  measure the cost of NetworkPolicies; needs root
-  volume-timing  measure volumes, their moves and their backups; needs root";
+  volume-timing  measure a database of this size (default: 2), its backups and its moves; needs root";
 
 /// What is shown.
 #[derive(Clone, Copy, PartialEq)]
@@ -55,7 +55,7 @@ enum Play {
     BrokerTiming(NonZeroUsize),
     /// The cost of volumes.
     PolicyTiming,
-    VolumeTiming,
+    VolumeTiming(NonZeroUsize),
 }
 
 fn main() -> ExitCode {
@@ -71,7 +71,10 @@ fn main() -> ExitCode {
             Err(_) => return usage(&report),
         },
         Some("policy-timing") => Play::PolicyTiming,
-        Some("volume-timing") => Play::VolumeTiming,
+        Some("volume-timing") => match std::env::args().nth(2).as_deref().unwrap_or("2").parse() {
+            Ok(gibibytes) => Play::VolumeTiming(gibibytes),
+            Err(_) => return usage(&report),
+        },
         Some(_) => return usage(&report),
     };
     match run(play, &mut report) {
@@ -105,7 +108,7 @@ fn run(play: Play, report: &mut Report) -> Result<()> {
             broker::timing::measure(rounds.get(), &mut namespaces, report)
         }
         Play::PolicyTiming => policy_timing::measure(report),
-        Play::VolumeTiming => volume_timing::measure(report),
+        Play::VolumeTiming(gibibytes) => volume_timing::measure(report, gibibytes.get() as u64),
         Play::Edge | Play::Loopback => edge(play == Play::Loopback, &mut namespaces, report),
     };
     // The stage is gone by now, whether the play ended well or not.

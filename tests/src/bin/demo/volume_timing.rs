@@ -1,4 +1,4 @@
-//! `./x bench volumes`: a volume against a plain directory, a move against rsync, and what backups store. All on one real cluster.
+//! `./x bench volumes`: PostgreSQL on a volume, while it is backed up and moved. All on one real cluster.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,8 +11,7 @@ use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::Release;
 use harness::cluster::provisioned::objects::stateful;
 use harness::cluster::provisioned::{ClusterPlan, Person, Site};
-use harness::interrupt;
-use harness::tool::Tool;
+use harness::{interrupt, wait};
 use serde_json::{Value, json};
 
 use crate::broker::timing::spread;
@@ -21,6 +20,16 @@ use crate::report::Report;
 const ROUNDS: usize = 5;
 const WORKERS: [&str; 2] = ["w1", "w2"];
 const STORAGE: &str = "/var/lib/gatehouse-storage";
+const POINT: &str = "volume backup --directory backups";
+/// Tables and indexes of one GiB.
+const SCALE_PER_GIB: u64 = 68;
+/// PostgreSQL shuts down cleanly. While the files exist, a client commits the time every 20 ms, and others run 200 transactions/s.
+const START: &str = r#"[ -d /data/pg ] || initdb -kU postgres /data/pg; chmod 700 /data/pg
+    postgres -D /data/pg -k /tmp -c jit=off -c max_wal_size=512MB & server=$!
+    trap 'kill -INT $server; wait $server; exit' TERM
+    printf 'insert into beats values (clock_timestamp());\n\\sleep 20 ms\n' >/tmp/beat
+    keep() { while sleep 0.1; do [ ! -e /data/$1 ] || pgbench -n -T86400 $2 >/dev/null 2>&1; done; }
+    keep beats '-f /tmp/beat' & keep load '-c4 -R200' & wait $server"#;
 
 struct Bench<'a> {
     site: Site,
@@ -30,13 +39,15 @@ struct Bench<'a> {
 
 /// One run of the provisioner.
 struct Run {
-    /// When it printed each of the awaited texts, in seconds.
-    times: Vec<f64>,
+    seconds: f64,
+    /// Including restic and ssh.
+    cpu_seconds: f64,
+    log: String,
     /// The peak resident MiB of each kind of process.
     memory: BTreeMap<&'static str, u64>,
 }
 
-pub(crate) fn measure(report: &Report) -> Result<()> {
+pub(crate) fn measure(report: &Report, gibibytes: u64) -> Result<()> {
     let bundle = Bundle::current()?;
     let mut site = Site::start("volumes", &["m1", "w1", "w2"], bundle.folder())?;
     for name in WORKERS {
@@ -50,163 +61,208 @@ pub(crate) fn measure(report: &Report) -> Result<()> {
     site.write_cluster(&ClusterPlan::new(1, 2))?;
     site.apply()?;
     site.load_postgres(&WORKERS)?;
-    site.load_shop(&WORKERS)?;
     let bench = Bench {
         person: site.person("acme-7", Release::Newer)?,
         site,
         report,
     };
+    bench.install("db", true, gibibytes)?;
+    bench.line(&format!(
+        "{} in the volume",
+        bench.person.in_pod("db-0", "du -sh /data | cut -f1")?
+    ));
+    bench.writing(true, || {
+        bench.back_up(
+            "first backup",
+            "backup create --recipients backup.pub --directory backups",
+        )
+    })?;
+    bench.writing(true, || bench.increments())?;
+    bench.install("plain", false, gibibytes)?;
     bench.pgbench()?;
-    bench.install_rsync()?;
-    bench.apply(&stateful("files", "web", "3Gi"))?;
-    for mebibytes in [200, 2048] {
-        bench.person.in_pod(
-            "files-0",
-            &format!("dd if=/dev/urandom of=/data/file bs=1M count={mebibytes} conv=fsync"),
-        )?;
-        bench.backups(mebibytes)?;
-        bench.moves(mebibytes, if mebibytes == 200 { 1 } else { ROUNDS })?;
-    }
-    Ok(())
+    bench
+        .person
+        .kubectl(&["delete", "statefulset", "plain", "--cascade=foreground"])?;
+    bench.moves(gibibytes)?;
+    bench.scattered_change()
 }
 
 impl Bench<'_> {
-    fn pgbench(&self) -> Result<()> {
-        let mut plain: Value = serde_json::from_str(&stateful("plain", "postgres", "1Gi"))?;
-        plain["spec"]["volumeClaimTemplates"] = json!([]);
-        plain["spec"]["template"]["spec"]["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
-        self.apply(&plain.to_string())?;
-        self.apply(&stateful("volume", "postgres", "2Gi"))?;
-        for pod in ["plain-0", "volume-0"] {
-            self.person
-                .in_pod(pod, "pgbench -iq -s20; psql -c checkpoint")?;
-        }
-        for clients in [1, 16] {
-            self.compare(
-                &format!("pgbench, {clients} clients, transactions/s: volume, directory"),
-                ROUNDS,
-                |is_ours| {
-                    let script =
-                        format!("pgbench -n -c{clients} -T5 | awk '/^tps/ {{ print $3 }}'");
-                    Ok(self
-                        .person
-                        .in_pod(if is_ours { "volume-0" } else { "plain-0" }, &script)?
-                        .parse()?)
-                },
-            )?;
+    /// Without a volume, the data is in a plain directory.
+    fn install(&self, name: &str, has_volume: bool, gibibytes: u64) -> Result<()> {
+        let mut set: Value = serde_json::from_str(&stateful(
+            name,
+            "postgres",
+            &format!("{}Mi", gibibytes * 1075 + 1024),
+        ))?;
+        let pod = &mut set["spec"]["template"]["spec"];
+        pod["containers"][0]["command"] = json!(["sh", "-c", START]);
+        pod["terminationGracePeriodSeconds"] = 60.into();
+        if !has_volume {
+            pod["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
+            set["spec"]["volumeClaimTemplates"] = json!([]);
         }
         self.person
-            .kubectl(&["delete", "statefulsets,pvc", "--all"])
+            .kubectl_with(&["apply", "-f", "-"], &set.to_string())?;
+        let pod = format!("{name}-0");
+        self.person.in_pod(
+            &pod,
+            "psql -c 'create table if not exists beats (time timestamptz)'",
+        )?;
+        // The index is sorted in memory, so that it needs no room for temporary files.
+        let script = format!(
+            "PGOPTIONS='-c maintenance_work_mem=8GB' pgbench -iq -Idtgp -s{}; psql -c checkpoint",
+            gibibytes * SCALE_PER_GIB
+        );
+        self.slowly(&pod, &script)
+    }
+
+    /// Runs a script that may take longer than kubectl waits.
+    fn slowly(&self, pod: &str, script: &str) -> Result<()> {
+        self.person.in_pod(pod, &format!("rm -f /tmp/done; (set +e; (set -e; {script}) >/tmp/log 2>&1; echo $? >/tmp/done) >/dev/null 2>&1 &"))?;
+        let status = wait::until(script, Duration::from_hours(1), || {
+            thread::sleep(Duration::from_secs(2));
+            self.person
+                .kubectl(&["exec", pod, "--", "cat", "/tmp/done"])
+                .ok()
+        })?;
+        ensure!(
+            status.trim() == "0",
+            "{script}: {}",
+            self.person.in_pod(pod, "tail /tmp/log")?
+        );
+        Ok(())
+    }
+
+    fn writing(&self, has_load: bool, action: impl FnOnce() -> Result<()>) -> Result<()> {
+        self.person.in_pod(
+            "db-0",
+            if has_load {
+                "touch /data/beats /data/load"
+            } else {
+                "touch /data/beats"
+            },
+        )?;
+        action()?;
+        self.person
+            .in_pod("db-0", "rm -f /data/beats /data/load; killall pgbench")
             .map(drop)
     }
 
-    fn backups(&self, mebibytes: u64) -> Result<()> {
-        let overwrite = "dd if=/dev/urandom of=/data/file bs=8k conv=notrunc 2>/dev/null";
-        let pages = mebibytes * 128 / 100;
-        let changes = [
-            ("all", ":".to_owned()),
-            (
-                "1% in one place",
-                format!("{overwrite} seek=1000 count={pages}"),
-            ),
-            (
-                "1% as every 100th page",
-                format!(
-                    "for n in $(seq 0 {}); do {overwrite} seek=${{n}}00 count=1; done",
-                    pages - 1
-                ),
-            ),
-        ];
-        let mut before = 0.0;
-        for (name, change) in changes {
-            self.person
-                .in_pod("files-0", &format!("{change}; sync /data/file"))?;
-            let run = self.run(
-                "backup create --recipients backup.pub --directory backups",
-                &["backing up", "keys at revision"],
-            )?;
-            let size = Tool::new("sh")
-                .args(["-c", "du -sk backups/acme-7.volumes | cut -f1"])
-                .folder(&self.site.home)
-                .succeed()?;
-            let size = size.trim().parse::<f64>()? / 1024.0;
-            self.report.line(&format!(
-                "backup of {mebibytes} MiB, {name} changed: {:.1} MiB stored; writes resumed after {:.1} s, done after {:.1} s; MiB of memory: {:?}",
-                size - before, run.times[0], run.times[1], run.memory
-            ));
-            before = size;
-        }
-        Ok(fs::remove_dir_all(self.site.home.join("backups"))?)
+    /// The longest time, in seconds, without a commit while `action` runs.
+    fn longest_gap(&self, action: impl FnOnce() -> Result<()>) -> Result<f64> {
+        const BEATS: &str = "psql -c 'delete from beats'; until psql -Atc 'select 1 from beats' | grep -q 1; do sleep 0.1; done";
+        const GAP: &str = "last=$(psql -Atc 'select now()'); until psql -Atc \"select 1 from beats where time > '$last'\" | grep -q 1; do sleep 0.1; done
+            psql -Atc 'select extract(epoch from max(gap)) from (select time - lag(time) over (order by time) gap from beats) gaps'";
+        self.person.in_pod("db-0", BEATS)?;
+        action()?;
+        Ok(self.person.in_pod("db-0", GAP)?.parse()?)
     }
 
-    fn moves(&self, mebibytes: u64, rounds: usize) -> Result<()> {
-        self.compare(
-            &format!("copy of {mebibytes} MiB, seconds: move, rsync"),
-            rounds,
-            |is_ours| {
-                // Neither side finds the file in the page cache.
-                self.person.in_pod("files-0", "sync")?;
-                let from = self.person.kubectl(&[
-                    "get",
-                    "pod",
-                    "files-0",
-                    "-o=jsonpath={.spec.nodeName}",
-                ])?;
-                self.shell(
-                    &from,
-                    &format!("dd if=$(echo {STORAGE}/mounts/*/data/file) iflag=nocache count=0"),
-                )?;
-                if !is_ours {
-                    return self.rsync(&from, WORKERS[usize::from(from == WORKERS[0])]);
-                }
-                self.site.remove_hosts(&[&from])?;
-                // It is stopped before the worker leaves, so that the next round can move the volume back.
-                let run = self.run(
-                    "apply --yes",
-                    &[
-                        "copying",
-                        "verified the copy",
-                        "check that no volume is left  ",
-                    ],
-                )?;
-                self.report.line(&format!(
-                    "  moved {:.1} s after `apply` started; MiB of memory: {:?}",
-                    run.times[2], run.memory
-                ));
-                self.site.write_cluster(&ClusterPlan::new(1, 2))?;
-                self.site.apply()?;
-                Ok(run.times[1] - run.times[0])
-            },
-        )
+    fn back_up(&self, title: &str, command: &str) -> Result<()> {
+        let mut summary = String::new();
+        let gap = self.longest_gap(|| {
+            let run = self.run(command)?;
+            let amounts = run
+                .log
+                .lines()
+                .find_map(|it| it.split_once("backed up default/data-db-0: "))
+                .context(run.log.clone())?
+                .1;
+            summary = format!(
+                "{amounts}; {:.1} s, {:.1} s of CPU; MiB of memory: {:?}",
+                run.seconds, run.cpu_seconds, run.memory
+            );
+            Ok(())
+        })?;
+        self.line(&format!("{title}: longest stall {gap:.2} s; {summary}"));
+        Ok(())
     }
 
-    fn install_rsync(&self) -> Result<()> {
-        for (index, name) in WORKERS.into_iter().enumerate() {
-            for file in ["/usr/bin/rsync", "/usr/lib/x86_64-linux-gnu/libpopt.so.0"] {
-                self.site.host(name).copy_in(Path::new(file), file, 0o755)?;
-            }
-            let key = self.shell(name, "ssh-keygen -qt ed25519 -N '' -f /root/.ssh/id_ed25519; cat /root/.ssh/id_ed25519.pub")?;
-            self.shell(
-                WORKERS[1 - index],
-                &format!("echo '{key}' >>/root/.ssh/authorized_keys"),
+    fn increments(&self) -> Result<()> {
+        for _ in 0..ROUNDS {
+            let gap = self.longest_gap(|| {
+                thread::sleep(Duration::from_secs(5));
+                Ok(())
+            })?;
+            self.back_up(
+                &format!("increment (longest stall in the 5 s before: {gap:.2} s)"),
+                POINT,
             )?;
         }
         Ok(())
     }
 
-    /// Directly between the workers, with the provisioner's cipher.
-    fn rsync(&self, from: &str, to: &str) -> Result<f64> {
-        let (address, start) = (self.site.host(to).host().v4, Instant::now());
-        let ssh = "ssh -oStrictHostKeyChecking=accept-new -caes256-gcm@openssh.com";
-        self.shell(
-            from,
-            &format!(
-                "rsync -aW --fsync -e '{ssh}' {STORAGE}/mounts/*/data/ {address}:{STORAGE}/rsync"
-            ),
-        )?;
-        let seconds = start.elapsed().as_secs_f64();
-        self.shell(to, &format!("rm -r {STORAGE}/rsync"))
-            .map(|_| seconds)
+    fn pgbench(&self) -> Result<()> {
+        let rate = |pod: &str, clients: u32| -> Result<f64> {
+            let script = format!("pgbench -n -c{clients} -T8 | awk '/^tps/ {{ print $3 }}'");
+            Ok(self.person.in_pod(pod, &script)?.parse()?)
+        };
+        for clients in [1, 16] {
+            // Each of its rounds starts on a new snapshot, when every first write to a block is copied.
+            self.compare(
+                &format!("pgbench, {clients} clients, transactions/s: volume, directory"),
+                ROUNDS,
+                |is_ours| match is_ours {
+                    true => self.run(POINT).and_then(|_| rate("db-0", clients)),
+                    false => rate("plain-0", clients),
+                },
+            )?;
+        }
+        let (run, during) = thread::scope(|scope| {
+            let during = scope.spawn(|| rate("db-0", 16));
+            (self.run(POINT), during.join().expect("it does not panic"))
+        });
+        self.line(&format!(
+            "pgbench, 16 clients, during an increment of {:.1} s: {:.0}",
+            run?.seconds, during?
+        ));
+        Ok(())
+    }
+
+    fn moves(&self, gibibytes: u64) -> Result<()> {
+        let node = || {
+            self.person
+                .kubectl(&["get", "pod", "db-0", "-o=jsonpath={.spec.nodeName}"])
+        };
+        self.writing(true, || {
+            // A move of the large volume takes minutes.
+            let rounds = if gibibytes <= 2 { ROUNDS } else { 1 };
+            self.compare(
+                "seconds without a commit: move, restart",
+                rounds,
+                |is_ours| {
+                    self.longest_gap(|| {
+                        if !is_ours {
+                            return self.person.kubectl(&["delete", "pod", "db-0"]).map(drop);
+                        }
+                        let (before, run) =
+                            (node()?, self.run("volume move default/data-db-0 --yes")?);
+                        self.line(&format!(
+                            "  moved from {before} in {:.1} s; MiB of memory: {:?}",
+                            run.seconds, run.memory
+                        ));
+                        Ok(())
+                    })
+                },
+            )
+        })
+    }
+
+    /// It ruins the large table, so it comes last, and only the beats are written.
+    fn scattered_change(&self) -> Result<()> {
+        const SCATTER: &str = "for file in $(find /data/pg/base -size +100000k); do for page in $(seq 0 100 $(($(stat -c %s $file) / 8192 - 1))); do
+            dd if=/dev/urandom of=$file bs=8k count=1 seek=$page conv=notrunc 2>/dev/null; done; done";
+        self.person.in_pod("db-0", "psql -c 'alter system set autovacuum = off' -c 'select pg_reload_conf()' -c checkpoint")?;
+        self.writing(false, || {
+            self.back_up("first backup after a move", POINT)?;
+            self.slowly("db-0", SCATTER)?;
+            self.back_up("every 100th page of 8 KiB changed", POINT)
+        })
+    }
+
+    fn line(&self, text: &str) {
+        self.report.line(text);
     }
 
     /// The sides take turns at going first.
@@ -236,61 +292,52 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Runs the provisioner until it has printed these texts in this order.
-    fn run(&self, command: &str, texts: &[&str]) -> Result<Run> {
+    /// Runs the provisioner, which must succeed.
+    fn run(&self, command: &str) -> Result<Run> {
         let _ = fs::remove_file(self.site.home.join("bench.log"));
-        let (mut process, start) = (
-            self.site
-                .start_provisioner("bench", &Vec::from_iter(command.split(' ')))?,
-            Instant::now(),
-        );
-        let (mut run, mut offset, mut sampled) = (
-            Run {
-                times: Vec::new(),
-                memory: BTreeMap::new(),
-            },
-            0,
-            start,
-        );
-        while let Some(text) = texts.get(run.times.len()) {
-            let (has_ended, log) = (process.ended().is_some(), process.log());
-            if let Some(found) = log[offset..].find(text) {
-                offset += found;
-                run.times.push(start.elapsed().as_secs_f64());
-                continue;
+        let mut process = self
+            .site
+            .start_provisioner("bench", &Vec::from_iter(command.split(' ')))?;
+        let (start, mut memory, mut cpu_seconds) = (Instant::now(), BTreeMap::new(), 0.0);
+        let status = loop {
+            // A process that has exited keeps its times until it is reaped.
+            cpu_seconds = self::cpu_seconds(process.pid()).unwrap_or(cpu_seconds);
+            if let Some(status) = process.ended() {
+                break status;
             }
-            ensure!(!has_ended, "{log}");
             interrupt::check()?;
-            if sampled.elapsed() > Duration::from_millis(300) {
-                sampled = Instant::now();
-                for (kind, peak) in fs::read_dir("/proc")?
-                    .flatten()
-                    .filter_map(|it| peak_memory(&it.path(), command))
-                {
-                    run.memory
-                        .entry(kind)
-                        .and_modify(|it| *it = peak.max(*it))
-                        .or_insert(peak);
-                }
+            for (kind, peak) in fs::read_dir("/proc")?
+                .flatten()
+                .filter_map(|it| peak_memory(&it.path(), command))
+            {
+                memory
+                    .entry(kind)
+                    .and_modify(|it| *it = peak.max(*it))
+                    .or_insert(peak);
             }
-            thread::sleep(Duration::from_millis(20));
-        }
-        process.crash();
-        Ok(run)
+            thread::sleep(Duration::from_millis(300));
+        };
+        ensure!(status.success(), "{}", process.log());
+        Ok(Run {
+            seconds: start.elapsed().as_secs_f64(),
+            cpu_seconds,
+            log: process.log(),
+            memory,
+        })
     }
+}
 
-    fn apply(&self, object: &str) -> Result<()> {
-        self.person
-            .kubectl_with(&["apply", "-f", "-"], object)
-            .map(drop)
-    }
-
-    fn shell(&self, host: &str, script: &str) -> Result<String> {
-        self.site
-            .host(host)
-            .succeed(&["sh", "-ec", script])
-            .with_context(|| host.to_owned())
-    }
+/// That of a process, and of the children that it has waited for.
+fn cpu_seconds(pid: u32) -> Option<f64> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let ticks = stat
+        .rsplit_once(") ")?
+        .1
+        .split(' ')
+        .skip(11)
+        .take(4)
+        .map(|it| it.parse::<f64>().ok());
+    Some(ticks.sum::<Option<f64>>()? / 100.0)
 }
 
 fn peak_memory(process: &Path, command: &str) -> Option<(&'static str, u64)> {
