@@ -119,6 +119,7 @@ long_tier() {
         case $name in
             changes) all="$all $CLUSTER kubernetes-previous" ;;
             volumes) all="$all $CLUSTER seaweedfs" ;;
+            snapshots) all="$all $CLUSTER postgres" ;;
             database) all="$all $CLUSTER kubernetes-previous postgres" ;;
             day) all="$all $CLUSTER kubernetes-previous postgres pebble:pebble chromium:chromium" ;;
             day::short) all="$all $CLUSTER kubernetes-previous postgres pebble:pebble" ;;
@@ -192,7 +193,7 @@ drills_tier() {
     all=$CLUSTER
     for name in $names; do
         case $name in
-            debian_kernel) all="$all qemu $WIREGUARD" ;;
+            debian_kernel) all="$all qemu postgres $WIREGUARD" ;;
             libvirt) all="$all libvirt" ;;
             kubeadm) all="$all kubernetes-docker" ;;
             upgrade | mishaps) all="$all kubernetes-previous" ;;

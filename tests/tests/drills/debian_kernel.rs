@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use harness::cluster::bundle::Bundle;
 use harness::cluster::parts::Release;
+use harness::cluster::provisioned::database::Database;
 use harness::cluster::provisioned::objects::{ingress, web};
 use harness::cluster::provisioned::{ClusterPlan, Person, Site, ZONE, shop};
+use harness::tool::Tool;
 use harness::wait;
 
 /// Its processor is emulated.
@@ -68,6 +70,50 @@ fn serves(site: &Site, person: &Person) {
     assert!(guard.contains("\"tc\""), "{guard}");
 }
 
+fn restart(site: &Site, command: &[&str]) {
+    let worker = site.host("w1");
+    let boot = || worker.succeed(&["cat", "/proc/sys/kernel/random/boot_id"]);
+    let first = boot().unwrap();
+    worker.run(command).unwrap();
+    wait::until("another boot", PATIENCE, || {
+        boot().ok().filter(|it| *it != first)
+    })
+    .unwrap();
+}
+
+fn a_database_survives_a_power_cut(site: &Site, person: Person) {
+    // The machine resets at once, and loses its page cache.
+    const POWER_CUT: &str = "(sleep 1; echo b >/proc/sysrq-trigger) >/dev/null 2>&1 &";
+    let provision = |line: &str| {
+        site.provision(&Vec::from_iter(line.split(' ')), 0)
+            .unwrap()
+            .stderr
+    };
+    site.make_backup_key().unwrap();
+    site.load_postgres(&["w1"]).unwrap();
+    let mut database = Database::install(person).unwrap();
+    database.writing(|| {
+        provision("backup create --recipients backup.pub --output first.backup");
+        restart(site, &["sh", "-c", POWER_CUT]);
+    });
+    database.check("a power cut").unwrap();
+
+    // The first backup's snapshot has survived, so this is an increment.
+    provision("volume backup --directory .");
+    let records = Tool::new("sh")
+        .args(["-c", "cat acme-7.volumes/backups/*.json"])
+        .folder(&site.home);
+    assert!(records.succeed().unwrap().contains(r#""is_anchor": false"#));
+    database
+        .person
+        .in_pod("db-0", "psql -c 'drop table orders'")
+        .unwrap();
+    provision(
+        "restore first.backup --identity backup.key --yes --claim default/data-db-0 --newest-volumes",
+    );
+    database.check("a restore").unwrap();
+}
+
 #[test]
 fn a_worker_with_debians_kernel_serves_reboots_and_becomes_what_it_was() {
     let bundle = Bundle::current().unwrap();
@@ -93,15 +139,9 @@ fn a_worker_with_debians_kernel_serves_reboots_and_becomes_what_it_was() {
         .unwrap();
     serves(&site, &person);
 
-    let worker = site.host("w1");
-    let boot = || worker.succeed(&["cat", "/proc/sys/kernel/random/boot_id"]);
-    let first = boot().unwrap();
-    worker.run(&["systemctl", "--no-block", "reboot"]).unwrap();
-    wait::until("another boot", PATIENCE, || {
-        boot().ok().filter(|it| *it != first)
-    })
-    .unwrap();
+    restart(&site, &["systemctl", "--no-block", "reboot"]);
     serves(&site, &person);
+    a_database_survives_a_power_cut(&site, person);
     site.settled().unwrap();
 
     site.provision(&["destroy", "--yes"], 0).unwrap();

@@ -52,16 +52,24 @@ fn a_database_survives_a_replacement_a_dead_worker_and_undelete() {
     });
     database.check("a planned replacement").unwrap();
 
-    // Without a backup of its volume, a dead worker is held. So the next backup comes first.
-    let before = service.backups(name);
-    edit(&mut service, "broker.yaml", "every: 1d", "every: 1m");
-    service
-        .until("a backup", |it| {
-            Ok((it.backups(name) != before).then_some(()))
-        })
-        .unwrap();
+    a_tenant_undoes_a_mistake(&mut service, &mut database);
     assert!(service.site.packs_in_bucket().unwrap() > 0);
+
+    // The backup has every row, but the tenant allows no rollback.
+    update(&mut service, &json!({"back_up_volumes": true}));
+    update(&mut service, &json!({"max_data_loss": "0"}));
     service.power_off(&host).unwrap();
+    let status = until(&mut service, name, |it| {
+        it["nodes"][2]["address"].is_string() && it["activity"].is_null()
+    });
+    assert!(
+        status["notices"]
+            .to_string()
+            .contains("raise the parameter max_data_loss")
+            && status["nodes"][1]["name"] == "worker-3",
+        "{status:#}"
+    );
+    update(&mut service, &json!({"max_data_loss": "1h"}));
     settle_on(&mut service, name, "worker-4");
     database.check("a dead worker").unwrap();
     let instance = tenant
@@ -70,10 +78,12 @@ fn a_database_survives_a_replacement_a_dead_worker_and_undelete() {
         .body
         .to_string();
     assert!(
-        instance.contains("default/data-db-0 was restored with its data as of"),
+        instance.contains("default/data-db-0 was restored with its data as of")
+            && instance.contains("the disk of worker-3 has newer data"),
         "{instance}"
     );
 
+    a_failed_delete_leaves_the_database_running(&mut service, &database);
     database.writing(|| {
         service
             .complete(&tenant, &Request::delete("shop", PLAN))
@@ -116,6 +126,86 @@ fn a_database_survives_a_replacement_a_dead_worker_and_undelete() {
         })
         .unwrap();
     assert_eq!(service.site.packs_in_bucket().unwrap(), 0);
+}
+
+fn a_tenant_undoes_a_mistake(service: &mut OnDemand, database: &mut Database) {
+    let tenant = service.tenant("acme");
+    update(service, &json!({"back_up_volumes": true}));
+    let listed = tenant
+        .send(&Request::fetch("shop/restore_points"))
+        .unwrap()
+        .body;
+    let point = listed["restore_points"].as_array().unwrap().last().unwrap();
+    assert_eq!(point["claim"], "default/data-db-0");
+    database
+        .person
+        .in_pod("db-0", "psql -c 'drop table orders'")
+        .unwrap();
+    update(service, &json!({"back_up_volumes": true}));
+    let claims = json!([{"claim": point["claim"], "as": "copy"}, {"claim": point["claim"]}]);
+    update(
+        service,
+        &json!({"restore_volumes": claims, "backup": point["time"]}),
+    );
+    database.check("a dropped table").unwrap();
+    assert!(
+        database
+            .person
+            .kubectl(&["get", "pvc", "copy"])
+            .unwrap()
+            .contains("Bound")
+    );
+    database.person.kubectl(&["delete", "pvc", "copy"]).unwrap();
+
+    let unknown = Request::update(
+        "shop",
+        &json!({"restore_volumes": [{"claim": "default/other"}]}),
+    );
+    let error = service
+        .complete(&tenant, &unknown)
+        .map(drop)
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("no restore point of default/other"),
+        "{error}"
+    );
+    let foreign = service
+        .tenant("globex")
+        .send(&Request::fetch("shop/restore_points"))
+        .unwrap();
+    assert_eq!(foreign.status, 404);
+}
+
+fn a_failed_delete_leaves_the_database_running(service: &mut OnDemand, database: &Database) {
+    let (old, new) = (
+        "backups: {",
+        "operations: {attempts: 1}\nbackups: {quota: 1MiB, ",
+    );
+    let started = || {
+        database
+            .person
+            .in_pod("db-0", "psql -Atc 'select pg_postmaster_start_time()'")
+            .unwrap()
+    };
+    let (before, tenant) = (started(), service.tenant("acme"));
+    edit(service, "broker.yaml", old, new);
+    assert!(
+        service
+            .complete(&tenant, &Request::delete("shop", PLAN))
+            .is_err()
+    );
+    assert_eq!(started(), before);
+    edit(service, "broker.yaml", new, old);
+}
+
+fn update(service: &mut OnDemand, parameters: &Value) {
+    service
+        .complete(
+            &service.tenant("acme"),
+            &Request::update("shop", parameters),
+        )
+        .unwrap();
 }
 
 pub(crate) fn edit(service: &mut OnDemand, file: &str, old: &str, new: &str) {

@@ -32,6 +32,7 @@ const OPERATIONS: &[(&str, Operation)] = &[
     ("globex deploys", |day| day.shops[GLOBEX].deploy()),
     ("a setting reloads", |day| day.set("router.limits.head_fields", 120, Router::Stays)),
     ("a setting needs a new process", |day| day.set("router.timeouts.client_keepalive", "40s", Router::IsReplaced)),
+    ("globex backs up its database", |day| day.back_up("globex")),
     ("acme deploys again", |day| day.shops[ACME].deploy()),
     ("the drain timeout passes", Day::outlast_drain),
 ];
@@ -76,6 +77,8 @@ fn no_visitor_loses_a_request() {
 struct Day {
     shops: Vec<Shop>,
     database: Database,
+    /// Where the tenants use the broker from.
+    office: Host,
     lines: Vec<Line>,
     /// The prefix of the host names whose access log must have no failure.
     audited_hosts: &'static str,
@@ -104,6 +107,7 @@ impl Day {
         Ok(Self {
             database: Database::install(shops[GLOBEX].owner.clone())?,
             shops,
+            office,
             lines,
             audited_hosts: "",
             platform,
@@ -160,6 +164,12 @@ impl Day {
             "router: {found:?}, expected {expected:?}"
         );
         Ok(())
+    }
+
+    /// A full backup, and then an increment.
+    fn back_up(&self, account: &'static str) -> Result<()> {
+        let request = json!({"back_up_volumes": true});
+        (0..2).try_for_each(|_| self.platform.update(account, &request, &self.office))
     }
 
     /// A replaced router must keep its streams for longer than a stopping one, whose `timeouts.drain` is 30 s.

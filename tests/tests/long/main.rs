@@ -44,6 +44,7 @@ mod schemathesis;
 mod self_service;
 mod simulation;
 mod single;
+mod snapshots;
 mod status_page;
 mod storm;
 mod takeover;

@@ -1,5 +1,6 @@
 //! Claims, their backups and their restores, as tenants and operators use them. Needs root.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use harness::checks::Checks;
@@ -15,9 +16,9 @@ use crate::{kill_at, provision, shell};
 const IMAGES: &str = "ls /var/lib/gatehouse-storage/images";
 const BACK_UP: &str = "backup create --recipients backup.pub --output";
 
-struct Cluster {
-    site: Site,
-    person: Person,
+pub(crate) struct Cluster {
+    pub site: Site,
+    pub person: Person,
 }
 
 #[test]
@@ -214,9 +215,14 @@ fn one_claim_is_restored_and_damage_is_found(cluster: &Cluster) {
             "{error}"
         );
     }
-    for (damage, cause) in [
-        ("rm $(ls -S damaged/*/data/*/* | head -1)", "is damaged"),
-        (": >damaged/backups/notes.json", "notes.json"),
+    for (damage, code, text) in [
+        (":", 0, "was damaged and is repaired"),
+        (
+            "rm $(ls -S damaged/*/data/*/* | head -1)",
+            0,
+            "was damaged and is repaired",
+        ),
+        (": >damaged/backups/notes.json", 1, "notes.json"),
     ] {
         Tool::new("sh")
             .args(["-ec", damage])
@@ -225,12 +231,17 @@ fn one_claim_is_restored_and_damage_is_found(cluster: &Cluster) {
             .unwrap();
         let output = provision(
             site,
-            &format!("{BACK_UP} partial.backup --volume-directory damaged"),
-            1,
+            &format!("{BACK_UP} later.backup --volume-directory damaged"),
+            code,
         );
         assert!(
-            output.contains(cause) && output.contains("keys at revision"),
+            output.contains(text) && output.contains("keys at revision"),
             "{output}"
+        );
+        provision(
+            site,
+            "backup verify later.backup --identity backup.key --volume-directory damaged",
+            0,
         );
     }
     assert_eq!(shell(site, "w1", IMAGES).lines().count(), 1);
@@ -242,7 +253,8 @@ fn the_masters_back_up_volumes(cluster: &Cluster) {
     shell(
         &cluster.site,
         "m1",
-        "grep default/data-a-0 /var/backups/gatehouse/acme-7.volumes/backups/*.json",
+        "systemctl is-active gatehouse-volume-backup.timer; systemctl start gatehouse-volume-backup
+        test $(grep -l default/data-a-0 /var/backups/gatehouse/acme-7.volumes/backups/*.json | wc -l) -ge 2",
     );
     assert!(
         cluster
@@ -258,46 +270,48 @@ fn a_bucket_holds_backups_up_to_the_quota(cluster: &Cluster) {
     let (_server, s3) = site.start_bucket().unwrap();
     site.edit_cluster("quota: 1GiB", &format!("quota: 50MiB, s3: {s3}"))
         .unwrap();
-    let change = || {
+    let write = |mebibytes: u32| {
         cluster.inside(
             "a",
-            "dd if=/dev/urandom of=/data/random bs=1M count=30 conv=notrunc",
-        )
+            &format!("dd if=/dev/urandom of=/data/random bs=1M count={mebibytes} conv=notrunc"),
+        );
     };
-    change();
-    provision(
-        site,
-        "backup create --recipients backup.pub --directory rotated",
-        0,
-    );
-    let packs = site.packs_in_bucket().unwrap();
-    assert!(packs > 0);
-
-    change();
-    assert!(
+    let back_up = |code| {
         provision(
             site,
             "backup create --recipients backup.pub --directory rotated",
-            1
+            code,
         )
-        .contains("volume_backups.quota")
+    };
+    let files = || {
+        let paths = fs::read_dir(site.home.join("rotated"))
+            .unwrap()
+            .map(|it| it.unwrap().path());
+        BTreeSet::from_iter(
+            paths
+                .filter(|it| it.is_file())
+                .map(|it| it.display().to_string()),
+        )
+    };
+    for _ in 0..2 {
+        write(30);
+        back_up(0);
+    }
+    let verify = format!(
+        "backup verify {} --identity backup.key",
+        files().first().unwrap()
     );
+    assert!(provision(site, &verify, 1).contains("use a newer backup"));
+    let packs = site.packs_in_bucket().unwrap();
+    assert!(packs > 0);
+
+    write(60);
+    assert!(back_up(1).contains("volume_backups.quota"));
     assert!(provision(site, "status", 1).contains("the last backup of default/data-a-0 failed"));
     assert_eq!(site.packs_in_bucket().unwrap(), packs);
-    let files = fs::read_dir(site.home.join("rotated"))
-        .unwrap()
-        .map(|it| it.unwrap().path());
-    let files = Vec::from_iter(files.filter(|it| it.is_file()));
     // It has the volume's previous data.
-    cluster.is_restored_from(files.iter().max().unwrap().to_str().unwrap());
-
-    change();
-    files.iter().try_for_each(fs::remove_file).unwrap();
-    provision(
-        site,
-        "backup create --recipients backup.pub --directory rotated",
-        0,
-    );
+    cluster.is_restored_from(files().last().unwrap());
+    back_up(0);
 }
 
 fn a_move_needs_room_and_a_restore_keeps_newer_data(cluster: &Cluster) {
@@ -332,7 +346,7 @@ fn a_move_needs_room_and_a_restore_keeps_newer_data(cluster: &Cluster) {
 }
 
 impl Cluster {
-    fn start(bundle: &Bundle, settings: &str) -> Self {
+    pub(crate) fn start(bundle: &Bundle, settings: &str) -> Self {
         let site = Site::start("volumes", &["m1", "w1", "w2"], bundle.folder()).unwrap();
         site.make_backup_key().unwrap();
         site.write_cluster(&ClusterPlan {
@@ -348,23 +362,23 @@ impl Cluster {
         }
     }
 
-    fn kubectl(&self, line: &str) -> String {
+    pub(crate) fn kubectl(&self, line: &str) -> String {
         self.person
             .kubectl(&Vec::from_iter(line.split(' ')))
             .unwrap()
     }
 
-    fn install(&self, name: &str, size: &str) {
+    pub(crate) fn install(&self, name: &str, size: &str) {
         self.person
             .kubectl_with(&["apply", "-f", "-"], &stateful(name, "web", size))
             .unwrap();
     }
 
-    fn inside(&self, name: &str, script: &str) -> String {
+    pub(crate) fn inside(&self, name: &str, script: &str) -> String {
         self.person.in_pod(&format!("{name}-0"), script).unwrap()
     }
 
-    fn node_of(&self, name: &str) -> String {
+    pub(crate) fn node_of(&self, name: &str) -> String {
         self.kubectl(&format!("get pod {name}-0 -o=jsonpath={{.spec.nodeName}}"))
     }
 

@@ -19,6 +19,7 @@ use super::{ACME, Day, MOBILE, OFFICE, Operation, web};
 const OPERATIONS: &[(&str, Operation)] = &[
     ("a neighbour scans", scan),
     ("Kubernetes is upgraded", upgrade),
+    ("a volume is backed up", back_up),
     ("a volume moves", move_volume),
     ("the replaced host scans", scan),
 ];
@@ -43,6 +44,7 @@ fn an_upgrade_and_a_move_lose_nothing_and_let_nobody_in() {
     let day = Day {
         database: Database::install(owner.clone()).unwrap(),
         shops: vec![Shop::open(&name, owner, 2).unwrap()],
+        office,
         lines: Vec::new(),
         audited_hosts: "shop-",
         platform,
@@ -109,6 +111,16 @@ fn upgrade(day: &mut Day) -> Result<()> {
         "not all are {version}: {versions}"
     );
     day.database.check("the upgrade")
+}
+
+fn back_up(day: &mut Day) -> Result<()> {
+    let (platform, office) = (&day.platform, &day.office);
+    let request = json!({"back_up_volumes": true});
+    day.database
+        .writing(|| (0..2).try_for_each(|_| platform.update("acme", &request, office)))?;
+    let points = platform.fleet(&["run", "acme", "volume", "restore-points"])?;
+    ensure!(points.matches("default/data-db-0").count() >= 2, "{points}");
+    day.database.check("the backups")
 }
 
 fn move_volume(day: &mut Day) -> Result<()> {

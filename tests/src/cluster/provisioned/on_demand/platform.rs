@@ -116,12 +116,7 @@ impl Platform {
     ) -> Result<(String, Person)> {
         let (site, instance) = (&self.site, account);
         let (router, ca) = (site.host(EDGE).host().v4, site.home.join(ROOT));
-        let tenant = Tenant {
-            name: account,
-            broker: format!("broker.{ZONE}:443"),
-            namespace: machine.namespace.clone(),
-            home: site.home.clone(),
-        };
+        let tenant = self.tenant(account, machine);
         let password = site
             .provision(&["platform", "password", account], 0)?
             .stdout;
@@ -144,6 +139,27 @@ impl Platform {
             machine,
         )?;
         Ok((name, owner))
+    }
+
+    /// Sends an update of the cluster that an account has ordered, and waits until it has succeeded.
+    ///
+    /// # Errors
+    /// If it fails.
+    pub fn update(&self, account: &'static str, parameters: &Value, machine: &Host) -> Result<()> {
+        complete(
+            &self.tenant(account, machine),
+            &Request::update(account, parameters),
+        )
+        .map(drop)
+    }
+
+    fn tenant(&self, account: &'static str, machine: &Host) -> Tenant {
+        Tenant {
+            name: account,
+            broker: format!("broker.{ZONE}:443"),
+            namespace: machine.namespace.clone(),
+            home: self.site.home.clone(),
+        }
     }
 }
 

@@ -144,6 +144,12 @@ impl Request {
         Self::change("PATCH", instance, json!({"parameters": {"size": size}}))
     }
 
+    /// Changes any of a cluster's parameters.
+    #[must_use]
+    pub fn update(instance: &str, parameters: &Value) -> Self {
+        Self::change("PATCH", instance, json!({"parameters": parameters}))
+    }
+
     /// Creates a binding.
     #[must_use]
     pub fn bind(object: &str, plan: &str) -> Self {

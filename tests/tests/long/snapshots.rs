@@ -1,0 +1,355 @@
+//! Restore points, live moves and repairs of volumes with snapshots. Needs root.
+
+use std::fs;
+use std::time::Duration;
+
+use harness::checks::Checks;
+use harness::cluster::bundle::Bundle;
+use harness::cluster::provisioned::objects::stateful;
+use harness::cluster::wait;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use crate::volumes::Cluster;
+use crate::{provision, shell};
+
+const BACK_UP: &str = "backup create --recipients backup.pub --directory backups";
+const POINT: &str = "volume backup --directory backups";
+const STORAGE: &str = "/var/lib/gatehouse-storage";
+
+#[test]
+fn a_database_on_two_claims_is_intact_after_twenty_restores() {
+    const START: &str = "[ -d /data/pg ] || { initdb -kU postgres -X /wal/pg /data/new && mv /data/new /data/pg; }
+        chmod 700 /data/pg; rm -f /data/pg/postmaster.pid; exec postgres -D /data/pg -k /tmp -c jit=off -B 2MB";
+    const SUMS: &str = "psql -At -c 'select sum(abalance) from pgbench_accounts' -c 'select sum(bbalance) from pgbench_branches' \
+        -c 'select sum(delta) from pgbench_history'";
+    let bundle = Bundle::current().unwrap();
+    let cluster = Cluster::start(&bundle, "");
+    cluster.site.load_postgres(&["w1", "w2"]).unwrap();
+    let mut set: Value = serde_json::from_str(&stateful("db", "postgres", "300Mi")).unwrap();
+    let claims = &mut set["spec"]["volumeClaimTemplates"];
+    *claims = json!([claims[0], {"metadata": {"name": "wal"}, "spec": claims[0]["spec"]}]);
+    let container = &mut set["spec"]["template"]["spec"]["containers"][0];
+    container["command"] = json!(["sh", "-c", START]);
+    container["volumeMounts"] =
+        json!([{"name": "data", "mountPath": "/data"}, {"name": "wal", "mountPath": "/wal"}]);
+    cluster.apply(&set);
+    cluster.inside("db", "pgbench -iq");
+    provision(&cluster.site, BACK_UP, 0);
+
+    let mut seen = Vec::new();
+    for _ in 0..5 {
+        cluster.inside(
+            "db",
+            "psql -c 'select 1'; pgbench -n -c2 -R60 -T600 >/dev/null 2>&1 &",
+        );
+        for _ in 0..4 {
+            provision(&cluster.site, POINT, 0);
+        }
+        for time in cluster.points("data-db-0").iter().rev().take(4) {
+            cluster.restore(&format!(
+                "--claim default/data-db-0 --claim default/wal-db-0 --at {time}"
+            ));
+            let sums = cluster.inside("db", SUMS);
+            let sums = Vec::from_iter(sums.lines().map(str::to_owned));
+            assert!(
+                sums.len() == 3 && sums.iter().all(|it| *it == sums[0]),
+                "{time}: {sums:?}"
+            );
+            cluster.inside(
+                "db",
+                "pg_amcheck --install-missing --heapallindexed --parent-check postgres",
+            );
+            assert!(!seen.contains(&sums[0]), "{time} has no writes of its own");
+            seen.push(sums[0].clone());
+        }
+    }
+    assert_eq!(seen.len(), 20);
+}
+
+#[test]
+fn volumes_keep_working_and_keep_being_backed_up() {
+    let bundle = Bundle::current().unwrap();
+    let cluster = Cluster::start(&bundle, "");
+    shell(
+        &cluster.site,
+        "w1",
+        &format!(
+            "systemctl stop gatehouse-storage; mount -t tmpfs -o size=3g tmpfs {STORAGE}; systemctl start gatehouse-storage"
+        ),
+    );
+    cluster.kubectl("cordon w2");
+    cluster.install("a", "256Mi");
+    cluster.inside("a", "echo one >/data/word");
+    cluster.kubectl("uncordon w2");
+    provision(&cluster.site, BACK_UP, 0);
+
+    let mut checks = Checks::default();
+    checks.run(|| it_is_filled_emptied_and_filled_again(&cluster));
+    checks.run(|| a_scattered_change_stores_little(&cluster));
+    checks.run(|| a_full_worker_gives_up_snapshots_and_no_data(&cluster));
+    checks.run(|| a_frozen_and_a_read_only_volume_recover(&cluster));
+    checks.run(|| an_earlier_point_is_restored_beside_the_original(&cluster));
+    checks.run(|| a_move_resumes_while_the_pod_runs(&cluster));
+    checks.run(|| a_class_has_no_backups(&cluster));
+    checks.run(|| a_volume_without_snapshots_is_backed_up_and_converted(&cluster));
+    checks.run(|| a_broken_workers_data_is_moved_and_not_restored(&cluster));
+}
+
+fn it_is_filled_emptied_and_filled_again(cluster: &Cluster) {
+    let fill = || {
+        let script = "rm -f /data/fill; dd if=/dev/urandom of=/data/fill bs=1M 2>/dev/null || sync /data/fill; stat -c %s /data/fill";
+        let bytes: u64 = cluster.inside("a", script).parse().unwrap();
+        provision(&cluster.site, POINT, 0);
+        bytes >> 20
+    };
+    let sizes = [fill(), fill(), fill()];
+    assert!(sizes.iter().all(|it| (220..256).contains(it)), "{sizes:?}");
+    let sum = cluster.inside("a", "md5sum /data/fill");
+    cluster.inside("a", "rm /data/fill");
+    cluster.restore("--claim default/data-a-0 --newest-volumes");
+    assert_eq!(cluster.inside("a", "md5sum /data/fill"), sum);
+}
+
+fn a_scattered_change_stores_little(cluster: &Cluster) {
+    provision(&cluster.site, POINT, 0);
+    scatter(cluster, 100);
+    let output = provision(&cluster.site, POINT, 0);
+    let read = output
+        .split_once("backed up default/data-a-0: ")
+        .unwrap()
+        .1
+        .split_once(" MiB read")
+        .unwrap()
+        .0;
+    assert!(read.parse::<f64>().unwrap() < 220.0 * 0.03, "{output}");
+}
+
+/// Overwrites every `step`th page of the large file.
+fn scatter(cluster: &Cluster, step: u32) {
+    let script = format!(
+        "for page in $(seq 0 {step} 28000); do dd if=/dev/urandom of=/data/fill bs=8k count=1 seek=$page conv=notrunc 2>/dev/null; done"
+    );
+    cluster.inside("a", &script);
+}
+
+fn a_full_worker_gives_up_snapshots_and_no_data(cluster: &Cluster) {
+    let site = &cluster.site;
+    let allocated = || {
+        shell(site, "w1", &format!("du -sm {STORAGE}/images | cut -f1"))
+            .trim()
+            .parse::<u32>()
+            .unwrap()
+    };
+    // Half of each extent is overwritten, which frees nothing.
+    cluster.inside("a", "for part in $(seq 0 2 3500); do dd if=/dev/urandom of=/data/fill bs=64k count=1 seek=$part conv=notrunc 2>/dev/null; done");
+    provision(site, POINT, 0);
+    let (before, sum) = (allocated(), cluster.inside("a", "md5sum /data/fill"));
+    assert!(before > 330, "{before}");
+    shell(site, "w1", &format!("fallocate -l 1400M {STORAGE}/logs"));
+    wait::until_true("the space to be freed", || allocated() < 300).unwrap();
+    shell(site, "w1", &format!("rm {STORAGE}/logs"));
+    assert_eq!(
+        cluster.inside(
+            "a",
+            "dd if=/data/fill iflag=direct bs=1M of=/dev/null; md5sum /data/fill"
+        ),
+        sum
+    );
+    provision(site, POINT, 0);
+}
+
+fn a_frozen_and_a_read_only_volume_recover(cluster: &Cluster) {
+    let (site, mount) = (&cluster.site, cluster.mount_point("a"));
+    shell(site, "w1", &format!("fsfreeze --freeze {mount}"));
+    cluster.inside("a", "touch /data/thawed");
+
+    let device = shell(
+        site,
+        "w1",
+        &format!("basename $(findmnt -no SOURCE {mount})"),
+    );
+    fs::write(
+        format!("/sys/fs/ext4/{}/trigger_fs_error", device.trim()),
+        "test",
+    )
+    .unwrap();
+    wait::until_true("the event", || {
+        cluster.kubectl("get events").contains("VolumeReadOnly")
+    })
+    .unwrap();
+    assert_eq!(
+        cluster.inside("a", "touch /data/repaired; cat /data/word"),
+        "one"
+    );
+    provision(site, POINT, 0);
+}
+
+fn an_earlier_point_is_restored_beside_the_original(cluster: &Cluster) {
+    let time = cluster.points("data-a-0").pop().unwrap();
+    cluster.inside("a", "echo two >/data/word");
+    provision(&cluster.site, POINT, 0);
+    // The second time, there is nothing left to do.
+    for _ in 0..2 {
+        cluster.restore(&format!(
+            "--claim default/data-a-0 --at {time} --as data-copy-0"
+        ));
+    }
+    cluster.install("copy", "256Mi");
+    assert_eq!(
+        ["copy", "a"].map(|it| cluster.inside(it, "cat /data/word")),
+        ["one", "two"]
+    );
+    let taken = format!(
+        "restore {} --identity backup.key --claim default/data-a-0 --as data-a-0",
+        cluster.backup()
+    );
+    assert!(provision(&cluster.site, &taken, 1).contains("default/data-a-0 exists"));
+    cluster.kubectl("delete statefulset/copy pvc/data-copy-0");
+}
+
+fn a_move_resumes_while_the_pod_runs(cluster: &Cluster) {
+    const MOVE: &str = "volume move default/data-a-0 --yes";
+    let (site, uid) = (&cluster.site, || {
+        cluster.kubectl("get pod a-0 -o=jsonpath={.metadata.uid}")
+    });
+    let (pod, sum) = (uid(), cluster.inside("a", "md5sum /data/fill"));
+    let mut run = site
+        .start_provisioner("move", &Vec::from_iter(MOVE.split(' ')))
+        .unwrap();
+    let partial = format!("find {STORAGE}/containers -maxdepth 2 -name '*.partial' -size +10M");
+    harness::wait::until("a part to arrive", Duration::from_secs(240), || {
+        assert!(run.ended().is_none(), "{}", run.log());
+        // It runs only in short slices, so that it cannot finish unseen.
+        run.signal(Signal::SIGSTOP);
+        let has_part = !shell(site, "w2", &format!("{partial} || :")).is_empty();
+        has_part.then_some(()).or_else(|| {
+            run.signal(Signal::SIGCONT);
+            None
+        })
+    })
+    .unwrap();
+    run.crash();
+    assert_eq!(uid(), pod);
+    cluster.inside("a", "echo three >/data/word");
+    let output = provision(site, MOVE, 0);
+    assert!(output.contains("resuming the copy"), "{output}");
+    assert_eq!(
+        cluster.inside("a", "md5sum /data/fill; cat /data/word; rm /data/fill"),
+        format!("{sum}\nthree")
+    );
+    assert_eq!(cluster.node_of("a"), "w2");
+}
+
+fn a_class_has_no_backups(cluster: &Cluster) {
+    let mut set: Value = serde_json::from_str(&stateful("replica", "web", "16Mi")).unwrap();
+    set["spec"]["volumeClaimTemplates"][0]["spec"]["storageClassName"] =
+        "gatehouse-no-backup".into();
+    cluster.apply(&set);
+    cluster.inside("replica", "echo one >/data/word");
+    assert!(!provision(&cluster.site, BACK_UP, 0).contains("replica"));
+    assert!(provision(&cluster.site, "status", 0).contains("no backups by its class"));
+    provision(&cluster.site, "volume move default/data-replica-0 --yes", 0);
+    assert_eq!(cluster.inside("replica", "cat /data/word"), "one");
+    cluster.kubectl("delete statefulset/replica pvc/data-replica-0");
+}
+
+/// Its image and its backups are those of 0.2.0.
+fn a_volume_without_snapshots_is_backed_up_and_converted(cluster: &Cluster) {
+    let site = &cluster.site;
+    shell(site, "w1", "mv /usr/sbin/mkfs.btrfs /root");
+    cluster.kubectl("cordon w2");
+    cluster.install("old", "32Mi");
+    cluster.inside("old", "echo one >/data/word");
+    assert!(provision(site, "status", 0).contains("w1 needs btrfs-progs"));
+    assert!(provision(site, POINT, 0).contains("default/data-old-0 is left out"));
+    provision(site, BACK_UP, 0);
+    cluster.inside("old", "echo mistake >/data/word");
+    cluster.restore("--claim default/data-old-0");
+    assert_eq!(
+        cluster.inside("old", "cat /data/word; echo two >/data/word"),
+        "one"
+    );
+
+    shell(site, "w1", "mv /root/mkfs.btrfs /usr/sbin");
+    cluster.kubectl("uncordon w2");
+    assert!(provision(site, "status", 0).contains("volume convert"));
+    provision(site, "volume convert default/data-old-0 --yes", 0);
+    assert_eq!(cluster.inside("old", "cat /data/word"), "two");
+    assert!(provision(site, POINT, 0).contains("backed up default/data-old-0"));
+    cluster.restore("--claim default/data-old-0");
+    assert_eq!(cluster.inside("old", "cat /data/word"), "one");
+}
+
+fn a_broken_workers_data_is_moved_and_not_restored(cluster: &Cluster) {
+    let site = &cluster.site;
+    cluster.inside("a", "echo newest >/data/word");
+    shell(site, "w2", "systemctl stop containerd");
+    site.remove_hosts(&["w2"]).unwrap();
+    let command = format!(
+        "apply --yes --abandon w2 --restore-from {} --restore-identity backup.key",
+        cluster.backup()
+    );
+    let output = provision(site, &command, 0);
+    assert!(!output.contains("DATA LOSS"), "{output}");
+    assert_eq!(
+        (cluster.inside("a", "cat /data/word"), cluster.node_of("a")),
+        ("newest".into(), "w1".into())
+    );
+}
+
+impl Cluster {
+    fn apply(&self, object: &Value) {
+        self.person
+            .kubectl_with(&["apply", "-f", "-"], &object.to_string())
+            .unwrap();
+    }
+
+    /// The newest backup file.
+    fn backup(&self) -> String {
+        let paths = fs::read_dir(self.site.home.join("backups"))
+            .unwrap()
+            .map(|it| it.unwrap().path());
+        paths
+            .filter(|it| it.is_file())
+            .max()
+            .unwrap()
+            .display()
+            .to_string()
+    }
+
+    fn restore(&self, arguments: &str) {
+        provision(
+            &self.site,
+            &format!(
+                "restore {} --identity backup.key --yes {arguments}",
+                self.backup()
+            ),
+            0,
+        );
+    }
+
+    /// The times of a claim's restore points, oldest first.
+    fn points(&self, claim: &str) -> Vec<String> {
+        let listed: Value = serde_json::from_str(&provision(
+            &self.site,
+            "volume restore-points --directory backups --json",
+            0,
+        ))
+        .unwrap();
+        let own = listed["restore_points"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|it| it["claim"] == format!("default/{claim}"));
+        own.map(|it| it["time"].as_str().unwrap().to_owned())
+            .collect()
+    }
+
+    fn mount_point(&self, name: &str) -> String {
+        let volume = self.kubectl(&format!(
+            "get pvc data-{name}-0 -o=jsonpath={{.spec.volumeName}}"
+        ));
+        format!("{STORAGE}/mounts/{volume}")
+    }
+}
