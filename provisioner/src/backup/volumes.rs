@@ -29,6 +29,7 @@ use super::restic::Restic;
 use crate::host::site::Site;
 use crate::model::bundle::Bundle;
 use crate::model::catalog::{Catalog, Entry, Source, VolumeBackup};
+use crate::model::error::Error;
 use crate::model::kube;
 use crate::model::render::etcd::etcdctl;
 
@@ -304,7 +305,9 @@ impl<'a> Run<'a> {
                 continue;
             }
             let fits = |entries: &[Entry], repository: &Repository| {
-                repository.can_hold(&current(&[&new, entries].concat(), repository), limit.bytes)
+                Ok(repository.stored <= limit.bytes
+                    || repository
+                        .can_hold(&current(&[&new, entries].concat(), repository), limit.bytes)?)
             };
             let result = back_up(&group, depth, limit, &mut reader, repository, fits);
             site.environment.cancel.check()?;
@@ -435,7 +438,9 @@ fn back_up(
                 .restic
                 .verify_part(entry, (&entry.snapshot, &entry.digest));
             if let Err(error) = verified {
-                repository.index.set_suspect(true)?;
+                repository
+                    .index
+                    .set_suspect(!matches!(error.downcast_ref(), Some(Error::Cancelled(_))))?;
                 return Err(error
                     .context("the repository does not return what was stored")
                     .into());

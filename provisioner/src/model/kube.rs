@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 pub(crate) use self::objects::{
     Data, Event, Ingress, Lease, Node, Service, Taint, WebhookConfiguration, Workload,
 };
-pub(crate) use self::rows::{Constraints, Pod, Summary};
+pub(crate) use self::rows::{Pod, Summary};
 
 /// Some objects of one type. It covers all namespaces unless one is set.
 pub(crate) struct Selection<T> {
@@ -35,9 +35,9 @@ pub(crate) fn pods() -> Selection<Pod> {
     Selection::new("pods", Pod::format())
 }
 
-/// Which nodes each pod accepts.
-pub(crate) fn constraints() -> Selection<Constraints> {
-    Selection::new("pods", Constraints::format())
+/// The same, with the nodes that each accepts.
+pub(crate) fn pods_with_constraints() -> Selection<Pod> {
+    Selection::new("pods", Pod::format_with_constraints())
 }
 
 pub(crate) fn deployments() -> Selection<Workload> {

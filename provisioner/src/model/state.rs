@@ -45,8 +45,6 @@ pub(crate) struct ClusterState {
     pub nodes: Option<BTreeMap<String, Node>>,
     /// All pods.
     pub pods: Option<Vec<Pod>>,
-    /// Which nodes each pod accepts.
-    pub constraints: Option<Vec<kube::Constraints>>,
     /// Disruption budgets that currently allow no eviction: `shop/web`.
     pub blocking_budgets: Option<Vec<String>>,
     /// The volumes that have, or had, a claim.
@@ -113,10 +111,6 @@ pub(crate) fn queries(addon_kinds: &str) -> BTreeMap<String, Call> {
         ),
         (addons::INGRESS.to_owned(), addons::ingress_service().call()),
         (records::QUERY.to_owned(), Call::File(records::path())),
-        (
-            scheduling::CONSTRAINTS.to_owned(),
-            kube::constraints().call(),
-        ),
         (VERSION.to_owned(), Call::Get("/version".to_owned())),
     ]);
     queries
@@ -148,13 +142,12 @@ impl ClusterState {
         let required = nodes::questions()
             .into_keys()
             .chain([addons::OBJECTS, addons::APPLIED].map(str::to_owned));
-        let pods = masters.list(nodes::PODS, &kube::pods());
+        let pods = masters.list(nodes::PODS, &kube::pods_with_constraints());
         let volumes = masters.list(nodes::CLAIMS, &nodes::volumes());
         Self {
             nodes: masters.list(nodes::NODES, &kube::nodes()).map(nodes::nodes),
             requests: pods.as_deref().map(Requests::sum),
             pods,
-            constraints: masters.list(scheduling::CONSTRAINTS, &kube::constraints()),
             blocking_budgets: masters.list(nodes::BUDGETS, &kube::blocking_budgets()),
             provided: volumes
                 .as_ref()

@@ -222,8 +222,8 @@ impl Container {
     pub(super) fn drop_snapshots(&self) -> Result<()> {
         self.stop_senders();
         self.delete_snapshots(|_| true)?;
-        // The first commit starts the cleaner, and the second frees what it has found.
-        self.sync()?;
+        // Unlike `sync`, this starts the cleaner at once.
+        btrfs(&["filesystem", "sync", &self.root])?;
         btrfs(&["subvolume", "sync", &self.root])?;
         self.trim()
     }

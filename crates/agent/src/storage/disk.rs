@@ -228,6 +228,9 @@ pub(super) fn lock(path: &str) -> Result<File> {
 pub(super) fn publish(image: &Image) -> Result<Image> {
     let _lock = lock(&image.path())?;
     unmount(&image.volume)?;
+    if Mounts::read()?.read_only.contains(&image.stem()) {
+        Container::at(&image.stem()).close()?;
+    }
     if image.is_staged && image.has_snapshots {
         Container::open(image)?.activate()?;
     }

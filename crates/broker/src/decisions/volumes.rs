@@ -95,24 +95,42 @@ pub(crate) fn rules<'a>(
 }
 
 /// Records a backup that began at `at`.
-pub(crate) fn record(cluster: &mut Cluster, report: &BackupReport, at: &Situation<'_>) {
+pub(crate) fn record(
+    cluster: &mut Cluster,
+    report: &BackupReport,
+    is_only_snapshots: bool,
+    at: &Situation<'_>,
+) {
     let volumes = &mut cluster.volumes;
     let mut backups = Vec::new();
     for result in &report.volumes {
         let claim = cut(&result.claim);
         let before = volumes.backups.iter().find(|it| it.claim == claim);
-        // If the repository cannot be opened, its backups are unknown.
-        let known = before.filter(|it| !it.exists || report.bytes.is_none());
+        let failure = result
+            .failure
+            .as_ref()
+            .map(|it| it.each_ref().map(|it| cut(it)));
+        // If the repository cannot be opened, the report knows nothing about the volume.
+        if let Some(before) = before.filter(|_| report.bytes.is_none()) {
+            let is_affected = before.is_frequent || !is_only_snapshots;
+            backups.push(VolumeBackup {
+                failure: if is_affected {
+                    failure
+                } else {
+                    before.failure.clone()
+                },
+                ..before.clone()
+            });
+            continue;
+        }
+        let first_attempt = before.filter(|it| !it.exists).map_or(at.now, |it| it.since);
         backups.push(VolumeBackup {
-            since: result.taken.or(known.map(|it| it.since)).unwrap_or(at.now),
-            exists: result.taken.is_some() || known.is_some_and(|it| it.exists),
+            since: result.taken.unwrap_or(first_attempt),
+            exists: result.taken.is_some(),
             is_frequent: result.is_frequent,
             failure: match result.is_skipped {
                 true => before.and_then(|it| it.failure.clone()),
-                false => result
-                    .failure
-                    .as_ref()
-                    .map(|it| it.each_ref().map(|it| cut(it))),
+                false => failure,
             },
             claim,
         });
@@ -175,7 +193,7 @@ mod tests {
                 (Some(MONDAY), false)
             }
         });
-        record(&mut cluster, &report(volumes), &fixtures::at(MONDAY));
+        record(&mut cluster, &report(volumes), true, &fixtures::at(MONDAY));
         assert_eq!(oldest(&cluster), Some(MONDAY - HOUR));
         assert_eq!(claims_at_risk(&cluster, MONDAY), ["shop/400"]);
         assert_eq!(cluster.volumes.backups.len(), MAX_ITEMS);
@@ -187,6 +205,7 @@ mod tests {
         record(
             &mut cluster,
             &report([(Some(MONDAY), false)]),
+            true,
             &fixtures::at(MONDAY),
         );
         assert_eq!(claims_at_risk(&cluster, MONDAY + 59 * MINUTE), [""; 0]);
@@ -195,6 +214,7 @@ mod tests {
             record(
                 &mut cluster,
                 &report([(Some(now), false), (None, true)]),
+                true,
                 &fixtures::at(now),
             );
         }

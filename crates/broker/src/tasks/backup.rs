@@ -37,7 +37,7 @@ pub(super) fn take(session: &Session<'_>, title: &str) -> Result<BackupReport, F
     let cluster = session.update(|it| {
         it.backups.retain(|it| it.file != backup.file);
         it.backups.insert(0, backup.clone());
-        volumes::record(it, &report, &at);
+        volumes::record(it, &report, false, &at);
     })?;
     let rules = backend.backup_rules(&cluster);
     if rules.keeps_all {
@@ -73,7 +73,7 @@ pub(super) fn add_point(
     change(&mut rules);
     let report =
         backend.back_up_volumes(&session.desired(&working), &rules, &session.call(title))?;
-    session.update(|it| volumes::record(it, &report, &at))?;
+    session.update(|it| volumes::record(it, &report, rules.is_only_snapshots, &at))?;
     Ok(report)
 }
 

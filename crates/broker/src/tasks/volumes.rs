@@ -34,7 +34,9 @@ pub(super) fn run(session: &Session<'_>) -> Result<(), Failure> {
     let working = session.with_working_nodes(&cluster);
     session
         .backend
-        .change_volumes(&session.desired(&working), &request, &session.call(title))
+        .change_volumes(&session.desired(&working), &request, &session.call(title))?;
+    // Until the next restore point, a rescue would bring back the replaced data.
+    session.update(|it| it.volumes.last_run = 0).map(drop)
 }
 
 /// A request never selects a restore point that was taken after it.

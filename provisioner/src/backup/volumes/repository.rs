@@ -162,9 +162,6 @@ impl Repository {
 
     /// Whether these entries fit once all records that may expire have done so.
     pub(super) fn can_hold(&self, entries: &[Entry], limit: u64) -> Result<bool> {
-        if self.stored <= limit {
-            return Ok(true);
-        }
         let fixed = self
             .records()
             .filter(|it| !self.may_expire(it))

@@ -37,6 +37,10 @@ pub(crate) struct Pod {
     pub waiting_reason: Option<String>,
     /// The names of its PersistentVolumeClaims.
     pub claims: Vec<String>,
+    /// Its node selector, the terms of its required node affinity, and its tolerations. Only [`CONSTRAINTS`] has them.
+    pub selector: Value,
+    pub terms: Value,
+    pub tolerations: Value,
 }
 
 /// The JSONPaths of a column, and where its text goes.
@@ -68,6 +72,14 @@ const POD: &[Column<Pod>] = &[
     ("$.spec.volumes[?(@.ephemeral)].name", |pod, it| pod.claims.extend(words(it).iter().map(|it| format!("{}-{it}", pod.name)))),
 ];
 
+#[rustfmt::skip]
+const CONSTRAINTS: &[Column<Pod>] = &[
+    ("$.spec.nodeSelector", |pod, it| pod.selector = it.parse().unwrap_or_default()),
+    ("$.spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms",
+        |pod, it| pod.terms = it.parse().unwrap_or_default()),
+    ("$.spec.tolerations", |pod, it| pod.tolerations = it.parse().unwrap_or_default()),
+];
+
 impl Pod {
     /// `shop/web-1`
     pub(crate) fn full_name(&self) -> String {
@@ -84,31 +96,11 @@ impl Pod {
     pub(super) fn format() -> Format<Self> {
         (paths(POD), |text| Some(parse(POD, text)))
     }
-}
 
-/// The fields of a pod that restrict its nodes.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Constraints {
-    /// `shop/web-1`
-    pub pod: String,
-    pub selector: Value,
-    /// Those of its required node affinity.
-    pub terms: Value,
-    pub tolerations: Value,
-}
-
-#[rustfmt::skip]
-const CONSTRAINTS: &[Column<Constraints>] = &[
-    ("$.metadata.namespace $.metadata.name", |row, it| row.pod = it.replace(' ', "/")),
-    ("$.spec.nodeSelector", |row, it| row.selector = it.parse().unwrap_or_default()),
-    ("$.spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms",
-        |row, it| row.terms = it.parse().unwrap_or_default()),
-    ("$.spec.tolerations", |row, it| row.tolerations = it.parse().unwrap_or_default()),
-];
-
-impl Constraints {
-    pub(super) fn format() -> Format<Self> {
-        (paths(CONSTRAINTS), |text| Some(parse(CONSTRAINTS, text)))
+    pub(super) fn format_with_constraints() -> Format<Self> {
+        (paths(&[POD, CONSTRAINTS].concat()), |text| {
+            Some(parse(&[POD, CONSTRAINTS].concat(), text))
+        })
     }
 }
 

@@ -45,7 +45,7 @@ pub(crate) struct Node {
 pub(super) fn questions() -> BTreeMap<String, Call> {
     [
         (NODES, kube::nodes().call()),
-        (PODS, kube::pods().call()),
+        (PODS, kube::pods_with_constraints().call()),
         (BUDGETS, kube::blocking_budgets().call()),
         (CLAIMS, volumes().call()),
     ]

@@ -5,10 +5,8 @@ use serde_json::Value;
 
 use super::ClusterState;
 use super::nodes::Node;
-use crate::model::kube::{Constraints, Pod, Taint};
+use crate::model::kube::{Pod, Taint};
 
-/// The query for the pods' [`Constraints`].
-pub(super) const CONSTRAINTS: &str = "constraints";
 /// Starts the keys of the taints that follow a node's condition, which pass or are considered elsewhere.
 const CONDITION: &str = "node.kubernetes.io/";
 
@@ -26,11 +24,6 @@ impl ClusterState {
             ..Node::default()
         };
         let node = self.node(name).unwrap_or(&joining);
-        let constraints = self
-            .constraints
-            .iter()
-            .flatten()
-            .find(|it| it.pod == pod.full_name());
         let present = self
             .pods
             .iter()
@@ -47,13 +40,13 @@ impl ClusterState {
             requests(pod).is_empty() || available.is_none_or(|it| total <= it)
         };
         pod.node == name
-            || constraints.is_none_or(|it| accepts(it, name, node))
+            || accepts(pod, name, node)
                 && has_enough("cpu", |it| &it.cpu_requests)
                 && has_enough("memory", |it| &it.memory_requests)
     }
 }
 
-fn accepts(pod: &Constraints, name: &str, node: &Node) -> bool {
+fn accepts(pod: &Pod, name: &str, node: &Node) -> bool {
     let mut selector = pod.selector.as_object().into_iter().flatten();
     let is_tolerated = |taint: &Taint| {
         let tolerates = |it: &Value| {
@@ -105,7 +98,6 @@ pub(super) fn list(value: &Value) -> &[Value] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::kube;
 
     #[test]
     fn a_node_suits_by_its_labels_taints_and_free_resources() {
@@ -122,7 +114,7 @@ mod tests {
         };
         let mut cluster = ClusterState::parse(&[]);
         cluster.nodes = Some([("w1".to_owned(), node)].into());
-        let pod = Pod {
+        let mut pod = Pod {
             namespace: "a".into(),
             name: "b".into(),
             memory_requests: vec!["3Gi".into()],
@@ -147,9 +139,10 @@ mod tests {
             ),
             ("", "", all, true),
         ] {
-            let row = format!("a b\t{selector}\t{terms}\t{tolerations}\n");
-            cluster.constraints = kube::constraints().parse(&row);
-            assert_eq!(cluster.suits("w1", &pod, &[]), expected, "{row}");
+            let fields = [selector, terms, tolerations];
+            [pod.selector, pod.terms, pod.tolerations] =
+                fields.map(|it| it.parse().unwrap_or_default());
+            assert_eq!(cluster.suits("w1", &pod, &[]), expected, "{fields:?}");
         }
         assert!(!cluster.suits("w1", &pod, &[&pod]));
     }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, SystemTime};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
-use crate::storage::container::Container;
+use crate::storage::container::{self, Container};
 use crate::storage::disk::{self, Space};
 use crate::storage::mounts::Mounts;
 use crate::storage::snapshot;
@@ -19,12 +19,14 @@ const THAW_INTERVAL: Duration = Duration::from_secs(20);
 const SNAPSHOT_LIFETIME: Duration = Duration::from_secs(8 * 86_400);
 /// Less is not worth a full backup.
 const MIN_EXCESS: u64 = 64 << 20;
+/// A compaction writes before it frees.
+const COMPACTION_ROOM: u64 = 512 << 20;
 
 /// Starts its threads.
 pub(super) fn start() {
     thread::spawn(|| repeat(THAW_INTERVAL, thaw_and_expire));
-    let mut reclaimed = BTreeMap::new();
-    thread::spawn(move || repeat(SPACE_INTERVAL, || reclaim(&mut reclaimed)));
+    let mut reclaimer = Reclaimer::default();
+    thread::spawn(move || repeat(SPACE_INTERVAL, || reclaimer.step()));
 }
 
 fn repeat(interval: Duration, mut step: impl FnMut() -> Result<()>) {
@@ -67,54 +69,69 @@ fn thaw_and_expire() -> Result<()> {
     result
 }
 
-/// `reclaimed`: the bytes that each container took after its last turn.
-fn reclaim(reclaimed: &mut BTreeMap<String, u64>) -> Result<()> {
-    let mut files = disk::files()?;
-    files.retain(|(it, _)| it.has_snapshots && !it.is_staged);
-    reclaimed.retain(|stem, _| files.iter().any(|(it, _)| it.stem() == *stem));
-    if choose(&files, reclaimed, &Space::read()?).is_none() {
-        return Ok(());
+#[derive(Default)]
+struct Reclaimer {
+    /// The least that each container has taken since its last turn.
+    floors: BTreeMap<String, u64>,
+    /// A compaction takes long, and other containers may need a turn meanwhile.
+    compaction: Option<(String, JoinHandle<Result<()>>)>,
+}
+
+impl Reclaimer {
+    fn step(&mut self) -> Result<()> {
+        if let Some((stem, thread)) = self.compaction.take_if(|it| it.1.is_finished()) {
+            self.floors.insert(stem, u64::MAX);
+            thread.join().ok().context("the compaction panicked")??;
+        }
+        let mut files = disk::files()?;
+        let compacting = self.compaction.as_ref().map(|it| &it.0);
+        files.retain(|(it, _)| it.has_snapshots && !it.is_staged && Some(&it.stem()) != compacting);
+        let lower = |(image, allocated): &(Image, u64)| {
+            Some((
+                image.stem(),
+                *allocated.min(self.floors.get(&image.stem())?),
+            ))
+        };
+        self.floors = files.iter().filter_map(lower).collect();
+        if choose(&files, &self.floors, &Space::read()?).is_none() {
+            return Ok(());
+        }
+        let mounts = Mounts::read()?;
+        files.retain(|(it, _)| mounts.images.get(&it.volume) == Some(&it.copy));
+        let Some(image) = choose(&files, &self.floors, &Space::read()?) else {
+            return Ok(());
+        };
+        tracing::warn!(
+            volume = image.volume,
+            "deleting snapshots to free space: the next backup is a full one"
+        );
+        let container = Container::at(&image.stem());
+        disk::trim(&image.volume);
+        container.drop_snapshots()?;
+        self.floors.insert(image.stem(), u64::MAX);
+        let is_wasteful = disk::files()?
+            .iter()
+            .any(|it| it.0 == *image && it.1 > image.bytes + MIN_EXCESS);
+        if is_wasteful && self.compaction.is_none() && Space::read()?.available > COMPACTION_ROOM {
+            self.compaction = Some((image.stem(), thread::spawn(move || container.compact())));
+        }
+        Ok(())
     }
-    let mounts = Mounts::read()?;
-    files.retain(|(it, _)| mounts.images.get(&it.volume) == Some(&it.copy));
-    let Some(image) = choose(&files, reclaimed, &Space::read()?) else {
-        return Ok(());
-    };
-    tracing::warn!(
-        volume = image.volume,
-        "deleting snapshots to free space: the next backup is a full one"
-    );
-    let container = Container::at(&image.stem());
-    disk::trim(&image.volume);
-    container.drop_snapshots()?;
-    let allocated = || {
-        let files = disk::files().unwrap_or_default();
-        files
-            .into_iter()
-            .find(|it| it.0 == *image)
-            .map_or(0, |it| it.1)
-    };
-    let result = match allocated() > image.bytes + MIN_EXCESS {
-        true => container.compact(),
-        false => Ok(()),
-    };
-    reclaimed.insert(image.stem(), allocated());
-    result
 }
 
 /// The container that has grown most beyond its volume's size, if the disk is short of space or the container is. Pure.
 fn choose<'a>(
     files: &'a [(Image, u64)],
-    reclaimed: &BTreeMap<String, u64>,
+    floors: &BTreeMap<String, u64>,
     space: &Space,
 ) -> Option<&'a Image> {
     let is_short = space.available < space.reserve / 4 * 3;
     let candidates = files.iter().filter_map(|(image, allocated)| {
-        let floor = reclaimed
+        let floor = floors
             .get(&image.stem())
             .map_or(image.bytes, |it| image.bytes.max(*it));
         let excess = allocated.saturating_sub(floor);
-        let is_outgrown = *allocated > crate::storage::container::file_length(image.bytes) / 2;
+        let is_outgrown = *allocated > container::file_length(image.bytes) / 2;
         (excess > MIN_EXCESS && (is_short || is_outgrown)).then_some((excess, image))
     });
     candidates.max_by_key(|it| it.0).map(|it| it.1)
