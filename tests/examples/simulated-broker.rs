@@ -134,28 +134,20 @@ impl Driver for Simulated {
         _: &BackupRules,
         context: &dyn Context,
     ) -> Result<BackupReport, Failure> {
-        let verb = if file.is_some() {
-            "backup"
-        } else {
-            "volume-backup"
-        };
-        let report: Option<BackupReport> =
-            self.call(verb, target, json!({"file": file}), Some(context))?;
-        Ok(report.unwrap_or_default())
+        self.call::<()>("backup", target, json!({"file": file}), Some(context))?;
+        Ok(BackupReport::default())
     }
 
     fn change_volumes(
         &self,
-        target: &Target,
-        request: &VolumeRequest,
-        context: &dyn Context,
+        _: &Target,
+        _: &VolumeRequest,
+        _: &dyn Context,
     ) -> Result<(), Failure> {
-        self.call(
-            "change-volumes",
-            target,
-            json!({"request": request}),
-            Some(context),
-        )
+        Err(Failure::new(
+            FailureKind::Rejected,
+            "the cluster has no volumes",
+        ))
     }
 
     fn restore_points(&self, _: &str) -> Result<Vec<RestorePoint>, Failure> {

@@ -454,6 +454,7 @@ fn back_up(
         if entries.iter().all(|it| it.links.len() <= 1) {
             return Err(VolumeFailure::over(limit));
         }
+        reader.refund(&entries);
         depth = Depth::Full;
     }
 }

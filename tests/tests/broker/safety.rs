@@ -287,3 +287,44 @@ fn the_first_order_after_a_restart_gets_the_new_settings_of_an_empty_fleet() {
     let router = broker.world.state().cluster(&name).router.clone();
     assert!(router.starts_with("192.0.2.201"), "{router}");
 }
+
+#[test]
+fn stalled_backups_hold_up_no_check_and_no_other_tenants_backup() {
+    let broker = watchful();
+    let back_up = json!({"parameters": {"back_up_volumes": true}});
+    let create = |tenant: &str| {
+        let api = broker.client().as_tenant(tenant);
+        let name = api.create(tenant, "single");
+        until("the first backup", || broker.world.backups_of(&name).pop());
+        (api, name)
+    };
+    // More than the threads for repairs.
+    let stalled = ["a", "b", "c", "d", "e"].map(|tenant| {
+        let (api, name) = create(tenant);
+        let hook = broker.world.block(Verb::Backup, &name);
+        api.update(tenant, back_up.clone()).expect(202);
+        hook.wait_for_hit();
+        (api, name, hook)
+    });
+    let (api, name, _) = &stalled[0];
+    several_checks(&broker, name);
+    api.update("a", back_up.clone()).expect(202);
+    api.update("a", json!({"parameters": {"convert_volume": "shop/db"}}))
+        .expect(422);
+
+    let (other, name) = create("f");
+    other.update("f", back_up).expect(202);
+    assert_eq!(other.wait("f")["description"], "The volumes are backed up");
+    assert_eq!(broker.world.backups_of(&name).len(), 2);
+    let mixed = json!({"parameters": {"back_up_volumes": true, "max_data_loss": "5m"}});
+    other.update("f", mixed).expect(400);
+    other
+        .update("f", json!({"parameters": {"convert_volume": "shop/db"}}))
+        .expect(202);
+    let failed = other.wait("f");
+    assert_eq!(
+        failed["description"],
+        "Converting a volume failed: the cluster has no volumes"
+    );
+    prints(&broker, "status", true, "none needs attention");
+}

@@ -44,11 +44,17 @@ pub(super) fn progress(volume: &str, current: Option<u64>) -> Result<Option<Prog
 pub(super) fn run(request: &Receive, input: impl BufRead) -> Result<()> {
     let name = &request.snapshot.name;
     ensure!(snapshot::is_valid(name), "the snapshot's name is invalid");
-    let (container, _lock) = open(request)?;
+    let (image, _lock) = open(request)?;
+    let container = Container::open(&image)?;
     let Some(offset) = request.resume_at else {
-        return container.receive(name, |output| {
+        let result = container.receive(name, |output| {
             stream::receive(input, |it| stream::copy(it, output, |_| Ok(()))).map(drop)
         });
+        if result.is_err() && container.received().is_none() {
+            // There is nothing to resume.
+            disk::remove(&image)?;
+        }
+        return result;
     };
     let path = container.path(&format!("{name}{PARTIAL}"));
     let mut file = OpenOptions::new()
@@ -69,7 +75,7 @@ pub(super) fn run(request: &Receive, input: impl BufRead) -> Result<()> {
 }
 
 /// Locks the staged copy. A transfer that starts from nothing gets an empty one.
-fn open(request: &Receive) -> Result<(Container, File)> {
+fn open(request: &Receive) -> Result<(Image, File)> {
     ensure!(
         container::is_supported(),
         "this worker cannot hold volumes with snapshots: install btrfs-progs on it, and apply a bundle of this version"
@@ -96,15 +102,15 @@ fn open(request: &Receive) -> Result<(Container, File)> {
     if !continues {
         disk::allocate_part(&image, disk::initial_reservation(&image, request.bytes)?)?;
         let lock = disk::lock(&image.path())?;
-        return Ok((Container::create(&image)?, lock));
+        Container::create(&image)?;
+        return Ok((image, lock));
     }
     let lock = disk::lock(&image.path()).context("the earlier snapshots are missing")?;
-    let container = Container::open(&image)?;
     if lock.metadata()?.len() < container::file_length(image.bytes) {
         disk::allocate(&image)?;
-        container.expand(&image)?;
+        Container::open(&image)?.expand(&image)?;
     }
-    Ok((container, lock))
+    Ok((image, lock))
 }
 
 fn partial_streams(container: &Container) -> Result<Vec<String>> {

@@ -75,6 +75,15 @@ impl<'a> Reader<'a> {
         Limit::new(self.site.spec.volume_backups.quota, None, 0, None)
     }
 
+    /// Does not count the increments that a full backup replaces.
+    pub(super) fn refund(&mut self, entries: &[Entry]) {
+        self.budget += entries
+            .iter()
+            .filter_map(|it| it.links.last())
+            .map(|it| it.bytes)
+            .sum::<u64>();
+    }
+
     pub(super) fn inventory(&self, worker: &str) -> Result<Inventory> {
         let (host, job) = self.job(worker, None)?;
         self.site.storage(host, &job)
