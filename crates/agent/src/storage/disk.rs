@@ -381,6 +381,12 @@ pub(super) fn set_aside(number: u32) -> Result<()> {
     Ok(fs::create_dir_all(&path)?)
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the file system is damaged: restore the claim, or stop gatehouse-storage and run e2fsck on the image: {0}"
+)]
+pub(super) struct Damaged(String);
+
 /// Status 1 of e2fsck means that it has repaired everything.
 fn check(file: &str, flags: &str) -> Result<()> {
     let line = ["e2fsck", flags, file].map(str::to_owned).into();
@@ -392,10 +398,10 @@ fn check(file: &str, flags: &str) -> Result<()> {
         },
         || false,
     );
-    ensure!(
-        matches!(end.status, Some(0 | 1)),
-        "the file system is damaged: restore the claim, or stop gatehouse-storage and run e2fsck on the image: {}",
-        run::complaint(&end)
-    );
+    match end.status {
+        Some(0 | 1) => {}
+        Some(_) => bail!(Damaged(run::complaint(&end))),
+        None => bail!("e2fsck did not finish: {}", run::complaint(&end)),
+    }
     Ok(())
 }

@@ -31,6 +31,7 @@ struct Source<'a> {
     kind: Kind<'a>,
     /// Whether it is an image that takes writes.
     is_writable: bool,
+    is_damaged: bool,
     lock: File,
 }
 
@@ -157,7 +158,7 @@ fn prepare(request: &Capture) -> Result<(Vec<Prepared>, Vec<Pause>, Vec<File>)> 
         pauses.extend(source.pause(limit)?);
     }
     let room = (!request.is_stopped).then(|| inventory.room / sources.len().max(1) as u64);
-    let prepared = thread::scope(|scope| {
+    let mut prepared = thread::scope(|scope| {
         let threads = Vec::from_iter(
             sources
                 .iter()
@@ -168,6 +169,9 @@ fn prepare(request: &Capture) -> Result<(Vec<Prepared>, Vec<Pause>, Vec<File>)> 
             .map(|it| it.join().ok().context("the capture panicked")?);
         results.collect::<Result<Vec<_>>>()
     })?;
+    for (prepared, source) in prepared.iter_mut().zip(&sources) {
+        prepared.captured.is_damaged = source.is_damaged;
+    }
     Ok((
         prepared,
         pauses,
@@ -184,13 +188,13 @@ impl<'a> Source<'a> {
                 lock: disk::lock(&path)?,
                 kind: Kind::Directory(path),
                 is_writable: false,
+                is_damaged: false,
             });
         }
         let image = find(inventory, &request.location)?;
-        if image.used.is_none() {
-            // One that cannot be mounted is sent as it is.
-            let _ = disk::publish(image);
-        }
+        // One that cannot be mounted is sent as it is.
+        let is_damaged =
+            image.used.is_none() && disk::publish(image).is_err_and(|it| it.is::<disk::Damaged>());
         let lock = disk::lock(
             &Image {
                 is_staged: false,
@@ -236,6 +240,7 @@ impl<'a> Source<'a> {
             request,
             kind,
             is_writable,
+            is_damaged,
             lock,
         })
     }
@@ -285,7 +290,7 @@ impl Prepared {
     fn archive(bytes: u64, is_direct: bool, produce: Producer) -> Result<Self> {
         let captured = Captured {
             bytes,
-            snapshot: None,
+            ..Captured::default()
         };
         Ok(Self {
             captured,
@@ -312,6 +317,7 @@ fn describe(container: &Container, name: &str, is_incremental: bool) -> Result<C
     Ok(Captured {
         bytes,
         snapshot: Some(snapshot),
+        is_damaged: false,
     })
 }
 

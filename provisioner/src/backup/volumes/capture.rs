@@ -31,6 +31,8 @@ pub(super) struct Reader<'a> {
     /// Whether this machine is a master, which has no SSH access to workers.
     is_scheduled: bool,
     is_stopped: bool,
+    /// Whether a file system that fails its check is stored. It would otherwise push the intact backups out.
+    pub accepts_damage: bool,
     /// The directory of a local repository.
     directory: Option<&'a Path>,
     /// The bytes that workers may still send.
@@ -50,6 +52,8 @@ pub(super) enum Depth {
 pub(super) enum Fault {
     /// The workers have sent more than the quota.
     TooLarge,
+    /// The file system of this claim fails its check.
+    Damaged(String),
     Other(anyhow::Error),
 }
 
@@ -64,6 +68,7 @@ impl<'a> Reader<'a> {
             site,
             is_scheduled,
             is_stopped,
+            accepts_damage: false,
             directory,
             budget: site.spec.volume_backups.quota,
             deadline: Instant::now() + 2 * Pipe::time_for(0),
@@ -96,16 +101,10 @@ impl<'a> Reader<'a> {
         depth: Depth,
         repository: &mut Repository,
     ) -> Result<Vec<Entry>, Fault> {
-        let mut is_too_large = false;
-        let result = self.try_capture(group, depth, repository, &mut is_too_large);
+        let mut fault = None;
+        let result = self.try_capture(group, depth, repository, &mut fault);
         // The pipes turn errors into text.
-        result.map_err(|it| {
-            if is_too_large {
-                Fault::TooLarge
-            } else {
-                Fault::Other(it)
-            }
-        })
+        result.map_err(|it| fault.unwrap_or(Fault::Other(it)))
     }
 
     fn try_capture(
@@ -113,7 +112,7 @@ impl<'a> Reader<'a> {
         group: &[Source],
         depth: Depth,
         repository: &mut Repository,
-        is_too_large: &mut bool,
+        fault: &mut Option<Fault>,
     ) -> Result<Vec<Entry>> {
         self.deadline += TIME_PER_VOLUME * group.len() as u32;
         ensure!(
@@ -150,10 +149,15 @@ impl<'a> Reader<'a> {
                 all.len() == group.len(),
                 "the worker's response does not match the request"
             );
+            let damaged = group
+                .iter()
+                .zip(&all)
+                .find(|it| it.1.is_damaged && !self.accepts_damage);
+            *fault = damaged.map(|it| Fault::Damaged(it.0.claim.clone()));
+            ensure!(fault.is_none(), "it is damaged");
             let mut entries = Vec::new();
             for ((source, base), captured) in group.iter().zip(bases).zip(all) {
-                let mut entry =
-                    self.store(source, base, captured, input, repository, is_too_large)?;
+                let mut entry = self.store(source, base, captured, input, repository, fault)?;
                 entry.taken.clone_from(&taken);
                 entry.group = (group.len() > 1).then(|| group[0].location.volume.clone());
                 entries.push(entry);
@@ -166,10 +170,12 @@ impl<'a> Reader<'a> {
         &mut self,
         source: &Source,
         mut base: Base<'_>,
-        Captured { bytes, snapshot }: Captured,
+        Captured {
+            bytes, snapshot, ..
+        }: Captured,
         input: &mut dyn BufRead,
         repository: &mut Repository,
-        is_too_large: &mut bool,
+        fault: &mut Option<Fault>,
     ) -> Result<Entry> {
         let increment = snapshot.as_ref().filter(|it| it.is_incremental);
         ensure!(
@@ -177,15 +183,15 @@ impl<'a> Reader<'a> {
                 && (increment.is_none() || !base.links.is_empty()),
             "the worker's response does not match the request"
         );
-        *is_too_large = increment.is_none() && bytes > self.budget;
-        ensure!(!*is_too_large, "it is too large");
+        *fault = (increment.is_none() && bytes > self.budget).then_some(Fault::TooLarge);
+        ensure!(fault.is_none(), "it is too large");
         // An increment may have every block of the image, and the worker cannot tell before.
         let expected = increment.map_or(bytes, |it| it.size);
         let what = format!("backing up {}", source.claim);
         let (mut progress, mut read) = (self.site.progress(&source.node, &what, expected), 0);
         let check = |total| {
-            (read, *is_too_large) = (total, total > self.budget);
-            ensure!(!*is_too_large, "it is too large");
+            (read, *fault) = (total, (total > self.budget).then_some(Fault::TooLarge));
+            ensure!(fault.is_none(), "it is too large");
             self.directory.map_or(Ok(()), check_free_space)?;
             progress(total)
         };

@@ -51,6 +51,9 @@ pub enum VolumeFailure {
     /// With what the tenant's other backups leave of that quota.
     #[error("it exceeds the {} that are left of `backups.quota`: delete data or clusters, or have the operator raise the quota", HumanBytes(*.0))]
     OverSharedQuota(u64),
+    /// With the claim, which may be another one of the same pods.
+    #[error("the file system of {0} is damaged: restore that claim")]
+    Damaged(String),
     /// The message may name the operator's paths and servers.
     #[error("{0}")]
     Other(String),
@@ -72,7 +75,7 @@ impl VolumeFailure {
     #[must_use]
     pub fn for_tenant(&self) -> String {
         match self {
-            Self::Other(_) => "the backup's log has the cause".to_owned(),
+            Self::Other(_) => "the operator's log has the cause".to_owned(),
             _ => self.to_string(),
         }
     }
