@@ -1,7 +1,7 @@
 //! A restic repository. restic runs on this machine, so no worker has the repository's address, password or credentials.
 
 use std::collections::BTreeSet;
-use std::fs::OpenOptions;
+use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{self, PathBuf};
@@ -98,6 +98,22 @@ impl Restic {
         })
     }
 
+    /// The size of a local repository's data files. Unlike restic, it takes no time to derive a key.
+    pub(super) fn pack_bytes(&self) -> Option<u64> {
+        let directories = fs::read_dir(self.repository.join("data"))
+            .ok()
+            .filter(|_| self.s3.is_none())?;
+        let packs = directories
+            .flatten()
+            .flat_map(|it| fs::read_dir(it.path()))
+            .flatten();
+        Some(
+            packs
+                .filter_map(|it| Some(it.ok()?.metadata().ok()?.len()))
+                .sum(),
+        )
+    }
+
     /// The IDs of all snapshots. `None` if the repository does not exist.
     pub(super) fn snapshots(&self) -> Result<Option<BTreeSet<String>>> {
         let mut pipe = self.start(&["list", "snapshots", "--no-lock"])?;
@@ -118,7 +134,7 @@ impl Restic {
         for entry in entries {
             ensure!(
                 entry.parts().iter().all(|it| found.contains(it.0)),
-                "{place} no longer has the data of {}: use a newer backup",
+                "{place} no longer has the data of {}: use a newer backup, or --newest-volumes",
                 entry.source.claim
             );
         }

@@ -168,7 +168,7 @@ impl<'a> Run<'a> {
             self.options.is_final,
             &mut repository,
         )?;
-        repository.index.set_unfinished(repository.has_leftovers)?;
+        repository.close()?;
         self.outcome.stored_bytes = Some(repository.stored);
         self.outcome.needed_bytes = backup
             .catalog
@@ -266,6 +266,7 @@ impl<'a> Run<'a> {
             free,
         );
         let mut reader = Reader::new(site, self.is_scheduled, is_stopped, local);
+        reader.accepts_damage = self.options.is_final;
         let workers = BTreeSet::from_iter(sources.iter().map(|it| &it.node));
         let inventories = BTreeMap::from_iter(
             workers
@@ -430,6 +431,7 @@ fn back_up(
         let entries = match captured {
             Ok(entries) => entries,
             Err(Fault::TooLarge) => return Err(VolumeFailure::over(reader.limit())),
+            Err(Fault::Damaged(claim)) => return Err(VolumeFailure::Damaged(claim)),
             Err(Fault::Other(error)) => return Err(error.into()),
         };
         // The earlier links were verified when they were new, and are read again in turn.

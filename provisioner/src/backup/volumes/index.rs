@@ -19,6 +19,10 @@ const UNFINISHED: &str = "unfinished";
 
 /// Exists from a failed read until the next check of all data.
 pub(super) const SUSPECT: &str = "suspect";
+/// Exists from a repair that no backup has made until the next one reports it.
+const REPAIRED: &str = "repaired";
+/// Has the size of a local repository's data files after the last backup.
+const PACK_BYTES: &str = "pack-bytes";
 /// With a restore point every 15 minutes, these cover a day and a week.
 const POINTS_KEPT: usize = 96;
 const ANCHORS_KEPT: usize = 28;
@@ -77,6 +81,12 @@ impl Index {
                 .try_lock()
                 .ok()
                 .context("another backup is running: try again when it is done")?,
+        }
+        for file in record_files(directory)? {
+            if is_damaged(&fs::read(&file)?) {
+                File::create(path.join(REPAIRED))?;
+                fs::rename(&file, file.with_extension("damaged"))?;
+            }
         }
         let was_interrupted = fs::exists(path.join(UNFINISHED))?;
         Ok(Self {
@@ -187,6 +197,25 @@ impl Index {
         self.path.join(SUSPECT).exists()
     }
 
+    pub(super) fn set_repaired(&self, is_unreported: bool) -> Result<()> {
+        self.set(REPAIRED, is_unreported)
+    }
+
+    pub(super) fn has_unreported_repair(&self) -> bool {
+        self.path.join(REPAIRED).exists()
+    }
+
+    pub(super) fn pack_bytes(&self) -> Option<u64> {
+        fs::read_to_string(self.path.join(PACK_BYTES))
+            .ok()?
+            .parse()
+            .ok()
+    }
+
+    pub(super) fn set_pack_bytes(&self, bytes: u64) -> Result<()> {
+        Ok(fs::write(self.path.join(PACK_BYTES), bytes.to_string())?)
+    }
+
     fn set(&self, marker: &str, exists: bool) -> Result<()> {
         let marker = self.path.join(marker);
         if exists {
@@ -246,22 +275,37 @@ impl Record {
 
 /// A directory's records, newest first. It needs no lock.
 pub(super) fn records(directory: &Path) -> Result<impl Iterator<Item = Result<Record>> + use<>> {
+    let read = |file: PathBuf| {
+        let record = match fs::read(&file) {
+            // It has just expired.
+            Err(error) if error.kind() == ErrorKind::NotFound => return None,
+            Ok(bytes) if is_damaged(&bytes) => return None,
+            bytes => bytes.and_then(|it| Ok(serde_json::from_slice::<Record>(&it)?)),
+        };
+        let record = record.with_context(|| {
+            format!(
+                "cannot read {}: move it away, or use the provisioner that wrote it",
+                file.display()
+            )
+        });
+        Some(record.map(|it| Record { file, ..it }))
+    };
+    Ok(record_files(directory)?.into_iter().rev().filter_map(read))
+}
+
+fn record_files(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut files = match fs::read_dir(directory.join("backups")) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         entries => entries?.map(|it| Ok(it?.path())).collect::<Result<_>>()?,
     };
     files.retain(|it| it.extension().is_some_and(|it| it == "json"));
     files.sort();
-    let read = |file: PathBuf| {
-        let record = match fs::read(&file) {
-            // It has just expired.
-            Err(error) if error.kind() == ErrorKind::NotFound => return None,
-            bytes => bytes.and_then(|it| Ok(serde_json::from_slice::<Record>(&it)?)),
-        };
-        let record = record.with_context(|| file.display().to_string());
-        Some(record.map(|it| Record { file, ..it }))
-    };
-    Ok(files.into_iter().rev().filter_map(read))
+    Ok(files)
+}
+
+/// A record of a newer version is still JSON.
+fn is_damaged(record: &[u8]) -> bool {
+    serde_json::from_slice::<serde::de::IgnoredAny>(record).is_err()
 }
 
 /// The name of a directory's local repository with this password, if the directory has been used.
@@ -400,5 +444,21 @@ mod tests {
         .unwrap();
         assert_eq!(names(false)[0], names(false)[1]);
         assert_ne!(names(true)[0], names(true)[1]);
+    }
+
+    #[test]
+    fn a_damaged_record_is_set_aside_and_reported_but_a_newer_one_is_not() {
+        let directory = tempfile::tempdir().unwrap();
+        open(directory.path())
+            .add(Catalog::default(), Retention::Point, 0)
+            .unwrap();
+        let file = directory.path().join("backups/0.json");
+        fs::write(&file, "").unwrap();
+        assert_eq!(records(directory.path()).unwrap().count(), 1);
+        let index = open(directory.path());
+        assert!(index.records.len() == 1 && index.has_unreported_repair());
+        drop(index);
+        fs::write(&file, r#"{"retention": "other"}"#).unwrap();
+        assert!(Index::open(directory.path(), false).is_err());
     }
 }

@@ -6,7 +6,9 @@ use std::path::Path;
 use anyhow::Result;
 use serde::Serialize;
 
-use super::index;
+use super::index::{self, Index};
+use super::repository::{Check, Repository};
+use crate::backup::restic::Restic;
 use crate::model::catalog::{Catalog, VolumeBackup};
 
 /// A claim's data at one time.
@@ -33,17 +35,20 @@ pub(crate) fn list(directory: &Path) -> Result<Vec<RestorePoint>> {
     Ok(points.into_iter().collect())
 }
 
-/// A backup with the newest data that its directory has. Volumes that were deleted since keep the backup's.
-pub(crate) fn newest(mut backup: VolumeBackup) -> Result<VolumeBackup> {
-    let Some(mut catalog) = catalogs(&backup)?.next().transpose()? else {
+/// A backup with the newest data that its directory has of each volume. A repair may have taken some from the newest record.
+pub(crate) fn newest(backup: VolumeBackup) -> Result<VolumeBackup> {
+    let mut catalogs = catalogs(&backup)?;
+    let Some(mut catalog) = catalogs.next().transpose()? else {
         return Ok(backup);
     };
-    if catalog.repository == backup.catalog.repository {
-        backup
-            .catalog
-            .volumes
-            .retain(|it| catalog.entry(&it.source).is_none());
-        catalog.volumes.append(&mut backup.catalog.volumes);
+    for older in catalogs {
+        let mut older = older?;
+        if older.repository == catalog.repository {
+            older
+                .volumes
+                .retain(|it| catalog.entry(&it.source).is_none());
+            catalog.volumes.append(&mut older.volumes);
+        }
     }
     Ok(VolumeBackup { catalog, ..backup })
 }
@@ -76,6 +81,26 @@ pub(crate) fn find(
 pub(crate) fn suspect(backup: &VolumeBackup) {
     // The directory may be a read-only copy, to which no backup is added.
     let _ = std::fs::write(backup.directory.join("backups").join(index::SUSPECT), "");
+}
+
+/// Checks all data after a failed read, and removes the restore points that are damaged. Returns whether there were any.
+///
+/// A failed read alone proves no damage, and an older point would lose writes.
+pub(crate) fn repair(backup: &VolumeBackup, restic: Restic) -> Result<bool> {
+    suspect(backup);
+    let (index, catalog) = (Index::open(&backup.directory, false)?, &backup.catalog);
+    // A copy of the directory lacks the newer records of a bucket, whose data it would delete.
+    if index.repository(&backup.password, catalog.s3.is_some())? != catalog.repository {
+        return Ok(false);
+    }
+    let identity = Catalog {
+        volumes: Vec::new(),
+        ..catalog.clone()
+    };
+    let repository = Repository::open(restic, index, identity, Check::AllData, false)?;
+    repository.close()?;
+    repository.index.set_repaired(repository.was_repaired)?;
+    Ok(repository.was_repaired)
 }
 
 /// The catalogs that a backup's password opens, newest first. Each master's directory has a repository of its own.

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, ensure};
+use daemon::timestamp::rfc3339_seconds;
 
 use super::index::{Index, Record, Retention};
 use crate::backup::restic::Restic;
@@ -12,6 +14,8 @@ use crate::model::catalog::{Catalog, Entry, Source};
 /// A backup reads this much of the older data again, or a fourteenth of it if that is more.
 const CHECKED_BYTES: u64 = 1 << 30;
 const MAX_CHECK_PARTS: u64 = 14;
+/// How long the data that a restore has replaced outlasts the quota.
+const UNDO_WITHIN: Duration = Duration::from_hours(24);
 
 pub(super) struct Repository {
     pub restic: Restic,
@@ -68,7 +72,9 @@ impl Repository {
             repository.index.expire()?;
         }
         repository.index.set_unfinished(true)?;
-        let check = if repository.index.is_suspect() {
+        let has_lost_files = repository.identity.s3.is_none()
+            && repository.restic.pack_bytes() < repository.index.pack_bytes();
+        let check = if repository.index.is_suspect() || has_lost_files && known.is_some() {
             Check::AllData
         } else {
             check
@@ -77,7 +83,16 @@ impl Repository {
             repository.was_repaired = repository.maintain(check)?;
             repository.index.set_suspect(false)?;
         }
+        repository.was_repaired |= repository.index.has_unreported_repair();
+        repository.index.set_repaired(false)?;
         Ok(repository)
+    }
+
+    /// Notes its state for the next backup.
+    pub(super) fn close(&self) -> Result<()> {
+        self.index
+            .set_pack_bytes(self.restic.pack_bytes().unwrap_or_default())?;
+        self.index.set_unfinished(self.has_leftovers)
     }
 
     /// Its records, newest first.
@@ -174,11 +189,15 @@ impl Repository {
         Ok(self.restic.size(&needed.collect())? <= limit)
     }
 
-    /// Deletes the oldest records until a tenth of the limit is free, or only the newest is left.
+    /// Deletes the oldest records until a tenth of the limit is free, or only the newest and the [`undo_point`] are left.
     pub(super) fn make_room(&mut self, limit: u64) -> Result<()> {
         let records = &self.index.records;
+        let catalogs = Vec::from_iter(records.iter().map(|it| &it.catalog));
+        let undo = undo_point(&catalogs, &rfc3339_seconds(SystemTime::now() - UNDO_WITHIN));
         let is_candidate = |index: &usize| {
-            is_of(&self.identity, &records[*index]) && self.may_expire(&records[*index])
+            is_of(&self.identity, &records[*index])
+                && self.may_expire(&records[*index])
+                && Some(*index) != undo
         };
         let oldest_first = Vec::from_iter((1..records.len()).rev().filter(is_candidate));
         let size_without = |expired: &[usize]| {
@@ -226,4 +245,15 @@ impl Repository {
 
 fn is_of(identity: &Catalog, record: &Record) -> bool {
     (&record.catalog.repository, &record.catalog.s3) == (&identity.repository, &identity.s3)
+}
+
+/// The last backup of a copy that a restore or a move has replaced, if it was taken after `since`. `catalogs`: newest first.
+fn undo_point(catalogs: &[&Catalog], since: &str) -> Option<usize> {
+    let is_replaced = |old: &Entry| {
+        let current = catalogs[0].entry(&old.source);
+        *old.taken > *since && current.is_some_and(|it| it.source.location != old.source.location)
+    };
+    catalogs
+        .iter()
+        .position(|it| it.volumes.iter().any(is_replaced))
 }

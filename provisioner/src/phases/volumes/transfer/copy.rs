@@ -7,7 +7,7 @@ use agent::storage::jobs::Job;
 use agent::storage::snapshot::{Capture, Captured, Progress, Receive, Request, Snapshot};
 use agent::storage::stream;
 use agent::storage::volume::{Location, Store, Volume};
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use daemon::timestamp::unix_millis;
 use indicatif::HumanBytes;
 
@@ -15,6 +15,7 @@ use crate::backup::restic::Restic;
 use crate::backup::volumes::points;
 use crate::host::site::Site;
 use crate::model::catalog::{Entry, Source, VolumeBackup};
+use crate::model::error::Error;
 use crate::model::plan::placement::{Origin, Transfer};
 
 /// The owner of a move's snapshots.
@@ -339,18 +340,31 @@ impl<'a> Restore<'a> {
     ) -> Result<()> {
         let what = format!("restoring {}", self.entry.source.claim);
         let progress = self.site.progress(host, &what, bytes);
-        self.site.import(host, job, |output| {
+        let mut is_unreadable = false;
+        let result = self.site.import(host, job, |output| {
             stream::send(output, Some(digest), |output| {
                 let mut is_copied = false;
                 let read = self.restic.read(self.entry, snapshot, |it| {
                     stream::copy(it, output, progress).map(|_| is_copied = true)
                 });
-                if read.is_err() && is_copied {
-                    points::suspect(self.backup);
-                }
+                is_unreadable = read.is_err() && is_copied;
                 read
             })
-        })
+        });
+        let repair = || {
+            points::repair(
+                self.backup,
+                Self::new(self.site, self.backup, self.entry)?.restic,
+            )
+        };
+        // If this fails, the next backup repairs it.
+        if is_unreadable && repair().unwrap_or(false) {
+            bail!(Error::Invalid(format!(
+                "the backup of {} as of {} cannot be read, and the damaged restore points are now removed: use one that is left",
+                self.entry.source.claim, self.entry.taken
+            )));
+        }
+        result
     }
 }
 
