@@ -1,5 +1,6 @@
 //! Restores single claims, in place or as new ones.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -31,7 +32,7 @@ pub struct ClaimRestore {
 }
 
 /// Restores claims from a backup or, with `time`, from the newest restore point at or before it. A claim whose data is replaced
-/// has its pods restarted. Nothing else is changed.
+/// has its pods restarted. Nothing else is changed. Returns a message with the age of each claim's data.
 ///
 /// # Errors
 /// [`Error::Invalid`], with a message for the tenant, if the backup or the cluster lacks a claim, or no worker has room. After
@@ -42,7 +43,7 @@ pub fn restore_claims(
     claims: &[ClaimRestore],
     time: Option<&str>,
     environment: &Environment<'_>,
-) -> Result<(), Error> {
+) -> Result<Vec<String>, Error> {
     let names = Vec::from_iter(claims.iter().map(|it| it.claim.as_str()));
     let backup = Arc::new(match time {
         None => backup,
@@ -57,9 +58,10 @@ pub fn restore_claims(
     for claim in names {
         let known = || backup.catalog.volumes.iter();
         entries.push(known().find(|it| it.source.claim == claim).ok_or_else(|| {
-            let known = Vec::from_iter(known().map(|it| it.source.claim.as_str())).join(", ");
+            let known = BTreeSet::from_iter(known().map(|it| it.source.claim.as_str()));
+            let known = Vec::from_iter(known).join(", ");
             Error::Invalid(format!(
-                "the backup has no claim {claim}: choose one of {known}"
+                "the backup has no claim {claim}, which may be newer or of a class without backups: choose one of {known}"
             ))
         })?);
     }
@@ -75,7 +77,16 @@ pub fn restore_claims(
     let found = wanted.look(&site)?;
     let view = view(wanted.view(&found), &site)?;
     let (mut replaced, mut added) = (Vec::<Transfer>::new(), Vec::new());
+    let mut ages = Vec::new();
     for (ClaimRestore { claim, new_name }, entry) in claims.iter().zip(entries) {
+        let copy = new_name
+            .as_ref()
+            .map(|it| format!(" as {it}"))
+            .unwrap_or_default();
+        ages.push(format!(
+            "the volume of {claim} was restored{copy} with its data as of {}",
+            entry.taken
+        ));
         let origin = Origin::Backup(Arc::clone(&backup), Box::new(entry.clone()));
         if let Some(name) = new_name {
             added.extend(
@@ -96,7 +107,8 @@ pub fn restore_claims(
     for transfer in placement.groups.concat() {
         add(&site, transfer)?;
     }
-    Ok(restore(&site, &view, replaced)?)
+    restore(&site, &view, replaced)?;
+    Ok(ages)
 }
 
 /// A claim's volume, unless its pod may run on a worker that cannot stop it.
@@ -135,16 +147,27 @@ fn new_volume(
             config::error::quoted(name)
         )));
     };
+    if entry.source.claim == format!("{namespace}/{name}")
+        && find_claim(site, namespace, name)?
+            .is_some_and(|it| it["metadata"]["annotations"][RESTORED_FROM].is_null())
+    {
+        bail!(Error::Invalid(format!(
+            "{name} is the claim's own name: to replace its data, give no new name"
+        )));
+    }
+    let exists = |volume: &str| placement::volumes(view).any(|it| it.name() == volume);
     let volume = match find_claim(site, namespace, name)? {
         None => format!(
             "restored-{}",
             &agent::sha256::of(format!("{namespace}/{name} {:?}", SystemTime::now()))[..32]
         ),
         Some(claim) => {
-            let is_own = claim["metadata"]["annotations"][RESTORED_FROM] == entry.taken;
+            // An attempt that failed may have been at another restore point.
+            let taken = claim["metadata"]["annotations"][RESTORED_FROM].as_str();
+            let is_own = |volume| taken.is_some_and(|it| it == entry.taken || !exists(volume));
             let Some(volume) = claim["spec"]["volumeName"]
                 .as_str()
-                .filter(|it| is_own && volume::is_name(it))
+                .filter(|it| is_own(it) && volume::is_name(it))
             else {
                 bail!(Error::Invalid(format!(
                     "the claim {namespace}/{name} exists: delete it, or choose another name"
@@ -161,8 +184,8 @@ fn new_volume(
         "storageClassName": CLASS,
         "persistentVolumeReclaimPolicy": "Delete",
     });
-    let exists = placement::volumes(view).any(|it| it.name() == volume);
-    Ok((!exists).then(|| Volume::new(&volume, "", 0, entry.source.image_size(entry.bytes), spec)))
+    Ok((!exists(&volume))
+        .then(|| Volume::new(&volume, "", 0, entry.source.image_size(entry.bytes), spec)))
 }
 
 /// Creates the claim first, which takes its name and lets an interrupted restore resume.
@@ -181,6 +204,9 @@ fn add(site: &Site<'_>, mut transfer: Transfer) -> Result<()> {
             json!({"namespace": namespace, "name": name, "annotations": {RESTORED_FROM: taken}});
         site.kube().create(&[json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec})])?;
     }
+    let annotation = json!({"metadata": {"annotations": {RESTORED_FROM: taken}}});
+    site.kube()
+        .patch("persistentvolumeclaims", Some(namespace), name, &annotation)?;
     let claim = find_claim(site, namespace, name)?.context("the new claim was deleted")?;
     transfer.volume.object["spec"]["claimRef"]["uid"] = claim["metadata"]["uid"].clone();
     transfer::create(site, &transfer)?;
