@@ -101,12 +101,13 @@ impl Provisioner {
         target: &Target,
         request: &VolumeRequest,
         context: &dyn Context,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<String>, Failure> {
         let wanted = wanted(target)?;
         let change = |environment: &Environment<'_>| match request {
-            VolumeRequest::BackUp => Ok(()),
+            VolumeRequest::BackUp => Ok(Vec::new()),
             VolumeRequest::Convert(claim) => {
                 operations::move_volume(&wanted, claim, VolumeTarget::Converted, environment)
+                    .map(|()| Vec::new())
             }
             VolumeRequest::Restore { claims, time } => {
                 let backup = self.backed_up_volumes(target);
@@ -126,11 +127,11 @@ impl Provisioner {
                 )
             }
         };
-        let rejection = Session::open(self, target, context)?.run(|it| match change(it) {
-            Err(Error::Invalid(message)) => Ok(Some(message)),
-            result => result.map(|()| None),
+        let result = Session::open(self, target, context)?.run(|it| match change(it) {
+            Err(Error::Invalid(message)) => Ok(Err(message)),
+            result => result.map(Ok),
         })?;
-        rejection.map_or(Ok(()), |it| Err(Failure::new(FailureKind::Rejected, it)))
+        result.map_err(|it| Failure::new(FailureKind::Rejected, it))
     }
 
     pub(super) fn list_points(&self, cluster: &str) -> Result<Vec<RestorePoint>, Failure> {

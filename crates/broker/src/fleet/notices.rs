@@ -4,7 +4,7 @@ use config::roles::Role;
 
 use crate::decisions::{gate, volumes};
 use crate::model::clock::{DAY, Millis, rfc3339, rfc3339_seconds};
-use crate::model::record::{Chore, Cluster, Phase, Slot, VolumeBackup};
+use crate::model::record::{Chore, Cluster, Phase, Slot, SlotState, VolumeBackup};
 use crate::model::situation::Situation;
 
 /// How long a loss is shown.
@@ -72,6 +72,13 @@ pub(crate) fn of_data(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
             cluster.claims_at_risk(&it.name).join(", ")
         )
     });
+    let stranded = stranded(cluster).map(|it| {
+        format!(
+            "{} is down, and the volumes of {} are unavailable until they are on another worker",
+            it.name,
+            cluster.claims_on(&it.name).join(", ")
+        )
+    });
     let restored = cluster
         .health
         .iter()
@@ -87,6 +94,7 @@ pub(crate) fn of_data(cluster: &Cluster, at: &Situation<'_>) -> Vec<String> {
     let unprotected = volumes::at_risk(cluster, at)
         .map(|it| without_backup(it, it.failure.as_ref().map(|it| &*it[1])));
     lost.chain(held)
+        .chain(stranded)
         .chain(restored)
         .chain(kept)
         .chain(unprotected)
@@ -111,6 +119,15 @@ pub(crate) fn of_domains(cluster: &Cluster) -> impl Iterator<Item = &String> {
         .iter()
         .filter(|_| cluster.phase == Phase::Running);
     health.flat_map(|it| &it.domain_problems)
+}
+
+/// The dead hosts that are being removed, and still have volumes.
+pub(super) fn stranded(cluster: &Cluster) -> impl Iterator<Item = &Slot> {
+    let dead = cluster
+        .slots
+        .iter()
+        .filter(|it| it.state == SlotState::Dead);
+    dead.filter(|it| !cluster.claims_on(&it.name).is_empty())
 }
 
 /// The hosts that are down and stay for their volumes.

@@ -266,9 +266,10 @@ impl Backend for Simulated<'_> {
         _: &Desired<'_>,
         _: &VolumeRequest,
         _: &dyn Context,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<String>, Failure> {
         self.wait(MINUTE, FailureKind::Step)?
             .need_api(&self.job.key)
+            .map(|()| Vec::new())
     }
 
     fn delete_backup(&self, cluster: &str, file: &str, _: &Permit) -> Result<(), Failure> {

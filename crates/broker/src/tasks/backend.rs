@@ -72,7 +72,7 @@ pub(crate) trait Backend: Sync {
         desired: &Desired<'_>,
         request: &VolumeRequest,
         context: &dyn Context,
-    ) -> Result<(), Failure>;
+    ) -> Result<Vec<String>, Failure>;
     fn delete_backup(&self, cluster: &str, file: &str, permit: &Permit) -> Result<(), Failure>;
     /// Deletes all of a cluster's backups, and its record.
     fn purge(&self, cluster: &Cluster, permit: &Permit) -> Result<(), Failure>;

@@ -177,7 +177,7 @@ impl Backend for Claim<'_> {
         desired: &Desired<'_>,
         request: &VolumeRequest,
         context: &dyn Context,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<String>, Failure> {
         self.broker
             .driver
             .change_volumes(&self.target(desired), request, context)

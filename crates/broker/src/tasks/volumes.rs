@@ -32,11 +32,20 @@ pub(super) fn run(session: &Session<'_>) -> Result<(), Failure> {
     }
     let cluster = session.progress(title)?;
     let working = session.with_working_nodes(&cluster);
-    session
-        .backend
-        .change_volumes(&session.desired(&working), &request, &session.call(title))?;
-    // Until the next restore point, a rescue would bring back the replaced data.
-    session.update(|it| it.volumes.last_run = 0).map(drop)
+    let notices = session.backend.change_volumes(
+        &session.desired(&working),
+        &request,
+        &session.call(title),
+    )?;
+    let update = session.update(|it| {
+        // Until the next restore point, a rescue would bring back the replaced data.
+        it.volumes.last_run = 0;
+        // Those of the last check are about the data that is now replaced.
+        if let Some(health) = &mut it.health {
+            health.volume_notices.clone_from(&notices);
+        }
+    });
+    update.map(drop)
 }
 
 /// A request never selects a restore point that was taken after it.
