@@ -53,7 +53,7 @@ fn a_database_survives_a_replacement_a_dead_worker_and_undelete() {
     database.check("a planned replacement").unwrap();
 
     a_tenant_undoes_a_mistake(&mut service, &mut database);
-    assert!(service.site.packs_in_bucket().unwrap() > 0);
+    assert!(service.site.bytes_in_bucket().unwrap() > 0);
 
     // The backup has every row, but the tenant allows no rollback.
     update(&mut service, &json!({"back_up_volumes": true}));
@@ -125,7 +125,7 @@ fn a_database_survives_a_replacement_a_dead_worker_and_undelete() {
             Ok(it.backups(name).is_empty().then_some(()))
         })
         .unwrap();
-    assert_eq!(service.site.packs_in_bucket().unwrap(), 0);
+    assert_eq!(service.site.bytes_in_bucket().unwrap(), 0);
 }
 
 fn a_tenant_undoes_a_mistake(service: &mut OnDemand, database: &mut Database) {

@@ -7,6 +7,7 @@ use harness::checks::Checks;
 use harness::cluster::bundle::Bundle;
 use harness::cluster::provisioned::objects::stateful;
 use harness::cluster::wait;
+use harness::tool::Tool;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -70,7 +71,7 @@ fn a_database_on_two_claims_is_intact_after_twenty_restores() {
 #[test]
 fn volumes_keep_working_and_keep_being_backed_up() {
     let bundle = Bundle::current().unwrap();
-    let cluster = Cluster::start(&bundle, "");
+    let cluster = Cluster::start(&bundle, "volume_backups: {quota: 10GiB}\n");
     shell(
         &cluster.site,
         "w1",
@@ -90,6 +91,9 @@ fn volumes_keep_working_and_keep_being_backed_up() {
     checks.run(|| a_full_worker_gives_up_snapshots_and_no_data(&cluster));
     checks.run(|| a_frozen_and_a_read_only_volume_recover(&cluster));
     checks.run(|| an_earlier_point_is_restored_beside_the_original(&cluster));
+    checks.run(|| a_damaged_point_gives_way_to_the_one_before(&cluster));
+    checks.run(|| a_damaged_file_system_is_not_backed_up(&cluster));
+    checks.run(|| the_quota_spares_the_data_that_a_restore_replaced(&cluster));
     checks.run(|| a_move_resumes_while_the_pod_runs(&cluster));
     checks.run(|| a_class_has_no_backups(&cluster));
     checks.run(|| a_volume_without_snapshots_is_backed_up_and_converted(&cluster));
@@ -109,6 +113,93 @@ fn it_is_filled_emptied_and_filled_again(cluster: &Cluster) {
     cluster.inside("a", "rm /data/fill");
     cluster.restore("--claim default/data-a-0 --newest-volumes");
     assert_eq!(cluster.inside("a", "md5sum /data/fill"), sum);
+}
+
+fn a_damaged_point_gives_way_to_the_one_before(cluster: &Cluster) {
+    const NEWEST_PACK: &str =
+        "$(ls -S $(find . -path '*.volumes/*/data/*' -type f -newer before) | head -1)";
+    let site = &cluster.site;
+    let local = |script: &str| {
+        Tool::new("sh")
+            .args(["-ec", script])
+            .folder(&site.home)
+            .succeed()
+            .unwrap()
+    };
+    let add_point = |word: &str| {
+        local("touch before");
+        cluster.inside(
+            "a",
+            &format!("echo {word} >/data/mark; dd if=/dev/urandom of=/data/noise bs=64k count=1"),
+        );
+        provision(site, POINT, 0)
+    };
+    cluster.inside("a", "truncate -s 210M /data/fill");
+    add_point("intact");
+    add_point("lost");
+    local(&format!(
+        "dd if=/dev/zero of={NEWEST_PACK} bs=8 count=1 seek=1 conv=notrunc"
+    ));
+    let arguments = "--claim default/data-a-0 --newest-volumes --as rescued";
+    let error = provision(site, &cluster.restore_command(arguments), 1);
+    assert!(
+        error.contains("damaged restore points are now removed"),
+        "{error}"
+    );
+    cluster.restore(arguments);
+    cluster.kubectl("delete pvc rescued");
+    cluster.restore("--claim default/data-a-0 --newest-volumes");
+    assert_eq!(cluster.inside("a", "cat /data/mark"), "intact");
+
+    assert!(add_point("one").contains("is repaired"));
+    assert!(!add_point("two").contains("is repaired"));
+    local(&format!("rm {NEWEST_PACK}"));
+    assert!(add_point("three").contains("is repaired"));
+}
+
+fn a_damaged_file_system_is_not_backed_up(cluster: &Cluster) {
+    let site = &cluster.site;
+    cluster.kubectl("cordon w2");
+    cluster.install("e", "16Mi");
+    cluster.kubectl("uncordon w2");
+    cluster.inside("e", "echo kept >/data/word");
+    provision(site, POINT, 0);
+    let mount = cluster.mount_point("e");
+    cluster.kubectl("delete statefulset e --cascade=foreground");
+    let damage = format!(
+        "systemctl stop gatehouse-storage; file=$(losetup -nO BACK-FILE $(findmnt -no SOURCE {mount})); umount {mount}
+        debugfs -w -R 'clri <2>' $file; debugfs -w -R 'ssv state 2' $file; systemctl start gatehouse-storage"
+    );
+    shell(site, "w1", &damage);
+    let error = provision(site, POINT, 1);
+    assert!(
+        error.contains("the file system of default/data-e-0 is damaged"),
+        "{error}"
+    );
+    cluster.restore("--claim default/data-e-0 --newest-volumes");
+    assert_eq!(
+        shell(site, "w1", &format!("cat {mount}/data/word")),
+        "kept\n"
+    );
+    cluster.kubectl("delete pvc data-e-0");
+}
+
+fn the_quota_spares_the_data_that_a_restore_replaced(cluster: &Cluster) {
+    let site = &cluster.site;
+    let replace =
+        "dd if=/dev/urandom of=/data/fill bs=1M count=200 conv=notrunc; echo replaced >/data/mark";
+    let last = || cluster.points("data-a-0").pop().unwrap();
+    let first = last();
+    cluster.inside("a", replace);
+    provision(site, POINT, 0);
+    let undo = last();
+    cluster.restore(&format!("--claim default/data-a-0 --at {first}"));
+    site.edit_cluster("quota: 10GiB", "quota: 300MiB").unwrap();
+    provision(site, POINT, 0);
+    let points = cluster.points("data-a-0");
+    site.edit_cluster("quota: 300MiB", "quota: 10GiB").unwrap();
+    assert_eq!(points, [undo, last()]);
+    provision(site, BACK_UP, 0);
 }
 
 fn a_scattered_change_stores_little(cluster: &Cluster) {
@@ -204,7 +295,7 @@ fn an_earlier_point_is_restored_beside_the_original(cluster: &Cluster) {
         "restore {} --identity backup.key --claim default/data-a-0 --as data-a-0",
         cluster.backup()
     );
-    assert!(provision(&cluster.site, &taken, 1).contains("default/data-a-0 exists"));
+    assert!(provision(&cluster.site, &taken, 1).contains("own name"));
     cluster.kubectl("delete statefulset/copy pvc/data-copy-0");
 }
 
@@ -319,14 +410,14 @@ impl Cluster {
     }
 
     fn restore(&self, arguments: &str) {
-        provision(
-            &self.site,
-            &format!(
-                "restore {} --identity backup.key --yes {arguments}",
-                self.backup()
-            ),
-            0,
-        );
+        provision(&self.site, &self.restore_command(arguments), 0);
+    }
+
+    fn restore_command(&self, arguments: &str) -> String {
+        format!(
+            "restore {} --identity backup.key --yes {arguments}",
+            self.backup()
+        )
     }
 
     /// The times of a claim's restore points, oldest first.

@@ -210,10 +210,7 @@ fn one_claim_is_restored_and_damage_is_found(cluster: &Cluster) {
             &format!("{command} first.backup --identity backup.key --volume-directory damaged"),
             1,
         );
-        assert!(
-            error.contains("default/data-a-0") && error.contains("restic"),
-            "{error}"
-        );
+        assert!(error.contains("default/data-a-0"), "{error}");
     }
     for (damage, code, text) in [
         (":", 0, "was damaged and is repaired"),
@@ -222,7 +219,11 @@ fn one_claim_is_restored_and_damage_is_found(cluster: &Cluster) {
             0,
             "was damaged and is repaired",
         ),
-        (": >damaged/backups/notes.json", 1, "notes.json"),
+        (
+            ": >damaged/backups/0.json",
+            0,
+            "was damaged and is repaired",
+        ),
     ] {
         Tool::new("sh")
             .args(["-ec", damage])
@@ -302,13 +303,13 @@ fn a_bucket_holds_backups_up_to_the_quota(cluster: &Cluster) {
         files().first().unwrap()
     );
     assert!(provision(site, &verify, 1).contains("use a newer backup"));
-    let packs = site.packs_in_bucket().unwrap();
-    assert!(packs > 0);
+    let holds_one_copy = || assert_eq!(site.bytes_in_bucket().unwrap() / (10 << 20), 3);
+    holds_one_copy();
 
     write(60);
     assert!(back_up(1).contains("volume_backups.quota"));
     assert!(provision(site, "status", 1).contains("the last backup of default/data-a-0 failed"));
-    assert_eq!(site.packs_in_bucket().unwrap(), packs);
+    holds_one_copy();
     // It has the volume's previous data.
     cluster.is_restored_from(files().last().unwrap());
     back_up(0);

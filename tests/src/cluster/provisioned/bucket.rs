@@ -52,16 +52,17 @@ impl Site {
         ))
     }
 
-    /// How many files with data the bucket's restic repositories have.
+    /// The size of the data in the bucket's restic repositories.
     ///
     /// # Errors
     /// If the server does not respond.
-    pub fn packs_in_bucket(&self) -> Result<usize> {
-        Ok(self
-            .s3("GET")?
-            .split("</Key>")
-            .filter(|it| it.contains("/data/") && !it.ends_with(['/', '>']))
-            .count())
+    pub fn bytes_in_bucket(&self) -> Result<u64> {
+        let listing = self.s3("GET")?;
+        let packs = listing
+            .split("<Contents>")
+            .filter(|it| it.contains("/data/"));
+        let sizes = packs.filter_map(|it| it.split_once("<Size>")?.1.split_once('<'));
+        sizes.map(|it| Ok(it.0.parse::<u64>()?)).sum()
     }
 
     fn s3(&self, method: &str) -> Result<String> {
