@@ -58,6 +58,8 @@ impl Keys {
             "GlobalKnownHostsFile=/dev/null",
             // An emulated host can take that long to send its banner.
             "ConnectTimeout=60",
+            // It ends a connection to a host that has reset.
+            "ServerAliveInterval=30",
             "LogLevel=ERROR",
             &format!("UserKnownHostsFile={}", path("known_hosts")),
         ] {
