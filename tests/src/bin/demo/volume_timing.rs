@@ -66,7 +66,11 @@ pub(crate) fn measure(report: &Report, gibibytes: u64) -> Result<()> {
         site,
         report,
     };
-    bench.install("db", true, gibibytes)?;
+    thread::scope(|scope| {
+        let plain = scope.spawn(|| bench.install("plain", false, gibibytes));
+        bench.install("db", true, gibibytes)?;
+        plain.join().expect("it does not panic")
+    })?;
     bench.line(&format!(
         "{} in the volume",
         bench.person.in_pod("db-0", "du -sh /data | cut -f1")?
@@ -78,13 +82,12 @@ pub(crate) fn measure(report: &Report, gibibytes: u64) -> Result<()> {
         )
     })?;
     bench.writing(true, || bench.increments())?;
-    bench.install("plain", false, gibibytes)?;
     bench.pgbench()?;
     bench
         .person
         .kubectl(&["delete", "statefulset", "plain", "--cascade=foreground"])?;
-    bench.moves(gibibytes)?;
-    bench.scattered_change()
+    bench.scattered_change()?;
+    bench.moves(gibibytes)
 }
 
 impl Bench<'_> {
@@ -249,16 +252,29 @@ impl Bench<'_> {
         })
     }
 
-    /// It ruins the large table, so it comes last, and only the beats are written.
+    /// It ruins the large table until the pages are put back, so only the beats are written.
     fn scattered_change(&self) -> Result<()> {
-        const SCATTER: &str = "for file in $(find /data/pg/base -size +100000k); do for page in $(seq 0 100 $(($(stat -c %s $file) / 8192 - 1))); do
-            dd if=/dev/urandom of=$file bs=8k count=1 seek=$page conv=notrunc 2>/dev/null; done; done";
-        self.person.in_pod("db-0", "psql -c 'alter system set autovacuum = off' -c 'select pg_reload_conf()' -c checkpoint")?;
+        let each_page = |command: &str| {
+            let script = format!(
+                "n=0; for file in $(find /data/pg/base -size +100000k | sort); do for page in $(seq 0 100 $(($(stat -c %s $file) / 8192 - 1))); do
+                n=$((n + 1)); {command} of=$file bs=8k count=1 seek=$page conv=notrunc; done; done 2>/dev/null"
+            );
+            self.slowly("db-0", &script)
+        };
+        let set = |change: &str| {
+            let script = format!(
+                "psql -c 'alter system {change}' -c 'select pg_reload_conf()' -c checkpoint"
+            );
+            self.slowly("db-0", &script)
+        };
+        set("set autovacuum = off")?;
         self.writing(false, || {
-            self.back_up("first backup after a move", POINT)?;
-            self.slowly("db-0", SCATTER)?;
-            self.back_up("every 100th page of 8 KiB changed", POINT)
-        })
+            self.run(POINT)?;
+            each_page("dd if=$file bs=8k count=1 skip=$page >/tmp/page$n; dd if=/dev/urandom")?;
+            self.back_up("every 100th page of 8 KiB changed", POINT)?;
+            each_page("dd if=/tmp/page$n")
+        })?;
+        set("reset autovacuum")
     }
 
     fn line(&self, text: &str) {
