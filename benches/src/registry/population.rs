@@ -105,6 +105,7 @@ pub(crate) fn zone(tenant: &str, pattern: &str, addresses: &str) -> Result<Put> 
     let record = Zone {
         addresses: vec![addresses],
         shared: true,
+        options: config::route::RoutePolicy::default(),
     };
     Ok(Put {
         key: keys::zone(tenant, &pattern),

@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use config::error::InvalidValue;
 use config::net::IpRange;
 use config::route::{HostMatch, RoutePolicy, UpstreamProtocol};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
 use crate::tolerant;
@@ -269,6 +269,24 @@ pub struct ZoneSpec {
     /// Whether zones of other tenants may overlap with this one.
     #[serde(default)]
     pub shared: bool,
+    /// Options that routers add to each route of the tenant that can match one of these names. The tenant cannot lift them.
+    #[serde(
+        default,
+        skip_serializing_if = "RoutePolicy::is_empty",
+        deserialize_with = "known_options"
+    )]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub options: RoutePolicy,
+}
+
+fn known_options<'de, D: Deserializer<'de>>(input: D) -> Result<RoutePolicy, D::Error> {
+    let mut options = serde_json::Map::deserialize(input)?;
+    options.retain(|_, value| !value.is_null());
+    RoutePolicy::from_json(&options.into()).map_err(serde::de::Error::custom)
+}
+
+fn reported_options<'de, D: Deserializer<'de>>(input: D) -> Result<Option<RoutePolicy>, D::Error> {
+    RoutePolicy::deserialize_reported(input).map(Some)
 }
 
 /// A zone: host names leased to a tenant.
@@ -283,6 +301,14 @@ pub struct Zone {
     pub addresses: Vec<String>,
     /// Whether zones of other tenants may overlap with this one.
     pub shared: bool,
+    /// Options for the routes in this zone. Absent if the registry is too old for them.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "reported_options"
+    )]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub options: Option<RoutePolicy>,
     /// Store revision of the last change; in quotes, it is the entity tag.
     pub revision: i64,
 }

@@ -17,6 +17,7 @@
 //!   `tests/released` has what released versions wrote.
 
 mod route_format;
+mod zone_format;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -30,7 +31,7 @@ use registry_client::tolerant;
 pub use registry_client::types::{Check, Pattern, Protocol, Scope, Tls, Trust};
 use serde::{Deserialize, Serialize};
 
-/// The highest format that this program knows everything of. Routes have their own, in `route_format`.
+/// The highest format that this program knows everything of. Routes and zones have their own, in `route_format` and `zone_format`.
 const FORMAT: u64 = 1;
 
 /// Whether a record has more to it than this program knows: it is not to be replaced by what this
@@ -116,6 +117,9 @@ pub struct Zone {
     /// Whether zones of other tenants may overlap with this one; inside, who claims first holds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub shared: bool,
+    /// Options for each route of the tenant that can match one of these names.
+    #[serde(flatten, with = "zone_format")]
+    pub options: RoutePolicy,
 }
 
 /// The traffic limits that the operator has set for a tenant.

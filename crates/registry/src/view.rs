@@ -5,6 +5,7 @@ mod host_key;
 mod relist;
 mod source;
 mod usage;
+mod zone_options;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::ops::Bound;
@@ -14,6 +15,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use config::route::{HostMatch, RoutePolicy};
 use registry_client::hex::to_hex;
 
+use super::claims::zones_overlap;
 use super::keys::{self, Key};
 use super::record::{Instance, Limits, RouteSource, TicketSecrets, Tls, Token, Trust, Zone};
 use super::route::{RegistryRoute, RouteChange};
@@ -23,6 +25,7 @@ pub use relist::relist;
 pub use source::{Source, resolve};
 pub use usage::Usage;
 use usage::Usages;
+use zone_options::ZoneOptions;
 
 /// Changes of routes that are remembered, so that a watch resumes.
 const REMEMBERED: usize = 16_384;
@@ -39,6 +42,7 @@ pub struct View {
     usages: Usages,
     instances: BTreeMap<(Arc<str>, Arc<str>), InstanceEntry>,
     zones: BTreeMap<Arc<str>, BTreeMap<HostMatch, ZoneEntry>>,
+    zone_options: ZoneOptions,
     /// Tenants whose zones changed, or may have, since they were last asked for.
     rezoned: BTreeSet<Arc<str>>,
     limits: BTreeMap<Arc<str>, Limits>,
@@ -130,10 +134,11 @@ impl View {
     /// The route under a rule, if there is one.
     pub fn route(&self, host: &HostMatch) -> Option<RegistryRoute> {
         let sources = self.routes.get(&HostKey(host.clone()))?;
-        match self.policies.get(host) {
+        let route = match self.policies.get(host) {
             Some(merged) => source::resolve_cached(host, sources, merged),
             None => resolve(host, sources),
-        }
+        };
+        Some(self.zone_options.apply(route?))
     }
 
     /// What has to be told of a rule that changed.
@@ -148,6 +153,7 @@ impl View {
     pub fn routes(&self) -> impl Iterator<Item = RegistryRoute> {
         let all = self.routes.iter();
         all.filter_map(|(host, sources)| resolve(&host.0, sources))
+            .map(|it| self.zone_options.apply(it))
     }
 
     /// The sources of a rule: none if there is no such route.
@@ -420,6 +426,7 @@ impl View {
             Some(Key::Zone { tenant, pattern }) => parse(&entry).map(|record| {
                 let (tenant, modified) = (self.name(tenant), entry.modified);
                 let zone = ZoneEntry { record, modified };
+                self.set_zone_options(&tenant, &pattern, &zone.record.options, modified, changes);
                 self.rezoned.insert(Arc::clone(&tenant));
                 changes.zones.insert(Arc::clone(&tenant));
                 self.zones.entry(tenant).or_default().insert(pattern, zone);
@@ -547,6 +554,13 @@ impl View {
                     }
                 }
                 let tenant = self.name(tenant);
+                self.set_zone_options(
+                    &tenant,
+                    &pattern,
+                    &RoutePolicy::default(),
+                    revision,
+                    changes,
+                );
                 changes.zones.insert(Arc::clone(&tenant));
                 self.rezoned.insert(tenant);
             }
@@ -609,6 +623,24 @@ impl View {
         }
         self.expire_policy(&key, &tenant, spec.policy.is_empty());
         self.remember(revision, tenant, &key, changes);
+    }
+
+    fn set_zone_options(
+        &mut self,
+        tenant: &Arc<str>,
+        pattern: &HostMatch,
+        options: &RoutePolicy,
+        revision: Revision,
+        changes: &mut Changes,
+    ) {
+        if !self.zone_options.set(tenant, pattern, options) {
+            return;
+        }
+        let held = self.held.get(tenant).into_iter().flatten();
+        let affected = Vec::from_iter(held.filter(|it| zones_overlap(pattern, &it.0)).cloned());
+        for host in affected {
+            self.remember(revision, Arc::clone(tenant), &host, changes);
+        }
     }
 
     /// After a source of `tenant` changed: drops the route's merged policy, unless it still holds.

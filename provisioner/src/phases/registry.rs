@@ -10,6 +10,7 @@ use agent::protocol::{NewFile, Source};
 use agent::sha256;
 use anyhow::{Context as _, Result};
 use config::net::IpRange;
+use config::route::RoutePolicy;
 use registry_client::Precondition;
 use registry_client::types::{Instance, ZoneSpec};
 
@@ -146,6 +147,8 @@ fn lease(phase: &Phase, view: &View<'_>, held: &Held, plan: &mut Plan) {
     let Some(first) = view.masters().next() else {
         return;
     };
+    // Only a zone shows whether the registry supports them, so a new cluster's follow in the next round.
+    let has_options = held.zones.iter().any(|it| it.options.is_some());
     for (pattern, masters) in [
         (registrar::api_name(view.spec), true),
         (registrar::apps_pattern(view.spec), false),
@@ -161,16 +164,30 @@ fn lease(phase: &Phase, view: &View<'_>, held: &Held, plan: &mut Plan) {
             .map(|(_, address)| IpRange::single(*address).to_string())
             .collect();
         let zone = held.zones.iter().find(|zone| zone.pattern == pattern);
+        let route = if masters {
+            &view.spec.edge.api
+        } else {
+            &view.spec.edge.apps
+        };
+        let options = match has_options {
+            true => route.policy.without_http_only().into(),
+            false => RoutePolicy::default(),
+        };
         let reason = match zone {
-            Some(zone) if zone.addresses.iter().cloned().collect::<BTreeSet<_>>() == addresses => {
-                continue;
+            Some(zone) if zone.addresses.iter().cloned().collect::<BTreeSet<_>>() != addresses => {
+                "it is leased with other addresses"
             }
-            Some(_) => "it is leased with other addresses",
+            Some(zone) if zone.options.clone().unwrap_or_default() == options => continue,
+            Some(_) => "its restrictions on clients differ",
             None => "it is not leased to the cluster",
         };
         let what = format!("lease {pattern}");
         let addresses = addresses.into_iter().collect();
-        let change = Change::Lease { pattern, addresses };
+        let change = Change::Lease {
+            pattern,
+            addresses,
+            options,
+        };
         plan.steps
             .push(step(phase, &first.host.name, &what, reason, change));
     }
@@ -201,10 +218,15 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
         .context("cluster.yaml has no `registry` section")?;
     let tenant = &site.spec.name;
     match change {
-        Change::Lease { pattern, addresses } => {
+        Change::Lease {
+            pattern,
+            addresses,
+            options,
+        } => {
             let zone = ZoneSpec {
                 addresses: addresses.clone(),
                 shared: false,
+                options: options.clone(),
             };
             // Routes of hosts that have gone are no longer announced; what is left of them may go.
             edge.ask(async |client| {

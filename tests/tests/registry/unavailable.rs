@@ -128,6 +128,27 @@ fn a_name_falls_to_another_tenants_wildcard_only_without_its_zone() {
 }
 
 #[test]
+fn no_route_lifts_the_allow_list_of_its_zone() {
+    let edge = edge("zone-options");
+    let _backend = Backend::answering(edge.port(9001), OK).unwrap();
+    let _router = edge.start().unwrap();
+    lease(&edge, &format!("{HOST} --allow 192.0.2.0/24"));
+    add_route(&edge, &format!("{HOST} --allow 0.0.0.0/0"));
+    expect(&edge, HOST, "403");
+    operator(
+        &edge,
+        &format!("zone extend acme {HOST} --address 10.0.0.1"),
+    );
+    assert!(
+        command(&edge, "operator/ops", "zone list")
+            .stdout
+            .contains(" allow")
+    );
+    lease(&edge, &format!("{HOST} --allow 127.0.0.0/8 --replace"));
+    expect(&edge, HOST, "200");
+}
+
+#[test]
 fn the_certificate_of_an_unavailable_name_is_renewed() {
     let (mut edge, name) = (edge("unavailable-acme"), "www.shop.example");
     let pebble = Pebble::start(edge.https[0].ip(), &json!({})).unwrap();

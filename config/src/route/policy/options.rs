@@ -45,6 +45,18 @@ macro_rules! options {
                 [$(self.$name.as_ref().filter(|_| !$passthrough).map(|_| stringify!($name))),*].into_iter().flatten()
             }
 
+            /// The names of the options that apply to a passthrough route too.
+            #[must_use]
+            pub fn names_for_passthrough() -> Vec<&'static str> {
+                [$($passthrough.then_some(stringify!($name))),*].into_iter().flatten().collect()
+            }
+
+            /// Only the options that apply to a passthrough route too.
+            #[must_use]
+            pub fn without_http_only(&self) -> Self {
+                Self { $($name: self.$name.clone().filter(|_| $passthrough),)* }
+            }
+
             pub(super) fn merged(sources: &[&Self]) -> Self {
                 Self {
                     $($name: {

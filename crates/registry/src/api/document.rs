@@ -3,7 +3,7 @@
 
 use config::reader::Kind as _;
 use config::reader::kinds::mapping;
-use config::route::RoutePolicy;
+use config::route::{RouteOptions, RoutePolicy};
 use serde_json::{Map, Value, json};
 
 use crate::auth::guard::OPEN_PATHS;
@@ -170,6 +170,25 @@ fn add_route_options(types: &mut Value) {
             }
             types[name]["properties"][option] = schema;
         }
+    }
+    for (name, model) in [("ZoneSpec", "RouteSpec"), ("Zone", "Route")] {
+        let schema = |option: &&str| {
+            (
+                (*option).to_owned(),
+                types[model]["properties"][option].clone(),
+            )
+        };
+        let properties: Value = RouteOptions::names_for_passthrough()
+            .iter()
+            .map(schema)
+            .collect();
+        let options = &mut types[name]["properties"]["options"];
+        *options = json!({
+            "type": "object",
+            "description": options["description"],
+            "properties": properties,
+            "additionalProperties": name == "Zone",
+        });
     }
 }
 

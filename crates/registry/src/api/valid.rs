@@ -232,9 +232,15 @@ pub(super) fn zone(given: &ZoneSpec) -> Result<Zone, Problem> {
         }
         addresses.push(range);
     }
+    // A tenant could evade them with a passthrough route.
+    if let Some(option) = given.options.http_only().next() {
+        let detail = format!("options.{option}: is not an option of a zone: set it on the routes");
+        return Err(Problem::invalid(detail));
+    }
     Ok(Zone {
         addresses,
         shared: given.shared,
+        options: given.options.clone(),
     })
 }
 

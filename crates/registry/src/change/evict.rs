@@ -67,7 +67,7 @@ impl Leased {
                 return None;
             };
             let zone = serde_json::from_slice(&entry.value).ok();
-            let zone = zone.filter(|_| !is_newer(&entry.value));
+            let zone = zone.filter(|_| !Zone::is_newer(&entry.value));
             (owner == tenant).then_some((pattern, zone))
         });
         Self(zones.collect())

@@ -7,7 +7,7 @@ use super::{Decision, Expect, of_newer_version, transact};
 use crate::claims::zones_overlap;
 use crate::keys::{self, Key};
 use crate::problem::{Problem, reason};
-use crate::record::{Zone, is_newer};
+use crate::record::Zone;
 use crate::shared::RouteRegistry;
 use crate::store::{KeyValue, Put, Range, Revision, Transaction};
 
@@ -59,7 +59,7 @@ pub async fn put_zone(
     let (revision, created) = transact(registry, &ranges, |listing| {
         let known = listing.entries.iter().find(|it| it.key == key);
         check(change.expect, known)?;
-        if known.is_some_and(|known| is_newer(&known.value)) {
+        if known.is_some_and(|known| Zone::is_newer(&known.value)) {
             return Err(of_newer_version());
         }
         for entry in &listing.entries {

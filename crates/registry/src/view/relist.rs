@@ -48,6 +48,10 @@ impl View {
         let tenants = self.zones.keys().chain(fresh.zones.keys());
         let rezoned = tenants.filter(|it| self.zones.get(*it) != fresh.zones.get(*it));
         changes.zones = rezoned.cloned().collect();
+        for tenant in fresh.zone_options.differences(&self.zone_options) {
+            let held = fresh.held.get(tenant).into_iter().flatten();
+            changes.hosts.extend(held.map(|it| HostKey::clone(it)));
+        }
         changes.limits = fresh.limits != self.limits;
         changes.store_id = fresh.store_id != self.store_id;
         fresh.listed = self.listed + 1;

@@ -390,3 +390,42 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_zones_options_reach_each_route_that_can_match_its_names() {
+    let names = ["a.example.org", "*.example.org", "b.example.org"];
+    let own = r#"{"endpoints":["10.0.0.1:1"],"allow":["0.0.0.0/0"]}"#;
+    let routes = Vec::from(names.map(|it| source(it, "acme", "w1", own, 1)));
+    let zone = r#"{"addresses":["10.0.0.1"],"format":2,"options":{"allow":["192.0.2.1"]}}"#;
+    let zone = |tenant| entry(keys::zone(tenant, &host(names[0])), zone, 101, 101);
+    let restricted = |view: &View| {
+        let allowed = RoutePolicy::allowing(&["192.0.2.1".parse().unwrap()]);
+        let count = view.routes().filter(|it| it.policy == allowed).count();
+        let each = names.map(|it| view.route(&host(it)).unwrap().policy == allowed);
+        assert_eq!(each.iter().filter(|it| **it).count(), count);
+        each
+    };
+    let mut view = view(routes.clone());
+    for (event, changed, expected) in [
+        (Event::Put(zone("globex")), 0, [false; 3]),
+        (Event::Put(zone("acme")), 2, [true, true, false]),
+        (Event::Put(zone("acme")), 0, [true, true, false]),
+        (Event::Delete(zone("acme").key), 2, [false; 3]),
+    ] {
+        let changes = view.apply(Batch {
+            revision: Revision(101),
+            events: vec![event],
+        });
+        assert_eq!(
+            (changes.hosts.len(), restricted(&view)),
+            (changed, expected)
+        );
+    }
+    let entries = [routes, vec![zone("acme")]].concat();
+    let changes = view.reset(Listing {
+        revision: Revision(102),
+        entries,
+    });
+    assert!(changes.hosts.contains(&HostKey(host(names[0]))));
+    assert_eq!(restricted(&view), [true, true, false]);
+}

@@ -5,29 +5,14 @@ use clap::Args;
 use config::net::IpRange;
 use config::route::RoutePolicy;
 use serde::Serialize;
-use serde_json::{Map, json};
+use serde_json::{Map, Value, json};
 
 // A field that is serialized has the name of its option.
 #[derive(Debug, Args, Serialize)]
 pub(super) struct PolicyArgs {
-    /// Allow only clients with this address or in this CIDR range; repeatable [default: all clients]
-    #[arg(long, value_name = "RANGE")]
-    allow: Vec<IpRange>,
-    /// Reject clients with this address or in this CIDR range; repeatable
-    #[arg(long, value_name = "RANGE")]
-    deny: Vec<IpRange>,
-    /// Limit the requests per second from one client address
-    #[arg(long, value_name = "COUNT")]
-    client_requests_per_second: Option<u64>,
-    /// Requests that one client address may send at once [default: 20 times the rate, up to 500]
-    #[arg(long, value_name = "COUNT")]
-    client_request_burst: Option<u64>,
-    /// Limit the requests in flight and passthrough connections from one client address
-    #[arg(long, value_name = "COUNT")]
-    client_connections: Option<u64>,
-    /// Length of the IPv6 prefix that counts as one client address [default: 64]
-    #[arg(long, value_name = "BITS")]
-    client_ipv6_prefix: Option<u64>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    clients: ClientArgs,
     /// Send Strict-Transport-Security with this lifetime, such as 1y
     #[arg(long, value_name = "DURATION")]
     hsts: Option<String>,
@@ -64,6 +49,35 @@ pub(super) struct PolicyArgs {
     upgraded_idle_timeout: Option<String>,
 }
 
+// Those that a zone can have too.
+#[derive(Debug, Args, Serialize)]
+pub(super) struct ClientArgs {
+    /// Allow only clients with this address or in this CIDR range; repeatable [default: all clients]
+    #[arg(long, value_name = "RANGE")]
+    allow: Vec<IpRange>,
+    /// Reject clients with this address or in this CIDR range; repeatable
+    #[arg(long, value_name = "RANGE")]
+    deny: Vec<IpRange>,
+    /// Limit the requests per second from one client address
+    #[arg(long, value_name = "COUNT")]
+    client_requests_per_second: Option<u64>,
+    /// Requests that one client address may send at once [default: 20 times the rate, up to 500]
+    #[arg(long, value_name = "COUNT")]
+    client_request_burst: Option<u64>,
+    /// Limit the requests in flight and passthrough connections from one client address
+    #[arg(long, value_name = "COUNT")]
+    client_connections: Option<u64>,
+    /// Length of the IPv6 prefix that counts as one client address [default: 64]
+    #[arg(long, value_name = "BITS")]
+    client_ipv6_prefix: Option<u64>,
+}
+
+impl ClientArgs {
+    pub(super) fn policy(&self) -> anyhow::Result<RoutePolicy> {
+        parse(serde_json::to_value(self)?)
+    }
+}
+
 impl PolicyArgs {
     pub(super) fn policy(&self) -> anyhow::Result<RoutePolicy> {
         let mut options = serde_json::to_value(self)?;
@@ -91,11 +105,15 @@ impl PolicyArgs {
                 options[option] = json!({"set": by_name, "remove": remove});
             }
         }
-        if let Some(options) = options.as_object_mut() {
-            options.retain(|_, value| !value.is_null() && *value != json!([]));
-        }
-        Ok(RoutePolicy::from_json(&options)?)
+        parse(options)
     }
+}
+
+fn parse(mut options: Value) -> anyhow::Result<RoutePolicy> {
+    if let Some(options) = options.as_object_mut() {
+        options.retain(|_, value| !value.is_null() && *value != json!([]));
+    }
+    Ok(RoutePolicy::from_json(&options)?)
 }
 
 fn header(text: &str) -> Result<(String, String), &'static str> {

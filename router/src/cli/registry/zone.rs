@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use config::net::IpRange;
-use config::route::HostMatch;
+use config::route::{HostMatch, RoutePolicy};
 use daemon::table::table;
 use http::StatusCode;
 use registry_client::reason;
@@ -11,6 +11,7 @@ use registry_client::{Client, ClientError, Precondition, Tagged};
 use serde_json::json;
 
 use super::ConnectionArgs;
+use super::policy::ClientArgs;
 use super::route::precondition;
 use super::session::{Session, name};
 use crate::cli::OK;
@@ -27,7 +28,8 @@ pub(super) enum ZoneCommand {
     /// Lease host names to a tenant and set the addresses allowed for its endpoints
     ///
     /// Fails if a zone with this pattern already exists. Use `extend` to add addresses to it, or
-    /// --replace to replace it.
+    /// --replace to replace it. Limits on clients apply to each route that can match one of its
+    /// names, and the tenant cannot lift them.
     Add(AddArgs),
     /// Add addresses to a zone and keep its other settings
     Extend(ExtendArgs),
@@ -72,6 +74,8 @@ pub(super) struct AddArgs {
     /// a host owns it
     #[arg(long)]
     shared: bool,
+    #[command(flatten)]
+    clients: ClientArgs,
     /// Replace the zone with this pattern, if it exists
     #[arg(long)]
     replace: bool,
@@ -124,7 +128,8 @@ pub(super) fn run(command: &ZoneCommand, connection: &ConnectionArgs) -> anyhow:
             session.print(&found.value, || listed(std::slice::from_ref(&found.value)))?;
         }
         ZoneCommand::Add(args) => {
-            let added = session.ask(async |client| add(args, client).await)?;
+            let options = args.clients.policy()?;
+            let added = session.ask(async |client| add(args, &options, client).await)?;
             print_added(&args.zone, &added, &session)?;
         }
         ZoneCommand::Extend(args) => {
@@ -151,11 +156,12 @@ pub(super) fn run(command: &ZoneCommand, connection: &ConnectionArgs) -> anyhow:
 }
 
 /// Puts a zone where there is none, or in place of the one that there is now.
-async fn add(args: &AddArgs, client: &Client) -> Result<Added, ClientError> {
+async fn add(args: &AddArgs, options: &RoutePolicy, client: &Client) -> Result<Added, ClientError> {
     let (tenant, pattern) = args.zone.named();
     let spec = ZoneSpec {
         addresses: args.addresses.iter().map(ToString::to_string).collect(),
         shared: args.shared,
+        options: options.clone(),
     };
     let before = match client.zone(tenant, &pattern).await {
         Ok(found) => Some(found),
@@ -186,6 +192,7 @@ async fn extend(args: &ExtendArgs, client: &Client) -> Result<Added, ClientError
         let mut spec = ZoneSpec {
             addresses: found.value.addresses.clone(),
             shared: found.value.shared,
+            options: found.value.options.clone().unwrap_or_default(),
         };
         for address in args.addresses.iter().map(ToString::to_string) {
             if !spec.addresses.contains(&address) {
@@ -232,6 +239,7 @@ fn same(zone: &Zone, spec: &ZoneSpec) -> bool {
     asked.sort();
     there.sort();
     (asked, spec.shared) == (there, zone.shared)
+        && zone.options.clone().unwrap_or_default() == spec.options
 }
 
 /// Only if it is still what was found; without a tag it is not for us to overwrite.
@@ -268,10 +276,24 @@ fn listed(zones: &[Zone]) -> String {
             zone.addresses.join(","),
             if zone.shared { "yes" } else { "no" }.to_owned(),
             zone.revision.to_string(),
+            Vec::from_iter(
+                zone.options
+                    .iter()
+                    .flat_map(|it| it.entries())
+                    .map(|it| it.0),
+            )
+            .join(","),
         ]
     };
     table(
-        ["TENANT", "PATTERN", "ADDRESSES", "SHARED", "VERSION"],
+        [
+            "TENANT",
+            "PATTERN",
+            "ADDRESSES",
+            "SHARED",
+            "VERSION",
+            "OPTIONS",
+        ],
         zones.iter().map(row),
     )
 }

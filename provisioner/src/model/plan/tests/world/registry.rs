@@ -29,13 +29,18 @@ impl World {
     ) -> Result<(), String> {
         let note = format!("registrar of {host}");
         match change {
-            RegistryChange::Lease { pattern, addresses } => {
+            RegistryChange::Lease {
+                pattern,
+                addresses,
+                options,
+            } => {
                 self.registry.zones.retain(|it| it.pattern != *pattern);
                 self.registry.zones.push(Zone {
                     tenant: "acme".to_owned(),
                     pattern: pattern.clone(),
                     addresses: addresses.clone(),
                     shared: false,
+                    options: Some(options.clone()),
                     revision: 1,
                 });
                 let mut announcing = self.hosts.keys().filter(|it| self.runs(it, UNIT));
