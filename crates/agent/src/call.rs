@@ -26,6 +26,8 @@ pub enum Call {
     List(List),
     /// Reads from the master's etcd member. It fails with the gRPC status.
     Etcd(EtcdRead),
+    /// Restricts a role of etcd, and deletes what it could no longer write.
+    EtcdRestrict(EtcdRestriction),
     /// A binary and its arguments.
     #[serde(untagged)]
     Command(Vec<String>),
@@ -65,6 +67,17 @@ pub enum EtcdRead {
     Value(String),
     /// The keys with this prefix and their values, on alternating lines.
     Prefix(String),
+}
+
+/// Below `prefix`, the role reads every key and writes only `keys`. No other key stays there.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EtcdRestriction {
+    /// The role.
+    pub role: String,
+    /// It ends with a slash.
+    pub prefix: String,
+    /// Without the prefix.
+    pub keys: Vec<String>,
 }
 
 /// `etcdserverpb.MemberListResponse`. The JSON of these types is that of etcdctl.

@@ -26,7 +26,7 @@ use crate::model::state::Record;
 use crate::model::state::etcd::{Alarm, Member};
 
 /// Which accounts: [`access`](crate::model::render::etcd::access) by number. Other ones get another.
-pub(crate) const ACCOUNTS: &str = "2";
+pub(crate) const ACCOUNTS: &str = "3";
 
 /// Paths that [`plan`] looks at.
 pub(crate) const PATHS: [&str; 5] = [DATA, WAL, MEMBER, kept::DESCRIPTION, kept::IN_PROGRESS];

@@ -47,6 +47,7 @@ pub(super) fn make(call: &Call, seconds: u64) -> CommandFact {
         Call::Patch(path, patch) => send(Method::PATCH, path, Some(patch)),
         Call::List(list) => block_on(within(total, kubernetes::list(list, total / 2))),
         Call::Etcd(read) => block_on(etcd::read(read, total / 2)),
+        Call::EtcdRestrict(restriction) => block_on(etcd::restrict(restriction, total / 2)),
     };
     let (status, stdout, stderr) = match result {
         Ok(output) => (Some(0), output, String::new()),

@@ -9,7 +9,7 @@ use config::ports::{ETCD_CLIENT, ETCD_PEER};
 
 use super::unit::{self, CommandLine};
 use super::{
-    Context, at, authority, client, empty, etcd_endpoint, flannel, item, server, shared, unit_file,
+    Context, at, authority, client, empty, etcd_endpoint, item, server, shared, unit_file,
 };
 
 /// Its unit.
@@ -91,7 +91,6 @@ pub fn access() -> Vec<Vec<String>> {
         &["user", "add", "kube-apiserver", "--no-password"],
         &["user", "grant-role", "kube-apiserver", "root"],
         &["role", "add", "flannel"],
-        &[&grant[..], &["readwrite", flannel::SUBNETS]].concat(),
         // A grant replaces an earlier one for the same range, so this also revokes write access where flannel has it.
         &[&grant[..], &["read", FLANNEL_KEYS]].concat(),
         &["user", "add", "flannel", "--no-password"],

@@ -1,5 +1,6 @@
 //! flannel, by which pods of all hosts reach each other, and API servers reach pods.
 
+use agent::call::EtcdRestriction;
 use agent::component::{Authority, Component, File, Probe, Shared, Trace};
 use agent::isolation::Stage;
 use agent::layout;
@@ -10,7 +11,7 @@ use serde_json::json;
 
 use super::unit::{self, CommandLine};
 use super::{
-    Context, authority, client, empty, etcd_endpoint, item, shared, text, unit_file, wireguard,
+    Context, authority, client, empty, etcd_endpoint, item, nth, shared, text, unit_file, wireguard,
 };
 
 /// Its unit.
@@ -55,6 +56,23 @@ pub fn network(spec: &ClusterSpec) -> String {
     };
     let network = spec.networks.pods.to_string();
     json!({"Network": network, "SubnetLen": 24, "Backend": backend}).to_string()
+}
+
+/// The leases that a host may write. flanneld installs a route for any lease, so a worker could otherwise attract a master's
+/// traffic to other networks.
+///
+/// flanneld chooses among the first 100 free subnets (`allocateSubnet` in `pkg/subnet/etcd/local_manager.go`).
+#[must_use]
+pub fn leases(spec: &ClusterSpec) -> EtcdRestriction {
+    let pods = &spec.networks.pods;
+    let subnets = (0..256)
+        .map(|it| nth(pods, it << 8))
+        .take_while(|it| pods.contains(*it));
+    EtcdRestriction {
+        role: "flannel".to_owned(),
+        prefix: SUBNETS.to_owned(),
+        keys: subnets.map(|it| format!("{it}-24")).collect(),
+    }
 }
 
 pub(super) fn component(context: &Context<'_>) -> Component {

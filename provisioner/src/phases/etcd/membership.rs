@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use agent::call::Call;
 use anyhow::{Context as _, Result, bail};
 use config::roles::Role;
 
@@ -261,6 +262,7 @@ fn make_accounts(site: &Site<'_>, host: &str) -> Result<()> {
             return Err(error);
         }
     }
+    site.ask(host, Call::EtcdRestrict(flannel::leases(site.spec)), 120)?;
     site.etcd(host)
         .run(&["put", ACCOUNTS_KEY, ACCOUNTS])
         .map(drop)

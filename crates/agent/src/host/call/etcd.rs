@@ -1,4 +1,4 @@
-//! Reads from etcd, as its administrator.
+//! Calls etcd, as its administrator.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use config::ports::ETCD_CLIENT;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use prost::Message;
 use store::etcd::api::{Api, RangeRequest, RangeResponse};
 use tonic::Code;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
 use super::{Refusal, within};
-use crate::call::{EtcdRead, Members, Status};
+use crate::call::{EtcdRead, EtcdRestriction, Members, Status};
 use crate::component::{Authority, Shared};
 use crate::host::run::MOST_OUTPUT;
 use crate::layout::{self, ETCD_ADMIN};
@@ -59,13 +59,86 @@ pub(super) async fn read(read: &EtcdRead, timeout: Duration) -> Result<String> {
     Ok(String::from_utf8_lossy(&output).into_owned())
 }
 
-/// Retries while the member is unavailable, as during a restart or an election.
+/// `authpb.Permission`
+#[derive(Clone, Message)]
+struct Permission {
+    #[prost(int32, tag = 1)]
+    kind: i32,
+    #[prost(bytes, tag = 2)]
+    key: Vec<u8>,
+    #[prost(bytes, tag = 3)]
+    range_end: Vec<u8>,
+}
+
+/// `etcdserverpb.AuthRoleGrantPermissionRequest`
+#[derive(Clone, Message)]
+struct Grant {
+    #[prost(string, tag = 1)]
+    role: String,
+    #[prost(message, required, tag = 2)]
+    permission: Permission,
+}
+
+/// Each key gets a permission of its own: a range would include the keys that only start like them.
+pub(super) async fn restrict(restriction: &EtcdRestriction, timeout: Duration) -> Result<String> {
+    const READ: i32 = 0;
+    const READ_WRITE: i32 = 2;
+    let EtcdRestriction { role, prefix, keys } = restriction;
+    let url = &format!("https://127.0.0.1:{ETCD_CLIENT}");
+    let api = &connect(url)?;
+    let grant = async |kind, key: &[u8], range_end: &[u8]| {
+        let permission = Permission {
+            kind,
+            key: key.to_vec(),
+            range_end: range_end.to_vec(),
+        };
+        let request = Grant {
+            role: role.clone(),
+            permission,
+        };
+        send::<()>(
+            api,
+            url,
+            "/etcdserverpb.Auth/RoleGrantPermission",
+            request,
+            timeout,
+        )
+        .await
+    };
+    let mut keys = Vec::from_iter(keys.iter().map(|it| format!("{prefix}{it}").into_bytes()));
+    keys.sort();
+    for key in &keys {
+        grant(READ_WRITE, key, &[]).await?;
+    }
+    let start = prefix.as_bytes().to_vec();
+    let end = format!("{}0", prefix.trim_end_matches('/')).into_bytes();
+    // It replaces an earlier permission for the same range.
+    grant(READ, &start, &end).await?;
+    let starts = [start]
+        .into_iter()
+        .chain(keys.iter().map(|it| [it, &b"\0"[..]].concat()));
+    let gaps = starts.zip(keys.iter().chain([&end])).map(|(key, end)| {
+        // A `DeleteRangeRequest` starts with the same two fields.
+        let request = RangeRequest {
+            key,
+            range_end: end.clone(),
+            ..RangeRequest::default()
+        };
+        send::<()>(api, url, "/etcdserverpb.KV/DeleteRange", request, timeout)
+    });
+    try_join_all(gaps).await.map(|_| String::new())
+}
+
 async fn call<T: Message + Default + 'static>(
     url: &str,
     method: &'static str,
     request: impl Message + Clone + 'static,
     timeout: Duration,
 ) -> Result<T> {
+    send(&connect(url)?, url, method, request, timeout).await
+}
+
+fn connect(url: &str) -> Result<Api> {
     let read = |path: &str| fs::read(path).with_context(|| format!("cannot read {path}"));
     let ca = read(layout::shared(Shared::AuthorityCertificate(
         Authority::Etcd,
@@ -77,7 +150,20 @@ async fn call<T: Message + Default + 'static>(
         .domain_name(host.trim_matches(['[', ']']))
         .ca_certificate(Certificate::from_pem(ca))
         .identity(Identity::from_pem(certificate?, key?));
-    let api = Api::new(endpoint.tls_config(tls)?.connect_lazy(), MOST_OUTPUT);
+    Ok(Api::new(
+        endpoint.tls_config(tls)?.connect_lazy(),
+        MOST_OUTPUT,
+    ))
+}
+
+/// Retries while the member is unavailable, as during a restart or an election.
+async fn send<T: Message + Default + 'static>(
+    api: &Api,
+    url: &str,
+    method: &'static str,
+    request: impl Message + Clone + 'static,
+    timeout: Duration,
+) -> Result<T> {
     let last_retry = Instant::now() + timeout / 2;
     within(timeout, async {
         loop {
