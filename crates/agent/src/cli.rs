@@ -9,6 +9,7 @@ use daemon::logging::{self, LogFormat};
 
 use crate::balance::{self, BalanceArgs};
 use crate::binary;
+use crate::egress;
 use crate::host;
 use crate::oidc;
 use crate::storage::controller::{self, ControllerArgs};
@@ -41,6 +42,9 @@ pub enum Command {
     /// Maintain the WireGuard tunnels between this host and the other nodes
     #[command(hide = true)]
     Wireguard,
+    /// Filter the outgoing connections of this master's API server
+    #[command(hide = true)]
+    EgressProxy,
     /// Fetch the OIDC provider's keys for this master's API server
     #[command(hide = true)]
     OidcRelay {
@@ -82,6 +86,7 @@ impl Command {
             Self::StorageController(args) => {
                 ("storage-controller", with_logging(|| controller::run(args)))
             }
+            Self::EgressProxy => ("egress-proxy", with_logging(egress::run)),
             Self::OidcRelay { check: true } => ("oidc-relay", oidc::check()),
             Self::OidcRelay { check: false } => ("oidc-relay", with_logging(oidc::run)),
             Self::Storage { job } => ("storage", jobs::run(job)),

@@ -25,6 +25,7 @@ pub mod protocol;
 pub mod host;
 
 mod balance;
+pub mod egress;
 pub mod oidc;
 pub mod storage;
 mod wireguard;

@@ -8,6 +8,7 @@ mod cgroups;
 mod containerd;
 mod controller_manager;
 mod docker;
+mod egress;
 pub mod etcd;
 pub mod flannel;
 mod image_pulls;
@@ -173,6 +174,7 @@ fn component(part: &Part, context: &Context<'_>) -> Component {
         "nodeguard" => nodeguard::component(context),
         "etcd" => etcd::component(context),
         "network-policy" => network_policy::component(context),
+        "egress-proxy" => egress::proxy(context),
         "oidc-relay" => oidc::relay(context),
         "kube-apiserver" => api_server::component(context),
         "admin" => admin::component(),

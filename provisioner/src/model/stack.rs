@@ -41,12 +41,14 @@ pub struct Stack {
     pub has_old_binaries: bool,
     /// Whether the bundle's node guard can enforce NetworkPolicies.
     pub supports_network_policy: bool,
+    /// Whether it does.
+    pub network_policy: bool,
     /// Whether the node guard has the edge role, and the `expose` settings that came with it.
     pub supports_edge_role: bool,
     /// Whether the bundle's binaries have snapshots of volumes, restore points and the class without backups.
     pub supports_volume_snapshots: bool,
-    /// Whether it does.
-    pub network_policy: bool,
+    /// Whether the bundle's agent has the proxy for an API server's outgoing connections.
+    pub supports_egress_proxy: bool,
     /// The entries of `domains` whose ownership is proven.
     pub domains: Vec<String>,
 }
@@ -77,6 +79,7 @@ impl Stack {
             supports_network_policy: true,
             supports_edge_role: true,
             supports_volume_snapshots: true,
+            supports_egress_proxy: true,
             network_policy: spec.networks.policies == Some(true),
             domains: Vec::new(),
         };
@@ -99,6 +102,13 @@ impl Stack {
             .filter(move |part| part.belongs(spec, self.runtime, role))
             .filter(|part| part.name != "storage" || self.has_storage())
             .filter(|part| part.name != "network-policy" || self.network_policy)
+            .filter(|part| part.name != "egress-proxy" || self.filters_egress(spec))
+    }
+
+    /// Whether the API servers connect through the egress proxy. On a single host the tenant is root anyway.
+    #[must_use]
+    pub fn filters_egress(&self, spec: &ClusterSpec) -> bool {
+        self.supports_egress_proxy && !spec.workers.is_empty()
     }
 
     /// The item that runs the load balancers and the WireGuard daemon: the agent, or `provisioner` in a bundle without one.

@@ -108,6 +108,38 @@ fn pods_reach_kubelets_but_neither_etcd_nor_closed_ranges(site: &Site) {
     assert!(!pod_reaches(site, router, 443));
 }
 
+fn a_webhook_reaches_no_more_than_a_pod(site: &Site) {
+    let error = |address: String| {
+        let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["podtemplates"]});
+        let webhook = json!({"name": "probe.example.org", "clientConfig": {"url": format!("https://{address}/")}, "rules": [rule],
+            "sideEffects": "None", "admissionReviewVersions": ["v1"]});
+        let hook = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
+            "metadata": {"name": "probe"}, "webhooks": [webhook]});
+        let pod = json!({"spec": {"containers": [{"name": "a", "image": "a"}]}});
+        let object = json!({"apiVersion": "v1", "kind": "PodTemplate", "metadata": {"name": "a"}, "template": pod});
+        let script = format!(
+            "k='/opt/gatehouse/bin/kubectl --kubeconfig=/etc/kubernetes/admin.conf --cache-dir=/tmp/kubectl'
+            echo '{hook}' | $k apply -f -; echo '{object}' | $k create --dry-run=server -f - 2>&1 || :"
+        );
+        wait::until("the webhook", || {
+            Some(shell(site, "m1", &script)).filter(|it| it.contains(&address))
+        })
+        .unwrap()
+    };
+    let at = |host| site.host(host).host().v4;
+    for closed in [
+        format!("{}:443", site.fleet.routers[0].host.v4),
+        "localhost:2379".to_owned(),
+        format!("{}:22", at("m1")),
+    ] {
+        assert!(error(closed).contains("closed to pods and API servers"));
+    }
+    // It has connected, and does not trust the kubelet's certificate.
+    assert!(error(format!("{}:10250", at("w1"))).contains("x509"));
+    site.kubectl("m1", &["delete", "validatingwebhookconfiguration", "probe"])
+        .unwrap();
+}
+
 fn a_tenant_gets_nothing_of_the_masters(site: &Site) {
     assert_eq!(
         site.kubectl("m1", &["get", "nodes", "-o=name"]).unwrap(),
@@ -118,6 +150,14 @@ fn a_tenant_gets_nothing_of_the_masters(site: &Site) {
     let read = "! /opt/gatehouse/bin/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/pki/ca.crt \
         --cert=/etc/flannel/etcd.crt --key=/etc/flannel/etcd.key get --prefix /registry/ 2>&1";
     assert!(shell(site, "m1", read).contains("permission denied"));
+    // flanneld would route to either: it reads the end of a key.
+    for key in ["10.99.0.0-24", "10.244.9.0-24/10.99.0.0-24"] {
+        let write = read.replace(
+            "get --prefix /registry/",
+            &format!("put /coreos.com/network/subnets/{key} x"),
+        );
+        assert!(shell(site, "m1", &write).contains("permission denied"));
+    }
 }
 
 fn masters_get_no_credential_of_the_operator(site: &Site) {
@@ -382,6 +422,7 @@ fn a_new_cluster_admits_only_what_is_listed() {
     checks.run(|| a_master_that_blocks_apply_holds_back_no_peer_list(&site));
     checks.run(|| each_party_reaches_only_its_ports(&site));
     checks.run(|| pods_reach_kubelets_but_neither_etcd_nor_closed_ranges(&site));
+    checks.run(|| a_webhook_reaches_no_more_than_a_pod(&site));
     checks.run(|| assert!(!are_requests_readable(&site, &person)));
     checks.run(|| assert_eq!(site.failed_checks().unwrap(), [].into()));
     checks.run(|| a_tenant_gets_nothing_of_the_masters(&site));

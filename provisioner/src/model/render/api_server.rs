@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::unit::{self, CommandLine};
 use super::{
-    Context, api_answers, authority, client, empty, etcd_endpoint, item, network_policy, nth, oidc,
-    pod_security, server, shared, text, unit_file, yaml,
+    Context, api_answers, authority, client, egress, empty, etcd_endpoint, item, network_policy,
+    nth, oidc, pod_security, server, shared, text, unit_file, yaml,
 };
 
 /// As whom API servers call kubelets. `manifests` gives this user its rights there.
@@ -109,6 +109,11 @@ pub(super) fn component(context: &Context<'_>) -> Component {
             spec.oidc
                 .as_ref()
                 .map(|it| oidc::authentication(it, spec.version.minor)),
+        ),
+        (
+            "egress-selector-config-file",
+            "/etc/kubernetes/egress.json",
+            context.stack.filters_egress(spec).then(egress::selector),
         ),
         (
             "admission-control-config-file",

@@ -149,6 +149,7 @@ fn each_role_has_its_parts() {
     let control = [
         "nodeguard",
         "etcd",
+        "egress-proxy",
         "kube-apiserver",
         "admin",
         "kube-controller-manager",
@@ -306,11 +307,15 @@ fn flannel_writes_its_subnets_only_and_does_not_run_as_root() {
     let grants = etcd::access().into_iter();
     let grants = grants.filter(|line| line.iter().any(|it| it == "grant-permission"));
     let grants: Vec<String> = grants.map(|it| it[it.len() - 2..].join(" ")).collect();
-    let expected = [
-        "readwrite /coreos.com/network/subnets/",
-        "read /coreos.com/network/",
-    ];
-    assert_eq!(grants, expected);
+    assert_eq!(grants, ["read /coreos.com/network/"]);
+    let spec = Cluster::new(CLUSTERED, 36, None).spec;
+    let leases = flannel::leases(&spec);
+    assert_eq!(leases.prefix, "/coreos.com/network/subnets/");
+    assert!(leases.keys.len() > 100);
+    for key in leases.keys {
+        let address: std::net::IpAddr = key.strip_suffix("-24").unwrap().parse().unwrap();
+        assert!(spec.networks.pods.contains(address), "{key}");
+    }
     for (_, _, components) in Cluster::new(CLUSTERED, 36, None).hosts() {
         let unit = texts(&components)["/etc/systemd/system/flanneld.service"];
         assert!(unit.contains("\nDynamicUser=yes\n"), "{unit}");

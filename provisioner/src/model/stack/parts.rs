@@ -73,12 +73,13 @@ const fn part(name: &'static str, hosts: Hosts, items: &'static [&'static str]) 
 }
 
 /// Every part other than those of add-ons, in the order in which a host starts them.
-pub const TABLE: [Part; 21] = [
+pub const TABLE: [Part; 22] = [
     part("nodeguard", Hosts::All, &["nodeguard"]),
     Part {
         ports: &[ports::ETCD_CLIENT, ports::ETCD_PEER],
         ..part("etcd", Hosts::Masters, &["etcd", "etcdctl", "etcdutl"])
     },
+    part("egress-proxy", Hosts::Masters, &[agent::binary::NAME]),
     part("oidc-relay", Hosts::Masters, &[agent::binary::NAME]),
     Part {
         ports: &[ports::API_SERVER],
