@@ -12,6 +12,7 @@ use config::pool::{PoolFile, parse_host_key};
 use daemon::{files, output, table};
 
 use super::OK;
+use super::platform::remote;
 
 #[derive(Debug, Args)]
 pub(super) struct PoolArgs {
@@ -58,21 +59,28 @@ enum PoolCommand {
 impl PoolArgs {
     /// A provider never falls back to `/etc/gatehouse`, which may hold another broker's pool.
     fn file(&self) -> &Path {
-        use PoolCommand::{MarkClean, Reimage, Status};
         let [here, system] = ["pool.yaml", "/etc/gatehouse/pool.yaml"].map(Path::new);
-        match (&self.file, &self.command) {
-            (Some(file), _) => file,
-            (None, Status { .. } | Reimage { .. } | MarkClean { .. })
-                if !here.exists() && system.exists() =>
-            {
-                system
-            }
-            (None, _) => here,
+        match &self.file {
+            Some(file) => file,
+            None if self.is_operators() && !here.exists() && system.exists() => system,
+            None => here,
         }
+    }
+
+    fn is_operators(&self) -> bool {
+        use PoolCommand::{MarkClean, Reimage, Status};
+        matches!(
+            self.command,
+            Status { .. } | Reimage { .. } | MarkClean { .. }
+        )
     }
 }
 
 pub(super) fn run(args: &PoolArgs) -> Result<u8> {
+    if args.file.is_none() && args.is_operators() && !args.file().exists() && remote::has_platform()
+    {
+        return remote::forward_own_arguments();
+    }
     // The broker resolves a relative `ssh.key` against another directory.
     let file = std::path::absolute(args.file()).context("resolve --file")?;
     let file = files::parse(&file, PoolFile::parse);
@@ -110,9 +118,13 @@ fn respond(pool: &Pool, command: &PoolCommand) -> Result<String> {
         }
         PoolCommand::MarkClean { host, host_key } => {
             pool.mark_clean(host, host_key.clone())?;
-            match pool.0.hosts.iter().any(|it| it.name == *host) {
-                true => format!("{host} is free."),
-                false => format!("{host} is removed from the pool."),
+            match pool.status()?.into_iter().find(|it| it.host == *host) {
+                Some(HostStatus {
+                    reason: Some(reason),
+                    ..
+                }) => format!("{host} is clean, but is not leased yet: {reason}."),
+                Some(_) => format!("{host} is free."),
+                None => format!("{host} is removed from the pool."),
             }
         }
         PoolCommand::Acquire => serde_json::to_string(&pool.acquire(&read_request(io::stdin())?)?)?,

@@ -6,6 +6,7 @@
 mod directory;
 mod error;
 mod hook;
+mod known_hosts;
 mod leases;
 mod status;
 
@@ -20,6 +21,7 @@ use serde::de::DeserializeOwned;
 
 use self::directory::Directory;
 pub use self::error::PoolError;
+use self::known_hosts::KnownHosts;
 use self::leases::{Leases, Record, State};
 pub use self::status::HostStatus;
 use crate::hosts::provider::{Acquire, Host, List, Listing, Release, Resize};
@@ -180,12 +182,17 @@ impl Pool {
     /// If the leases cannot be read.
     pub fn status(&self) -> Result<Vec<HostStatus>, PoolError> {
         self.update(|leases, directory| {
-            let records = leases.0.iter();
+            let (records, compromised) = (leases.0.iter(), leases.compromised());
             let shown = records.filter(|it| it.is_listed || it.lease().is_some());
             let status = |record: &Record| {
                 let is_busy = matches!(record.state, State::Reimaging { .. })
                     && directory.lock_host(&record.name)?.is_none();
-                Ok(HostStatus::of(record, leases, is_busy))
+                Ok(HostStatus::of(
+                    record,
+                    leases,
+                    is_busy,
+                    compromised.get(&*record.name),
+                ))
             };
             shown.map(status).collect()
         })
@@ -198,6 +205,7 @@ impl Pool {
         let directory = Directory::lock(&self.0.state)?;
         directory.update(|leases| {
             leases.reconcile(&self.0.hosts);
+            leases.look_up_keys(&KnownHosts::of_owner(&self.0.state));
             change(leases, &directory)
         })
     }
@@ -225,11 +233,12 @@ impl Pool {
 
     fn run_reimage(&self, job: &Job<'_>) -> Result<(), PoolError> {
         let output = hook::run(job.hook, &job.host, job.host.least_size(), &job.lock);
-        let result = output.map(|it| hook::host_key(&it));
-        self.finish(job, result.is_ok(), |it| it.finish_reimage(result.clone()))?;
-        result
-            .map(drop)
-            .map_err(|it| PoolError::Hook(format!("{} stays quarantined: {it}", job.host.name)))
+        let printed = output.map(|it| hook::host_key(&it));
+        let mut result = printed.clone().map(drop);
+        self.finish(job, printed.is_ok(), |it| {
+            result = it.finish_reimage(printed)
+        })?;
+        result.map_err(|it| PoolError::Hook(format!("{} stays quarantined: {it}", job.host.name)))
     }
 
     /// Records a hook's result. It does not reconcile, since `pool.yaml` may have changed while the hook ran.
@@ -240,6 +249,7 @@ impl Pool {
         record: impl FnOnce(&mut Record),
     ) -> Result<(), PoolError> {
         Directory::lock(&self.0.state)?.update(|leases| {
+            leases.look_up_keys(&KnownHosts::of_owner(&self.0.state));
             if let Some(host) = leases.used(&job.host.name) {
                 record(host);
             }

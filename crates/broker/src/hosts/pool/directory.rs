@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::PoolError;
 use super::leases::{Leases, Record};
 
-/// Format 1 lacks `released`.
-const FORMAT: u32 = 2;
+/// Format 1 lacks `released`, and format 2 `seen_keys`.
+const FORMAT: u32 = 3;
 const MAX_STATE_BYTES: u64 = 64 * 1024 * 1024;
 const LEASES: &str = "leases.json";
 /// Exists once the leases have been written, and so tells a lost file from a new pool.

@@ -7,15 +7,21 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
 use config::cluster::Ssh;
 use config::plans::Size;
 use config::pool::PoolHost;
 use serde::{Deserialize, Serialize};
 
 use super::PoolError;
+use super::known_hosts::KnownHosts;
 use crate::hosts::provider::{Acquire, Condition, Host, Listed, Release};
 
 const MAX_REASON_CHARS: usize = 500;
+/// Of one host. An image with a fixed key repeats the latest.
+const MAX_SEEN_KEYS: usize = 30;
 
 /// Every host that the pool has seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,6 +44,12 @@ pub(super) struct Record {
     /// Orders the hosts by their last release; zero if there was none.
     #[serde(default)]
     pub(super) released: u64,
+    /// The fingerprints of the host keys that its earlier tenants could read, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    seen_keys: Vec<String>,
+    /// Its keys in the broker's `known_hosts`, which count without `host_key`.
+    #[serde(skip)]
+    known_keys: Vec<String>,
     /// Whether `pool.yaml` has it.
     #[serde(skip)]
     pub(super) is_listed: bool,
@@ -91,6 +103,35 @@ impl Leases {
         }
     }
 
+    pub(super) fn look_up_keys(&mut self, known: &KnownHosts) {
+        for record in self.0.iter_mut().filter(|it| it.host_key.is_none()) {
+            record.known_keys = known.keys(&record.ssh.known_as(record.address));
+        }
+    }
+
+    /// The free hosts whose SSH host key a tenant has had, each with the reason. That tenant could pose as the host, and be
+    /// sent another cluster's keys.
+    pub(super) fn compromised(&self) -> BTreeMap<&str, String> {
+        let mut seen = BTreeMap::new();
+        for record in &self.0 {
+            let current = matches!(record.state, State::Leased(_)).then(|| record.fingerprints());
+            let keys = record
+                .seen_keys
+                .iter()
+                .cloned()
+                .chain(current.into_iter().flatten());
+            seen.extend(keys.map(|it| (it, &record.name)));
+        }
+        let free = self.0.iter().filter(|it| it.state == State::Free);
+        free.filter_map(|record| {
+            let host = record.fingerprints().iter().find_map(|it| seen.get(it))?;
+            let reason =
+                format!("a tenant of {host} could read its SSH host key: give it a new one");
+            Some((record.name.as_str(), reason))
+        })
+        .collect()
+    }
+
     /// The used hosts that `pool.yaml` no longer has.
     pub(super) fn missing(&self) -> impl Iterator<Item = &Record> {
         let unlisted = self.0.iter().filter(|it| !it.is_listed);
@@ -108,7 +149,10 @@ impl Leases {
         if let Some(index) = self.0.iter().position(has_key) {
             return Ok(&mut self.0[index]);
         }
-        let free = (0..self.0.len()).filter(|it| self.0[*it].state == State::Free);
+        let compromised = self.compromised();
+        let is_usable =
+            |it: &Record| it.state == State::Free && !compromised.contains_key(&*it.name);
+        let free = (0..self.0.len()).filter(|it| is_usable(&self.0[*it]));
         let size = |index: &usize| self.0[*index].least_size();
         let fitting = free.clone().filter(|it| size(it) >= request.size);
         let resizable = free.filter(|_| can_resize);
@@ -202,6 +246,8 @@ impl Record {
             configured_host_key: host.host_key.clone(),
             state: State::Unverified,
             released: 0,
+            seen_keys: Vec::new(),
+            known_keys: Vec::new(),
             is_listed: true,
         }
     }
@@ -233,6 +279,16 @@ impl Record {
             | State::Reimaging { lease, .. }
             | State::Quarantined { lease, .. } => Some(lease),
         }
+    }
+
+    fn fingerprints(&self) -> Vec<String> {
+        let keys = self
+            .host_key
+            .as_ref()
+            .map_or(&self.known_keys[..], std::slice::from_ref);
+        let fingerprint =
+            |key: &String| STANDARD_NO_PAD.encode(&digest(&SHA256, key.as_bytes()).as_ref()[..12]);
+        keys.iter().map(fingerprint).collect()
     }
 
     pub(super) fn least_size(&self) -> Size {
@@ -291,7 +347,12 @@ impl Record {
     pub(super) fn release(&mut self, can_reimage: bool, is_busy: bool) -> bool {
         // One retry only: a hook that outlasts the broker's timeout would otherwise fail the release forever.
         let (lease, may_retry) = match &self.state {
-            State::Leased(lease) => (lease.clone(), true),
+            State::Leased(lease) => {
+                self.seen_keys.extend(self.fingerprints());
+                self.seen_keys
+                    .drain(..self.seen_keys.len().saturating_sub(MAX_SEEN_KEYS));
+                (lease.clone(), true)
+            }
             State::Reimaging { lease, may_retry } if *may_retry && !is_busy => {
                 (lease.clone(), false)
             }
@@ -323,18 +384,27 @@ impl Record {
         Ok(())
     }
 
-    /// Records the hook's result: the new host key if it printed one, or why it failed.
-    pub(super) fn finish_reimage(&mut self, result: Result<Option<String>, String>) {
-        let State::Reimaging { lease, .. } = &self.state else {
-            return;
+    /// Records the hook's result: the new host key if it printed one, or why it failed. Fails if the host is quarantined.
+    pub(super) fn finish_reimage(
+        &mut self,
+        result: Result<Option<String>, String>,
+    ) -> Result<(), String> {
+        let State::Reimaging { lease, .. } = self.state.clone() else {
+            return result.map(drop);
         };
-        match result {
-            Ok(host_key) => self.free(host_key),
-            Err(reason) => {
-                let lease = lease.clone();
-                self.state = State::Quarantined { lease, reason };
-            }
+        let mut result = result.map(|host_key| self.free(host_key));
+        if result.is_ok()
+            && self
+                .fingerprints()
+                .iter()
+                .any(|it| self.seen_keys.contains(it))
+        {
+            result = Err("the reimage hook kept an SSH host key that a tenant could read: make it install a new one, and print that".to_owned());
         }
+        if let Err(reason) = result.clone() {
+            self.state = State::Quarantined { lease, reason };
+        }
+        result
     }
 
     fn free(&mut self, host_key: Option<String>) {

@@ -24,12 +24,20 @@ pub struct HostStatus {
     pub tenant: Option<String>,
     /// Why it needs the operator's attention.
     pub reason: Option<String>,
+    /// Its public SSH key, if the file, a hook or `mark-clean` has given one.
+    pub host_key: Option<String>,
 }
 
 impl HostStatus {
-    /// `is_busy`: one of its hooks is running.
-    pub(super) fn of(record: &Record, leases: &Leases, is_busy: bool) -> Self {
+    /// `is_busy`: one of its hooks is running. `compromise`: why its host key cannot be used.
+    pub(super) fn of(
+        record: &Record,
+        leases: &Leases,
+        is_busy: bool,
+        compromise: Option<&String>,
+    ) -> Self {
         let (state, reason) = match &record.state {
+            State::Free if compromise.is_some() => ("quarantined", compromise.cloned()),
             State::Free => ("free", None),
             State::Leased(_) => ("leased", None),
             State::Reimaging { .. } if is_busy => ("reimaging", None),
@@ -49,6 +57,7 @@ impl HostStatus {
             address: record.address,
             size: record.size,
             state,
+            host_key: record.host_key.clone(),
             cluster: record.lease().map(|it| it.cluster.clone()),
             tenant: record.lease().map(|it| it.tenant.clone()),
             reason: match record.is_listed {

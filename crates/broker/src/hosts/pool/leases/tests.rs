@@ -172,11 +172,46 @@ fn what_hooks_changed_holds_until_the_file_changes() {
     let known = |it: &Leases| (it.0[0].size.unwrap(), it.0[0].host_key.clone().unwrap());
     leases.0[0].size = Some(Large);
     leases.0[0].release(true, false);
-    leases.0[0].finish_reimage(Ok(Some("printed".to_owned())));
+    leases.0[0]
+        .finish_reimage(Ok(Some("printed".to_owned())))
+        .unwrap();
     leases.reconcile(&[]);
     leases.reconcile(std::slice::from_ref(&entry));
     assert_eq!(known(&leases), (Large, "printed".to_owned()));
     (entry.size, entry.host_key) = (Small, Some("edited".to_owned()));
     leases.reconcile(&[entry]);
     assert_eq!(known(&leases), (Small, "edited".to_owned()));
+}
+
+#[test]
+fn a_host_key_that_a_tenant_has_had_is_never_leased_again() {
+    let key = |it: &str| Some(format!("ssh-ed25519 AAAA{it}"));
+    // b is a clone of a, and its key is only in known_hosts.
+    let mut leases = pool(&[
+        PoolHost {
+            host_key: key("old"),
+            ..host("a", 1, Small)
+        },
+        host("b", 2, Small),
+    ]);
+    leases.look_up_keys(&KnownHosts::parse("10.0.0.2 ssh-ed25519 AAAAold"));
+    assert_eq!(acquire(&mut leases, "k", Small).as_deref(), Some("a"));
+    assert_eq!(acquire(&mut leases, "l", Small), None);
+
+    let used = leases.used("a").unwrap();
+    assert!(used.release(true, false));
+    for printed in [None, key("old")] {
+        assert!(used.finish_reimage(Ok(printed)).is_err());
+        used.begin_reimage().unwrap();
+    }
+    leases.mark_clean("a", None).unwrap();
+    assert_eq!(Vec::from_iter(leases.compromised().into_keys()), ["a", "b"]);
+
+    leases.mark_clean("a", key("new")).unwrap();
+    leases.look_up_keys(&KnownHosts::parse("10.0.0.2 ssh-ed25519 AAAAother"));
+    assert!(
+        ["l", "m"]
+            .iter()
+            .all(|it| acquire(&mut leases, it, Small).is_some())
+    );
 }
