@@ -137,7 +137,7 @@ impl Driver for Provisioner {
         target: &Target,
         request: &VolumeRequest,
         context: &dyn Context,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<String>, Failure> {
         self.fulfil(target, request, context)
     }
 

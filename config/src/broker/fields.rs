@@ -43,6 +43,8 @@ declare_mapping! {
         /// Where clusters and bindings are recorded: `embedded` (a file in `state`, for a single broker) or `etcd` (for
         /// several).
         pub store: RegistryStore = defaulted(StoreKind::<Self>::default(), json!("embedded")),
+        /// Raise it when this broker replaces one that may still run. A host that it has changed rejects lower generations.
+        pub generation: u64 = defaulted(integer(0..=1 << 53), json!(0)),
         /// The plans file.
         pub plans: PathBuf = defaulted(FilePath, json!("plans.yaml")),
         /// The users of the API. An account sees only the clusters that it ordered.

@@ -118,6 +118,7 @@ impl Agent {
                 holder,
                 command,
                 force,
+                generation,
             } => {
                 self.lock = None;
                 owner::check(&self.tree, &cluster)?;
@@ -145,6 +146,9 @@ impl Agent {
                 };
                 // The previous holder may have claimed the host meanwhile.
                 owner::check(&self.tree, &cluster)?;
+                if let Some(generation) = generation {
+                    owner::follow(&self.tree, generation)?;
+                }
                 self.lock = Some(lock);
             }
             Request::Unlock => self.lock = None,

@@ -41,6 +41,9 @@ pub enum Request {
         command: String,
         /// Take it over even if it has not expired.
         force: bool,
+        /// A broker's. The host remembers the highest, and refuses lower ones.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        generation: Option<u64>,
     },
     /// Give the lock back.
     Unlock,

@@ -16,6 +16,7 @@ use crate::model::parameters::Access;
 use crate::model::record::Drift;
 use crate::model::record::{Host, System, VolumeRequest};
 
+pub use cluster_file::is_immutable;
 pub(crate) use cluster_file::{in_file, target};
 pub use volumes::{BackupReport, BackupRules, RestorePoint, VolumeResult};
 
@@ -68,13 +69,13 @@ pub trait Driver: Send + Sync {
     /// Restores or converts volumes. A restore has its time set.
     ///
     /// # Errors
-    /// [`Rejected`](crate::model::failure::FailureKind::Rejected) if the request cannot be fulfilled.
+    /// [`Rejected`](crate::model::failure::FailureKind::Rejected) if the request cannot be fulfilled. Returns a notice with the age of each restored claim's data.
     fn change_volumes(
         &self,
         target: &Target,
         request: &VolumeRequest,
         context: &dyn Context,
-    ) -> Result<(), Failure>;
+    ) -> Result<Vec<String>, Failure>;
 
     /// Lists the restore points of a cluster's volumes, without contacting a host.
     ///

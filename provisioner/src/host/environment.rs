@@ -50,6 +50,8 @@ pub struct Environment<'a> {
     pub clock: Box<dyn Clock + 'a>,
     /// The name under which hosts are locked.
     pub holder: String,
+    /// The broker's `generation`, if it acts for one.
+    pub generation: Option<u64>,
     /// Where the journal and the inventory are kept.
     pub state: StateDirectory,
     /// Stops the operation after the running steps.
@@ -73,6 +75,7 @@ impl<'a> Environment<'a> {
             transport: Box::new(transport),
             clock: Box::new(SystemClock),
             holder,
+            generation: None,
             state,
             cancel: CancelToken::default(),
             events: Box::new(|_| {}),

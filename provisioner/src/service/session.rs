@@ -15,6 +15,7 @@ pub(super) struct Session<'a> {
     cluster: &'a str,
     context: &'a dyn Context,
     confirms_removals: bool,
+    generation: u64,
 }
 
 impl<'a> Session<'a> {
@@ -34,6 +35,7 @@ impl<'a> Session<'a> {
             cluster: &target.name,
             context,
             confirms_removals: true,
+            generation: provisioner.config.generation,
         })
     }
 
@@ -88,6 +90,7 @@ impl<'a> Session<'a> {
             }),
             resize: Some(Box::new(|host| Ok(context.resize(&host.name)?))),
             confirm_removal: self.confirms_removals.then_some(gate),
+            generation: Some(self.generation),
             ..Environment::new(self.client, holder, self.workspace.state.clone())
         };
         operation(&environment).map_err(|error| held().causes.failure(&error))

@@ -75,6 +75,7 @@ fn ask(remote: &Remote, request: Request) -> Answer {
 
 fn lock(remote: &Remote, holder: &str) -> Result<Answer, provisioner::host::remote::Failure> {
     let request = Request::Lock {
+        generation: None,
         cluster: provisioner::identity::Identity::default(),
         holder: holder.into(),
         command: "apply".into(),

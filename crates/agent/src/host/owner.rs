@@ -1,15 +1,19 @@
-//! The cluster that this host belongs to.
+//! The cluster that this host belongs to, and the broker that it obeys.
 
 use std::fs;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use certificates::pem;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use super::files;
 use super::tree::Tree;
 use crate::component::{Authority, Shared};
 use crate::identity::{self, Identity};
 use crate::layout;
+use crate::protocol::{NewFile, Source};
+
+const GENERATION: &str = "/var/lib/gatehouse/generation";
 
 /// `None`: it belongs to no cluster.
 pub(crate) fn read(tree: &Tree) -> Result<Option<Identity>> {
@@ -31,6 +35,29 @@ pub(crate) fn read(tree: &Tree) -> Result<Option<Identity>> {
 /// Refuses to act for a cluster other than the host's own.
 pub(crate) fn check(tree: &Tree, cluster: &Identity) -> Result<()> {
     read(tree)?.map_or(Ok(()), |found| cluster.owns(&found))
+}
+
+/// Refuses a broker that a later one has replaced. The caller must hold the lock.
+pub(crate) fn follow(tree: &Tree, generation: u64) -> Result<()> {
+    let stored = fs::read_to_string(tree.at(GENERATION)?).unwrap_or_default();
+    let highest = stored.trim().parse().unwrap_or(0);
+    ensure!(
+        generation >= highest,
+        "the host obeys a broker of generation {highest}, which has replaced this one of generation {generation}: stop this broker"
+    );
+    if generation > highest && read(tree)?.is_some() {
+        let source = Source::Text(format!("{generation}\n"));
+        files::write(
+            tree,
+            &[NewFile {
+                path: GENERATION.to_owned(),
+                mode: 0o644,
+                owner: None,
+                source,
+            }],
+        )?;
+    }
+    Ok(())
 }
 
 /// Other installers' CAs have no organization.
@@ -84,5 +111,17 @@ mod tests {
             &serde_json::to_string(&cluster("acme", "1")).unwrap(),
         );
         assert_eq!(accepted(), [true, false, false]);
+    }
+
+    #[test]
+    fn a_clusters_host_rejects_a_replaced_broker() {
+        let root = tempfile::tempdir().unwrap();
+        let tree = Tree::new(root.path());
+        let obeyed = |generations: [u64; 4]| generations.map(|it| follow(&tree, it).is_ok());
+        assert_eq!(obeyed([0, 5, 0, 4]), [true; 4]);
+        let owner = tree.at(&identity::path()).unwrap();
+        fs::create_dir_all(owner.parent().unwrap()).unwrap();
+        fs::write(owner, serde_json::to_string(&Identity::default()).unwrap()).unwrap();
+        assert_eq!(obeyed([0, 5, 4, 5]), [true, true, false, true]);
     }
 }

@@ -15,6 +15,20 @@ const IMMUTABLE: [(&str, Option<&str>); 4] = [
     ("dns", Some("cluster_domain")),
 ];
 
+/// The network settings that a running cluster can change.
+const MUTABLE_NETWORKS: [&str; 2] = ["wireguard", "policies"];
+
+/// Whether running clusters keep their value of a shared setting, such as `networks.pods`.
+#[must_use]
+pub fn is_immutable(path: &str) -> bool {
+    let mut names = path.split('.');
+    let (field, subfield) = (names.next(), names.next());
+    let is_listed = IMMUTABLE
+        .iter()
+        .any(|it| Some(it.0) == field && (it.1.is_none() || it.1 == subfield));
+    is_listed && subfield.is_none_or(|it| !MUTABLE_NETWORKS.contains(&it))
+}
+
 /// The cluster with its active hosts, in `shape` and at `release`.
 pub(crate) fn target(
     cluster: &Cluster,
@@ -124,8 +138,7 @@ fn settings(shared: &Template, initial: &Template, of_plan: &Template) -> Templa
             _ => keep(&mut settings, field, initial.get(field)),
         };
     }
-    // The network settings that a running cluster can change.
-    for name in ["wireguard", "policies"] {
+    for name in MUTABLE_NETWORKS {
         let value = shared.get("networks").and_then(|it| it.get(name));
         if value.is_some() && !settings.get("networks").is_some_and(Value::is_object) {
             settings.insert("networks".to_owned(), json!({}));

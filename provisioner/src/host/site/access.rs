@@ -151,6 +151,7 @@ impl<'a> Site<'a> {
             holder: self.environment.holder.clone(),
             command: command.to_owned(),
             force,
+            generation: self.environment.generation,
         };
         let mut hosts: Vec<String> = self.hosts.keys().cloned().collect();
         hosts.retain(|it| !self.locked.contains(it) && !self.is_skipped(it));
