@@ -143,7 +143,7 @@ impl Driver for Simulated {
         _: &Target,
         _: &VolumeRequest,
         _: &dyn Context,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<String>, Failure> {
         Err(Failure::new(
             FailureKind::Rejected,
             "the cluster has no volumes",

@@ -145,6 +145,7 @@ impl Reporter<'_> {
             health: (cluster.phase == Phase::Running).then(|| match health {
                 Some(_)
                     if !cluster.is_healthy()
+                        || notices::stranded(cluster).next().is_some()
                         || volumes::at_risk(cluster, &self.at).next().is_some() =>
                 {
                     Condition::Unhealthy

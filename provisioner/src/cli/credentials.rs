@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, bail};
@@ -13,6 +14,8 @@ use daemon::timestamp::rfc3339_seconds;
 use daemon::{output, table};
 
 use super::kubeconfig::FileArgs;
+use super::scope::Scope;
+use crate::model::untrusted;
 use crate::operations::Environment;
 use crate::operations::credentials::accounts::undone;
 use crate::operations::credentials::{
@@ -72,6 +75,7 @@ pub(super) fn run(
     args: &CredentialsArgs,
     cluster: &ClusterSpec,
     environment: &Environment<'_>,
+    scope: Scope<'_>,
 ) -> anyhow::Result<u8> {
     match &args.command {
         CredentialsCommand::Create(args) => {
@@ -87,6 +91,7 @@ pub(super) fn run(
             output::print(&table(
                 &list(cluster, environment)?,
                 &rfc3339_seconds(SystemTime::now()),
+                scope.ordered().map(|it| &it.bindings),
             ))?;
             Ok(0)
         }
@@ -134,7 +139,8 @@ pub(super) fn hand_out(
     Ok(0)
 }
 
-fn table(credentials: &[Held], now: &str) -> String {
+/// `bindings`: those of an ordered cluster, by their credentials' names.
+fn table(credentials: &[Held], now: &str, bindings: Option<&BTreeMap<String, String>>) -> String {
     let row = |held: &Held| {
         let namespace = match &*held.namespace {
             "" => "(all)",
@@ -152,8 +158,23 @@ fn table(credentials: &[Held], now: &str) -> String {
             format!("{}{ended}", held.expires),
         ]
     };
-    let head = ["NAME", "ROLE", "NAMESPACE", "EXPIRES"];
-    table::table(head, credentials.iter().map(row))
+    let Some(bindings) = bindings else {
+        return table::table(
+            ["NAME", "ROLE", "NAMESPACE", "EXPIRES"],
+            credentials.iter().map(row),
+        );
+    };
+    let rows = credentials
+        .iter()
+        .map(row)
+        .map(|[name, role, namespace, expires]| {
+            let binding = bindings
+                .get(&name)
+                .map(|it| untrusted::line(it))
+                .unwrap_or_default();
+            [name, role, namespace, expires, binding]
+        });
+    table::table(["NAME", "ROLE", "NAMESPACE", "EXPIRES", "BINDING"], rows)
 }
 
 /// A name for an administrator's own, short-lived access; another one every time, since each has one token.

@@ -5,8 +5,9 @@ mod rollout;
 mod run;
 mod store;
 mod text;
+mod unbind;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use broker::admin::client::Client;
@@ -18,8 +19,11 @@ use daemon::output;
 use serde::Serialize;
 
 use self::rollout::RolloutArgs;
+use super::platform::remote;
 use super::terminal::agreed;
 use super::{FAILED, OK};
+
+const DEFAULT_CONFIG: &str = "/etc/gatehouse/broker.yaml";
 
 #[derive(Debug, Args)]
 pub(super) struct FleetArgs {
@@ -28,7 +32,7 @@ pub(super) struct FleetArgs {
         long,
         global = true,
         value_name = "FILE",
-        default_value = "/etc/gatehouse/broker.yaml"
+        default_value = DEFAULT_CONFIG
     )]
     config: PathBuf,
     #[command(subcommand)]
@@ -94,6 +98,8 @@ enum Command {
     /// The command gets the cluster's file and the broker's SSH settings, router CA and backup key. Root runs it as the
     /// broker's user.
     Run(run::RunArgs),
+    /// Revoke service bindings, and wait until their kubeconfigs are rejected
+    Unbind(unbind::UnbindArgs),
     /// Restore a deleted cluster from a backup, on new hosts
     Undelete {
         /// Name or instance ID of the cluster
@@ -139,6 +145,9 @@ pub(super) fn run(args: &FleetArgs) -> Result<u8> {
     if let Command::Run(args) = &args.command {
         run::exit_if_help(args);
     }
+    if args.config == Path::new(DEFAULT_CONFIG) && !args.config.exists() && remote::has_platform() {
+        return remote::forward_own_arguments();
+    }
     let config = broker::service::read_config(&args.config)?;
     let client = Client::new(config.state.clone());
     match &args.command {
@@ -151,6 +160,7 @@ pub(super) fn run(args: &FleetArgs) -> Result<u8> {
         Command::Maintain(args) => rollout::run(&client, &config, Subject::Hosts, args),
         Command::Pause { cluster } => set_paused(&client, cluster.as_deref(), true),
         Command::Resume { cluster } => set_paused(&client, cluster.as_deref(), false),
+        Command::Unbind(args) => unbind::run(&client, args),
         Command::Replace(args) => replace(&client, args),
         Command::Undelete { cluster, backup } => {
             output::print(&text::undeleting(

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use daemon::control;
 use serde::de::DeserializeOwned;
 
-pub use super::protocol::RolloutOptions;
+pub use super::protocol::{BindingReport, BindingSelection, RolloutOptions};
 use super::protocol::{Request, SOCKET_FILE, TIMEOUT};
 use crate::decisions::commands::Command;
 use crate::driver::Target;
@@ -72,6 +72,19 @@ impl Client {
     pub fn credentials(&self, cluster: &str) -> Result<Vec<String>, ClientError> {
         let cluster = cluster.to_owned();
         self.call(&Request::Credentials { cluster })
+    }
+
+    /// Lists service bindings, also those that are being revoked.
+    pub fn bindings(
+        &self,
+        selection: &BindingSelection,
+    ) -> Result<Vec<BindingReport>, ClientError> {
+        self.call(&Request::Bindings(selection.clone()))
+    }
+
+    /// Starts to revoke service bindings, and lists them.
+    pub fn unbind(&self, selection: &BindingSelection) -> Result<Vec<BindingReport>, ClientError> {
+        self.call(&Request::Unbind(selection.clone()))
     }
 
     /// Starts a rollout, unless the same one is running.

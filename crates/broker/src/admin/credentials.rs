@@ -1,11 +1,13 @@
-//! The credentials that a cluster should have, so that a restore in place can delete the others.
+//! The operator's view of service bindings.
 
-use crate::model::record::{Binding, OperationKind};
+use super::protocol::BindingReport;
+use crate::model::record::{Binding, Cluster, OperationKind};
 use crate::model::rejection::Rejection;
 use crate::shared::Broker;
 use crate::storage::database::keys;
+use crate::transactions::bindings::{self, Address};
 
-/// The credentials' names of the bindings that are not being deleted.
+/// The credentials' names of the bindings that are not being deleted. A restore in place deletes the others.
 pub(super) async fn valid(broker: &Broker, cluster: &str) -> Result<Vec<String>, Rejection> {
     let bindings: Vec<Binding> = broker
         .transaction()
@@ -15,4 +17,43 @@ pub(super) async fn valid(broker: &Broker, cluster: &str) -> Result<Vec<String>,
         .into_iter()
         .filter(|it| it.operation.kind == OperationKind::Bind);
     Ok(bound.map(|it| it.credential).collect())
+}
+
+/// A cluster's bindings, or the one with this ID. `revokes`: also start to revoke them.
+pub(super) async fn select(
+    broker: &Broker,
+    cluster: &Cluster,
+    id: Option<&str>,
+    revokes: bool,
+) -> Result<Vec<BindingReport>, Rejection> {
+    let all: Vec<Binding> = broker
+        .transaction()
+        .all(&keys::binding(&cluster.name, ""))
+        .await?;
+    let mut reports = Vec::new();
+    for binding in all.into_iter().filter(|it| id.is_none_or(|id| it.id == id)) {
+        if revokes {
+            let address = Address {
+                account: &cluster.account,
+                instance_id: &cluster.instance_id,
+                binding_id: &binding.id,
+            };
+            match bindings::unbind(broker, &address).await {
+                Ok(_) => tracing::info!(
+                    cluster = cluster.name,
+                    binding = binding.id,
+                    "revoking a binding for the operator"
+                ),
+                Err(Rejection::Gone(_)) => continue,
+                Err(rejection) => return Err(rejection),
+            }
+        }
+        reports.push(BindingReport {
+            cluster: binding.cluster,
+            id: binding.id,
+            credential: binding.credential,
+            error: binding.operation.failure.map(|it| it.message),
+        });
+    }
+    Ok(reports)
 }

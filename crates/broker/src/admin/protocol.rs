@@ -22,6 +22,8 @@ pub(super) enum Request {
     Cluster { cluster: String },
     Target { cluster: String },
     Credentials { cluster: String },
+    Bindings(BindingSelection),
+    Unbind(BindingSelection),
     Command { cluster: String, command: Command },
     SetPaused(bool),
     Roll(RolloutOptions),
@@ -45,4 +47,26 @@ pub struct RolloutOptions {
     pub shared: Template,
     /// Only report what it would do.
     pub is_dry_run: bool,
+}
+
+/// Some service bindings.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum BindingSelection {
+    /// Those of all clusters that this account has ordered.
+    Account(String),
+    /// Those of a cluster, or only the one with this ID.
+    Cluster(String, Option<String>),
+}
+
+/// A service binding, without its secret.
+#[derive(Serialize, Deserialize)]
+pub struct BindingReport {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The platform's ID for it.
+    pub id: String,
+    /// Its name in `provisioner credentials list`.
+    pub credential: String,
+    /// Why the last attempt at its bind or unbind has failed.
+    pub error: Option<String>,
 }

@@ -14,7 +14,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use super::protocol::{Request, RolloutOptions, SOCKET_FILE, TIMEOUT};
+use super::protocol::{BindingSelection, Request, RolloutOptions, SOCKET_FILE, TIMEOUT};
 use super::reporter;
 use crate::decisions::commands;
 use crate::model::record::{Cluster, Phase, Rollout, RolloutState, Settings, Subject};
@@ -62,6 +62,8 @@ async fn respond(broker: &Broker, request: Request) -> Result<Vec<u8>, Rejection
             let name = find(broker, &cluster)?.0.name.clone();
             Ok(encode(Ok(super::credentials::valid(broker, &name).await?)))
         }
+        Request::Bindings(selection) => bindings(broker, &selection, false).await,
+        Request::Unbind(selection) => bindings(broker, &selection, true).await,
         Request::Target { cluster } => match find(broker, &cluster)?.0 {
             it if it.phase == Phase::Running => Ok(encode(Ok(broker.target(&it)))),
             it => Err(Rejection::Unprocessable(format!(
@@ -108,6 +110,36 @@ async fn respond(broker: &Broker, request: Request) -> Result<Vec<u8>, Rejection
             details(broker, &name)
         }
     }
+}
+
+async fn bindings(
+    broker: &Broker,
+    selection: &BindingSelection,
+    revokes: bool,
+) -> Result<Vec<u8>, Rejection> {
+    let (clusters, id) = match selection {
+        BindingSelection::Cluster(cluster, id) => (vec![find(broker, cluster)?.0], id.as_deref()),
+        BindingSelection::Account(_) if !broker.view.is_connected() => {
+            return Err(Rejection::Unavailable);
+        }
+        BindingSelection::Account(name)
+            if broker.config.accounts.iter().all(|it| it.name != *name) =>
+        {
+            return Err(Rejection::NotFound(format!(
+                "the broker has no account {}",
+                quoted(name)
+            )));
+        }
+        BindingSelection::Account(name) => {
+            let all = broker.view.snapshot().clusters.into_iter().map(|it| it.0);
+            (all.filter(|it| it.account == *name).collect(), None)
+        }
+    };
+    let mut reports = Vec::new();
+    for cluster in clusters {
+        reports.extend(super::credentials::select(broker, &cluster, id, revokes).await?);
+    }
+    Ok(encode(Ok(reports)))
 }
 
 fn draft(broker: &Broker, options: RolloutOptions) -> Result<Rollout, Rejection> {

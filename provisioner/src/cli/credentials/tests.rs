@@ -147,7 +147,7 @@ fn credentials(line: &str, api: &mut Api) -> Result<(), String> {
     let line = Line::try_parse_from(words).map_err(|error| error.to_string())?;
     let mut cluster = ClusterSpec::parse(CLUSTER, Path::new("cluster.yaml")).unwrap();
     cluster.edge.api.passthrough = api.ca.is_some();
-    api.serve(|environment| run(&line.args, &cluster, environment))
+    api.serve(|environment| run(&line.args, &cluster, environment, Scope::Cluster))
         .map(drop)
         .map_err(|error| format!("{error:#}"))
 }
@@ -320,7 +320,7 @@ fn the_list_says_what_has_ended() {
         held("jane", "", "2026-12-23T04:26:41Z"),
         held("ci", "shop", &now),
     ];
-    let table = table(&all, &now);
+    let table = table(&all, &now, None);
     let lines: Vec<Vec<&str>> = table
         .lines()
         .map(|line| line.split_whitespace().collect())

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
-use broker::admin::client::Client;
+use broker::admin::client::{BindingSelection, Client};
 use broker::driver::Target;
 use broker::model::record::{Binding, OperationState};
 use broker::storage::key::Key;
@@ -108,7 +108,16 @@ pub(super) fn run(args: &RunArgs, config: &BrokerConfig) -> Result<u8> {
         prefix: Binding::CREDENTIAL_PREFIX,
         except: client.credentials(&target.name)?,
     };
+    // A broker of an earlier version does not list them.
+    let bindings = client
+        .bindings(&BindingSelection::Cluster(target.name.clone(), None))
+        .unwrap_or_default();
     let ordered = Ordered {
+        bindings: bindings
+            .into_iter()
+            .map(|it| (it.credential, it.id))
+            .collect(),
+        generation: config.generation,
         target,
         ssh_config: workspace.ssh_config.clone(),
         state: workspace.state.clone(),
