@@ -157,7 +157,7 @@ enum Command {
     /// The broker calls acquire, list, resize and release, with a JSON request on standard input. A released host is
     /// leased again only after it has been reinstalled.
     Pool(pool::PoolArgs),
-    /// Show and upgrade the clusters of the broker that runs on this machine
+    /// Show and upgrade the clusters of this machine's broker, or else of the platform in ./platform.yaml
     Fleet(fleet::FleetArgs),
     #[command(flatten)]
     Documents(Documents),
@@ -178,7 +178,7 @@ impl<T: Args> WithCluster<T> {
     fn run(
         &self,
         scope: Scope<'_>,
-        command: fn(&T, &ClusterSpec, &Environment<'_>) -> anyhow::Result<u8>,
+        command: impl FnOnce(&T, &ClusterSpec, &Environment<'_>) -> anyhow::Result<u8>,
     ) -> anyhow::Result<u8> {
         let spec = self.cluster.read(scope)?.0;
         let environment = self.cluster.environment(scope)?;
@@ -273,7 +273,9 @@ fn execute(command: Command, scope: Scope<'_>) -> anyhow::Result<u8> {
         Command::Destroy(args) => reset::destroy(&args, scope),
         Command::Documents(args) => args.write::<Cli>().map(|()| OK).map_err(Into::into),
         Command::Kubeconfig(args) => args.run(scope, kubeconfig::run),
-        Command::Credentials(args) => args.run(scope, credentials::run),
+        Command::Credentials(args) => args.run(scope, |args, cluster, environment| {
+            credentials::run(args, cluster, environment, scope)
+        }),
         Command::Serve(args) => serve::run(&args),
         Command::Pool(args) => pool::run(&args),
         Command::Lock(args) => lock::run(&args, scope),

@@ -4,7 +4,14 @@
 
 use std::process::ExitCode;
 
-linking::capabilities!(Oidc, Platform, VolumeSnapshots);
+linking::capabilities!(
+    Oidc,
+    Platform,
+    VolumeSnapshots,
+    EgressProxy,
+    Generation,
+    Unbind
+);
 
 fn main() -> ExitCode {
     linking::disable_nss_modules();

@@ -40,6 +40,15 @@ impl Ssh {
         self.address.clone().unwrap_or_else(|| address.to_string())
     }
 
+    /// The host's name in a `known_hosts` file.
+    #[must_use]
+    pub fn known_as(&self, address: IpAddr) -> String {
+        match self.port {
+            None | Some(22) => self.address_or(address),
+            Some(port) => format!("[{}]:{port}", self.address_or(address)),
+        }
+    }
+
     /// User, host and port of `ann@bastion:2200`.
     #[must_use]
     pub fn split_bastion(bastion: &str) -> (Option<&str>, &str, Option<&str>) {

@@ -22,6 +22,12 @@ pub enum Capability {
     Platform,
     /// The storage controller keeps volumes with snapshots, and the provisioner takes restore points.
     VolumeSnapshots,
+    /// The agent filters an API server's outgoing connections.
+    EgressProxy,
+    /// The broker has the setting `generation`.
+    Generation,
+    /// The broker revokes bindings on the operator's command.
+    Unbind,
 }
 
 impl Capability {
@@ -36,6 +42,9 @@ impl Capability {
             Self::Oidc => "oidc",
             Self::Platform => "platform",
             Self::VolumeSnapshots => "volume-snapshots",
+            Self::EgressProxy => "egress-proxy",
+            Self::Generation => "generation",
+            Self::Unbind => "unbind",
         }
     }
 }

@@ -1,5 +1,6 @@
 //! What a command acts on, and what the broker adds for an ordered cluster.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
@@ -41,6 +42,9 @@ pub(super) struct Ordered {
     pub(super) state: StateDirectory,
     /// The credentials of its deleted bindings.
     pub(super) revoked: Revoked,
+    /// The IDs of its bindings, by their credentials' names.
+    pub(super) bindings: BTreeMap<String, String>,
+    pub(super) generation: u64,
 }
 
 impl Ordered {

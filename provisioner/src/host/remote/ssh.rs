@@ -54,6 +54,23 @@ pub(super) fn piped(mut command: Command) -> Command {
     command
 }
 
+/// ssh with this process's input and output, for a command as root.
+pub(crate) fn attached(
+    host: &Host,
+    config: Option<&Path>,
+    words: &[String],
+    has_terminal: bool,
+) -> Command {
+    let script = Vec::from_iter(words.iter().map(|it| quoted(it))).join(" ");
+    let mut arguments = Route::new(host, config).arguments(&script);
+    if let Some(flag) = arguments.iter_mut().find(|it| has_terminal && *it == "-T") {
+        "-t".clone_into(flag);
+    }
+    let mut command = Command::new("ssh");
+    command.args(arguments);
+    command
+}
+
 impl Route {
     pub(super) fn new(host: &Host, config: Option<&Path>) -> Self {
         let text = |it: &Path| it.to_string_lossy().into_owned();
