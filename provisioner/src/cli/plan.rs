@@ -159,7 +159,10 @@ pub(super) fn report(
         } else {
             "partial_steps"
         };
-        let text = json!({"problems": problems, key: plan.steps});
+        let mut text = json!({"problems": problems, key: plan.steps});
+        if !plan.changes.is_empty() {
+            text["changes"] = json!(plan.changes);
+        }
         output::print(&format!("{text:#}\n"))?;
     } else {
         output::complain(&told(problems));

@@ -2,6 +2,7 @@
 
 mod backup;
 mod init;
+pub(super) mod remote;
 mod text;
 
 use std::net::IpAddr;
@@ -34,7 +35,7 @@ pub(super) struct PlatformArgs {
         short,
         global = true,
         value_name = "FILE",
-        default_value = "platform.yaml"
+        default_value = remote::DEFAULT_FILE
     )]
     file: PathBuf,
     /// SSH configuration file to use instead of your own, as with `ssh -F`
@@ -72,6 +73,10 @@ enum Command {
         #[arg(default_value = "admin")]
         account: String,
     },
+    /// Run `provisioner fleet` on the broker's host
+    Fleet(remote::RemoteArgs),
+    /// Run `provisioner pool` on the broker's host
+    Pool(remote::RemoteArgs),
     /// Patch and reboot the edge hosts, one at a time
     Maintain(RollArgs),
     /// Write the platform's secrets and data, and the clusters' backups, to one encrypted file
@@ -124,7 +129,8 @@ struct NoFile {}
 
 #[derive(Debug, Args)]
 struct ChangeArgs {
-    /// Remove this lost edge host, which is no longer in the file, without connecting to it. May be repeated
+    /// Remove this lost edge host, which is no longer in the file, without connecting to it. For `restore`, also an address that
+    /// responds, but is no longer an old edge host's. May be repeated
     #[arg(long, value_name = "HOST")]
     abandon: Vec<String>,
     /// Open a new router to clients although this cluster does not admit it. May be repeated
@@ -133,6 +139,12 @@ struct ChangeArgs {
     /// Generate a new password for this account. May be repeated
     #[arg(long, value_name = "ACCOUNT")]
     new_password: Vec<String>,
+    /// Also revoke the service bindings of those accounts, whose kubeconfigs outlast a password
+    #[arg(long, requires = "new_password")]
+    revoke_bindings: bool,
+    /// Apply the file although it undoes a change that was applied from another machine
+    #[arg(long)]
+    revert: bool,
 }
 
 #[derive(Debug, Args)]
@@ -157,7 +169,9 @@ impl ChangeArgs {
             platform: Options {
                 skip: self.skip.clone(),
                 new_passwords: self.new_password.clone(),
-                backup: None,
+                revoke_bindings: self.revoke_bindings,
+                revert: self.revert,
+                ..Options::default()
             },
             ..ApplyOptions::default()
         }
@@ -268,9 +282,15 @@ pub(super) fn run(args: &PlatformArgs) -> Result<u8> {
             return Ok(if status.healthy { OK } else { FAILED });
         }
         Command::Password { account } => {
-            let (wanted, environment) = args.open(false)?;
-            vec![platform::password(&wanted, account, &environment)?]
+            let spec = read_as(&args.file, PlatformSpec::parse)?;
+            vec![platform::password(
+                &spec,
+                account,
+                &args.hosts().environment(Scope::Platform)?,
+            )?]
         }
+        Command::Fleet(command) => return command.run(&args.hosts(), "fleet"),
+        Command::Pool(command) => return command.run(&args.hosts(), "pool"),
         Command::Maintain(roll) => {
             let (wanted, environment) = args.open(roll.yes)?;
             return roll.run(|it| operations::maintain(&wanted, it, &environment));

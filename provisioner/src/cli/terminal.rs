@@ -74,6 +74,7 @@ impl SpecArgs {
         };
         if let Some(ordered) = scope.ordered() {
             environment.state.clone_from(&ordered.state);
+            environment.generation = Some(ordered.generation);
             // Plans then show a pending resize as the broker's do.
             environment.resize = Some(Box::new(|_| bail!("only the broker resizes its hosts")));
         }

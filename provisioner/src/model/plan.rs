@@ -4,6 +4,7 @@ pub(crate) mod action;
 mod approval;
 pub(crate) mod capacity;
 pub(crate) mod difference;
+mod field_change;
 mod harmless;
 pub(crate) mod isolation;
 pub(crate) mod names;
@@ -23,6 +24,7 @@ use agent::component::Component;
 use agent::facts::Facts;
 pub(crate) use approval::Approval;
 pub(crate) use difference::{Change, Known};
+pub use field_change::FieldChange;
 pub(crate) use phase::Phase;
 use serde::Serialize;
 pub(crate) use text::shown;
@@ -34,6 +36,9 @@ pub(crate) use crate::model::state::Seen;
 /// What has to happen, in this order. Empty: the hosts are as they should be.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Plan {
+    /// The fields of `platform.yaml` that it changes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<FieldChange>,
     /// The steps.
     pub steps: Vec<Step>,
     /// Whether it leaves out what cannot be known until etcd or an API server runs again.

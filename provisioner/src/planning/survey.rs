@@ -154,6 +154,7 @@ impl Wanted {
         stack.supports_edge_role = !bundle.binary_lacks("nodeguard", Capability::EdgeRole);
         stack.supports_volume_snapshots =
             !bundle.binary_lacks(stack.agent(), Capability::VolumeSnapshots);
+        stack.supports_egress_proxy = !bundle.binary_lacks(stack.agent(), Capability::EgressProxy);
         if spec.oidc.is_some() && bundle.binary_lacks(stack.agent(), Capability::Oidc) {
             bail!(
                 "the Gatehouse binaries in {} are too old for `oidc`: create a new bundle",
@@ -358,6 +359,7 @@ impl Wanted {
         problems.extend(preflight::obstacles(view, &plan));
         problems.extend(preflight::members::problems(view));
         problems.extend(volumes::problems(view));
+        problems.extend_from_slice(&view.extras.problems);
         problems.extend(network_policy::problem(view));
         problems.extend(
             found

@@ -57,7 +57,7 @@ pub(super) fn next_steps(spec: &PlatformSpec, status: &PlatformStatus) -> String
         "\nTo order a cluster, with the password from `provisioner platform password {account}`:\n  \
          curl --user {account} -H 'X-Broker-API-Version: 2.17' -X PUT \\\n    \
          'https://broker.{zone}/v2/service_instances/demo?accepts_incomplete=true' \\\n    --json '{order}'\n\n\
-         The broker runs on {}: use `provisioner fleet` there.",
+         The broker runs on {}. To see its clusters: provisioner platform fleet list",
         status.broker
     );
     text.extend(

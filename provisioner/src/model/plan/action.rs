@@ -83,6 +83,8 @@ pub(crate) enum PlatformChange {
     MigrateRegistry,
     /// The broker gets SSH access to this pool host.
     Enrol(Host),
+    /// The broker revokes this account's service bindings.
+    Unbind(String),
     /// The clusters get the current list of routers.
     RollOut {
         /// The clusters to leave out.
@@ -239,6 +241,8 @@ pub(crate) enum RegistryChange {
         pattern: String,
         /// The hosts behind it.
         addresses: Vec<String>,
+        /// The options that no registrar can lift.
+        options: config::route::RoutePolicy,
     },
     /// The lease of this name is deleted.
     Release(String),

@@ -26,6 +26,13 @@ pub(crate) fn shown(plan: &Plan) -> String {
             let _ = writeln!(text, "  {:16}   interrupts {}", "", line(interrupted));
         }
     }
+    // Last, beside the question.
+    if !plan.changes.is_empty() {
+        text += "changes to the file\n";
+    }
+    for change in &plan.changes {
+        let _ = writeln!(text, "  {}", line(&change.to_string()));
+    }
     let suffix = if plan.steps.len() == 1 { "" } else { "s" };
     let _ = writeln!(text, "{} step{suffix}", plan.steps.len());
     text

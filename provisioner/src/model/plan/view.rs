@@ -84,7 +84,7 @@ pub(crate) struct View<'a> {
     pub extras: Extras,
 }
 
-/// What the operator adds to `platform.yaml` for one run.
+/// What the operator and the running broker add to `platform.yaml` for one run.
 #[derive(Clone, Default)]
 pub(crate) struct Extras {
     pub backup: Option<PlatformBackup>,
@@ -92,6 +92,15 @@ pub(crate) struct Extras {
     pub keys: BTreeMap<String, String>,
     /// Clusters that need not admit a new router.
     pub skip: Vec<String>,
+    /// Accounts whose bindings are revoked.
+    pub unbind: Vec<String>,
+    /// Clean hosts of the pool that were enrolled, but reject the broker.
+    pub reinstalled: Vec<String>,
+    /// What the file changes, and what speaks against that.
+    pub changes: Vec<super::FieldChange>,
+    pub problems: Vec<crate::model::problem::Problem>,
+    /// The record's `fields` and `edits` once the file is applied.
+    pub applied: Option<(render::platform::Fields, Vec<render::platform::Edit>)>,
 }
 
 /// Never its keys.

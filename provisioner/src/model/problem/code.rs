@@ -39,6 +39,8 @@ pub enum Code {
     HostRequirement,
     /// A host cannot be reached, locked or inspected.
     HostUnreachable,
+    /// The platform file drops an account, a plan, a release or a host that clusters use.
+    InUse,
     /// An Ingress is rejected, or lacks a protection that it asks for.
     Ingress,
     /// A pod runs without Linkerd's proxy.

@@ -1,5 +1,7 @@
 //! From `platform.yaml` to a view of the edge hosts.
 
+pub(crate) mod edits;
+pub(crate) mod review;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;
@@ -91,6 +93,8 @@ impl Wanted {
             .map(pki::read_ca)
             .transpose()?
             .unwrap_or_default();
+        let [has_generation, has_unbind] = [Capability::Generation, Capability::Unbind]
+            .map(|it| !bundle.binary_lacks("provisioner", it));
         let mut wanted = Self::of(spec.edge.clone(), bundle, stack);
         wanted.platform = Some(Arc::new(Source {
             spec,
@@ -98,6 +102,8 @@ impl Wanted {
             bundles,
             bundle_files,
             router_ca,
+            has_generation,
+            has_unbind,
         }));
         Ok(wanted)
     }

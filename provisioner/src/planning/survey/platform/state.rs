@@ -1,5 +1,6 @@
 //! Decides from the hosts' records where the store and the broker are, and refuses changes that would lose their data.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use agent::component::Shared;
@@ -82,10 +83,12 @@ pub(crate) fn starting_record(
             broker: None,
             routers: [].into(),
             is_restoring: true,
+            generation: next_generation(view, &it.record),
             ..it.record.clone()
         },
         (None, None) => Record {
             zone: zone.clone(),
+            has_private_registry: true,
             ..Record::default()
         },
     };
@@ -124,7 +127,12 @@ pub(crate) fn starting_record(
     );
     check_bundles(backup, source)?;
     if is_broker_lost {
-        record.change(|it| (it.broker, it.is_restoring) = (None, true));
+        record.change(|it| {
+            if it.broker.take().is_some() {
+                it.generation = next_generation(view, it);
+            }
+            it.is_restoring = true;
+        });
     }
     let sums = Shared::ALL.map(|it| Some((it, sha256::of(backup.keys.get(layout::shared(it))?))));
     view.known.shared = sums
@@ -132,6 +140,11 @@ pub(crate) fn starting_record(
         .collect::<Option<_>>()
         .context("the backup lacks a key")?;
     Ok(record)
+}
+
+/// The time orders two restores from one backup.
+fn next_generation(view: &View<'_>, record: &Record) -> u64 {
+    view.known.now.unsigned_abs().max(record.generation + 1)
 }
 
 /// A backup leaves out the bundles that the operator has.
@@ -205,10 +218,11 @@ fn check_hosts(view: &View<'_>, record: &Record) -> Result<()> {
     Ok(())
 }
 
-/// Generates the secrets that a record lacks, and forgets the passwords of removed accounts.
+/// Generates the secrets that a record lacks, and locks removed accounts. `used`: those that have clusters, if that is known.
 pub(crate) fn complete_secrets(
     record: &mut Record,
     spec: &PlatformSpec,
+    used: Option<&BTreeSet<&str>>,
     backup_key: impl FnOnce() -> String,
 ) {
     if record.operator_token.is_empty() {
@@ -219,6 +233,20 @@ pub(crate) fn complete_secrets(
             random::<32>()
         );
         (record.acme_key, record.backup_key) = (random::<32>(), backup_key());
+    }
+    let is_listed = |name: &String| spec.accounts.iter().any(|it| it.name == *name);
+    let removed = Vec::from_iter(record.passwords.keys().filter(|it| !is_listed(it)).cloned());
+    // Only when the broker restarts anyway.
+    if let Some(used) = used.filter(|_| !removed.is_empty()) {
+        record
+            .former_accounts
+            .retain(|it| used.contains(it.as_str()));
+    }
+    record.former_accounts.extend(removed);
+    record.former_accounts.retain(|it| !is_listed(it));
+    let has_locked = !record.former_accounts.is_empty() || spec.accounts.iter().any(|it| it.locked);
+    if has_locked && record.locked_password.is_empty() {
+        record.locked_password = random::<24>();
     }
     let password = |name| {
         record

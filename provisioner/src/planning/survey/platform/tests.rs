@@ -37,13 +37,19 @@ fn source(hosts: &[u8]) -> Arc<Source> {
     let text = format!(
         "{text}firewall: {{expose: [{{protocol: 89, from: [10.0.8.0/24]}}], internal_devices: [br-*]}}\n"
     );
-    let spec = PlatformSpec::parse(&text, Path::new("platform.yaml")).unwrap();
+    source_of(&text)
+}
+
+pub(super) fn source_of(text: &str) -> Arc<Source> {
+    let spec = PlatformSpec::parse(text, Path::new("platform.yaml")).unwrap();
     Arc::new(Source {
         spec,
         files: BTreeMap::new(),
         bundles: vec![format!("{BUNDLES}/1")],
         bundle_files: BTreeMap::new(),
         router_ca: String::new(),
+        has_generation: true,
+        has_unbind: true,
     })
 }
 
@@ -86,7 +92,7 @@ impl World {
             bundles: BTreeMap::new(),
         });
         let mut record = state::starting_record(&mut view, source, header.as_ref())?;
-        record.change(|it| state::complete_secrets(it, &source.spec, || "key".to_owned()));
+        record.change(|it| state::complete_secrets(it, &source.spec, None, || "key".to_owned()));
         view.platform = Some(state::platform(&view, source, record));
         view.extras.backup = header.map(|_| PlatformBackup {
             file: "file".into(),
@@ -146,6 +152,15 @@ impl World {
                                 (inbound.expose[0].protocol.0, inbound.expose[0].track),
                                 (89, Some(true))
                             );
+                            let admits = |address: &str| {
+                                let registry = inbound.expose.iter().filter(|it| {
+                                    it.covers(config::guard::Protocol::Tcp, REGISTRY_PORT)
+                                });
+                                registry
+                                    .flat_map(|it| &it.from)
+                                    .any(|it| it.contains(address.parse().unwrap()))
+                            };
+                            assert!(admits("10.0.7.11") && !admits("203.0.113.1"));
                             for device in ["docker0", "br-1"] {
                                 assert!(
                                     inbound.internal_devices.iter().any(|it| it.matches(device))
