@@ -11,10 +11,11 @@ pub use self::section::{FILES, Section, Upload};
 use crate::broker::{BrokerConfig, PlansFile, Program};
 use crate::cluster::{ClusterSpec, Firewall, Maintenance, ReadHost, SshDefaults};
 use crate::error::{ConfigErrors, InvalidValue};
-use crate::net::kinds::{host_name, label};
+use crate::net::IpRange;
+use crate::net::kinds::{host_name, ip_range, label};
 use crate::plans::Plan;
 use crate::pool::PoolFile;
-use crate::reader::kinds::{list, mapping, placed, refuse_twice, values};
+use crate::reader::kinds::{Boolean, list, mapping, placed, refuse_twice, values};
 use crate::reader::{self, Fields, Mapping, declare_mapping};
 use crate::router::{AcmeConfig, RouterConfig};
 
@@ -37,6 +38,8 @@ pub struct PlatformSpec {
     pub provider: Option<Section<Program>>,
     /// The users of the broker.
     pub accounts: Vec<Account>,
+    /// Who may reach the route registry, besides the edge hosts and the pool.
+    pub registry_from: Option<Vec<IpRange>>,
 }
 
 declare_mapping! {
@@ -47,6 +50,8 @@ declare_mapping! {
         pub name: String = required(label()),
         /// The tenant of all orders from this account. Set it for an account that a tenant uses directly.
         pub tenant: Option<String> = optional(label()),
+        /// Reject its password. Its clusters and bindings keep working.
+        pub locked: bool = defaulted(Boolean, json!(false)),
     }
 }
 
@@ -134,6 +139,12 @@ impl Mapping for PlatformSpec {
             "What the edge hosts admit besides HTTP, HTTPS and the route registry.",
             mapping::<Firewall>(),
             json!({}),
+        );
+        let registry_from = f.optional(
+            "registry_from",
+            "Addresses or CIDR ranges that may reach the route registry on port 8444, besides the edge hosts and the pool's hosts. \
+             Default: private addresses; on a platform that 0.2.0 installed, any address.",
+            list(ip_range()).of_length(0..=1000),
         );
         let maintenance = f.defaulted(
             "maintenance",
@@ -231,6 +242,7 @@ impl Mapping for PlatformSpec {
             pool: pool?,
             provider: provider?,
             accounts: values(accounts?),
+            registry_from: registry_from?,
         })
     }
 }
@@ -256,6 +268,7 @@ fn broker_kind() -> SectionKind<BrokerConfig> {
         "key": "key",
         "state": "/",
         "store": "embedded",
+        "generation": 0,
         "plans": "plans",
         "accounts": [{"name": "admin", "password_file": "password"}],
         "provider": {"command": ["provisioner"]},

@@ -41,7 +41,7 @@ pub use crate::host::remote::{Client, Connection, Executable, Transport};
 pub use crate::host::state_home::StateDirectory;
 pub use crate::model::bundle::Bundle;
 pub use crate::model::error::Error;
-pub use crate::model::plan::{Plan, Step};
+pub use crate::model::plan::{FieldChange, Plan, Step};
 pub use crate::model::problem::{Code, Owner, Problem};
 pub use crate::model::target::Target;
 pub use crate::planning::survey::Wanted;

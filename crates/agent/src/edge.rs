@@ -1,5 +1,9 @@
 //! What the agent does only on an edge host.
 
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 /// Where consistent copies of the route registry's and the broker's stores are made and unpacked.
@@ -8,7 +12,7 @@ pub const SNAPSHOT: &str = "/var/lib/gatehouse/snapshot";
 pub const REGISTRY_FILE: &str = "/var/lib/gatehouse/router/registry.redb";
 /// The broker's store.
 pub const BROKER_FILE: &str = "/var/lib/gatehouse/broker/broker.redb";
-/// A host in this file is never contacted again, because a tenant may have it.
+/// A host in this file may be a tenant's. It is contacted again only while the pool reports it as clean.
 pub const KNOWN_HOSTS: &str = "/var/lib/gatehouse/broker/.ssh/known_hosts";
 /// The unit of [`Task::ServeMemberCopy`].
 pub const COPY_UNIT: &str = "gatehouse-etcd-copy";
@@ -40,6 +44,38 @@ pub enum Task {
     CreateBrokerKey,
     /// On a host of the pool: let this key, if any, log in as this user, and return the host's keys.
     Authorize(String, Option<String>),
-    /// Add these lines to [`KNOWN_HOSTS`], after a login with these arguments of ssh, if there are any.
-    Trust(String, Vec<String>),
+    /// Replace a host's entries in [`KNOWN_HOSTS`].
+    Trust {
+        /// Its name there.
+        name: String,
+        /// Its public keys.
+        keys: Vec<String>,
+        /// A login that must succeed with them first.
+        login: Option<Login>,
+    },
+    /// Return the names of those hosts, one on each line, that are up and reject the broker.
+    TryLogins(BTreeMap<String, Login>),
+    /// Return those addresses, one on each line, that accept a connection.
+    Connect(Vec<SocketAddr>),
+}
+
+/// How the broker logs in to a host of the pool.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Login {
+    /// A name or an IP address.
+    pub address: String,
+    /// The SSH port.
+    pub port: u16,
+    /// The user.
+    pub user: String,
+    /// As for `ssh -J`.
+    pub bastion: Option<String>,
+    /// Whether [`KNOWN_HOSTS`] has the key that the broker expects. The pool may have a newer one.
+    pub checks_host_key: bool,
+}
+
+/// Whether something accepts connections there.
+#[must_use]
+pub fn is_listening(address: &SocketAddr) -> bool {
+    TcpStream::connect_timeout(address, Duration::from_secs(3)).is_ok()
 }

@@ -197,7 +197,7 @@ impl<'a> Reconciler<'a> {
         for round in 0..MOST_ROUNDS {
             let found = options.departures.look(wanted, site)?;
             let mut view = options.departures.view(wanted, &found);
-            options.platform.prepare(&mut view, environment)?;
+            options.platform.prepare(&mut view, site)?;
             view.accepts_answers = options.accept_response_changes;
             view.skip(|host| site.is_skipped(host));
             if options.is_unattended

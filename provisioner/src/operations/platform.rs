@@ -3,13 +3,17 @@
 mod options;
 pub(crate) mod renewal;
 pub(super) mod status;
+mod usage;
 
 use std::path::Path;
 use std::time::SystemTime;
 
+use agent::call::Call;
 use agent::component::Shared;
 use agent::layout;
 use anyhow::{Context as _, Result};
+use config::cluster::Host;
+use config::platform::PlatformSpec;
 
 pub use self::options::Options;
 pub use self::status::{PlatformStatus, status};
@@ -22,9 +26,12 @@ use crate::model::error::Error;
 pub use crate::model::plan::action::PlatformBackup;
 use crate::model::plan::{Plan, View};
 use crate::model::problem::Problem;
-use crate::model::render::platform::{Platform, Store};
+use crate::model::render::platform::{Platform, Record, Store};
 use crate::planning::survey::Wanted;
 use crate::planning::survey::platform::state;
+
+const NOT_INSTALLED: &str =
+    "no reachable edge host has the platform: run `provisioner platform apply`";
 
 /// The steps that [`apply`](fn@super::apply) would start with, and the preflight problems. Changes nothing.
 ///
@@ -35,9 +42,10 @@ pub fn plan(
     options: &super::ApplyOptions,
     environment: &Environment<'_>,
 ) -> Result<(Plan, Vec<Problem>), Error> {
-    let found = wanted.look(&connect(wanted, environment)?)?;
+    let site = connect(wanted, environment)?;
+    let found = wanted.look(&site)?;
     let mut view = options.departures.view(wanted, &found);
-    options.platform.prepare(&mut view, environment)?;
+    options.platform.prepare(&mut view, &site)?;
     let (plan, mut problems) = wanted.plan(&view, &found);
     problems.extend(options.platform.unused(&view, &plan));
     Ok((plan, problems))
@@ -59,7 +67,28 @@ pub(super) fn connect<'a>(
 pub(super) fn installed(view: &View<'_>) -> Result<Platform> {
     state::recorded(view)?
         .and(view.platform.clone())
-        .context("no reachable edge host has the platform: run `provisioner platform apply`")
+        .context(NOT_INSTALLED)
+}
+
+/// The newest record of the reachable hosts. It needs no bundle.
+fn read_record(spec: &PlatformSpec, environment: &Environment<'_>) -> Result<Record> {
+    let site = Site::reach_masters(&spec.edge, environment)?;
+    let read = |host| site.ask(host, Call::File(Record::PATH.to_owned()), 30).ok();
+    let records = site
+        .masters()
+        .filter_map(|it| serde_json::from_str::<Record>(&read(it)?).ok());
+    records.max_by_key(|it| it.serial).context(NOT_INSTALLED)
+}
+
+/// The edge host that runs the broker.
+pub(crate) fn broker_host(spec: &PlatformSpec, environment: &Environment<'_>) -> Result<Host> {
+    let name = read_record(spec, environment)?
+        .broker
+        .context(NOT_INSTALLED)?;
+    let host = spec.edge.masters.iter().find(|it| it.name == name);
+    host.cloned().with_context(|| {
+        format!("the broker runs on {name}, which is not in `edge`: update the file, or apply it")
+    })
 }
 
 /// The password of one of the broker's accounts.
@@ -67,12 +96,11 @@ pub(super) fn installed(view: &View<'_>) -> Result<Platform> {
 /// # Errors
 /// If no host is reachable, or there is no such account.
 pub fn password(
-    wanted: &Wanted,
+    spec: &PlatformSpec,
     account: &str,
     environment: &Environment<'_>,
 ) -> Result<String, Error> {
-    let site = Site::reach_masters(&wanted.spec, environment)?;
-    let mut record = installed(&wanted.view(&wanted.look(&site)?))?.record;
+    let mut record = read_record(spec, environment)?;
     record.passwords.remove(account).ok_or_else(|| {
         Error::Invalid(format!(
             "the broker has no account {account}: add it to `accounts`, and apply"

@@ -4,7 +4,7 @@
 //! therefore repeats a copy only while nobody has changed its target.
 
 mod broker;
-mod pool;
+pub(crate) mod pool;
 
 use agent::call::Call;
 use agent::component::{Component, Content, File};
@@ -52,7 +52,10 @@ pub(crate) fn is_bundle_damaged(facts: &Facts, directory: &str) -> bool {
 pub(crate) fn plan(view: &View<'_>) -> Plan {
     let mut it = Planner {
         view: view.clone(),
-        plan: Plan::default(),
+        plan: Plan {
+            changes: view.extras.changes.clone(),
+            ..Plan::default()
+        },
     };
     record::plan_arrivals(&Phase::named("record", &[]), view, &mut it.plan);
     it.record("record", |_| {});
@@ -73,8 +76,14 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
     it.store();
     it.routers();
     it.broker();
+    it.bindings();
     it.admission();
     it.departures();
+    if let Some(applied) = view.extras.applied.clone() {
+        it.record(CLOSING, |it| (it.fields, it.edits) = applied);
+    }
+    // Last, because a host that the operator cannot log in to either ends the run.
+    it.reinstalled_hosts();
     // One host at a time, so that a bad binary or setting stops at the first.
     it.plan.steps[first..]
         .iter_mut()
@@ -336,6 +345,35 @@ impl Planner<'_> {
         self.everywhere(&Phase::named(PHASE.name, &["broker route"]));
     }
 
+    fn bindings(&mut self) {
+        for account in self.view.extras.unbind.clone() {
+            let what = format!("revoke the bindings of {account}");
+            self.step(
+                "broker",
+                &what,
+                "they were made with its old password",
+                Change::Unbind(account),
+            );
+            if let Some(step) = self.plan.steps.last_mut() {
+                step.interrupts = Some("all that uses their kubeconfigs".to_owned());
+            }
+        }
+    }
+
+    fn reinstalled_hosts(&mut self) {
+        for host in pool::hosts(&self.platform().source.spec) {
+            if self.view.extras.reinstalled.contains(&host.name) {
+                let what = format!("set up SSH to the pool's {} again", host.name);
+                self.step(
+                    CLOSING,
+                    &what,
+                    "it rejects the broker's key, or needs another host key",
+                    Change::Enrol(host),
+                );
+            }
+        }
+    }
+
     fn admission(&mut self) {
         const NAME: &str = "clusters";
         let platform = self.platform();
@@ -411,6 +449,9 @@ pub(crate) fn run(site: &Site<'_>, host: &str, change: &Change) -> Result<()> {
             archive::discard_snapshot(site, host)
         }
         Change::RestoreBroker { is_old } => broker::restore(site, host, *is_old),
+        Change::Unbind(account) => {
+            broker::fleet(site, host, &["unbind", "--yes", "--account", account]).map(drop)
+        }
         Change::Enrol(target) => pool::enrol(site, host, target),
         Change::RollOut {
             skip,

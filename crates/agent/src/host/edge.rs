@@ -2,19 +2,23 @@
 
 use std::path::Path;
 use std::time::{Duration, Instant};
-use std::{fs, process};
+use std::{fs, process, thread};
 
 use anyhow::{Context as _, Result, ensure};
+use registry_client::named::connect;
 
+use super::get::block_on;
 use super::run;
 use crate::edge::{
-    BROKER_FILE, COPY_CONFIG, COPY_UNIT, COPY_URL, KNOWN_HOSTS, REGISTRY_FILE, SNAPSHOT, Task,
+    BROKER_FILE, COPY_CONFIG, COPY_UNIT, COPY_URL, KNOWN_HOSTS, Login, REGISTRY_FILE, SNAPSHOT,
+    Task, is_listening,
 };
 use crate::layout;
 use crate::protocol::Command;
 use crate::protocol::limits::EDGE_TASK_SECONDS;
 
 const BROKER: &str = "gatehouse-broker";
+const PARALLEL_CHECKS: usize = 32;
 
 pub(super) fn perform(task: &Task) -> Result<String> {
     match task {
@@ -70,7 +74,20 @@ pub(super) fn perform(task: &Task) -> Result<String> {
                 .flat_map(read)
                 .collect())
         }
-        Task::Trust(lines, login) => trust(lines, login),
+        Task::Trust { name, keys, login } => trust(name, keys, login.as_ref()),
+        Task::TryLogins(logins) => Ok(lines(&Vec::from_iter(logins), |(name, login)| {
+            let is_up = login.bastion.is_some()
+                || block_on(async {
+                    connect(&login.address, login.port, Duration::from_secs(3))
+                        .await
+                        .map_err(anyhow::Error::msg)
+                })
+                .is_ok();
+            (is_up && log_in(login, KNOWN_HOSTS).is_err()).then(|| (*name).clone())
+        })),
+        Task::Connect(addresses) => Ok(lines(addresses, |it| {
+            is_listening(it).then(|| it.to_string())
+        })),
     }
 }
 
@@ -121,17 +138,58 @@ fn authorize(user: &str, key: &str) -> Result<()> {
     Ok(())
 }
 
-fn trust(lines: &str, login: &[String]) -> Result<String> {
+/// The results of a check of each item.
+fn lines<T: Sync>(items: &[T], check: impl Fn(&T) -> Option<String> + Sync) -> String {
+    let run = |items: &[T]| String::from_iter(items.iter().filter_map(&check).map(|it| it + "\n"));
+    thread::scope(|scope| {
+        let shares = items.chunks(items.len().div_ceil(PARALLEL_CHECKS).max(1));
+        let threads = Vec::from_iter(shares.map(|it| scope.spawn(|| run(it))));
+        threads
+            .into_iter()
+            .flat_map(thread::ScopedJoinHandle::join)
+            .collect()
+    })
+}
+
+fn log_in(login: &Login, known_hosts: &str) -> Result<String> {
+    let (file, strict) = match login.checks_host_key {
+        true => (known_hosts, "-oStrictHostKeyChecking=yes"),
+        false => ("/dev/null", "-oStrictHostKeyChecking=no"),
+    };
+    let (file, port) = (
+        format!("-oUserKnownHostsFile={file}"),
+        login.port.to_string(),
+    );
+    let mut ssh = vec![
+        "timeout",
+        "30",
+        "ssh",
+        "-n",
+        "-oBatchMode=yes",
+        "-oConnectTimeout=10",
+        &file,
+        strict,
+    ];
+    ssh.extend(login.bastion.iter().flat_map(|it| ["-J", it]));
+    ssh.extend(["-l", &login.user, "-p", &port, "--", &login.address, "true"]);
+    as_user(BROKER, &ssh, "")
+}
+
+fn trust(name: &str, keys: &[String], login: Option<&Login>) -> Result<String> {
     let (new, mut known) = (&format!("{KNOWN_HOSTS}.new"), String::new());
     if fs::exists(KNOWN_HOSTS)? {
         known = as_user(BROKER, &["cat", KNOWN_HOSTS], "")?;
     }
-    as_user(BROKER, &["tee", new], &(known + lines))?;
-    if !login.is_empty() {
-        let file = &format!("-oUserKnownHostsFile={new}");
-        let mut ssh = vec!["ssh", "-n", "-oBatchMode=yes", "-oConnectTimeout=10", file];
-        ssh.extend(login.iter().map(String::as_str).chain(["true"]));
-        as_user(BROKER, &ssh, "")?;
+    // A tenant may know its earlier keys.
+    let others = known
+        .lines()
+        .filter(|it| it.split(' ').next() != Some(name));
+    let lines = others
+        .map(|it| format!("{it}\n"))
+        .chain(keys.iter().map(|it| format!("{name} {it}\n")));
+    as_user(BROKER, &["tee", new], &String::from_iter(lines))?;
+    if let Some(login) = login {
+        log_in(login, new)?;
     }
     as_root(&["sync", new])?;
     as_user(BROKER, &["mv", new, KNOWN_HOSTS], "")

@@ -140,7 +140,8 @@ fn inbound(context: &Context<'_>, mode: InboundMode) -> Value {
         .map(|it| json!({"ports": [Monitoring::REGISTRAR_PORT], "from": it.from}));
     let public = context
         .platform
-        .map(|it| json!({"ports": it.public_ports(context.host), "from": ["0.0.0.0/0", "::/0"]}));
+        .into_iter()
+        .flat_map(|it| it.exposed(context.host));
     // The operator's ports may be those of containers, which need NAT.
     let track = is_edge(context).then_some(true);
     let own = spec.firewall.expose.iter().map(|it| {

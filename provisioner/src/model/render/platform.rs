@@ -1,6 +1,6 @@
 //! From `platform.yaml` to the components of each edge host. Pure.
 
-mod broker;
+pub(crate) mod broker;
 mod record;
 mod router;
 
@@ -11,10 +11,11 @@ use std::sync::Arc;
 use agent::component::{Authority, Certificate, Component, File, Trace};
 use agent::layout;
 use config::cluster::Host;
+use config::net::IpRange;
 use config::platform::{FILES, PlatformSpec};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-pub(crate) use self::record::{Record, Store};
+pub(crate) use self::record::{Edit, Fields, Record, Store};
 pub(crate) use self::router::etcd_config;
 use super::{Context, client, empty, etcd, item, live, nodeguard, server, text, unit_file};
 
@@ -32,6 +33,18 @@ pub(crate) const STORE_CONFIG: &str = "/etc/gatehouse/store.yaml";
 pub(crate) const OPERATOR_TOKEN: &str = "/etc/gatehouse/operator.token";
 /// `broker.router_ca`, which may be empty.
 pub(crate) const ROUTER_CA: &str = "/etc/gatehouse/router-ca.pem";
+
+/// RFC 1918, RFC 6598 and RFC 4193.
+const PRIVATE: [&str; 5] = [
+    "10.0.0.0/8",
+    "172.16.0.0/12",
+    "192.168.0.0/16",
+    "100.64.0.0/10",
+    "fc00::/7",
+];
+const ANY: [&str; 2] = ["0.0.0.0/0", "::/0"];
+/// The most sources in one `expose` entry of a node guard.
+const MAX_SOURCES: usize = 64;
 
 const ROUTER_USER: &str = "gatehouse";
 const BROKER_USER: &str = "gatehouse-broker";
@@ -66,6 +79,10 @@ pub(crate) struct Source {
     /// The paths of the files in each of those directories.
     pub(crate) bundle_files: BTreeMap<String, Vec<String>>,
     pub(crate) router_ca: String,
+    /// Whether the last release's broker has the setting `generation`.
+    pub(crate) has_generation: bool,
+    /// Whether it has `fleet unbind`.
+    pub(crate) has_unbind: bool,
 }
 
 /// Never its secrets.
@@ -90,13 +107,46 @@ impl Platform {
         all
     }
 
+    /// The node guard's `expose` entries for the router.
+    ///
     /// Clients reach a new router only after the clusters admit it, unless no other router could serve them.
-    pub(super) fn public_ports(&self, host: &Host) -> Vec<u16> {
+    pub(super) fn exposed(&self, host: &Host) -> Vec<Value> {
         let admitted = &self.record.routers;
-        match admitted.contains(&host.address) || admitted.is_disjoint(&self.router_addresses()) {
-            true => vec![80, 443, REGISTRY_PORT],
-            false => vec![REGISTRY_PORT],
-        }
+        let is_open =
+            admitted.contains(&host.address) || admitted.is_disjoint(&self.router_addresses());
+        let mut public = if is_open { vec![80, 443] } else { Vec::new() };
+        let sources = self.registry_sources();
+        public.extend(sources.is_none().then_some(REGISTRY_PORT));
+        let public = (!public.is_empty()).then(|| json!({"ports": public, "from": ANY}));
+        let registry = sources.iter().flat_map(|it| it.chunks(MAX_SOURCES));
+        public
+            .into_iter()
+            .chain(registry.map(|it| json!({"ports": [REGISTRY_PORT], "from": it})))
+            .collect()
+    }
+
+    /// `None`: any source.
+    fn registry_sources(&self) -> Option<Vec<IpRange>> {
+        let spec = &self.source.spec;
+        let private = || {
+            PRIVATE
+                .map(|it| IpRange::parse(it).expect("a valid range"))
+                .into()
+        };
+        let mut sources: Vec<IpRange> = spec
+            .registry_from
+            .clone()
+            .or_else(|| self.record.has_private_registry.then(private))?;
+        let pool = spec
+            .pool
+            .iter()
+            .flat_map(|it| &it.value.hosts)
+            .map(|it| it.address);
+        let mut hosts = self.router_addresses();
+        hosts.extend(pool);
+        hosts.retain(|host| !sources.iter().any(|it| it.contains(*host)));
+        sources.extend(hosts.into_iter().map(IpRange::single));
+        Some(sources)
     }
 
     pub(crate) fn router_addresses(&self) -> BTreeSet<IpAddr> {

@@ -1,6 +1,7 @@
 //! The broker, which runs on one edge host.
 
 use agent::component::{Authority, Component, File, Probe};
+use config::platform::Account;
 use serde_json::{Value, json};
 
 use super::{
@@ -14,8 +15,10 @@ const POOL: &str = "/etc/gatehouse/pool.yaml";
 const TOKEN: &str = "/etc/gatehouse/secrets/broker.token";
 const BACKUP_KEY: &str = "/etc/gatehouse/secrets/backup.key";
 const PASSWORDS: &str = "/etc/gatehouse/secrets/accounts";
+/// The file of [`Record::locked_password`](super::Record::locked_password). No account has such a name.
+const LOCKED: &str = "_locked";
 
-pub(super) fn component(platform: &Platform) -> Component {
+pub(crate) fn component(platform: &Platform) -> Component {
     let (source, record) = (&platform.source, &platform.record);
     // There it finds the agent beside its own binary.
     let directory = source.bundles.last().expect("a catalog has a release");
@@ -53,6 +56,12 @@ pub(super) fn component(platform: &Platform) -> Component {
             .iter()
             .map(|(name, it)| read_at_start(&format!("{PASSWORDS}/{name}"), it)),
     );
+    if !record.locked_password.is_empty() {
+        files.push(read_at_start(
+            &format!("{PASSWORDS}/{LOCKED}"),
+            &record.locked_password,
+        ));
+    }
     files.extend(
         source
             .spec
@@ -115,9 +124,15 @@ fn quorum_check() -> String {
 
 fn config(platform: &Platform) -> Value {
     let spec = &platform.source.spec;
-    let accounts = spec.accounts.iter().map(|it| {
-        let mut account =
-            json!({"name": it.name, "password_file": format!("{PASSWORDS}/{}", it.name)});
+    let former = platform.record.former_accounts.iter();
+    let former = former.map(|name| Account {
+        name: name.clone(),
+        tenant: None,
+        locked: true,
+    });
+    let accounts = spec.accounts.iter().cloned().chain(former).map(|it| {
+        let file = if it.locked { LOCKED } else { &it.name };
+        let mut account = json!({"name": it.name, "password_file": format!("{PASSWORDS}/{file}")});
         if let Some(tenant) = &it.tenant {
             account["tenant"] = json!(tenant);
         }
@@ -133,6 +148,9 @@ fn config(platform: &Platform) -> Value {
         "provider": spec.provider.as_ref().map_or(&pool, |it| &it.fields),
         "backups": {"key": BACKUP_KEY},
     });
+    if platform.record.generation > 0 && platform.source.has_generation {
+        generated["generation"] = platform.record.generation.into();
+    }
     // A host that seems to be down may have gone to another tenant since the backup.
     if platform.record.is_restoring {
         generated["maintenance"] = json!({"replace_after": 0});

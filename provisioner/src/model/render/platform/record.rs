@@ -28,6 +28,41 @@ pub(crate) struct Record {
     pub backup_key: String,
     /// By account.
     pub passwords: BTreeMap<String, String>,
+    /// Removed accounts. The broker keeps them, locked, because it would not start if one had just ordered a cluster.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub former_accounts: BTreeSet<String>,
+    /// That of locked accounts. No command prints it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub locked_password: String,
+    /// The broker's `generation`, which each restore raises.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub generation: u64,
+    /// Whether only private addresses reach the route registry by default.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_private_registry: bool,
+    /// The last file that was applied completely.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub fields: Fields,
+    /// The latest changes of those, oldest first.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub edits: Vec<Edit>,
+}
+
+/// The values in `platform.yaml`, by path: `catalog.plans[small].sizes`.
+pub(crate) type Fields = BTreeMap<String, String>;
+
+/// One `apply` of a changed file.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Edit {
+    pub time: String,
+    /// `USER@MACHINE`
+    pub author: String,
+    /// The earlier values of the fields that it changed.
+    pub before: BTreeMap<String, Option<String>>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
