@@ -35,6 +35,14 @@ fn an_upgrade_from_the_released_binaries_loses_no_request() {
 }
 
 #[test]
+fn no_edit_or_trial_restore_harms_a_tenant() {
+    run(
+        playground(&["spare", "e4"]),
+        include_str!("platform/edits.sh"),
+    );
+}
+
+#[test]
 fn it_survives_the_loss_of_one_edge_host_and_of_all() {
     run(
         playground(&["spare", "e4"]),

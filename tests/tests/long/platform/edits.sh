@@ -1,0 +1,60 @@
+# shellcheck shell=sh disable=SC2034 # functions.sh reads the variables
+
+edit() { sed "$1" platform.yaml >edited.yaml; }
+apply_edited() { provisioner platform apply --file edited.yaml --yes "$@"; }
+
+POOL='host-1 spare'
+describe edge-1
+echo 'accounts: [{name: admin}, {name: idle}]' >>platform.yaml
+apply
+dns edge-1
+
+# A clean host that has lost the broker's key is enrolled again.
+ssh host-1 sed -i /gatehouse-broker/d .ssh/authorized_keys
+expect 0 'host-1 again' provisioner platform apply --yes
+open_shop
+expect 0 'host-1 .* leased' provisioner pool status
+expect 0 'Nothing to do' provisioner platform plan
+
+# What is in use is refused or named, before any change.
+start_traffic
+edit 's/{name: admin}, //'
+expect 1 'account admin has the cluster' apply_edited
+edit 's/name: host-1,/name: other,/; s/name: single,/name: small,/'
+expect 1 'host-1 .* is leased' apply_edited
+grep -q 'plan single leaves the catalog' output
+edit 's/reboot-required]/&, timeout: 20m/'
+expect 2 'maintenance.timeout: 20m (is rolled out to the cluster' provisioner platform plan --file edited.yaml
+osb GET shop
+
+# A locked account keeps its clusters and its password. A colleague's old file does not undo that.
+edit 's/{name: admin}, {name: idle}/{name: admin, locked: true}/'
+expect 0 '- accounts.idle' apply_edited
+expect 22 401 osb GET shop
+expect 0 ' Ready ' kubectl get nodes
+expect 1 'update your copy' env USER=colleague provisioner platform apply --yes
+expect 0 '^Done' env USER=colleague provisioner platform apply --yes --revert
+osb GET shop
+
+expect 0 'binding-.* first' provisioner fleet run shop credentials list
+apply --new-password admin --revoke-bindings
+expect 22 401 osb GET shop
+eventually sh -c 'kubectl get nodes 2>&1 | grep -q "logged in"'
+rm netrc
+bind_to shop second
+
+# A restore beside the running platform is refused.
+provisioner backup key --output backup.key >backup.pub
+expect 0 Wrote provisioner platform backup create --recipients backup.pub --output platform.backup
+cp platform.yaml old.yaml
+describe e4
+expect 1 'still responds' provisioner platform restore platform.backup --identity backup.key --yes
+no_request_failed
+
+# After a real restore, the cluster rejects the old broker.
+playground unplug edge-1
+expect 0 'fleet is paused' provisioner platform restore platform.backup --identity backup.key --yes
+dns e4
+playground plug edge-1
+expect 1 'has replaced this one' provisioner platform --file old.yaml fleet run shop certs renew --yes
+page
