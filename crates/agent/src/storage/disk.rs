@@ -38,6 +38,10 @@ impl Space {
             reserve: (disk.blocks() * disk.fragment_size() / 10).clamp(2 << 30, 20 << 30),
         })
     }
+
+    pub(super) fn is_short(&self) -> bool {
+        self.available < self.reserve / 4 * 3
+    }
 }
 
 pub(super) fn inventory() -> Result<Inventory> {

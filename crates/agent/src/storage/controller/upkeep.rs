@@ -15,6 +15,7 @@ use crate::storage::volume::Image;
 
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 const THAW_INTERVAL: Duration = Duration::from_secs(20);
+const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 /// A weekly backup still finds its parent. Older snapshots belong to backups or moves that were given up.
 const SNAPSHOT_LIFETIME: Duration = Duration::from_secs(8 * 86_400);
 /// Less is not worth a full backup.
@@ -25,6 +26,7 @@ const COMPACTION_ROOM: u64 = 512 << 20;
 /// Starts its threads.
 pub(super) fn start() {
     thread::spawn(|| repeat(THAW_INTERVAL, thaw_and_expire));
+    thread::spawn(|| repeat(TRIM_INTERVAL, trim_if_short));
     let mut reclaimer = Reclaimer::default();
     thread::spawn(move || repeat(SPACE_INTERVAL, || reclaimer.step()));
 }
@@ -67,6 +69,21 @@ fn thaw_and_expire() -> Result<()> {
         }
     }
     result
+}
+
+/// Btrfs frees extents and block groups in the background, so a single trim after a deletion can miss them.
+fn trim_if_short() -> Result<()> {
+    if !Space::read()?.is_short() {
+        return Ok(());
+    }
+    let mounts = Mounts::read()?;
+    for (image, allocated) in disk::files()? {
+        let is_in_service = mounts.images.get(&image.volume) == Some(&image.copy);
+        if is_in_service && image.has_snapshots && allocated > image.bytes + MIN_EXCESS / 2 {
+            Container::at(&image.stem()).trim()?;
+        }
+    }
+    Ok(())
 }
 
 #[derive(Default)]
@@ -125,14 +142,13 @@ fn choose<'a>(
     floors: &BTreeMap<String, u64>,
     space: &Space,
 ) -> Option<&'a Image> {
-    let is_short = space.available < space.reserve / 4 * 3;
     let candidates = files.iter().filter_map(|(image, allocated)| {
         let floor = floors
             .get(&image.stem())
             .map_or(image.bytes, |it| image.bytes.max(*it));
         let excess = allocated.saturating_sub(floor);
         let is_outgrown = *allocated > container::file_length(image.bytes) / 2;
-        (excess > MIN_EXCESS && (is_short || is_outgrown)).then_some((excess, image))
+        (excess > MIN_EXCESS && (space.is_short() || is_outgrown)).then_some((excess, image))
     });
     candidates.max_by_key(|it| it.0).map(|it| it.1)
 }
