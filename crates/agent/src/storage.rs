@@ -13,6 +13,7 @@ pub mod volume;
 
 mod blocks;
 mod mounts;
+mod prefetch;
 pub mod snapshot;
 
 mod container;

@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 
 use super::mounts::{LIVE_IMAGE, Mounts};
 use super::volume::{Image, ROOT};
-use super::{snapshot, stream, system};
+use super::{prefetch, snapshot, stream, system};
 use crate::host::run::SYSTEM_PATH;
 
 /// The subvolume that is in service.
@@ -173,10 +173,20 @@ impl Container {
         let mut line = vec!["btrfs", "--quiet", "send"];
         line.extend(parent.iter().flat_map(|it| ["-p", it]));
         line.push(&snapshot);
-        system::read_command(&line, |mut input| {
-            io::copy(&mut input.by_ref().take(skip), &mut io::sink())?;
-            stream::copy(input, output, |_| Ok(())).map(drop)
-        })
+        let mut send = |advance: &mut dyn FnMut(u64)| {
+            system::read_command(&line, |mut input| {
+                io::copy(&mut input.by_ref().take(skip), &mut io::sink())?;
+                let report = |sent| {
+                    advance(sent);
+                    Ok(())
+                };
+                stream::copy(input, &mut *output, report).map(drop)
+            })
+        };
+        match &parent {
+            Some(parent) => prefetch::during(&snapshot, parent, send),
+            None => send(&mut |_| {}),
+        }
     }
 
     /// Creates the snapshot whose stream `produce` writes, and keeps only that one.
@@ -252,7 +262,8 @@ impl Container {
         self.trim()
     }
 
-    fn trim(&self) -> Result<()> {
+    /// Gives its free blocks back to the host.
+    pub(super) fn trim(&self) -> Result<()> {
         self.sync()?;
         system::run(&["fstrim", &self.root]).map(drop)
     }
