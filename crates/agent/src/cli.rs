@@ -58,7 +58,7 @@ pub enum Command {
     /// Run one job on this worker's persistent volumes
     #[command(hide = true)]
     Storage {
-        /// The job, as JSON
+        /// The job, as JSON, or - to read it from the first line of standard input
         job: String,
     },
     /// Write the platform's data to standard output

@@ -53,6 +53,7 @@ pub(crate) struct Site<'a> {
     skipped: Mutex<BTreeMap<String, String>>,
     /// The skipped hosts that are not contacted at all.
     given_up: Mutex<BTreeSet<String>>,
+    standby: Mutex<Vec<storage::Standby>>,
 }
 
 struct Connected {
@@ -107,6 +108,7 @@ impl<'a> Site<'a> {
             lock: None,
             skipped: Mutex::default(),
             given_up: Mutex::default(),
+            standby: Mutex::default(),
         })
     }
 

@@ -11,6 +11,8 @@ use crate::model::untrusted;
 
 /// The pause between two checks is a tenth of the time so far, within these bounds.
 const MIN_PAUSE: Duration = Duration::from_millis(500);
+/// The lower bound while an application is down.
+const URGENT_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a blocking call is reported. It has no obstacles to name, so there is less to say.
@@ -26,6 +28,7 @@ pub(crate) struct Wait<'a> {
     host: &'a str,
     what: &'a str,
     timeout: Duration,
+    min_pause: Duration,
     is_cancellable: bool,
 }
 
@@ -42,7 +45,16 @@ impl<'a> Wait<'a> {
             host,
             what,
             timeout,
+            min_pause: MIN_PAUSE,
             is_cancellable: true,
+        }
+    }
+
+    /// For a wait that prolongs an outage.
+    pub(crate) fn urgent(self) -> Self {
+        Self {
+            min_pause: URGENT_PAUSE,
+            ..self
         }
     }
 
@@ -90,7 +102,7 @@ impl<'a> Wait<'a> {
             }
             environment
                 .clock
-                .sleep((elapsed / 10).clamp(MIN_PAUSE, MAX_PAUSE));
+                .sleep((elapsed / 10).clamp(self.min_pause, MAX_PAUSE));
         }
     }
 

@@ -5,13 +5,15 @@ use std::io::{self, BufRead, BufReader};
 use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
 use super::snapshot::{Capture, Receive};
 use super::stream::write_result;
 use super::volume::{Image, Location, Store};
-use super::{container, disk, export, import, pause, receive, server};
+use super::{container, disk, export, import, pause, receive, server, system};
+
+const STANDBY: &str = "-";
 
 /// One job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -84,6 +86,12 @@ impl Job {
         ["storage".to_owned(), serde_json::json!(self).to_string()]
     }
 
+    /// The arguments of an agent that waits for a job, as the first line of its input.
+    #[must_use]
+    pub fn standby_arguments() -> [String; 2] {
+        ["storage", STANDBY].map(str::to_owned)
+    }
+
     /// The command with which a running agent starts it.
     #[must_use]
     pub fn command(&self) -> Vec<String> {
@@ -97,7 +105,13 @@ impl Job {
 pub(crate) fn run(job: &str) -> Result<()> {
     // Without the line buffer of `Stdout`.
     let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-    let result = match serde_json::from_str(job)? {
+    system::enlarge_pipe(io::stdin());
+    system::enlarge_pipe(&output);
+    let job = match job {
+        STANDBY => io::stdin().lines().next().context("no job was sent")??,
+        _ => job.to_owned(),
+    };
+    let result = match serde_json::from_str(&job)? {
         Job::List => return write_result(output, disk::inventory()),
         Job::Export {
             location,

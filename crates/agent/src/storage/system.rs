@@ -2,11 +2,13 @@
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
+use std::os::fd::AsFd;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::thread;
 
 use anyhow::{Context as _, Result, ensure};
+use nix::fcntl::{FcntlArg, fcntl};
 
 use crate::host::run::{self, SYSTEM_PATH};
 
@@ -46,6 +48,11 @@ fn command(line: &[&str]) -> Command {
     command
 }
 
+/// Lets the two ends of a pipe work at the same time. It is only an optimization.
+pub(super) fn enlarge_pipe(pipe: impl AsFd) {
+    let _ = fcntl(pipe, FcntlArg::F_SETPIPE_SZ(1 << 20));
+}
+
 fn piped<T>(
     mut command: Command,
     transfer: impl FnOnce(Option<ChildStdin>, Option<ChildStdout>) -> Result<T>,
@@ -54,6 +61,8 @@ fn piped<T>(
     let mut child = command
         .spawn()
         .with_context(|| format!("cannot run {program}"))?;
+    child.stdin.iter().for_each(enlarge_pipe);
+    child.stdout.iter().for_each(enlarge_pipe);
     let stderr = child.stderr.take().expect("it is piped");
     let last_line = thread::spawn(move || {
         let lines = io::BufRead::lines(io::BufReader::new(stderr));

@@ -12,12 +12,21 @@ use config::cluster::Host;
 use indicatif::HumanBytes;
 use serde::de::DeserializeOwned;
 
-use super::{Connected, Site};
+use super::{Connected, Site, held};
 use crate::host::remote::Pipe;
 use crate::host::wait;
 use crate::model::untrusted;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// An older one would leave its job too little of a pipe's time.
+const MAX_STANDBY: Duration = Duration::from_secs(120);
+
+/// An agent that waits for a job with bulk data.
+pub(super) struct Standby {
+    host: String,
+    since: Instant,
+    pipe: Pipe,
+}
 
 impl Site<'_> {
     /// Runs a job that has no bulk data.
@@ -60,7 +69,7 @@ impl Site<'_> {
         job: &Job,
         consume: impl FnOnce(H, &mut dyn BufRead) -> Result<T>,
     ) -> Result<T> {
-        let mut input = BufReader::new(self.pipe(host, &job.arguments())?);
+        let mut input = BufReader::new(self.start_job(host, job)?);
         if let Job::Resume { skip, .. } = job {
             input.get_ref().allow(*skip);
         }
@@ -78,7 +87,7 @@ impl Site<'_> {
         job: &Job,
         produce: impl FnOnce(&mut dyn Write) -> Result<()>,
     ) -> Result<()> {
-        let mut pipe = self.pipe(host, &job.arguments())?;
+        let mut pipe = self.start_job(host, job)?;
         if let Job::Receive(request) = job {
             pipe.allow(request.resume_at.unwrap_or_default());
         }
@@ -126,6 +135,32 @@ impl Site<'_> {
             }
             Ok(())
         }
+    }
+
+    /// Logs in to each host ahead of one transfer in `action`, which then does not wait for SSH.
+    pub(crate) fn with_standby<T>(&self, hosts: &[&str], action: impl FnOnce() -> T) -> T {
+        let connect = |&host: &&str| {
+            Some(Standby {
+                host: host.to_owned(),
+                since: Instant::now(),
+                pipe: self.pipe(host, &Job::standby_arguments()).ok()?,
+            })
+        };
+        held(&self.standby).extend(hosts.iter().filter_map(connect));
+        let result = action();
+        held(&self.standby).retain(|it| !hosts.contains(&&*it.host));
+        result
+    }
+
+    fn start_job(&self, host: &str, job: &Job) -> Result<Pipe> {
+        let is_usable = |it: &mut Standby| it.host == host && it.since.elapsed() < MAX_STANDBY;
+        let standby = held(&self.standby).extract_if(.., is_usable).next();
+        if let Some(Standby { mut pipe, .. }) = standby
+            && writeln!(pipe, "{}", serde_json::json!(job)).is_ok()
+        {
+            return Ok(pipe);
+        }
+        self.pipe(host, &job.arguments())
     }
 
     /// Starts the agent with these arguments, for bulk data.

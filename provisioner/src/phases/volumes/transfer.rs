@@ -75,7 +75,11 @@ pub(crate) fn move_group(
             )?,
         )
     };
-    let result = attempt();
+    let replicated = group
+        .iter()
+        .filter(|it| copied.iter().any(|copy| copy.is_of(it)));
+    let hosts = Vec::from_iter(replicated.flat_map(|it| [host, &it.to]));
+    let result = site.with_standby(&hosts, attempt);
     let cause = result.as_ref().map_or_else(
         |it| format!("{it:#}"),
         |()| "the volumes have moved".to_owned(),

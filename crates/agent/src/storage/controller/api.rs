@@ -20,7 +20,7 @@ const VOLUMES: &str = "/api/v1/persistentvolumes";
 const CLAIMS: &str = "/api/v1/persistentvolumeclaims";
 const NODES: &str = "/api/v1/nodes";
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Lets a burst of changes share one round.
+/// The shortest time between rounds, so that a burst of changes shares one.
 const SETTLE: Duration = Duration::from_millis(200);
 /// Smaller changes of the free space are not published.
 const ROOM_STEP: u64 = 64 << 20;
@@ -96,13 +96,14 @@ impl Api {
             let event = pin!(events).next().await?.ok()?;
             (!matches!(event, WatchEvent::Error(_))).then_some(())
         };
+        let earliest = sleep(SETTLE);
         // A watch that fails leaves the timer.
         tokio::select! {
             Some(()) = watch(CLAIMS, WatchParams::default(), &since.versions[0]) => {}
             Some(()) = watch(VOLUMES, WatchParams::default().labels(&self.selector()), &since.versions[1]) => {}
             () = sleep(limit) => {}
         }
-        sleep(SETTLE).await;
+        earliest.await;
     }
 
     fn selector(&self) -> String {

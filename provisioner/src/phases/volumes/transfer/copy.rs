@@ -75,9 +75,7 @@ pub(super) fn stage_all<'a>(
     replicas: &[Replica],
 ) -> Result<Vec<Staged<'a>>> {
     let stage = |it: &'a Transfer| {
-        let replica = replicas
-            .iter()
-            .find(|replica| replica.volume == it.volume.name());
+        let replica = replicas.iter().find(|replica| replica.is_of(it));
         stage(site, it, replica.cloned())
             .with_context(|| format!("cannot copy {}", it.volume.claim()))
     };
@@ -182,6 +180,10 @@ fn relay(
 }
 
 impl Replica {
+    pub(super) fn is_of(&self, transfer: &Transfer) -> bool {
+        self.volume == transfer.volume.name()
+    }
+
     /// What an interrupted transfer has left on the target, or else a new one.
     fn find(site: &Site<'_>, Transfer { volume, to, .. }: &Transfer) -> Result<Self> {
         let (name, current) = (volume.name().to_owned(), volume.copy());

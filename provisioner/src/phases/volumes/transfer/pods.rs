@@ -86,6 +86,7 @@ pub(super) fn stop_pods(site: &Site<'_>, group: &[Transfer], how: Stop) -> Resul
         if is_planned {
             match site
                 .poll(host, &what, site.spec.eviction.timeout)
+                .urgent()
                 .remaining(|| obstacles(true))?
             {
                 left if left.is_empty() => continue,
