@@ -48,6 +48,7 @@ provisioner backup key --output backup.key >backup.pub
 expect 0 Wrote provisioner platform backup create --recipients backup.pub --output platform.backup
 cp platform.yaml old.yaml
 describe e4
+echo 'accounts: [{name: admin}, {name: idle}]' >>platform.yaml
 expect 1 'still responds' provisioner platform restore platform.backup --identity backup.key --yes
 no_request_failed
 
