@@ -26,6 +26,7 @@ pub mod route;
 pub mod acme;
 pub mod claims;
 pub mod client_cas;
+
 pub mod view;
 
 pub mod auth;
