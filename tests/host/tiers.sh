@@ -145,6 +145,7 @@ long_tier() {
             schemathesis) all="$all edge schemathesis" ;;
             packages) all="$all $CLUSTER second-guard debs" ;;
             bpf) all="$all guard bpf" ;;
+            dns_hook) all="$all iproute2:ip knot:knotd lexicon:lexicon bind9-dnsutils:dig python3-dnspython:/usr/lib/python3/dist-packages/dns/update.py" ;;
             checkov) all="$all iproute2:ip checkov" ;;
             status_page | fleet_page) all="$all iproute2:ip chromium:chromium" ;;
             monitoring) all="$all iproute2:ip promtool" ;;

@@ -14,6 +14,7 @@ mod changes;
 mod checkov;
 mod database;
 mod day;
+mod dns_hook;
 mod docker;
 mod etcd;
 mod fleet_page;
