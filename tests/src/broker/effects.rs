@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use config::cluster::ClusterSpec;
 use serde_json::{Value, json};
 
-use super::state::{Cluster, Host, Node, State, Verb};
+use super::state::{Cluster, Host, Lane, Node, State, Verb};
 use super::world::{Call, Moment, failure};
 
 /// The only address at which a router is.
@@ -19,21 +19,27 @@ type Outcome<T = Value> = Result<T, Value>;
 
 pub(super) fn run(call: &Call<'_>) -> Outcome {
     let (cluster, pid) = (call.cluster.to_owned(), call.request["pid"].as_u64());
-    let is_exclusive = (Verb::Apply..=Verb::Destroy).contains(&call.verb);
+    // Backups run beside all else, but not while a cluster is restored or destroyed.
+    let lanes: &[Lane] = match call.verb {
+        Verb::Apply | Verb::Maintain | Verb::Check => &[Lane::Changes],
+        Verb::Backup => &[Lane::Backups],
+        Verb::Restore | Verb::Destroy => &[Lane::Changes, Lane::Backups],
+        _ => &[],
+    };
     let mut state = call.world.state();
     *state.calls.entry((call.verb, cluster.clone())).or_default() += 1;
-    if let Some(pid) = pid.filter(|_| is_exclusive)
-        && let Some(other) = state.busy.insert(cluster.clone(), pid)
-        && Path::new(&format!("/proc/{other}")).exists()
-    {
-        call.violation(&mut state, "another call is working on the cluster");
+    for lane in lanes {
+        if let Some(pid) = pid
+            && let Some(other) = state.busy.insert((cluster.clone(), *lane), pid)
+            && Path::new(&format!("/proc/{other}")).exists()
+        {
+            call.violation(&mut state, "another call is working on the cluster");
+        }
     }
     drop(state);
     let outcome = call.perform();
-    let mut state = call.world.state();
-    if is_exclusive && state.busy.get(&cluster) == pid.as_ref() {
-        state.busy.remove(&cluster);
-    }
+    let busy = &mut call.world.state().busy;
+    busy.retain(|(name, _), other| *name != cluster || Some(*other) != pid);
     outcome
 }
 

@@ -26,6 +26,13 @@ pub enum Verb {
     Revoke,
 }
 
+/// Calls in different lanes may work on one cluster at the same time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Lane {
+    Changes,
+    Backups,
+}
+
 /// Everything that a test can inspect or change.
 #[derive(Debug, Default)]
 pub struct State {
@@ -45,7 +52,7 @@ pub struct State {
     pub(super) calls: BTreeMap<(Verb, String), usize>,
     pub(super) released: BTreeSet<String>,
     /// The process that works on a cluster's hosts.
-    pub(super) busy: BTreeMap<String, u64>,
+    pub(super) busy: BTreeMap<(String, Lane), u64>,
     /// The instance IDs of the clusters that were reported ready, and not deleted since.
     pub(super) in_use: BTreeMap<String, String>,
 }

@@ -290,7 +290,8 @@ fn the_first_order_after_a_restart_gets_the_new_settings_of_an_empty_fleet() {
 
 #[test]
 fn stalled_backups_hold_up_no_check_and_no_other_tenants_backup() {
-    let broker = watchful();
+    let broker =
+        Broker::start(json!({"maintenance": {"check_every": "50ms"}, "backups": {"every": "24h"}}));
     let back_up = json!({"parameters": {"back_up_volumes": true}});
     let create = |tenant: &str| {
         let api = broker.client().as_tenant(tenant);
