@@ -43,7 +43,7 @@ declare_mapping! {
         pub every: Duration =
             defaulted(duration().within(Duration::from_millis(1), YEAR).usually(30 * MINUTE, 31 * DAY), json!("24h")),
         /// Interval between restore points of the volumes, which stay on the etcd leader; 0 for none between backups.
-        pub volumes_every: Duration = defaulted(duration().usually(MINUTE, 31 * DAY).or_zero(), json!("15m")),
+        pub volumes_every: Duration = defaulted(duration().usually(MINUTE, DAY).or_zero(), json!("15m")),
         /// Command and arguments to run on the masters. It receives each backup on standard input. Default: keep the last seven
         /// backups in /var/backups/gatehouse on the etcd leader.
         pub command: Vec<String> = defaulted(command(), json!([])),
