@@ -179,7 +179,7 @@ fn a_host_that_is_not_reimaged_is_quarantined_with_the_reason() {
 
 #[test]
 fn the_operator_frees_a_quarantined_host_but_not_a_leased_one() {
-    let pool = Pool::new(1, json!({"reimage": hook("test -e repaired")}));
+    let pool = Pool::new(1, json!({"reimage": hook("cat repaired")}));
     pool.call("acquire", "a", "small");
     for command in ["reimage", "mark-clean"] {
         pool.fail(&[command, "h1"], "", 1, "leased to the cluster k1");
@@ -194,6 +194,8 @@ fn the_operator_frees_a_quarantined_host_but_not_a_leased_one() {
     );
     pool.call("release", "b", "");
     fs::write(pool.path("repaired"), "").unwrap();
+    pool.fail(&["reimage", "h1"], "", 1, "kept an SSH host key");
+    fs::write(pool.path("repaired"), "ssh-rsa AAAAc\n").unwrap();
     pool.succeed(&["reimage", "h1"], "");
     assert_eq!(pool.status()["state"], "free");
 }
@@ -287,7 +289,7 @@ fn damaged_state_is_never_taken_for_an_empty_pool() {
     for (content, message) in [
         ("", "is corrupt"),
         (r#"{"format": 1}"#, "is corrupt"),
-        (r#"{"format": 3, "leases": {}}"#, "has format 3"),
+        (r#"{"format": 4, "leases": {}}"#, "has format 4"),
     ] {
         fs::write(&file, content).unwrap();
         pool.fail(&["acquire"], &next, 1, message);

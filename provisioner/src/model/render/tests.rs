@@ -156,7 +156,11 @@ fn each_role_has_its_parts() {
         "kube-scheduler",
     ];
     let work = ["flannel", "docker", "images", "kubelet", "kube-proxy"];
-    assert_eq!(names(SINGLE, Role::Single), [&control[..], &work].concat());
+    // A master that is also a worker needs no egress proxy.
+    assert_eq!(
+        names(SINGLE, Role::Single),
+        [&control[..2], &control[3..], &work].concat()
+    );
     assert_eq!(
         names(CLUSTERED, Role::Master),
         [&control[..], &["backup", "flannel", "registrar"]].concat()
