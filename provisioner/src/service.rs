@@ -271,10 +271,11 @@ pub(crate) fn parse(text: &str, target: &Target) -> Result<ClusterSpec, Failure>
 pub(crate) fn wanted(target: &Target) -> Result<Wanted, Failure> {
     let invalid = |error: Error| Failure::new(FailureKind::Invalid, error.to_string());
     let wanted = Wanted::parse(&target.file, &target.base, None).map_err(invalid)?;
-    match &target.previous {
-        Some(text) => wanted.with_previous(&parse(text, target)?).map_err(invalid),
-        None => Ok(wanted),
-    }
+    let dead = target.dead_workers.iter().map(|it| &it.file);
+    let mut files = target.previous.iter().chain(dead);
+    files.try_fold(wanted, |wanted, text| {
+        wanted.with_previous(&parse(text, target)?).map_err(invalid)
+    })
 }
 
 pub(crate) fn departures(target: &Target) -> Departures {

@@ -158,8 +158,11 @@ pub struct Target {
     pub base: PathBuf,
     /// A cluster file that has the hosts to drain and reset.
     pub previous: Option<String>,
-    /// Nodes to remove without contacting them.
+    /// Nodes to remove without a drain or a reset.
     pub abandon: Vec<String>,
+    /// The workers among them. One that still responds has its volumes moved.
+    #[serde(default)]
+    pub dead_workers: Vec<DeadWorker>,
     /// All hosts of both files, by node name.
     pub hosts: BTreeMap<String, Host>,
     /// The nodes and claims whose volumes may be deleted.
@@ -170,6 +173,15 @@ pub struct Target {
     /// Whether the next backup is the final one.
     #[serde(default)]
     pub is_being_deleted: bool,
+}
+
+/// How to reach a worker that is abandoned.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeadWorker {
+    /// A cluster file that has it.
+    pub file: String,
+    /// Its host.
+    pub host: Host,
 }
 
 /// What a cluster reports of one of its nodes. `None` is unknown.

@@ -26,6 +26,7 @@ impl Workspace {
             .previous
             .iter()
             .chain([&target.file])
+            .chain(target.dead_workers.iter().map(|it| &it.file))
             .try_for_each(|it| parse(it, target).map(drop))?;
         let failed = |error| {
             Failure::new(
@@ -36,7 +37,10 @@ impl Workspace {
         let directory = TempDir::with_prefix("gatehouse-").map_err(failed)?;
         let ssh_config = ssh_config::write(
             directory.path(),
-            target.hosts.values(),
+            target
+                .hosts
+                .values()
+                .chain(target.dead_workers.iter().map(|it| &it.host)),
             config.ssh_config.as_deref(),
         );
         Ok(Self {

@@ -4,7 +4,7 @@ use config::broker::{BrokerConfig, Release, Template};
 use config::roles::Role;
 use serde_json::{Value, json};
 
-use super::Target;
+use super::{DeadWorker, Target};
 use crate::model::record::{Cluster, Consent, OperationKind, Shape, Slot, SlotState, Stage};
 
 /// Settings that a running cluster cannot change, as a field and an optional subfield.
@@ -51,6 +51,17 @@ pub(crate) fn target(
     let (mut masters, mut workers): (Vec<_>, Vec<_>) =
         in_file(cluster, shape).partition(|it| it.role.is_master());
     let current = file(&masters, &workers);
+    let dead_workers = cluster
+        .slots
+        .iter()
+        .filter(|it| it.state == SlotState::Dead && !it.role.is_master())
+        .filter_map(|it| {
+            Some(DeadWorker {
+                host: it.host.clone()?,
+                file: file(&masters, &[it]),
+            })
+        })
+        .collect();
     let leaving = cluster
         .slots
         .iter()
@@ -80,6 +91,7 @@ pub(crate) fn target(
         base: config.plans.clone(),
         previous: has_departures.then(|| file(&masters, &workers)),
         abandon: dead.map(|it| it.name.clone()).collect(),
+        dead_workers,
         accepted_losses: accepted.collect(),
         backup: cluster
             .backups
@@ -231,5 +243,16 @@ mod tests {
             ["master-1", "master-3", "worker-5"]
         );
         assert_eq!(abandon, ["worker-4"]);
+    }
+
+    #[test]
+    fn the_provisioner_learns_how_to_reach_a_dead_worker() {
+        let (mut cluster, shared) = (fixtures::running(), fixtures::plans().cluster);
+        cluster.slots[4].state = SlotState::Dead;
+        let (shape, release) = (&cluster.shape, &cluster.release);
+        let target = target(&cluster, shape, release, &shared, &fixtures::config());
+        let spec = ClusterSpec::parse(&target.dead_workers[0].file, &target.base).unwrap();
+        assert_eq!(spec.workers[0].name, cluster.slots[4].name);
+        assert_eq!(target.previous, None);
     }
 }
