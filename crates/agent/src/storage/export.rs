@@ -86,7 +86,9 @@ pub(super) fn resume(
     match open() {
         Ok((captured, container)) => {
             stream::write_result(&mut output, Ok(captured))?;
-            stream::send(output, None, |it| container.send(name, None, skip, it))
+            stream::send(output, None, |it| {
+                container.send(name, None, skip, it).map_err(explain)
+            })
         }
         Err(error) => stream::write_result::<()>(output, Err(error)),
     }
@@ -276,7 +278,11 @@ impl<'a> Source<'a> {
                 let (container, parent) = (container.clone(), parent.clone());
                 Ok(Prepared {
                     captured: describe(&container, &name, parent.is_some())?,
-                    produce: Box::new(move |it| container.send(&name, parent.as_deref(), 0, it)),
+                    produce: Box::new(move |it| {
+                        container
+                            .send(&name, parent.as_deref(), 0, it)
+                            .map_err(explain)
+                    }),
                     is_direct: false,
                 })
             }
@@ -363,4 +369,13 @@ fn directory(path: String, room: Option<u64>) -> Result<Prepared> {
         false,
         Box::new(|it| stream::copy(copy, it, |_| Ok(())).map(drop)),
     )
+}
+
+/// A lack of space kills `btrfs send`, whose own error would not say why.
+fn explain(error: anyhow::Error) -> anyhow::Error {
+    if disk::Space::read().is_ok_and(|it| it.is_short()) {
+        error.context("the volume's worker is short of space, and deletes its snapshots: free some, and try again")
+    } else {
+        error
+    }
 }

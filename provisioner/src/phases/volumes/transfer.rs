@@ -5,6 +5,7 @@
 
 mod copy;
 mod pods;
+mod rounds;
 
 use std::time::SystemTime;
 

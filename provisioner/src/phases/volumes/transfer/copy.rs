@@ -1,7 +1,7 @@
 //! Makes a verified copy of a volume on its target, from its worker or from a backup. The volume itself is not changed.
 
 use std::io::BufRead;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Instant, SystemTime};
 
 use agent::storage::jobs::Job;
 use agent::storage::snapshot::{Capture, Captured, Progress, Receive, Request, Snapshot};
@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use daemon::timestamp::unix_millis;
 use indicatif::HumanBytes;
 
+use super::rounds::{self, Round};
 use crate::backup::restic::Restic;
 use crate::backup::volumes::points;
 use crate::host::site::Site;
@@ -20,9 +21,6 @@ use crate::model::plan::placement::{Origin, Transfer};
 
 /// The owner of a move's snapshots.
 const OWNER: &str = "move";
-/// A round that is this quick leaves little to copy once the pods have stopped.
-const QUICK_ROUND: Duration = Duration::from_secs(2);
-const MAX_ROUNDS: usize = 10;
 
 /// A verified copy on the target.
 pub(super) struct Staged<'a> {
@@ -37,6 +35,8 @@ pub(super) struct Replica {
     volume: String,
     progress: Progress,
     size: u64,
+    /// Whether its last snapshot was sent in full.
+    was_full: bool,
 }
 
 /// Copies the volumes that have snapshots while their pods run, until the copies are close behind or get no closer.
@@ -48,22 +48,17 @@ pub(super) fn precopy(site: &Site<'_>, group: &[Transfer]) -> Result<Vec<Replica
             replicas.push((transfer, Replica::find(site, transfer)?));
         }
     }
-    let mut previous = Duration::MAX;
-    for round in 0..MAX_ROUNDS {
-        let start = Instant::now();
+    let mut rounds = Vec::new();
+    while rounds::needs_another(&rounds) {
+        let (start, mut is_full) = (Instant::now(), false);
         for (transfer, replica) in &mut replicas {
             replica
                 .update(site, transfer)
                 .with_context(|| format!("cannot copy {}", transfer.volume.claim()))?;
+            is_full |= replica.was_full;
         }
         let time = start.elapsed();
-        if time < QUICK_ROUND || time > previous.saturating_sub(previous / 5) {
-            break;
-        }
-        // The first may have resumed a transfer of long ago.
-        if round > 0 {
-            previous = time;
-        }
+        rounds.push(Round { time, is_full });
     }
     Ok(replicas.into_iter().map(|it| it.1).collect())
 }
@@ -201,6 +196,7 @@ impl Replica {
                 ..Progress::default()
             }),
             size: 0,
+            was_full: false,
         })
     }
 
@@ -260,6 +256,7 @@ impl Replica {
         let snapshot = captured
             .snapshot
             .context("it has no snapshots, although its PersistentVolume says so: try again")?;
+        self.was_full = !snapshot.is_incremental;
         let request = Receive {
             location: location(&transfer.volume, self.progress.copy),
             current: transfer.volume.copy(),
