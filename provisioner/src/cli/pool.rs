@@ -119,10 +119,16 @@ fn respond(pool: &Pool, command: &PoolCommand) -> Result<String> {
         PoolCommand::MarkClean { host, host_key } => {
             pool.mark_clean(host, host_key.clone())?;
             match pool.status()?.into_iter().find(|it| it.host == *host) {
-                Some(HostStatus {
-                    reason: Some(reason),
-                    ..
-                }) => format!("{host} is clean, but is not leased yet: {reason}."),
+                Some(
+                    HostStatus {
+                        reason: Some(reason),
+                        ..
+                    }
+                    | HostStatus {
+                        blocked: Some(reason),
+                        ..
+                    },
+                ) => format!("{host} is clean, but is not leased yet: {reason}."),
                 Some(_) => format!("{host} is free."),
                 None => format!("{host} is removed from the pool."),
             }
@@ -143,13 +149,18 @@ fn respond(pool: &Pool, command: &PoolCommand) -> Result<String> {
 
 fn status_table(hosts: Vec<HostStatus>) -> String {
     let rows = hosts.into_iter().map(|it| {
+        let state = if it.blocked.is_some() {
+            "blocked"
+        } else {
+            it.state
+        };
         [
             it.host,
             it.address.to_string(),
             it.size.map_or("unknown", |it| it.as_str()).to_owned(),
-            it.state.to_owned(),
+            state.to_owned(),
             it.cluster.unwrap_or_default(),
-            it.reason.unwrap_or_default(),
+            it.reason.or(it.blocked).unwrap_or_default(),
         ]
     });
     let head = ["HOST", "ADDRESS", "SIZE", "STATE", "CLUSTER", "REASON"];

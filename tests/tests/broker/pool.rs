@@ -195,6 +195,12 @@ fn the_operator_frees_a_quarantined_host_but_not_a_leased_one() {
     pool.call("release", "b", "");
     fs::write(pool.path("repaired"), "").unwrap();
     pool.fail(&["reimage", "h1"], "", 1, "kept an SSH host key");
+    pool.succeed(&["mark-clean", "h1"], "");
+    assert!(pool.succeed(&["status"], "").contains("blocked"));
+    pool.assert_exhausted();
+    pool.succeed(&["mark-clean", "h1", "--host-key", "ssh-rsa AAAAd"], "");
+    pool.call("acquire", "c", "small");
+    pool.call("release", "c", "");
     fs::write(pool.path("repaired"), "ssh-rsa AAAAc\n").unwrap();
     pool.succeed(&["reimage", "h1"], "");
     assert_eq!(pool.status()["state"], "free");

@@ -13,7 +13,7 @@ use crate::host::site::{Site, all};
 use crate::model::plan::{Seen, View};
 use crate::model::render::platform::{REGISTRY_PORT, Record, Source};
 use crate::phases::platform::pool;
-use crate::planning::survey::platform::review::{Cluster, HostState, PoolHost, Usage};
+use crate::planning::survey::platform::review::{Cluster, PoolHost, Usage};
 
 /// `None` if the broker does not respond, or has no store.
 pub(super) fn ask(site: &Site<'_>, host: &str) -> Option<Usage> {
@@ -53,7 +53,7 @@ pub(super) fn reinstalled(
         let Some(status) = clean.get(&(host.name.clone(), host.address)) else {
             continue;
         };
-        if status.state == HostState::Quarantined && status.host_key.is_none() {
+        if status.blocked.is_some() && status.host_key.is_none() {
             // `known_hosts` still has the key that its tenant could read.
             names.push(host.name);
         } else if let Some(login) = pool::login(&host) {

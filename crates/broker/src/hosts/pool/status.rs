@@ -26,6 +26,8 @@ pub struct HostStatus {
     pub reason: Option<String>,
     /// Its public SSH key, if the file, a hook or `mark-clean` has given one.
     pub host_key: Option<String>,
+    /// Why it is not leased although it is free: a tenant has had its SSH host key.
+    pub blocked: Option<String>,
 }
 
 impl HostStatus {
@@ -37,7 +39,6 @@ impl HostStatus {
         compromise: Option<&String>,
     ) -> Self {
         let (state, reason) = match &record.state {
-            State::Free if compromise.is_some() => ("quarantined", compromise.cloned()),
             State::Free => ("free", None),
             State::Leased(_) => ("leased", None),
             State::Reimaging { .. } if is_busy => ("reimaging", None),
@@ -58,6 +59,7 @@ impl HostStatus {
             size: record.size,
             state,
             host_key: record.host_key.clone(),
+            blocked: compromise.cloned(),
             cluster: record.lease().map(|it| it.cluster.clone()),
             tenant: record.lease().map(|it| it.tenant.clone()),
             reason: match record.is_listed {

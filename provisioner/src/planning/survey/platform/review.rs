@@ -46,6 +46,8 @@ pub(crate) struct PoolHost {
     /// Set until the host is clean.
     pub cluster: Option<String>,
     pub host_key: Option<String>,
+    /// Set if a tenant has had its SSH host key.
+    pub blocked: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -53,7 +55,6 @@ pub(crate) struct PoolHost {
 pub(crate) enum HostState {
     Free,
     Leased,
-    Quarantined,
     #[serde(other)]
     Other,
 }
