@@ -147,7 +147,7 @@ Benchmarks and result pages (benchmarks need an idle machine; see ./x bench NAME
   bench volumes [GIB]
                   Measure PostgreSQL with this much data (default: 2) on a volume: its speed against a plain directory, the
                   stalls and sizes of its backups, and a move against a restart. Needs root, and three times the data plus
-                  20 GB in TMPDIR; 10 minutes for 2 GiB. Prints the figures of docs/results/volumes.md.
+                  30 GB in TMPDIR; 15 minutes for 2 GiB, 45 for 20. Prints the figures of docs/results/volumes.md.
 
   bench fleet     Measure the broker with 100 to 1,000 simulated clusters: latency of last_operation, time of a health
                   sweep, and memory. About 2 minutes. Prints the first table of docs/results/broker.md.

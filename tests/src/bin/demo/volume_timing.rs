@@ -112,9 +112,9 @@ impl Bench<'_> {
             &pod,
             "psql -c 'create table if not exists beats (time timestamptz)'",
         )?;
-        // The index is sorted in memory, so that it needs no room for temporary files.
+        // The index comes before the rows, because sorting them would need room for temporary files.
         let script = format!(
-            "PGOPTIONS='-c maintenance_work_mem=8GB' pgbench -iq -Idtgp -s{}; psql -c checkpoint",
+            "pgbench -iq -Idtpg -s{}; psql -c checkpoint",
             gibibytes * SCALE_PER_GIB
         );
         self.slowly(&pod, &script)
