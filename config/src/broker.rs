@@ -40,8 +40,10 @@ pub struct Backups {
     pub volumes_every: Duration,
     /// How many backups of a cluster are kept.
     pub keep: usize,
-    /// The space for one tenant's backups, with the data of their volumes.
+    /// The space for one tenant's backup files.
     pub quota_bytes: u64,
+    /// The space for those files and the data of the tenant's volumes together.
+    pub total_quota_bytes: u64,
     /// How long a deleted cluster's backups are kept; zero for no final backup.
     pub undelete_within: Duration,
 }

@@ -209,10 +209,15 @@ impl Mapping for Backups {
         );
         let quota = f.defaulted(
             "quota",
-            "Space for one tenant's backups, with the data of their volumes. Above it, older backups \
-             are deleted early and new clusters are refused.",
+            "Space for one tenant's backup files. Above it, older backups are deleted early and \
+             new clusters are refused.",
             size(1, 1 << 50).usually(256 << 20, 16 << 40),
-            json!("200GiB"),
+            json!("20GiB"),
+        );
+        let total_quota = f.optional(
+            "total_quota",
+            "The same for those files and the data of the tenant's volumes together. Default: ten times `quota`.",
+            size(1, 1 << 50).usually(256 << 20, 160 << 40),
         );
         let undelete_within = f.defaulted(
             "undelete_within",
@@ -227,6 +232,7 @@ impl Mapping for Backups {
             volumes_every: volumes_every?,
             keep: keep? as usize,
             quota_bytes: quota?,
+            total_quota_bytes: total_quota?.unwrap_or(10 * quota?),
             undelete_within: undelete_within?,
         })
     }

@@ -180,7 +180,7 @@ fn a_tenant_undoes_a_mistake(service: &mut OnDemand, database: &mut Database) {
 fn a_failed_delete_leaves_the_database_running(service: &mut OnDemand, database: &Database) {
     let (old, new) = (
         "backups: {",
-        "operations: {attempts: 1}\nbackups: {quota: 1MiB, ",
+        "operations: {attempts: 1}\nbackups: {total_quota: 1MiB, ",
     );
     let started = || {
         database

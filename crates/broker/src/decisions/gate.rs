@@ -21,10 +21,19 @@ pub(crate) enum Asset<'a> {
     Installation,
     /// The provider's host with this key, and its disks.
     Host(&'a str),
-    /// An older backup, just after a new one was verified. The tenant's other clusters' backups and all its volumes' take `other_bytes`.
-    Backup { index: usize, other_bytes: u64 },
+    /// An older backup, just after a new one was verified.
+    Backup { index: usize, others: OtherBytes },
     /// All backups, and the record.
     Archive,
+}
+
+/// What a tenant's backups take besides one cluster's files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OtherBytes {
+    /// The files of its other clusters.
+    pub(crate) files: u64,
+    /// Those, and what the volumes of all its clusters need.
+    pub(crate) total: u64,
 }
 
 /// Proof that the gate has agreed.
@@ -53,7 +62,7 @@ pub(crate) fn decide(
         // A failed cluster was never handed over, and `Deleting` follows a request and the final backup.
         Asset::Installation => matches!(cluster.phase, Phase::Failed | Phase::Deleting),
         Asset::Host(key) => has_left(cluster, key, at)?,
-        Asset::Backup { index, other_bytes } => is_superseded(cluster, index, other_bytes, at),
+        Asset::Backup { index, others } => is_superseded(cluster, index, others, at),
         Asset::Archive => {
             cluster.phase == Phase::Deleted && purge_at(cluster, at).is_some_and(|it| it <= at.now)
         }
@@ -117,7 +126,7 @@ fn has_left(cluster: &Cluster, key: &str, at: &Situation<'_>) -> Result<bool, Re
     }
 }
 
-fn is_superseded(cluster: &Cluster, index: usize, other_bytes: u64, at: &Situation<'_>) -> bool {
+fn is_superseded(cluster: &Cluster, index: usize, others: OtherBytes, at: &Situation<'_>) -> bool {
     let (config, backup) = (&at.config.backups, &cluster.backups[index]);
     // The new key may be a mistake, so the old key's backups stay as long as a deleted cluster's.
     let kept_until = after(
@@ -128,7 +137,9 @@ fn is_superseded(cluster: &Cluster, index: usize, other_bytes: u64, at: &Situati
         return false;
     }
     let own_bytes: u64 = cluster.backups[..=index].iter().map(|it| it.bytes).sum();
-    backup.is_expired || index >= config.keep || own_bytes + other_bytes > config.quota_bytes
+    let is_over_quota = own_bytes + others.files > config.quota_bytes
+        || own_bytes + others.total > config.total_quota_bytes;
+    backup.is_expired || index >= config.keep || is_over_quota
 }
 
 /// When one of the kept hosts may be released. After a gap in the clock, its time starts again.
@@ -197,7 +208,11 @@ mod tests {
 
     #[test]
     fn rotation_keeps_the_newest_backup_and_for_a_while_those_of_another_key() {
-        let kept = |key: &str, other_bytes, now| {
+        let kept = |key: &str, (files, total): (u64, u64), now| {
+            let others = OtherBytes {
+                files: files << 30,
+                total: total << 30,
+            };
             let mut cluster = fixtures::running();
             let backup = Backup {
                 file: String::new(),
@@ -212,17 +227,18 @@ mod tests {
             let is_kept = |&index: &usize| {
                 decide(
                     &cluster,
-                    Asset::Backup { index, other_bytes },
+                    Asset::Backup { index, others },
                     &fixtures::at(now),
                 )
                 .is_err()
             };
             (0..9).filter(is_kept).count()
         };
-        assert_eq!(kept("key", 0, MONDAY), 7);
-        assert_eq!(kept("key", 197 << 30, MONDAY), 3);
-        assert_eq!(kept("key", 999 << 30, MONDAY), 1);
-        assert_eq!(kept("other", 999 << 30, MONDAY), 9);
-        assert_eq!(kept("other", 0, MONDAY + 7 * 24 * HOUR), 7);
+        assert_eq!(kept("key", (0, 100), MONDAY), 7);
+        assert_eq!(kept("key", (17, 17), MONDAY), 3);
+        assert_eq!(kept("key", (0, 197), MONDAY), 3);
+        assert_eq!(kept("key", (999, 999), MONDAY), 1);
+        assert_eq!(kept("other", (999, 999), MONDAY), 9);
+        assert_eq!(kept("other", (0, 0), MONDAY + 7 * 24 * HOUR), 7);
     }
 }

@@ -6,7 +6,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use config::broker::{PlansFile, Quota, ServicePlan};
+use config::broker::{Backups, PlansFile, Quota, ServicePlan};
 use config::cluster::Version;
 use config::error::quoted;
 use config::plans::Plan;
@@ -265,10 +265,30 @@ pub(crate) fn check_quota(
     Ok(())
 }
 
-/// The size of a tenant's backups.
-pub(crate) fn backup_bytes<'a>(tenant: &str, clusters: impl Iterator<Item = &'a Cluster>) -> u64 {
-    let own = clusters.filter(|it| it.tenant == tenant);
-    own.map(Cluster::backup_bytes).sum()
+/// Refuses a new cluster while the tenant's backups exceed a quota.
+pub(crate) fn check_backup_quota<'a>(
+    tenant: &str,
+    clusters: impl Iterator<Item = &'a Cluster>,
+    config: &Backups,
+) -> Result<(), Rejection> {
+    let (mut files, mut total) = (0, 0);
+    for cluster in clusters.filter(|it| it.tenant == tenant) {
+        files += cluster.backup_file_bytes();
+        total += cluster.backup_bytes();
+    }
+    for (used, quota) in [
+        (files, config.quota_bytes),
+        (total, config.total_quota_bytes),
+    ] {
+        if used > quota {
+            return Err(Rejection::Unprocessable(format!(
+                "your clusters' backups take {} MiB, and your quota is {} MiB: wait until those of a deleted cluster expire, or ask the operator",
+                used.div_ceil(1 << 20),
+                quota >> 20
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn plan<'a>(plans: &'a PlansFile, id: &str) -> Result<&'a ServicePlan, Rejection> {

@@ -71,11 +71,12 @@ pub(crate) fn rules<'a>(
     fleet: impl Iterator<Item = &'a Cluster>,
     at: &Situation<'_>,
 ) -> BackupRules {
-    let own_files = cluster.backup_bytes() - cluster.volumes.stored_bytes;
+    let own_files = cluster.backup_file_bytes();
     let mut rules = BackupRules {
-        quota_bytes: at.config.backups.quota_bytes,
+        quota_bytes: at.config.backups.total_quota_bytes,
         used_elsewhere: own_files,
         needed_elsewhere: own_files,
+        other_files: 0,
         // The operator may have paused it to restore an old backup.
         keeps_all: at.is_paused(cluster),
         is_only_snapshots: false,
@@ -88,6 +89,7 @@ pub(crate) fn rules<'a>(
         } else {
             0
         };
+        rules.other_files += other.backup_file_bytes();
         rules.used_elsewhere += other.backup_bytes();
         rules.needed_elsewhere += other.backup_bytes() - history;
     }

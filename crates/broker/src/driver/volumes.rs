@@ -7,12 +7,14 @@ use crate::model::clock::Millis;
 /// The bounds of one backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRules {
-    /// The tenant's quota.
+    /// The tenant's total quota.
     pub quota_bytes: u64,
     /// What everything but this cluster's volumes takes of it.
     pub used_elsewhere: u64,
     /// The part of that which would stay if the tenant's other clusters gave up their older restore points.
     pub needed_elsewhere: u64,
+    /// The backup files of those other clusters.
+    pub other_files: u64,
     /// Whether no earlier backup may expire.
     pub keeps_all: bool,
     /// Whether volumes without snapshots are left out.

@@ -1,7 +1,7 @@
 //! Takes a cluster's backups, rotates them, and purges those of a deleted cluster.
 
 use super::session::Session;
-use crate::decisions::gate::{self, Asset};
+use crate::decisions::gate::{self, Asset, OtherBytes};
 use crate::decisions::volumes;
 use crate::driver::{BackupReport, BackupRules};
 use crate::model::clock;
@@ -43,15 +43,12 @@ pub(super) fn take(session: &Session<'_>, title: &str) -> Result<BackupReport, F
     if rules.keeps_all {
         return Ok(report);
     }
-    let other_bytes = rules.needed_elsewhere
-        - (cluster.backup_bytes() - cluster.volumes.stored_bytes)
-        + cluster.volumes.needed_bytes;
+    let others = OtherBytes {
+        files: rules.other_files,
+        total: rules.needed_elsewhere - cluster.backup_file_bytes() + cluster.volumes.needed_bytes,
+    };
     for (index, old) in cluster.backups.iter().enumerate().rev() {
-        if let Ok(permit) = gate::decide(
-            &cluster,
-            Asset::Backup { index, other_bytes },
-            &session.at(),
-        ) {
+        if let Ok(permit) = gate::decide(&cluster, Asset::Backup { index, others }, &session.at()) {
             backend.delete_backup(&cluster.name, &old.file, &permit)?;
             session.update(|it| it.backups.retain(|it| it != old))?;
         }

@@ -83,18 +83,10 @@ fn name_of(broker: &Broker, order: &Order, source: &str) -> String {
 }
 
 fn check_backup_quota(broker: &Broker, tenant: &str) -> Result<(), Rejection> {
-    let quota = broker.config.backups.quota_bytes;
-    match broker
+    let config = &broker.config.backups;
+    broker
         .view
-        .with_clusters(|all| orders::backup_bytes(tenant, all))
-    {
-        used if used > quota => Err(Rejection::Unprocessable(format!(
-            "your clusters' backups take {} MiB, and your quota is {} MiB: wait until those of a deleted cluster expire, or ask the operator",
-            used.div_ceil(1 << 20),
-            quota >> 20
-        ))),
-        _ => Ok(()),
-    }
+        .with_clusters(|all| orders::check_backup_quota(tenant, all, config))
 }
 
 pub(crate) async fn update(

@@ -49,7 +49,7 @@ pub enum VolumeFailure {
     #[error("it exceeds {BACKUP_QUOTA} of {}: delete data, or have the operator raise the quota", HumanBytes(*.0))]
     OverQuota(u64),
     /// With what the tenant's other backups leave of that quota.
-    #[error("it exceeds the {} that are left of `backups.quota`: delete data or clusters, or have the operator raise the quota", HumanBytes(*.0))]
+    #[error("it exceeds the {} that are left of `backups.total_quota`: delete data or clusters, or have the operator raise the quota", HumanBytes(*.0))]
     OverSharedQuota(u64),
     /// With the claim, which may be another one of the same pods.
     #[error("the file system of {0} is damaged: restore that claim")]

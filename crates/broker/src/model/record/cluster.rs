@@ -334,7 +334,12 @@ impl Cluster {
 
     /// The size of its backups, with the data of their volumes.
     pub(crate) fn backup_bytes(&self) -> u64 {
-        self.backups.iter().map(|it| it.bytes).sum::<u64>() + self.volumes.stored_bytes
+        self.backup_file_bytes() + self.volumes.stored_bytes
+    }
+
+    /// The same without the data of volumes.
+    pub(crate) fn backup_file_bytes(&self) -> u64 {
+        self.backups.iter().map(|it| it.bytes).sum()
     }
 
     /// Since when checks have found a node down.
