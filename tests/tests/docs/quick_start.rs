@@ -32,7 +32,8 @@ fn the_quick_start_leads_to_a_page() {
     )
     .unwrap();
     let (steps, page) = (steps.join("\n"), page.split(" #").next().unwrap());
-    let typed = format!("{BEFORE}{steps}\nuntil {page}; do sleep 0.1; done\n");
+    // The router responds with 503 until the application listens.
+    let typed = format!("{BEFORE}{steps}\nuntil {page} --fail; do sleep 0.1; done\n");
     let nobody = ["--reuid=65534", "--regid=65534", "--clear-groups"];
     let namespace = Namespace::new().unwrap();
     let said = Tool::new("setpriv")
