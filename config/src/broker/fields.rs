@@ -216,7 +216,7 @@ impl Mapping for Backups {
         );
         let total_quota = f.optional(
             "total_quota",
-            "The same for those files and the data of the tenant's volumes together. Default: ten times `quota`.",
+            "Space for one tenant's backup files and volume data together. Default: ten times `quota`.",
             size(1, 1 << 50).usually(256 << 20, 160 << 40),
         );
         let undelete_within = f.defaulted(
