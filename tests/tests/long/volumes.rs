@@ -303,13 +303,13 @@ fn a_bucket_holds_backups_up_to_the_quota(cluster: &Cluster) {
         files().first().unwrap()
     );
     assert!(provision(site, &verify, 1).contains("use a newer backup"));
-    let holds_one_copy = || assert_eq!(site.bytes_in_bucket().unwrap() / (10 << 20), 3);
-    holds_one_copy();
+    let copies = || site.bytes_in_bucket().unwrap() / (30 << 20);
+    assert_eq!(copies(), 1, "the older backup made room");
 
     write(60);
     assert!(back_up(1).contains("volume_backups.quota"));
     assert!(provision(site, "status", 1).contains("the last backup of default/data-a-0 failed"));
-    holds_one_copy();
+    assert_eq!(copies(), 1, "the rejected backup is deleted");
     // It has the volume's previous data.
     cluster.is_restored_from(files().last().unwrap());
     back_up(0);

@@ -203,8 +203,9 @@ impl<'a> Reader<'a> {
             });
         self.budget = self.budget.saturating_sub(read);
         self.deadline += Pipe::time_for(read) - Pipe::time_for(0);
+        // What restic has written of a failed copy counts until it is pruned.
+        repository.stored += stored.as_ref().map_or(read, |it| it.1.data_added_packed);
         let ((_, digest), stored) = stored?;
-        repository.stored += stored.data_added_packed;
         let amounts = format!(
             "{} read, {} added",
             HumanBytes(read),
