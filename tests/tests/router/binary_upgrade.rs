@@ -44,6 +44,14 @@ fn open_websocket(edge: &Edge) -> websocket::Client {
     websocket::Client::open(&format!("wss://{SOCKETS}/"), connection).unwrap()
 }
 
+fn is_accepting(edge: &Edge, pid: u32) -> bool {
+    let address = edge.https[0].to_string();
+    let listeners = Tool::new("ss").args(["-Hltnp", "src", &address]);
+    let listeners = listeners.succeed().unwrap();
+    assert!(listeners.contains("pid="), "{listeners}");
+    listeners.contains(&format!("pid={pid},"))
+}
+
 fn load(edge: &Edge) -> Load {
     let tls = TlsClient::new(&edge.ca, &["http/1.1"]);
     Load::start(2, &tls, edge.https[0], &[HOST], None)
@@ -186,8 +194,11 @@ fn websockets_outlast_the_drain_timeout_in_the_eight_newest_old_processes() {
     let mut router = Upgradable::start(&edge).unwrap();
     let mut old = Vec::new();
     for _ in 0..9 {
-        old.push((router.pid(), open_websocket(&edge)));
+        let pid = router.pid();
+        old.push((pid, open_websocket(&edge)));
         router.upgrade().unwrap();
+        // Its workers stop accepting a moment later, and could take the next WebSocket.
+        wait::until_true("it to stop accepting", || !is_accepting(&edge, pid)).unwrap();
     }
     wait::until_true("the oldest to exit", || !is_running(old[0].0)).unwrap();
     // One that has exited makes room.
