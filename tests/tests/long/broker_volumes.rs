@@ -1,4 +1,4 @@
-//! An ordered cluster's database survives a replacement, a dead worker, and delete with undelete. Its backups are in S3. Needs root.
+//! An ordered cluster's database survives a broken runtime, a dead worker, and delete with undelete. Its backups are in S3. Needs root.
 
 use std::fs;
 use std::thread;
@@ -10,12 +10,13 @@ use harness::cluster::provisioned::database::Database;
 use harness::cluster::provisioned::on_demand::{OnDemand, Request, Settings};
 use serde_json::{Value, json};
 
-use crate::provision;
-
 const PLAN: &str = "clustered";
+const DAMAGE_CONTAINERD: &str = "systemctl stop containerd
+    dd if=/dev/zero of=/var/lib/containerd/io.containerd.metadata.v1.bolt/meta.db bs=4k count=2 conv=notrunc
+    systemctl start --no-block containerd";
 
 #[test]
-fn a_database_survives_a_replacement_a_dead_worker_and_undelete() {
+fn a_database_survives_a_broken_runtime_a_dead_worker_and_undelete() {
     let bundle = Bundle::current().unwrap();
     let settings = Settings {
         backups: "every: 1d, undelete_within: 1h",
@@ -36,21 +37,18 @@ fn a_database_survives_a_replacement_a_dead_worker_and_undelete() {
         .unwrap()
         .cluster()
         .unwrap();
-    settle_on(&mut service, name, "worker-2");
+    let first = settle_on(&mut service, name, "worker-2");
     let mut database = Database::install(bind(&mut service, "shop", name)).unwrap();
 
     until(&mut service, name, |it| {
         it.to_string().contains("default/data-db-0")
     });
-    let host = database.writing(|| {
-        provision(
-            &service.site,
-            &format!("fleet --config broker.yaml replace {name} worker-2"),
-            0,
-        );
-        settle_on(&mut service, name, "worker-3")
-    });
-    database.check("a planned replacement").unwrap();
+    // No backup has these rows. The worker is NotReady for good, but its volume can be read.
+    database.writing(|| thread::sleep(Duration::from_secs(2)));
+    let broken = service.site.host(&first);
+    broken.succeed(&["sh", "-ec", DAMAGE_CONTAINERD]).unwrap();
+    let host = settle_on(&mut service, name, "worker-3");
+    database.check("a broken runtime").unwrap();
 
     a_tenant_undoes_a_mistake(&mut service, &mut database);
     assert!(service.site.bytes_in_bucket().unwrap() > 0);
