@@ -238,8 +238,9 @@ fn a_full_worker_gives_up_snapshots_and_no_data(cluster: &Cluster) {
     let (before, sum) = (allocated(), cluster.inside("a", "md5sum /data/fill"));
     assert!(before > 330, "{before}");
     shell(site, "w1", &format!("fallocate -l 1400M {STORAGE}/logs"));
-    wait::until_true("the space to be freed", || allocated() < 300).unwrap();
+    let freed = wait::until_true("the space to be freed", || allocated() < 300);
     shell(site, "w1", &format!("rm {STORAGE}/logs"));
+    assert!(freed.is_ok(), "{} of {before} MiB are left", allocated());
     assert_eq!(
         cluster.inside(
             "a",

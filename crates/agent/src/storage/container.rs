@@ -238,8 +238,9 @@ impl Container {
         self.trim()
     }
 
-    /// Rewrites the image, which frees the overwritten parts of its extents. That needs a container without snapshots.
-    pub(super) fn compact(&self) -> Result<()> {
+    /// Rewrites the image, which frees the overwritten parts of its extents. That needs a container without snapshots:
+    /// the result is false if one has been taken meanwhile.
+    pub(super) fn compact(&self) -> Result<bool> {
         let (image, length) = (self.image(), COMPACT_STEP.to_string());
         for start in (0..fs::metadata(&image)?.len()).step_by(COMPACT_STEP as usize) {
             // A new snapshot would keep the old extents.
@@ -259,7 +260,8 @@ impl Container {
             ])?;
             self.sync()?;
         }
-        self.trim()
+        self.trim()?;
+        Ok(self.snapshots()?.is_empty())
     }
 
     /// Gives its free blocks back to the host.

@@ -91,14 +91,17 @@ struct Reclaimer {
     /// The least that each container has taken since its last turn.
     floors: BTreeMap<String, u64>,
     /// A compaction takes long, and other containers may need a turn meanwhile.
-    compaction: Option<(String, JoinHandle<Result<()>>)>,
+    compaction: Option<(String, JoinHandle<Result<bool>>)>,
 }
 
 impl Reclaimer {
     fn step(&mut self) -> Result<()> {
         if let Some((stem, thread)) = self.compaction.take_if(|it| it.1.is_finished()) {
-            self.floors.insert(stem, u64::MAX);
-            thread.join().ok().context("the compaction panicked")??;
+            self.floors.insert(stem.clone(), u64::MAX);
+            if !thread.join().ok().context("the compaction panicked")?? {
+                // What it has not freed can still be freed.
+                self.floors.remove(&stem);
+            }
         }
         let mut files = disk::files()?;
         let compacting = self.compaction.as_ref().map(|it| &it.0);
