@@ -175,8 +175,29 @@ impl Signer {
     /// # Errors
     /// A name is none.
     pub fn issue(&self, subject: &Subject<'_>, now: OffsetDateTime) -> Result<Pair, rcgen::Error> {
+        self.issue_until(subject, now, self.ends.min(now + LEAF))
+    }
+
+    /// Issues a certificate that expires with its CA, for a holder that cannot renew it.
+    ///
+    /// # Errors
+    /// If a name is invalid.
+    pub fn issue_long_lived(
+        &self,
+        subject: &Subject<'_>,
+        now: OffsetDateTime,
+    ) -> Result<Pair, rcgen::Error> {
+        self.issue_until(subject, now, self.ends)
+    }
+
+    fn issue_until(
+        &self,
+        subject: &Subject<'_>,
+        now: OffsetDateTime,
+        expiry: OffsetDateTime,
+    ) -> Result<Pair, rcgen::Error> {
         let key = KeyPair::generate()?;
-        let mut params = params(now, self.ends.min(now + LEAF))?;
+        let mut params = params(now, expiry)?;
         if let Some(organization) = subject.organization {
             params
                 .distinguished_name
