@@ -12,12 +12,15 @@ use crate::net::kinds::{ip_address, label};
 use crate::plans::Size;
 use crate::reader::kinds::{PathKind, list, mapping, placed, refuse_twice, text};
 use crate::reader::{self, Fields, Mapping, declare_mapping};
+use crate::router::{RegistryStore, StoreKind, StoreUser};
 
 /// Everything in `pool.yaml`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PoolFile {
     /// The directory of the leases.
     pub state: PathBuf,
+    /// Where the leases are: in a file in `state`, or in etcd.
+    pub store: RegistryStore,
     /// Reinstalls a released host. `None`: released hosts are quarantined.
     pub reimage: Option<Program>,
     /// Gives a host another size. `None`: hosts keep theirs.
@@ -41,6 +44,10 @@ declare_mapping! {
         /// The host's public SSH key, until `reimage` reports another. Default: the key in the broker's known_hosts.
         pub host_key: Option<String> = optional(text("a public SSH key", None, parse_host_key)),
     }
+}
+
+impl StoreUser for PoolFile {
+    const PREFIX: &str = "/gatehouse-pool/";
 }
 
 impl PoolFile {
@@ -82,6 +89,12 @@ impl Mapping for PoolFile {
             PathKind::StateDirectory,
             json!("/var/lib/gatehouse/pool"),
         );
+        let store = f.defaulted(
+            "store",
+            "Where the leases are: `embedded` (a file in `state`) or `etcd` (for brokers on several hosts).",
+            StoreKind::<Self>::default(),
+            json!("embedded"),
+        );
         let reimage = f.optional(
             "reimage",
             "The command that reinstalls a released host. Default: none, and every released host \
@@ -112,6 +125,7 @@ impl Mapping for PoolFile {
         });
         Some(Self {
             state: state?,
+            store: store?,
             reimage: reimage?,
             resize: resize?,
             hosts: hosts.collect(),

@@ -5,6 +5,7 @@
 
 mod directory;
 mod error;
+mod etcd;
 mod hook;
 mod known_hosts;
 mod leases;
@@ -38,6 +39,28 @@ struct Job<'a> {
     hook: &'a Program,
     host: Record,
     lock: File,
+}
+
+impl<'a> Job<'a> {
+    fn new(hook: &'a Program, record: &mut Record, lock: File, directory: &Directory<'_>) -> Self {
+        record.hook = directory.announce(hook);
+        let host = record.clone();
+        Self { hook, host, lock }
+    }
+}
+
+/// The number of leased hosts in a backup of the leases.
+///
+/// # Errors
+/// If it is damaged.
+pub fn count_leases(file: &[u8]) -> Result<usize, PoolError> {
+    let leases =
+        directory::decode(file).map_err(|it| PoolError::Storage(format!("the file {it}")))?;
+    Ok(leases
+        .0
+        .iter()
+        .filter(|it| matches!(it.state, State::Leased(_)))
+        .count())
 }
 
 /// Reads a request of the provider protocol.
@@ -136,8 +159,8 @@ impl Pool {
             record.released = latest.saturating_add(1);
             record.release_if_unused(request, lock.is_none());
             let is_due = record.release(hook.is_some(), lock.is_none());
-            let (host, due) = (record.clone(), hook.zip(lock).filter(|_| is_due));
-            Ok(due.map(|(hook, lock)| Job { hook, host, lock }))
+            let due = hook.zip(lock).filter(|_| is_due);
+            Ok(due.map(|(hook, lock)| Job::new(hook, record, lock, directory)))
         })?;
         match job.map(|it| self.run_reimage(&it)) {
             None | Some(Err(PoolError::Hook(_))) => Ok(()),
@@ -158,8 +181,8 @@ impl Pool {
             let record = leases.used(name);
             let record = record.ok_or_else(|| rejected("it is not quarantined"))?;
             record.begin_reimage()?;
-            let (host, lock) = (record.clone(), directory.lock_idle_host(name)?);
-            Ok(Job { hook, host, lock })
+            let lock = directory.lock_idle_host(name)?;
+            Ok(Job::new(hook, record, lock, directory))
         })?;
         self.run_reimage(&job)
     }
@@ -176,36 +199,64 @@ impl Pool {
         })
     }
 
+    /// Keeps a host that is not leased from being leased, until it is reimaged or marked clean.
+    ///
+    /// # Errors
+    /// If the host is unknown or leased.
+    pub fn quarantine(&self, name: &str, reason: &str) -> Result<(), PoolError> {
+        self.update(|leases, _| {
+            leases.check_name(name)?;
+            leases.quarantine(name, reason)
+        })
+    }
+
+    /// The leases, in the format of their file.
+    ///
+    /// # Errors
+    /// If they cannot be read.
+    pub fn export(&self) -> Result<Vec<u8>, PoolError> {
+        Ok(directory::encode(&Directory::lock(&self.0)?.leases()?))
+    }
+
+    /// Moves the leases from their file to etcd. Returns whether there was a file.
+    ///
+    /// # Errors
+    /// If the pool has no etcd, or that has other leases.
+    pub fn migrate(&self) -> Result<bool, PoolError> {
+        Directory::lock(&self.0)?.migrate()
+    }
+
     /// The hosts of `pool.yaml`, and the used ones that it no longer has.
     ///
     /// # Errors
     /// If the leases cannot be read.
     pub fn status(&self) -> Result<Vec<HostStatus>, PoolError> {
-        self.update(|leases, directory| {
-            let (records, compromised) = (leases.0.iter(), leases.compromised());
-            let shown = records.filter(|it| it.is_listed || it.lease().is_some());
-            let status = |record: &Record| {
-                let is_busy = matches!(record.state, State::Reimaging { .. })
-                    && directory.lock_host(&record.name)?.is_none();
-                Ok(HostStatus::of(
-                    record,
-                    leases,
-                    is_busy,
-                    compromised.get(&*record.name),
-                ))
-            };
-            shown.map(status).collect()
-        })
+        self.update(|leases, directory| describe(leases, directory))
+    }
+
+    /// As [`Self::status`], but it does not record the changes of `pool.yaml`.
+    ///
+    /// # Errors
+    /// If the leases cannot be read.
+    pub fn preview(&self) -> Result<Vec<HostStatus>, PoolError> {
+        let directory = Directory::lock(&self.0)?;
+        let mut leases = directory.leases()?;
+        self.refresh(&mut leases);
+        describe(&leases, &directory)
+    }
+
+    fn refresh(&self, leases: &mut Leases) {
+        leases.reconcile(&self.0.hosts);
+        leases.look_up_keys(&KnownHosts::of_owner(&self.0.state));
     }
 
     fn update<T>(
         &self,
         change: impl FnOnce(&mut Leases, &Directory<'_>) -> Result<T, PoolError>,
     ) -> Result<T, PoolError> {
-        let directory = Directory::lock(&self.0.state)?;
+        let directory = Directory::lock(&self.0)?;
         directory.update(|leases| {
-            leases.reconcile(&self.0.hosts);
-            leases.look_up_keys(&KnownHosts::of_owner(&self.0.state));
+            self.refresh(leases);
             change(leases, &directory)
         })
     }
@@ -221,14 +272,15 @@ impl Pool {
         let Some(hook) = hook.filter(|_| is_due) else {
             return Ok(None);
         };
-        let (host, lock) = (record.clone(), directory.lock_idle_host(&record.name)?);
-        Ok(Some(Job { hook, host, lock }))
+        let lock = directory.lock_idle_host(&record.name)?;
+        Ok(Some(Job::new(hook, record, lock, directory)))
     }
 
     fn run_resize(&self, job: &Job<'_>, size: Size) -> Result<(), PoolError> {
-        hook::run(job.hook, &job.host, size, &job.lock)
-            .map_err(|it| PoolError::Hook(format!("cannot resize {}: {it}", job.host.name)))?;
-        self.finish(job, true, |it| it.size = Some(size))
+        let result = hook::run(job.hook, &job.host, size, &job.lock).map(drop);
+        let size = result.is_ok().then_some(size);
+        self.finish(job, result.is_ok(), |it| it.size = size)?;
+        result.map_err(|it| PoolError::Hook(format!("cannot resize {}: {it}", job.host.name)))
     }
 
     fn run_reimage(&self, job: &Job<'_>) -> Result<(), PoolError> {
@@ -248,9 +300,10 @@ impl Pool {
         has_succeeded: bool,
         record: impl FnOnce(&mut Record),
     ) -> Result<(), PoolError> {
-        Directory::lock(&self.0.state)?.update(|leases| {
+        Directory::lock(&self.0)?.update(|leases| {
             leases.look_up_keys(&KnownHosts::of_owner(&self.0.state));
             if let Some(host) = leases.used(&job.host.name) {
+                host.hook = None;
                 record(host);
             }
             // A successful hook may leave a daemon, such as the host's QEMU. What a failed one leaves keeps the lock.
@@ -262,4 +315,16 @@ impl Pool {
             Ok(())
         })
     }
+}
+
+fn describe(leases: &Leases, directory: &Directory<'_>) -> Result<Vec<HostStatus>, PoolError> {
+    let (records, compromised) = (leases.0.iter(), leases.compromised());
+    let shown = records.filter(|it| it.is_listed || it.lease().is_some());
+    let status = |record: &Record| {
+        let is_busy = matches!(record.state, State::Reimaging { .. })
+            && directory.lock_host(&record.name)?.is_none();
+        let compromise = compromised.get(&*record.name);
+        Ok(HostStatus::of(record, leases, is_busy, compromise))
+    };
+    shown.map(status).collect()
 }

@@ -18,7 +18,10 @@ use serde::{Deserialize, Serialize};
 use super::PoolError;
 use super::known_hosts::KnownHosts;
 use crate::hosts::provider::{Acquire, Condition, Host, Listed, Release};
+use crate::model::clock::Millis;
 
+/// Format 1 lacks `released`, and format 2 `seen_keys` and `hook`.
+pub(super) const FORMAT: u32 = 3;
 const MAX_REASON_CHARS: usize = 500;
 /// Of one host. An image with a fixed key repeats the latest.
 const MAX_SEEN_KEYS: usize = 30;
@@ -47,6 +50,9 @@ pub(super) struct Record {
     /// The fingerprints of the host keys that its earlier tenants could read, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     seen_keys: Vec<String>,
+    /// Set if several machines share the leases, since they cannot see each other's locks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) hook: Option<RunningHook>,
     /// Its keys in the broker's `known_hosts`, which count without `host_key`.
     #[serde(skip)]
     known_keys: Vec<String>,
@@ -81,7 +87,53 @@ pub(super) struct Lease {
     pub(super) tenant: String,
 }
 
+/// A hook that has started, and whose result is not recorded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RunningHook {
+    pub(super) machine: String,
+    /// When its timeout has certainly passed.
+    pub(super) until: Millis,
+}
+
 impl Leases {
+    /// The hosts whose hooks may be running on other machines, with those machines.
+    pub(super) fn hooks_elsewhere(&self, machine: &str, now: Millis) -> BTreeMap<String, String> {
+        let remote = |record: &Record| {
+            let hook = record.hook.as_ref();
+            let hook = hook.filter(|it| it.machine != machine && now < it.until)?;
+            Some((record.name.clone(), hook.machine.clone()))
+        };
+        self.0.iter().filter_map(remote).collect()
+    }
+
+    /// Whether it has all records of `other`.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        other.0.iter().all(|it| self.0.contains(it))
+    }
+
+    /// Keeps a host that is not leased from being leased.
+    pub(super) fn quarantine(&mut self, name: &str, reason: &str) -> Result<(), PoolError> {
+        if let Some(used) = self.used(name) {
+            return used.check_released();
+        }
+        for record in self
+            .0
+            .iter_mut()
+            .filter(|it| it.is_listed && it.name == name)
+        {
+            let [cluster, key, tenant] = ["unknown"; 3].map(str::to_owned);
+            record.state = State::Quarantined {
+                lease: Lease {
+                    cluster,
+                    key,
+                    tenant,
+                },
+                reason: one_line(reason),
+            };
+        }
+        Ok(())
+    }
+
     /// Follows the edits to `pool.yaml`.
     pub(super) fn reconcile(&mut self, hosts: &[PoolHost]) {
         let mut new: BTreeMap<_, _> = hosts
@@ -247,6 +299,7 @@ impl Record {
             state: State::Unverified,
             released: 0,
             seen_keys: Vec::new(),
+            hook: None,
             known_keys: Vec::new(),
             is_listed: true,
         }
@@ -333,10 +386,9 @@ impl Record {
             Condition::Unused if self.is_listed && !is_busy => self.state = State::Free,
             Condition::Unfit => {
                 let reason = request.reason.as_deref().unwrap_or("no reason was given");
-                let reason: String = reason.chars().take(MAX_REASON_CHARS).collect();
                 self.state = State::Quarantined {
                     lease: lease.clone(),
-                    reason: format!("unfit: {}", reason.replace(char::is_control, " ")),
+                    reason: format!("unfit: {}", one_line(reason)),
                 };
             }
             Condition::Unused | Condition::Used => {}
@@ -438,6 +490,11 @@ impl Lease {
     fn is(&self, cluster: &str, key: &str) -> bool {
         self.cluster == cluster && self.key == key
     }
+}
+
+fn one_line(reason: &str) -> String {
+    let reason: String = reason.chars().take(MAX_REASON_CHARS).collect();
+    reason.replace(char::is_control, " ")
 }
 
 #[cfg(test)]

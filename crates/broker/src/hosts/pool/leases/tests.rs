@@ -215,3 +215,21 @@ fn a_host_key_that_a_tenant_has_had_is_never_leased_again() {
             .all(|it| acquire(&mut leases, it, Small).is_some())
     );
 }
+
+#[test]
+fn a_hook_on_another_machine_counts_as_running_until_its_timeout() {
+    let mut leases = leased();
+    leases.0[0].hook = Some(RunningHook {
+        machine: "edge-1".to_owned(),
+        until: 100,
+    });
+    let count = |machine, now| leases.hooks_elsewhere(machine, now).len();
+    assert_eq!(
+        [
+            count("edge-2", 99),
+            count("edge-2", 100),
+            count("edge-1", 99)
+        ],
+        [1, 0, 0]
+    );
+}
