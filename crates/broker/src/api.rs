@@ -1,6 +1,7 @@
 //! The Open Service Broker API, version 2.17.
 
 pub(crate) mod accounts;
+mod audit_log;
 mod audited;
 mod bindings;
 mod catalog;
@@ -22,6 +23,7 @@ use axum::routing::{get, put};
 use axum::{Json, Router};
 
 use self::accounts::Accounts;
+use self::audit_log::{Entry, Failures};
 use self::response::error;
 use crate::shared::Broker;
 use crate::state::auditor::Auditor;
@@ -76,19 +78,19 @@ pub(crate) fn routes(broker: &Arc<Broker>, auditor: &Arc<Auditor>, accounts: Acc
         })
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(from_fn_with_state(
-            (Arc::clone(broker), Arc::new(accounts)),
+            (Arc::clone(broker), Arc::new(accounts), Arc::default()),
             every_request,
         ))
         .with_state(Arc::clone(broker))
 }
 
 async fn every_request(
-    State((broker, accounts)): State<(Arc<Broker>, Arc<Accounts>)>,
+    State((broker, accounts, failures)): State<(Arc<Broker>, Arc<Accounts>, Arc<Failures>)>,
     request: Request,
     next: Next,
 ) -> Response {
     let identity = request.headers().get(REQUEST_IDENTITY).cloned();
-    let mut response = admit(&accounts, request, next).await;
+    let mut response = admit(&accounts, &failures, request, next).await;
     let headers = response.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if let Some(identity) = identity {
@@ -98,11 +100,20 @@ async fn every_request(
     response
 }
 
-async fn admit(accounts: &Accounts, mut request: Request, next: Next) -> Response {
+async fn admit(
+    accounts: &Accounts,
+    failures: &Failures,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let headers = request.headers();
     let header = |name| headers.get(name).and_then(|it| it.to_str().ok());
-    let Some(account) = header(AUTHORIZATION.as_str()).and_then(|it| accounts.authenticate(it))
-    else {
+    let entry = Entry::of(&request);
+    let login = header(AUTHORIZATION.as_str()).map(|it| accounts.authenticate(it));
+    if let Some(Err(account)) = login {
+        entry.rejected(account, failures);
+    }
+    let Some(Ok(account)) = login else {
         let headers = [
             (WWW_AUTHENTICATE, "Basic realm=\"gatehouse\""),
             (CONNECTION, "close"),
@@ -135,12 +146,14 @@ async fn admit(accounts: &Accounts, mut request: Request, next: Next) -> Respons
             );
         }
     }
-    request.extensions_mut().insert(account);
+    request.extensions_mut().insert(Arc::clone(&account));
     let response = tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await;
-    response.unwrap_or_else(|_| {
+    let response = response.unwrap_or_else(|_| {
         error(
             StatusCode::SERVICE_UNAVAILABLE,
             "the request timed out: repeat it",
         )
-    })
+    });
+    entry.served(&account.name, response.status());
+    response
 }

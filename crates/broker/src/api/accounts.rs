@@ -42,15 +42,21 @@ impl Accounts {
         Ok(Self(loaded))
     }
 
-    /// The account that an `Authorization` header proves.
-    pub(crate) fn authenticate(&self, header: &str) -> Option<Arc<Account>> {
-        let (scheme, encoded) = header.split_once(' ')?;
-        scheme.eq_ignore_ascii_case("basic").then_some(())?;
-        let decoded = Zeroizing::new(STANDARD.decode(encoded.trim()).ok()?);
-        let (name, password) = str::from_utf8(&decoded).ok()?.split_once(':')?;
-        let given = digest(&SHA256, password.as_bytes());
-        let (account, expected) = self.0.get(name)?;
-        verify_slices_are_equal(given.as_ref(), expected.as_ref()).ok()?;
-        Some(Arc::clone(account))
+    /// The account that an `Authorization` header proves. The error has the account that it names, if there is one.
+    pub(crate) fn authenticate(&self, header: &str) -> Result<Arc<Account>, Option<&str>> {
+        let (name, given) = credentials(header).ok_or(None)?;
+        let (account, expected) = self.0.get(&name).ok_or(None)?;
+        verify_slices_are_equal(given.as_ref(), expected.as_ref())
+            .map_err(|_| Some(&*account.name))?;
+        Ok(Arc::clone(account))
     }
+}
+
+/// The user name, and the digest of the password.
+fn credentials(header: &str) -> Option<(String, Digest)> {
+    let (scheme, encoded) = header.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("basic").then_some(())?;
+    let decoded = Zeroizing::new(STANDARD.decode(encoded.trim()).ok()?);
+    let (name, password) = str::from_utf8(&decoded).ok()?.split_once(':')?;
+    Some((name.to_owned(), digest(&SHA256, password.as_bytes())))
 }

@@ -20,6 +20,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::audit_log::Peer;
+
 /// Together with the worker threads' descriptors, this stays under the usual limit of 1024.
 const MAX_CONNECTIONS: usize = 512;
 const MAX_CONNECTIONS_PER_SOURCE: usize = 128;
@@ -65,9 +67,16 @@ pub(crate) async fn serve(
         MAX_CONNECTIONS_PER_SOURCE,
     ));
     let (handshakes, tls) = (Arc::default(), watch::Sender::new(tls));
-    let serve = |tcp, _, place| {
+    let serve = |tcp, peer, place| {
         let tls = Arc::clone(&tls.borrow());
-        connection(tcp, place, Arc::clone(&handshakes), tls, routes.clone())
+        connection(
+            tcp,
+            Peer(peer),
+            place,
+            Arc::clone(&handshakes),
+            tls,
+            routes.clone(),
+        )
     };
     tokio::join!(
         listener::accept(socket, &limits, || (), serve),
@@ -91,6 +100,7 @@ async fn reload(tls: &watch::Sender<Arc<ServerConfig>>, config: &BrokerConfig) {
 
 async fn connection(
     tcp: TcpStream,
+    peer: Peer,
     place: Arc<Place>,
     handshakes: Arc<Handshakes>,
     tls: Arc<ServerConfig>,
@@ -102,6 +112,7 @@ async fn connection(
     let routes = TowerToHyperService::new(routes);
     let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(Arc::clone(&place));
+        request.extensions_mut().insert(peer);
         routes.call(request)
     });
     let mut builder = http1::Builder::new();
