@@ -12,7 +12,7 @@ pub use plans::{PlansFile, Release, Service, ServicePlan};
 pub use template::{Template, parse_settings};
 pub use window::Window;
 
-pub use self::fields::{Account, BrokerConfig, Maintenance, Operations, Quota};
+pub use self::fields::{Account, BrokerConfig, Maintenance, Operations, Quota, Replication};
 use crate::error::ConfigErrors;
 use crate::reader;
 

@@ -43,6 +43,8 @@ declare_mapping! {
         /// Where clusters and bindings are recorded: `embedded` (a file in `state`, for a single broker) or `etcd` (for
         /// several).
         pub store: RegistryStore = defaulted(StoreKind::<Self>::default(), json!("embedded")),
+        /// Makes brokers that share an etcd, but no storage, copy their backups to each other. One of them runs all tasks.
+        pub replication: Option<Replication> = optional(mapping::<Replication>()),
         /// Raise it when this broker replaces one that may still run. A host that it has changed rejects lower generations.
         pub generation: u64 = defaulted(integer(0..=1 << 53), json!(0)),
         /// The plans file.
@@ -74,6 +76,17 @@ declare_mapping! {
         if let Some(Some(admin)) = &admin {
             refuse_public(f, admin);
         }
+    }
+}
+
+declare_mapping! {
+    /// The `replication` section.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Replication {
+        /// This broker's name in reports.
+        pub name: String = required(label()),
+        /// The address at which the other brokers reach this one.
+        pub listen: SocketAddr = required(socket_address()),
     }
 }
 
@@ -179,7 +192,7 @@ impl Mapping for Backups {
     fn fields(f: &mut Fields<'_>) -> Option<Self> {
         let directory = f.defaulted(
             "directory",
-            "Directory for the backups. Several brokers must share it.",
+            "Directory for the backups. Several brokers must share it, or use `replication`.",
             PathKind::StateDirectory,
             json!("/var/lib/gatehouse/backups"),
         );

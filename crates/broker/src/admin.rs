@@ -60,6 +60,7 @@ fn reporter(broker: &Broker) -> Reporter<'_> {
         reconfiguration: broker.view.rollout(Subject::Settings),
         maintenance: broker.view.rollout(Subject::Hosts),
         store_connected: broker.view.is_connected(),
+        infrastructure: broker.view.with_infrastructure(|it| it.clone()),
         problems: broker.view.problems(),
     }
 }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::clock::Millis;
 use crate::model::failure::Failure;
+use crate::model::infrastructure::{PoolState, RouterState};
 use crate::model::parameters::Access;
 use crate::model::record::Drift;
 use crate::model::record::{Host, System, VolumeRequest};
@@ -31,6 +32,16 @@ pub trait Driver: Send + Sync {
     /// Identifies the code that renders the hosts' files. A new one may change every cluster, so it is rolled out.
     fn build(&self) -> String {
         String::new()
+    }
+
+    /// Asks each router whether it works.
+    fn routers(&self) -> Vec<RouterState> {
+        Vec::new()
+    }
+
+    /// Counts the hosts of the built-in pool, if that is the provider and its leases can be read.
+    fn pool(&self) -> Option<PoolState> {
+        None
     }
 
     /// Makes the hosts match the cluster file, renews certificates that are due, and frees the space of a full etcd.

@@ -55,6 +55,7 @@ pub(crate) fn at(now: Millis) -> Situation<'static> {
             shared: plans().cluster,
         },
         keys: vec!["key".to_owned()],
+        retired_keys: Vec::new(),
     });
     POLICY.at(
         Controls {

@@ -18,6 +18,7 @@ use crate::decisions::rollout;
 use crate::decisions::schedule;
 use crate::decisions::{gate, health, volumes};
 use crate::model::clock::{DAY, Millis};
+use crate::model::infrastructure::Infrastructure;
 use crate::model::record::{
     Chore, Cluster, Operation, OperationKind, Phase, Rollout, RolloutState, SlotState,
 };
@@ -33,6 +34,7 @@ pub(crate) struct Reporter<'a> {
     pub(crate) reconfiguration: Option<Rollout>,
     pub(crate) maintenance: Option<Rollout>,
     pub(crate) store_connected: bool,
+    pub(crate) infrastructure: Infrastructure,
     /// The broker's own, by their source.
     pub(crate) problems: BTreeMap<&'static str, String>,
 }
@@ -53,6 +55,7 @@ impl Reporter<'_> {
             outage: waiting.any(|it| !breaker.holds(it).is_empty()),
             clock_gap: has_gap.then(|| [controls.before_gap, controls.steady_since].map(seconds)),
             problems: self.own_problems(),
+            infrastructure: self.infrastructure.clone(),
             totals: Totals {
                 outdated: records()
                     .filter(|it| {

@@ -30,6 +30,8 @@ mod shared;
 
 pub mod state;
 
+pub mod replication;
+
 mod tasks;
 mod transactions;
 

@@ -5,6 +5,7 @@
 pub(crate) mod bounds;
 pub mod clock;
 pub mod failure;
+pub mod infrastructure;
 pub mod obstacle;
 pub(crate) mod random;
 pub mod rejection;

@@ -22,6 +22,7 @@ use crate::decisions::orders::{self, Order};
 use crate::decisions::slots;
 use crate::driver::{self, Driver};
 use crate::model::record::Host;
+use crate::replication;
 use crate::shared::Broker;
 use crate::state::auditor::Auditor;
 use crate::state::storage;
@@ -74,6 +75,7 @@ impl Service {
     /// # Errors
     /// The first plan that cannot, or an invalid file for the connection to etcd.
     pub fn check(&self, driver: &dyn Driver) -> Result<Vec<driver::Target>> {
+        replication::check(&self.config)?;
         if let RegistryStore::Etcd(etcd) = &self.config.store {
             // It does not connect before the first request.
             store::etcd::Etcd::open(etcd).context("store.etcd")?;
@@ -131,6 +133,7 @@ impl Service {
         };
         let config = Arc::new(self.config);
         let _lock = storage::lock(&config.state)?;
+        storage::ensure_migrated(&config)?;
         let store = storage::open(&config).await?;
         let auditor = Arc::new(Auditor::start(&config, &store).await?);
         let api = TcpListener::bind(config.listen)
@@ -144,6 +147,7 @@ impl Service {
             driver,
             store,
         ));
+        replication::start(&broker, &auditor)?;
         let threads = workers::start(&broker).context("cannot start the worker threads")?;
         tracing::info!(address = %api.local_addr()?, "serving the Open Service Broker API");
         notify::notify(notify::READY);

@@ -39,6 +39,7 @@ impl Broker {
         driver: Box<dyn Driver>,
         store: Store,
     ) -> Self {
+        let (keys, retired_keys) = key.fingerprints();
         let policy = Policy {
             config: Arc::clone(&config),
             releases: plans.releases.clone(),
@@ -46,7 +47,8 @@ impl Broker {
                 build: driver.build(),
                 shared: plans.cluster.clone(),
             },
-            keys: key.fingerprints(),
+            keys,
+            retired_keys,
         };
         Self {
             view: View::new(policy),

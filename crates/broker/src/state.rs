@@ -6,6 +6,7 @@ mod directory;
 mod dump;
 mod reconcile;
 mod recovery;
+pub(crate) mod replica;
 pub(crate) mod storage;
 
 pub use self::dump::Dump;

@@ -6,4 +6,5 @@ pub mod backups;
 pub(crate) mod database;
 pub mod key;
 
+pub mod mirror;
 pub(crate) mod view;

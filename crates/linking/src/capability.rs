@@ -28,6 +28,8 @@ pub enum Capability {
     Generation,
     /// The broker revokes bindings on the operator's command.
     Unbind,
+    /// Brokers replicate their backups, the pool keeps its leases in etcd, and the provisioner takes off-site backups.
+    Replication,
 }
 
 impl Capability {
@@ -45,6 +47,7 @@ impl Capability {
             Self::EgressProxy => "egress-proxy",
             Self::Generation => "generation",
             Self::Unbind => "unbind",
+            Self::Replication => "replication",
         }
     }
 }

@@ -11,6 +11,7 @@ use super::protocol::{Request, SOCKET_FILE, TIMEOUT};
 use crate::decisions::commands::Command;
 use crate::driver::Target;
 use crate::fleet::{Details, Fleet, FleetUpgrade};
+use crate::model::infrastructure::OffsiteBackup;
 use crate::model::record::Subject;
 use crate::state::Dump;
 
@@ -116,6 +117,16 @@ impl Client {
     /// Declares that an accepted store lacks no cluster or binding that exists.
     pub fn resolve_store(&self) -> Result<(), ClientError> {
         self.call(&Request::ResolveStore)
+    }
+
+    /// Lets this broker lead, although it may lack the newest backups.
+    pub fn promote(&self) -> Result<(), ClientError> {
+        self.call(&Request::Promote)
+    }
+
+    /// Stores the state of the off-site backups, for reports and metrics.
+    pub fn record_offsite_backup(&self, state: OffsiteBackup) -> Result<(), ClientError> {
+        self.call(&Request::RecordOffsiteBackup(state))
     }
 
     fn call<T: DeserializeOwned>(&self, request: &Request) -> Result<T, ClientError> {

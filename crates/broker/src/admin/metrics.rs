@@ -7,6 +7,7 @@ use daemon::prometheus::Page;
 use daemon::write_metrics;
 
 use crate::fleet::{Condition, FleetUpgrade, FleetUpgradeState, Summary, Totals};
+use crate::model::infrastructure::Infrastructure;
 use crate::model::record::Phase;
 
 /// What the metrics are made from.
@@ -17,6 +18,7 @@ pub struct Numbers<'a> {
     pub(super) is_outage: bool,
     pub(super) problems: usize,
     pub(super) totals: Totals,
+    pub(super) infrastructure: Infrastructure,
     pub(super) clusters: &'a [Summary],
     pub(super) upgrade: Option<&'a FleetUpgrade>,
     pub(super) backup_interval: Duration,
@@ -43,6 +45,19 @@ impl Numbers<'_> {
             ("cancelled", FleetUpgradeState::Cancelled),
             ("done", FleetUpgradeState::Done),
         ];
+        let Infrastructure {
+            brokers,
+            routers,
+            pool,
+            offsite_backup,
+        } = &self.infrastructure;
+        let pool = pool.iter().flat_map(|it| {
+            [
+                ("free", it.free),
+                ("leased", it.leased),
+                ("unavailable", it.unavailable),
+            ]
+        });
         write_metrics! { page,
             /// Always 1, with the version as a label.
             gatehouse_broker_build_info{version: env!("CARGO_PKG_VERSION")} = 1;
@@ -71,6 +86,18 @@ impl Numbers<'_> {
             gatehouse_broker_clusters_outdated = self.totals.outdated;
             /// Hosts that are acquired from the provider.
             gatehouse_broker_hosts = self.totals.hosts;
+            /// Hosts of the built-in pool, by state: free, leased or unavailable.
+            gatehouse_broker_pool_hosts{state: state} = count, for (state, count) in pool;
+            /// 1 if a router's route registry responds and has its store, by its address.
+            gatehouse_broker_router_up{address: it.address} = it.up, for it in routers;
+            /// With replication: 1 if a running broker has every backup, and so can take over.
+            gatehouse_broker_replica_in_sync{broker: it.name} = it.in_sync, for it in brokers;
+            /// With replication: 1 for the broker that runs the tasks.
+            gatehouse_broker_replica_leader{broker: it.name} = it.leader, for it in brokers;
+            /// The time of the platform's newest verified backup on other storage; 0 if it has none.
+            gatehouse_broker_offsite_backup_timestamp_seconds = it.taken.unwrap_or(0), for it in offsite_backup.iter();
+            /// The age up to which that backup counts as recent.
+            gatehouse_broker_offsite_backup_max_age_seconds = it.max_age(), for it in offsite_backup.iter();
             /// The setting backups.every; 0 if periodic backups are disabled.
             gatehouse_broker_backup_interval_seconds = self.backup_interval.as_secs();
             /// 1 for the state of the latest fleet upgrade: running, stopped, cancelled or done.

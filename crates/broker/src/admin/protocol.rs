@@ -7,6 +7,7 @@ use config::broker::{Release, Template};
 use serde::{Deserialize, Serialize};
 
 use crate::decisions::commands::Command;
+use crate::model::infrastructure::OffsiteBackup;
 use crate::model::record::Subject;
 
 /// The socket, in the state directory.
@@ -30,6 +31,8 @@ pub(super) enum Request {
     Cancel(Subject),
     BackUpStore,
     ResolveStore,
+    Promote,
+    RecordOffsiteBackup(OffsiteBackup),
 }
 
 /// A rollout that the operator asks for.

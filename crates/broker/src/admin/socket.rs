@@ -19,6 +19,7 @@ use super::reporter;
 use crate::decisions::commands;
 use crate::model::record::{Cluster, Phase, Rollout, RolloutState, Settings, Subject};
 use crate::model::rejection::Rejection;
+use crate::replication;
 use crate::shared::Broker;
 use crate::state::{self, Dump};
 use crate::storage::database::keys;
@@ -90,6 +91,17 @@ async fn respond(broker: &Broker, request: Request) -> Result<Vec<u8>, Rejection
                 .await
                 .map_err(|it| it.to_string()),
         )),
+        Request::Promote => {
+            let promoted = replication::promote(broker).await;
+            Ok(encode(promoted.map_err(|it| format!("{it:#}"))))
+        }
+        Request::RecordOffsiteBackup(state) => {
+            let mut transaction = broker.transaction();
+            transaction.put(keys::OFFSITE_BACKUP.to_owned(), &state, None);
+            transaction.commit().await?;
+            catch_up(broker, keys::OFFSITE_BACKUP).await?;
+            Ok(encode(Ok(())))
+        }
         Request::SetPaused(is_paused) => {
             operator::change_controls(broker, |it| it.set_paused(is_paused)).await?;
             tracing::info!(is_paused, "accepted an operator's request");

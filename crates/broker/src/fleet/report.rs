@@ -8,6 +8,7 @@ use config::cluster::Version;
 use config::roles::Role;
 use serde::{Deserialize, Serialize};
 
+use crate::model::infrastructure::Infrastructure;
 use crate::model::obstacle::Obstacle;
 use crate::model::record::{
     Chore, OperationKind, OperationState, Phase, SlotState, Subject, System,
@@ -41,6 +42,9 @@ pub struct Fleet {
     pub reconfiguration: Option<FleetUpgrade>,
     /// The latest maintenance of hosts.
     pub maintenance: Option<FleetUpgrade>,
+    /// What the clusters depend on.
+    #[serde(default)]
+    pub infrastructure: Infrastructure,
     /// In the order of their names.
     pub clusters: Vec<Summary>,
 }

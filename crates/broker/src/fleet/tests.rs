@@ -15,6 +15,7 @@ fn report(cluster: &Cluster, rollout: Option<Rollout>, now: Millis) -> Fleet {
         reconfiguration: None,
         maintenance: None,
         store_connected: true,
+        infrastructure: crate::model::infrastructure::Infrastructure::default(),
         problems: BTreeMap::new(),
     };
     reporter.fleet(&Snapshot {

@@ -12,8 +12,9 @@ pub(crate) struct Policy {
     pub(crate) config: Arc<BrokerConfig>,
     pub(crate) releases: Vec<Release>,
     pub(crate) settings: Settings,
-    /// The fingerprints of `backups.key`.
+    /// The fingerprints of the keys in `backups.key` that encrypt, and of those that only decrypt.
     pub(crate) keys: Vec<String>,
+    pub(crate) retired_keys: Vec<String>,
 }
 
 /// A [`Policy`] at one moment.
@@ -48,7 +49,8 @@ impl Policy {
 
     /// Whether a backup is known to need a key that `backups.key` lacks.
     pub(crate) fn lacks_key(&self, backup: &Backup) -> bool {
-        !backup.keys.is_empty() && !backup.keys.iter().any(|it| self.keys.contains(it))
+        let is_known = |key| self.keys.contains(key) || self.retired_keys.contains(key);
+        !backup.keys.is_empty() && !backup.keys.iter().any(is_known)
     }
 }
 

@@ -17,6 +17,8 @@ const TICK: Duration = Duration::from_millis(250);
 /// A heartbeat shows a jump of the clock, and a store that takes no writes.
 const HEARTBEAT_MILLIS: Millis = 5000;
 
+const SURVEY_EVERY: Duration = Duration::from_secs(30);
+
 /// Starts the threads of all lanes. They exit when the view is stopped.
 pub(crate) fn start(broker: &Arc<Broker>) -> io::Result<Vec<JoinHandle<()>>> {
     let threads = |lane: Lane| std::iter::repeat_n(lane, lane.threads(&broker.config.operations));
@@ -31,7 +33,21 @@ pub(crate) fn start(broker: &Arc<Broker>) -> io::Result<Vec<JoinHandle<()>>> {
                 }
             })
     };
+    let own = Arc::clone(broker);
+    thread::Builder::new()
+        .name("survey".to_owned())
+        .spawn(move || survey(&own))?;
     Lane::ALL.into_iter().flat_map(threads).map(spawn).collect()
+}
+
+fn survey(broker: &Broker) {
+    while !broker.view.is_stopping() {
+        let found = (broker.driver.routers(), broker.driver.pool());
+        broker
+            .view
+            .with_infrastructure(|it| (it.routers, it.pool) = found);
+        thread::sleep(SURVEY_EVERY);
+    }
 }
 
 pub(crate) async fn tick(broker: &Broker) -> Infallible {
@@ -48,6 +64,8 @@ pub(crate) async fn tick(broker: &Broker) -> Infallible {
                     tracing::error!(%error, "cannot write to the store");
                 }
             }
+        }
+        if broker.view.is_following() && broker.view.is_leader() {
             // Once, so that brokers with different files do not take turns.
             has_announced = has_announced || rollouts::announce_settings(broker).await.is_ok();
             for subject in Subject::ALL {

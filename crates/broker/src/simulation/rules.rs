@@ -404,6 +404,7 @@ impl World {
             reconfiguration: None,
             maintenance: None,
             store_connected: true,
+            infrastructure: crate::model::infrastructure::Infrastructure::default(),
             problems: BTreeMap::new(),
         }
     }

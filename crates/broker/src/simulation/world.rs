@@ -369,5 +369,6 @@ fn policy(config: Arc<BrokerConfig>, plans: &PlansFile) -> Arc<Policy> {
             shared: plans.cluster.clone(),
         },
         keys: Vec::new(),
+        retired_keys: Vec::new(),
     })
 }

@@ -31,6 +31,8 @@ pub(crate) struct Auditor {
     seen: Mutex<Option<Marker>>,
     /// Whether a record has changed since the counter was raised.
     is_due: AtomicBool,
+    /// A follower writes no backup, and may have yet to copy them.
+    is_leader: AtomicBool,
     /// Keeps this broker's own writes of the stamp from conflicting.
     writing: tokio::sync::Mutex<()>,
     /// Final: the broker stops.
@@ -44,6 +46,7 @@ impl Auditor {
             config: Arc::clone(config),
             seen: Mutex::default(),
             is_due: AtomicBool::new(true),
+            is_leader: AtomicBool::new(config.replication.is_none()),
             writing: tokio::sync::Mutex::default(),
             mismatch: OnceLock::new(),
         };
@@ -51,6 +54,21 @@ impl Auditor {
         auditor.in_directory(backups::create_directory).await?;
         auditor.record_change(store).await;
         Ok(auditor)
+    }
+
+    pub(crate) fn set_leader(&self, is_leader: bool) {
+        self.is_leader.store(is_leader, Ordering::Relaxed);
+    }
+
+    fn is_leader(&self) -> bool {
+        self.is_leader.load(Ordering::Relaxed)
+    }
+
+    fn audit(&self, facts: &Facts) -> Result<(), Mismatch> {
+        match audit(facts, &self.config.accounts) {
+            Err(Mismatch::NoBackups) if !self.is_leader() => Ok(()),
+            result => result,
+        }
     }
 
     /// All records, if they pass the audit.
@@ -61,7 +79,7 @@ impl Auditor {
             let listing = store.list().await.context("cannot read the store")?;
             add_records(&mut facts, &listing)?;
             // Another broker may have written the first marker between the two reads.
-            if is_retry || audit(&facts, &self.config.accounts).is_ok() {
+            if is_retry || self.audit(&facts).is_ok() {
                 return self.judge(&facts).map(|()| listing);
             }
             is_retry = true;
@@ -117,7 +135,7 @@ impl Auditor {
     async fn inspect(&self, broker: &Broker) -> Result<()> {
         let mut facts = self.in_directory(directory::read).await?;
         add_records(&mut facts, &broker.store.read(&[Range::key(STAMP)]).await?)?;
-        match audit(&facts, &self.config.accounts) {
+        match self.audit(&facts) {
             Ok(()) => self.judge(&facts)?,
             // Only all records can tell.
             Err(_) => drop(self.list(&broker.store).await?),
@@ -126,6 +144,10 @@ impl Auditor {
         broker
             .view
             .set_problem("records", incomplete.map(|_| INCOMPLETE.to_owned()));
+        if !self.is_leader() {
+            broker.view.set_problem("backups", None);
+            return Ok(());
+        }
         self.advance(&broker.store).await?;
         self.check_directories(broker, &facts.directories).await
     }
@@ -157,7 +179,7 @@ impl Auditor {
 
     async fn advance(&self, store: &Store) -> Result<()> {
         let _writing = self.writing.lock().await;
-        if !self.is_due.swap(false, Ordering::Relaxed) {
+        if !self.is_leader() || !self.is_due.swap(false, Ordering::Relaxed) {
             return Ok(());
         }
         let raised = self.raise_counter(store).await;
@@ -207,7 +229,7 @@ impl Auditor {
     }
 
     fn judge(&self, facts: &Facts) -> Result<()> {
-        match audit(facts, &self.config.accounts) {
+        match self.audit(facts) {
             Ok(()) => facts.stamp.iter().for_each(|it| self.remember(&it.marker)),
             Err(mismatch) => drop(self.mismatch.set(mismatch)),
         }

@@ -2,9 +2,8 @@
 //!
 //! A marker is an empty file named `ID.COUNTER`. So it needs no disk space, and brokers never overwrite each other's.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 
 use config::broker::Release;
@@ -13,20 +12,16 @@ use daemon::timestamp::since_epoch;
 use super::audit::{Facts, Marker};
 use crate::model::clock;
 use crate::model::record::Backup;
-use crate::storage::backups;
+use crate::storage::backups::{self, names};
 
-const MARKERS: &str = "store-marker";
+pub(super) const MARKERS: &str = "store-marker";
 
 /// The directory's part of the facts.
 pub(super) fn read(directory: &Path) -> io::Result<Facts> {
     let markers = names(&directory.join(MARKERS))?;
-    let mut directories = names(directory)?;
-    directories.retain(|it| {
-        it.len() == 10 && it.starts_with('k') && it.bytes().all(|it| it.is_ascii_alphanumeric())
-    });
     Ok(Facts {
         markers: markers.iter().filter_map(|it| parse(it)).collect(),
-        directories,
+        directories: backups::clusters(directory)?,
         ..Facts::default()
     })
 }
@@ -79,13 +74,4 @@ fn parse(name: &str) -> Option<Marker> {
         id: id.to_owned(),
         counter: counter.parse().ok()?,
     })
-}
-
-fn names(directory: &Path) -> io::Result<BTreeSet<String>> {
-    match fs::read_dir(directory) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeSet::new()),
-        entries => entries?
-            .map(|it| Ok(it?.file_name().to_string_lossy().into_owned()))
-            .collect(),
-    }
 }

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use store::{Committed, MOST_CHANGES, Put, Range, Store, Transaction};
 
 use super::audit::RESTORING;
-use crate::storage::database::keys;
+use crate::model::record::Cluster;
+use crate::storage::database::{decode_value, keys};
 
 const FORMAT: u32 = 1;
 
@@ -51,7 +52,26 @@ impl Dump {
             .count()
     }
 
-    /// Leaves out the claims, which end with their broker.
+    /// The records of its clusters.
+    ///
+    /// # Errors
+    /// If one cannot be read.
+    pub fn cluster_records(&self) -> Result<Vec<Cluster>> {
+        let clusters = self
+            .records
+            .iter()
+            .filter(|it| it.0.starts_with(keys::CLUSTERS));
+        Ok(clusters
+            .map(|(key, it)| decode_value(key, it.as_bytes()))
+            .collect::<Result<_, _>>()?)
+    }
+
+    /// Whether another backup has the same records.
+    pub(super) fn equals(&self, other: &Self) -> bool {
+        self.sha256 == other.sha256
+    }
+
+    /// Leaves out the claims, which end with their broker, and the state of replication.
     pub(crate) async fn take(store: &Store) -> Result<Self> {
         let mut records = BTreeMap::new();
         for entry in store
@@ -59,7 +79,7 @@ impl Dump {
             .await?
             .entries
             .into_iter()
-            .filter(|it| it.lease.is_none())
+            .filter(|it| it.lease.is_none() && !it.key.starts_with(keys::REPLICATION))
         {
             let value = String::from_utf8(entry.value.into());
             let value = value.with_context(|| format!("the record {:?} is corrupt", entry.key))?;

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use config::broker::BrokerConfig;
 use config::plans::Size;
 use config::router::RegistryStore;
-use store::Store;
+use store::{Embedded, Range, Store};
 
 use super::audit::{Marker, Mismatch, RESTORING, STAMP, Stamp};
 use super::reconcile::{Found, reconcile, role_of};
@@ -70,6 +70,32 @@ impl<'a> Recovery<'a> {
         dump.restore(&self.store).await
     }
 
+    /// Copies the embedded store's records to etcd, and renames its file. Returns whether there was one.
+    ///
+    /// # Errors
+    /// If the store is not etcd, or has other records.
+    pub async fn migrate(&self) -> Result<bool> {
+        ensure!(
+            self.config.store != RegistryStore::Embedded,
+            "the broker has no etcd to move its records to: set `store.etcd`"
+        );
+        let file = self.config.state.join(storage::STORE_FILE);
+        if !file.try_exists()? {
+            return Ok(false);
+        }
+        let embedded = Embedded::open_named(&self.config.state, storage::STORE_FILE).await?;
+        let dump = Dump::take(&Store::Embedded(embedded)).await?;
+        let is_copied = Dump::take(&self.store)
+            .await
+            .is_ok_and(|it| it.equals(&dump));
+        if !is_copied {
+            dump.restore(&self.store).await?;
+        }
+        std::fs::rename(&file, file.with_extension("redb.migrated"))?;
+        File::open(&self.config.state)?.sync_all()?;
+        Ok(true)
+    }
+
     /// Compares the records with the provider's hosts and the backup files.
     ///
     /// # Errors
@@ -116,6 +142,10 @@ impl<'a> Recovery<'a> {
         let mut controls: Controls = transaction.get(keys::CONTROLS).await?.unwrap_or_default();
         controls.is_paused = true;
         transaction.put(keys::CONTROLS.to_owned(), &controls, None);
+        // This directory is the current one, whichever was in sync.
+        for entry in transaction.read(Range::prefix(keys::REPLICATION)).await? {
+            transaction.delete(entry.key);
+        }
         for subject in Subject::ALL {
             transaction.delete(keys::rollout(subject).to_owned());
         }

@@ -30,6 +30,18 @@ pub(crate) fn lock(state: &Path) -> Result<File> {
     Ok(file)
 }
 
+/// A broker must not change records in etcd before all of them are there.
+pub(crate) fn ensure_migrated(config: &BrokerConfig) -> Result<()> {
+    let file = config.state.join(STORE_FILE);
+    if config.replication.is_some() && file.exists() {
+        bail!(
+            "the records are still in {}: run `provisioner fleet store migrate`",
+            file.display()
+        );
+    }
+    Ok(())
+}
+
 /// For the embedded store, the caller must hold the [`lock`].
 pub(crate) async fn open(config: &BrokerConfig) -> Result<Store> {
     let store = match &config.store {

@@ -1,5 +1,6 @@
 //! The directories that hold the clusters' backups.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -8,12 +9,33 @@ use std::path::{Path, PathBuf};
 use config::broker::Backups;
 
 /// Holds a cluster's backup until it is verified.
-const PARTIAL: &str = "new.partial";
+pub(super) const PARTIAL: &str = "new.partial";
 
 /// The path of one of a cluster's backups.
 #[must_use]
 pub fn path(config: &Backups, cluster: &str, file: &str) -> PathBuf {
     config.directory.join(cluster).join(file)
+}
+
+/// The clusters that have a directory here.
+pub(crate) fn clusters(directory: &Path) -> io::Result<BTreeSet<String>> {
+    let mut names = names(directory)?;
+    names.retain(|it| is_cluster(it));
+    Ok(names)
+}
+
+pub(crate) fn is_cluster(name: &str) -> bool {
+    name.len() == 10 && name.starts_with('k') && name.bytes().all(|it| it.is_ascii_alphanumeric())
+}
+
+/// The entries of a directory, if it exists.
+pub(crate) fn names(directory: &Path) -> io::Result<BTreeSet<String>> {
+    match fs::read_dir(directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeSet::new()),
+        entries => entries?
+            .map(|it| Ok(it?.file_name().to_string_lossy().into_owned()))
+            .collect(),
+    }
 }
 
 /// Creates a directory, and its parents, for the broker's user alone.

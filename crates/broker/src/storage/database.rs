@@ -24,6 +24,9 @@ pub(crate) mod keys {
     /// Followed by a cluster's key, it is claimed like a record's: for its backups, which run beside its other tasks.
     pub(crate) const BACKUPS: &str = "backups-of/";
     pub(crate) const CONTROLS: &str = "controls";
+    pub(crate) const OFFSITE_BACKUP: &str = "offsite-backup";
+    /// Followed by what only the running brokers need: who leads, who is there, and whose backups are complete.
+    pub(crate) const REPLICATION: &str = "replication/";
 
     pub(crate) fn rollout(subject: Subject) -> &'static str {
         match subject {
@@ -85,10 +88,17 @@ struct Envelope<T> {
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(entry: &KeyValue) -> Result<T, DatabaseError> {
-    let key = || entry.key.clone();
+    decode_value(&entry.key, &entry.value)
+}
+
+pub(crate) fn decode_value<T: DeserializeOwned>(
+    key: &str,
+    value: &[u8],
+) -> Result<T, DatabaseError> {
+    let key = || key.to_owned();
     let corrupt = |cause| DatabaseError::Corrupt { key: key(), cause };
     let Envelope::<&RawValue> { format, record } =
-        serde_json::from_slice(&entry.value).map_err(corrupt)?;
+        serde_json::from_slice(value).map_err(corrupt)?;
     if !(1..=FORMAT).contains(&format) {
         return Err(DatabaseError::Format { key: key(), format });
     }
@@ -111,7 +121,7 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    async fn read(&mut self, range: Range) -> Result<Vec<KeyValue>, DatabaseError> {
+    pub(crate) async fn read(&mut self, range: Range) -> Result<Vec<KeyValue>, DatabaseError> {
         let listing = self.store.read(std::slice::from_ref(&range)).await?;
         self.since.get_or_insert(listing.revision);
         self.changes.unchanged.push(range);

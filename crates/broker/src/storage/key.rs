@@ -12,8 +12,15 @@ use zeroize::Zeroizing;
 
 const MAX_KEY_FILE: u64 = 64 * 1024;
 
-/// An identity file. Data is encrypted to all of its keys, and any of them decrypts it.
-pub struct Key(Zeroizing<String>);
+/// The line of an identity file after which keys only decrypt.
+pub const RETIRED: &str = "# retired";
+
+/// An identity file. Data is encrypted to all of its keys that are not [retired](RETIRED), and any key decrypts.
+pub struct Key {
+    all: Zeroizing<String>,
+    /// How many of them, from the start, encrypt.
+    active: usize,
+}
 
 impl Key {
     /// Reads the file.
@@ -25,42 +32,46 @@ impl Key {
         let bytes = Zeroizing::new(bytes.map_err(|problem| problem.of(file))?);
         let text = config::document::text_of(&bytes, file)?;
         let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-        let keys: Vec<&str> = lines
-            .filter(|it| !it.is_empty() && !it.starts_with('#'))
-            .collect();
+        let is_key = |it: &&str| !it.is_empty() && !it.starts_with('#');
+        let keys: Vec<&str> = lines.clone().filter(is_key).collect();
+        let active = lines.take_while(|it| *it != RETIRED).filter(is_key).count();
         ensure!(
-            !keys.is_empty()
+            active > 0
                 && keys
                     .iter()
                     .all(|it| it.parse::<age::pq::Identity>().is_ok()),
             "{} is not a file of post-quantum age keys: create one with `provisioner backup key`",
             file.display()
         );
-        Ok(Self(Zeroizing::new(keys.join("\n"))))
+        let all = Zeroizing::new(keys.join("\n"));
+        Ok(Self { all, active })
     }
 
-    /// The public keys, one per line.
+    /// The public keys that data is encrypted to, one per line.
     #[must_use]
     pub fn recipients(&self) -> String {
-        let keys = self
-            .0
-            .lines()
-            .filter_map(|it| it.parse::<age::pq::Identity>().ok());
-        keys.map(|it| it.to_public().to_string())
-            .collect::<Vec<_>>()
-            .join("\n")
+        let keys = self.public_keys().take(self.active);
+        Vec::from_iter(keys.map(|it| it.to_string())).join("\n")
     }
 
-    /// A short name for each public key.
-    pub(crate) fn fingerprints(&self) -> Vec<String> {
-        let fingerprint =
-            |key: &str| STANDARD.encode(&digest(&SHA256, key.as_bytes()).as_ref()[..12]);
-        self.recipients().lines().map(fingerprint).collect()
+    /// A short name for each key that encrypts, and for each retired one.
+    pub(crate) fn fingerprints(&self) -> (Vec<String>, Vec<String>) {
+        let fingerprint = |key: age::pq::Recipient| {
+            STANDARD.encode(&digest(&SHA256, key.to_string().as_bytes()).as_ref()[..12])
+        };
+        let mut active = Vec::from_iter(self.public_keys().map(fingerprint));
+        let retired = active.split_off(self.active);
+        (active, retired)
+    }
+
+    fn public_keys(&self) -> impl Iterator<Item = age::pq::Recipient> {
+        let keys = self.all.lines().flat_map(str::parse::<age::pq::Identity>);
+        keys.map(|it| it.to_public())
     }
 
     pub(crate) fn encrypt(&self, plaintext: &[u8]) -> Result<String> {
-        let recipients = self.identities()?.to_recipients()?;
-        let encryptor = Encryptor::with_recipients(recipients.iter().map(|it| &**it as _))?;
+        let recipients = Vec::from_iter(self.public_keys().take(self.active));
+        let encryptor = Encryptor::with_recipients(recipients.iter().map(|it| it as _))?;
         let mut output = encryptor.wrap_output(Vec::new())?;
         output.write_all(plaintext)?;
         Ok(STANDARD.encode(output.finish()?))
@@ -79,6 +90,30 @@ impl Key {
     }
 
     fn identities(&self) -> std::io::Result<IdentityFile<NoCallbacks>> {
-        IdentityFile::from_buffer(self.0.as_bytes())
+        IdentityFile::from_buffer(self.all.as_bytes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use age::secrecy::ExposeSecret as _;
+
+    use super::*;
+
+    fn load(lines: &[&str]) -> Result<Key> {
+        let mut file = tempfile::NamedTempFile::new()?;
+        file.write_all(lines.join("\r\n").as_bytes())?;
+        Key::load(file.path())
+    }
+
+    #[test]
+    fn a_retired_key_opens_old_data_and_no_new_data() {
+        let [old, new] = [(); 2].map(|()| age::pq::Identity::generate().to_string());
+        let [old, new] = [&old, &new].map(|it| it.expose_secret());
+        let (before, after) = (load(&[old]).unwrap(), load(&[new, RETIRED, old]).unwrap());
+        assert!(after.decrypt(&before.encrypt(b"old").unwrap()).is_ok());
+        assert!(before.decrypt(&after.encrypt(b"new").unwrap()).is_err());
+        assert_eq!(after.recipients(), load(&[new]).unwrap().recipients());
+        assert!(load(&[RETIRED, old]).is_err());
     }
 }

@@ -14,6 +14,7 @@ pub(crate) use self::job::Job;
 use self::queue::Queue;
 use crate::decisions::schedule::{self, Lane, Task};
 use crate::model::clock::{self, Millis};
+use crate::model::infrastructure::Infrastructure;
 use crate::model::record::{Binding, Cluster, Controls, Operation, Rollout, Subject};
 use crate::model::situation::{Policy, Situation};
 use crate::storage::database::{DatabaseError, decode, keys};
@@ -55,6 +56,9 @@ struct State {
     is_read_only: bool,
     /// This broker's. No job starts without one.
     lease: Option<LeaseId>,
+    /// The lease with which it has become the leader.
+    leader_lease: Option<LeaseId>,
+    infrastructure: Infrastructure,
     /// Whether the records have been read, and are being watched.
     is_following: bool,
     is_stopping: bool,
@@ -265,6 +269,28 @@ impl View {
         self.lock().lease
     }
 
+    /// Starts tasks for as long as this lease lasts.
+    pub(crate) fn lead(&self, lease: LeaseId) {
+        self.lock().leader_lease = Some(lease);
+        self.queued.iter().for_each(Condvar::notify_all);
+    }
+
+    /// Whether this broker runs tasks. Without `replication`, every broker does.
+    pub(crate) fn is_leader(&self) -> bool {
+        self.lock().is_leader(&self.policy.config)
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.lock().is_stopping
+    }
+
+    pub(crate) fn with_infrastructure<T>(
+        &self,
+        access: impl FnOnce(&mut Infrastructure) -> T,
+    ) -> T {
+        access(&mut self.lock().infrastructure)
+    }
+
     /// Cancels all jobs, and starts no more.
     pub(crate) fn stop(&self) {
         let mut state = self.lock();
@@ -324,6 +350,10 @@ fn record_of(subject: &str) -> &str {
 }
 
 impl State {
+    fn is_leader(&self, config: &BrokerConfig) -> bool {
+        config.replication.is_none() || self.lease.is_some() && self.lease == self.leader_lease
+    }
+
     /// A claim on this broker's own lease, without a job, is left from a commit whose response was lost.
     fn is_taken(&self, subject: &str) -> bool {
         self.jobs.contains_key(subject)
@@ -344,6 +374,8 @@ impl State {
             self.bindings.insert(key, binding);
         } else if key == keys::CONTROLS {
             self.controls = decode(entry)?;
+        } else if key == keys::OFFSITE_BACKUP {
+            self.infrastructure.offsite_backup = Some(decode(entry)?);
         } else if let Some(rollout) = self.rollout_mut(&key) {
             *rollout = Some(decode(entry)?);
         }
@@ -369,10 +401,11 @@ impl State {
 
     /// The lane's earliest task whose tenant has less than its share.
     fn first(&self, lane: Lane, config: &BrokerConfig) -> Option<(Millis, Job)> {
+        let may_work = self.is_following && self.is_leader(config);
         let (config, now) = (&config.operations, Instant::now());
         let running = || self.jobs.values().filter(|it| it.task.lane() == lane);
         let has_room = lane.has_room(running().map(|it| now - it.started), config);
-        let lease = self.lease.filter(|_| self.is_following && has_room)?;
+        let lease = self.lease.filter(|_| may_work && has_room)?;
         let may_start =
             |tenant: &str| running().filter(|it| it.tenant == tenant).count() < lane.share(config);
         let ((at, subject), tenant) = self.queues[lane as usize].first(may_start)?;

@@ -15,6 +15,7 @@ use crate::hosts::provider::{Acquire, Host, Listed, Provider, Release, Resize};
 use crate::model::failure::{Failure, FailureKind};
 use crate::model::record::{Binding, Cluster, Phase, Rollout, Subject, VolumeRequest};
 use crate::model::situation::Situation;
+use crate::replication;
 use crate::storage::backups;
 use crate::storage::database::keys;
 
@@ -158,7 +159,9 @@ impl Backend for Claim<'_> {
                 .driver
                 .backup(&self.target(desired), Some(partial), rules, context)
         };
-        backups::add(&directory, file, write).map_err(|it| file_failure(&directory, &it))?
+        let added =
+            backups::add(&directory, file, write).map_err(|it| file_failure(&directory, &it))??;
+        self.share(desired).map(|()| added)
     }
 
     fn back_up_volumes(
@@ -167,9 +170,9 @@ impl Backend for Claim<'_> {
         rules: &BackupRules,
         context: &dyn Context,
     ) -> Result<BackupReport, Failure> {
-        self.broker
-            .driver
-            .backup(&self.target(desired), None, rules, context)
+        let driver = &self.broker.driver;
+        let report = driver.backup(&self.target(desired), None, rules, context)?;
+        self.share(desired).map(|()| report)
     }
 
     fn change_volumes(
@@ -211,6 +214,13 @@ impl Backend for Claim<'_> {
 }
 
 impl Claim<'_> {
+    fn share(&self, it: &Desired<'_>) -> Result<(), Failure> {
+        replication::share(self.broker, &it.cluster.name).map_err(|error| {
+            tracing::warn!(error = format!("{error:#}"), "cannot replicate a backup");
+            super::cancelled()
+        })
+    }
+
     fn provider(&self) -> Provider<'_> {
         Provider(&self.broker.config.provider)
     }

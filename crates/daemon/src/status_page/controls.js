@@ -118,7 +118,7 @@ export function start(view) {
   find("#next").addEventListener("click", () => select(Math.min(shown.page + 1, shown.pages)));
   find("#pause").addEventListener("click", () => {
     paused = !paused;
-    setText(find("#pause"), paused ? "Resume" : "Pause");
+    setText(find("#pause"), paused ? "Refresh" : "Stop refreshing");
   });
   addEventListener("keydown", (event) => {
     if (event.key !== "/" || event.target === search || event.ctrlKey || event.metaKey) return;

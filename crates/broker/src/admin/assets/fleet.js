@@ -1,6 +1,6 @@
 // Draws the cards and the table. The data is from page.rs.
 
-import { when } from "./format.js";
+import { duration, when } from "./format.js";
 import { counted, element, find, number, setText } from "./text.js";
 
 /**
@@ -22,6 +22,12 @@ import { counted, element, find, number, setText } from "./text.js";
  * @typedef {{clusters: number, tenants: number, hosts: number, states: Record<string, number>, busy: number, need_attention: number, outdated: number}} Totals
  * @typedef {{state: string, release: string, failure: {cluster: string, error: string} | null, upgraded: number, left: number, skipped: number}} Upgrade
  *
+ * @typedef {object} Infrastructure
+ * @property {{name: string, leader: boolean, in_sync: boolean}[]} brokers
+ * @property {{address: string, up: boolean}[]} routers
+ * @property {{free: number, leased: number, unavailable: number} | null} pool
+ * @property {{taken: number | null, interval: number | null, error: string | null} | null} offsite_backup
+ *
  * @typedef {object} Fleet
  * @property {string} version
  * @property {number} now
@@ -30,6 +36,8 @@ import { counted, element, find, number, setText } from "./text.js";
  * @property {boolean} paused
  * @property {{message: string}[]} problems
  * @property {Totals} totals
+ * @property {Infrastructure} infrastructure
+ * @property {boolean} has_recent_backup
  * @property {Upgrade | null} upgrade
  * @property {number} total
  * @property {number} start
@@ -48,7 +56,9 @@ export function showState(state) {
 }
 
 /** @param {Fleet} fleet */
-export function showOverview({ version, store_connected, latest_release, paused, problems, totals, upgrade }) {
+export function showOverview(fleet) {
+  const { version, store_connected, latest_release, paused, problems, totals, upgrade } = fleet;
+  showInfrastructure(fleet);
   showState(store_connected ? "serving" : "store unavailable");
   setText(find("#process"), `version ${version}`);
   const states = (/** @type {string[]} */ names) => counts(names.map((it) => [it, totals.states[it] ?? 0]));
@@ -69,6 +79,29 @@ export function showOverview({ version, store_connected, latest_release, paused,
   if (failure) alerts.push(`The fleet upgrade stopped at ${failure.cluster}: ${failure.error}`);
   find("#stopped").hidden = alerts.length === 0;
   setText(find("#stopped"), alerts.join(". "));
+}
+
+/** @param {Fleet} fleet */
+function showInfrastructure({ infrastructure, has_recent_backup, now }) {
+  const { brokers, routers, pool, offsite_backup: backup } = infrastructure;
+  const down = routers.filter((it) => !it.up).map((it) => new URL(it.address).hostname);
+  find("#routers").hidden = routers.length === 0;
+  card("routers", down.length > 0 ? "bad" : "good", `${routers.length - down.length} of ${routers.length} up`, down.length > 0 ? `down: ${down.join(", ")}` : "");
+  const leader = brokers.find((it) => it.leader);
+  const behind = brokers.filter((it) => !it.in_sync).map((it) => `, ${it.name} lacks backups`);
+  find("#brokers").hidden = brokers.length === 0;
+  card("brokers", leader && behind.length === 0 ? "good" : "bad", `${brokers.length} running`, `${leader?.name ?? "none"} leads${behind.join("")}`);
+  find("#pool").hidden = pool === null;
+  if (pool !== null) {
+    const { free, leased, unavailable } = pool;
+    card("pool", free > 0 ? "" : "warn", number(free), counts(Object.entries({ leased, unavailable })));
+  }
+  find("#offsite").hidden = backup === null;
+  if (backup !== null) {
+    const age = backup.taken === null ? "None" : `${duration(Math.max(now - backup.taken, 0))} ago`;
+    const schedule = backup.interval === null ? "not scheduled" : `every ${duration(backup.interval)}`;
+    card("offsite", has_recent_backup && backup.error === null ? "good" : "bad", age, backup.error === null ? schedule : "the last attempt failed");
+  }
 }
 
 /**

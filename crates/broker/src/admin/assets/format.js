@@ -3,7 +3,7 @@
 import { counted } from "./text.js";
 
 /** @param {number} seconds */
-function duration(seconds) {
+export function duration(seconds) {
   if (seconds >= 2 * 86400) return counted(Math.round(seconds / 86400), "day");
   if (seconds >= 2 * 3600) return counted(Math.round(seconds / 3600), "hour");
   if (seconds >= 120) return counted(Math.round(seconds / 60), "minute");

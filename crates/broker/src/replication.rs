@@ -1,0 +1,127 @@
+//! Lets brokers that share an etcd, but no storage, survive the loss of any one of them.
+//!
+//! All serve the API. One, the leader, runs the tasks and so writes the backups; the others copy them from it. A follower is
+//! *in sync* while it has every recorded backup, and only such a one can become the leader. So before the leader records a backup,
+//! each follower either has it or is marked as out of sync.
+//!
+//! The modules below stand on floors; see CONTRIBUTING.md.
+
+mod roster;
+
+mod connection;
+
+mod election;
+mod follower;
+mod leader;
+
+mod server;
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::net::TcpListener;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use config::broker::{BrokerConfig, Replication};
+use config::router::RegistryStore;
+use daemon::files::Replacement;
+
+pub(crate) use self::election::promote;
+use self::follower::Follower;
+pub(crate) use self::leader::share;
+use self::roster::Member;
+use crate::model::random;
+use crate::shared::Broker;
+use crate::state::auditor::Auditor;
+use crate::storage::mirror::existing;
+
+/// The file in the backup directory that names this copy. A reinstalled host gets another.
+pub const ID_FILE: &str = ".replica";
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Checks that the settings can work.
+pub(crate) fn check(config: &BrokerConfig) -> Result<()> {
+    let Some(Replication { listen, .. }) = &config.replication else {
+        return Ok(());
+    };
+    ensure!(
+        config.store != RegistryStore::Embedded,
+        "`replication` needs a shared store: set `store.etcd`"
+    );
+    ensure!(
+        !listen.ip().is_unspecified(),
+        "the other brokers connect to `replication.listen`: use one of this host's addresses"
+    );
+    Ok(())
+}
+
+/// Starts the threads. They end with the process.
+pub(crate) fn start(broker: &Arc<Broker>, auditor: &Arc<Auditor>) -> Result<()> {
+    let Some(Replication { name, listen }) = &broker.config.replication else {
+        return Ok(());
+    };
+    let listener =
+        TcpListener::bind(listen).with_context(|| format!("cannot listen on {listen}"))?;
+    let (ca, tls) = connection::identity()?;
+    let member = Member {
+        id: id(&broker.config.backups.directory).context("cannot write to `backups.directory`")?,
+        name: name.clone(),
+        address: listener.local_addr()?,
+        ca,
+        token: random::name("", 32),
+    };
+    let follower = Arc::new(Follower::new(Arc::clone(broker), member.id.clone()));
+    let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
+        thread::Builder::new()
+            .name(name.to_owned())
+            .spawn(run)
+            .map(drop)
+    };
+    let server = server::Server::new(
+        Arc::clone(broker),
+        Arc::clone(&follower),
+        tls,
+        member.token.clone(),
+    );
+    spawn("replication", Box::new(move || server.serve(&listener)))?;
+    let (own, auditor) = (Arc::clone(broker), Arc::clone(auditor));
+    let elect = move || repeat(&own, "election", || election::step(&own, &auditor, &member));
+    spawn("election", Box::new(elect))?;
+    let own = Arc::clone(broker);
+    spawn(
+        "follower",
+        Box::new(move || repeat(&own, "replication", || follower.step())),
+    )?;
+    Ok(())
+}
+
+/// A step's failure is a problem of the broker until it succeeds again.
+fn repeat(broker: &Broker, source: &'static str, step: impl Fn() -> Result<()>) {
+    let mut last = None;
+    while !broker.view.is_stopping() {
+        let problem = step().err().map(|it| format!("{it:#}"));
+        if let Some(error) = problem.as_ref().filter(|_| problem != last) {
+            tracing::warn!(source, error, "replication has a problem");
+        }
+        broker.view.set_problem(source, problem.clone());
+        thread::sleep(if problem.is_some() {
+            4 * INTERVAL
+        } else {
+            INTERVAL
+        });
+        last = problem;
+    }
+}
+
+fn id(directory: &Path) -> io::Result<String> {
+    let file = directory.join(ID_FILE);
+    if let Some(id) = existing(fs::read_to_string(&file))? {
+        return Ok(id.trim().to_owned());
+    }
+    let (id, mut new) = (random::name("", 16), Replacement::begin(&file, 0o600)?);
+    new.write_all(id.as_bytes())?;
+    new.finish().map(|()| id)
+}
