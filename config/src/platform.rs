@@ -1,15 +1,17 @@
 //! `platform.yaml`: the edge hosts, and the settings from which the files of their routers and their broker are generated.
 
+mod backups;
 mod section;
 
 use std::path::Path;
 
 use serde_json::json;
 
+pub use self::backups::OffsiteBackups;
 use self::section::SectionKind;
 pub use self::section::{FILES, Section, Upload};
 use crate::broker::{BrokerConfig, PlansFile, Program};
-use crate::cluster::{ClusterSpec, Firewall, Maintenance, ReadHost, SshDefaults};
+use crate::cluster::{ClusterSpec, Firewall, Host, Maintenance, ReadHost, SshDefaults};
 use crate::error::{ConfigErrors, InvalidValue};
 use crate::net::IpRange;
 use crate::net::kinds::{host_name, ip_range, label};
@@ -22,8 +24,13 @@ use crate::router::{AcmeConfig, RouterConfig};
 /// Everything in `platform.yaml`.
 #[derive(Clone, Debug)]
 pub struct PlatformSpec {
-    /// The edge hosts, as the masters of a cluster that runs no Kubernetes. It has their zone, firewall and maintenance.
+    /// All hosts, as a cluster that runs no Kubernetes. It has their zone, firewall and maintenance. Its masters have etcd, the
+    /// brokers and the secrets, and its workers only a router.
     pub edge: ClusterSpec,
+    /// The hosts with a router.
+    pub routers: Vec<Host>,
+    /// Where scheduled backups go.
+    pub backups: Option<Section<OffsiteBackups>>,
     /// `acme` of `router.yaml`.
     pub acme: Option<Section<AcmeConfig>>,
     /// The other fields of `router.yaml`.
@@ -69,6 +76,7 @@ impl PlatformSpec {
         let optional = [
             self.acme.as_ref().map(|it| &it.uploads),
             self.pool.as_ref().map(|it| &it.uploads),
+            self.backups.as_ref().map(|it| &it.uploads),
             self.provider.as_ref().map(|it| &it.uploads),
         ];
         optional
@@ -90,10 +98,19 @@ impl Mapping for PlatformSpec {
             "The DNS zone of the clusters and of the broker, which is at broker.ZONE.",
             host_name(),
         );
-        let edge = f.required("edge", "The hosts that run the routers and the broker. Use one, or three for high availability.", list(mapping::<ReadHost>()).of_length(1..=6));
+        let edge = f.required(
+            "edge",
+            "The hosts that run the routers. Use one, or three for high availability.",
+            list(mapping::<ReadHost>()).of_length(1..=6),
+        );
+        let internal = f.optional(
+            "internal",
+            "The hosts that run etcd and the brokers, and hold the secrets. Use one or three. Default: the edge hosts.",
+            list(mapping::<ReadHost>()).of_length(1..=6),
+        );
         let ssh = f.defaulted(
             "ssh",
-            "SSH settings for the edge hosts. Those of the pool's hosts are `pool.ssh`.",
+            "SSH settings for the edge hosts and the internal hosts. Those of the pool's hosts are `pool.ssh`.",
             mapping::<SshDefaults>(),
             json!({}),
         );
@@ -110,7 +127,7 @@ impl Mapping for PlatformSpec {
             "The fields of plans.yaml. The edge hosts run the Gatehouse binaries and the etcd of the last release's bundle.",
             SectionKind::<PlansFile>::new("broker", json!({"cluster": {"dns": dns, "routers": routers, "registry": registry}})),
         );
-        let pool = f.optional("pool", "The fields of pool.yaml. Without `ssh.key`, the broker's own key is installed on the hosts.", SectionKind::<PoolFile>::new("broker", json!({"state": "/"})));
+        let pool = f.optional("pool", "The fields of pool.yaml. Without `ssh.key`, the broker's own key is installed on the hosts.", SectionKind::<PoolFile>::new("broker", json!({"state": "/", "store": "embedded"})));
         let provider = f.optional(
             "provider",
             "`provider` of broker.yaml, in place of `pool`.",
@@ -134,6 +151,11 @@ impl Mapping for PlatformSpec {
             broker_kind(),
             json!({}),
         );
+        let backups = f.optional(
+            "backups",
+            "Scheduled backups of the platform and its clusters, to other storage.",
+            SectionKind::<OffsiteBackups>::new("backups", json!(null)),
+        );
         let firewall = f.defaulted(
             "firewall",
             "What the edge hosts admit besides HTTP, HTTPS and the route registry.",
@@ -154,29 +176,19 @@ impl Mapping for PlatformSpec {
         );
 
         if let Some(edge) = &edge {
-            refuse_twice(
-                f,
-                &Vec::from_iter(edge.iter().map(|it| it.name.clone())),
-                "this name",
-                Clone::clone,
+            let internal = internal.as_ref().and_then(Option::as_deref);
+            let pool = pool.iter().flatten().map(|it| &it.value).next();
+            check_hosts(f, edge, internal.unwrap_or_default(), pool);
+        }
+        if let Some(Some(backups)) = &backups
+            && backups.fields["directory"]
+                .as_str()
+                .is_some_and(|it| !it.starts_with('/'))
+        {
+            f.refuse(
+                "backups",
+                InvalidValue::new("`directory` is a path on the hosts").help("make it absolute"),
             );
-            refuse_twice(
-                f,
-                &Vec::from_iter(edge.iter().map(|it| it.address.clone())),
-                "this address",
-                Clone::clone,
-            );
-            let pooled = || pool.iter().flatten().flat_map(|it| &it.value.hosts);
-            for host in edge
-                .iter()
-                .filter(|host| pooled().any(|it| it.address == host.address.value))
-            {
-                f.refuse_item(
-                    &host.address,
-                    InvalidValue::new("this host is in the pool too")
-                        .help("tenants must not get an edge host"),
-                );
-            }
         }
         if let Some(accounts) = &accounts {
             refuse_twice(f, accounts, "this account", |it| it.name.clone());
@@ -222,9 +234,16 @@ impl Mapping for PlatformSpec {
             "dns": dns,
             "routers": routers,
         });
-        let edge = ClusterSpec {
+        let complete =
+            |hosts: Vec<ReadHost>| Vec::from_iter(hosts.into_iter().map(|it| it.with(&ssh)));
+        let routers = complete(edge?);
+        let masters = internal?.map_or_else(|| routers.clone(), complete);
+        let mut workers = routers.clone();
+        workers.retain(|host| masters.iter().all(|it| it.name != host.name));
+        let mut edge = ClusterSpec {
             plan: Plan::Clustered,
-            masters: edge?.into_iter().map(|it| it.with(&ssh)).collect(),
+            masters,
+            workers,
             routers: Vec::new(),
             firewall: firewall?,
             maintenance: maintenance?,
@@ -232,9 +251,12 @@ impl Mapping for PlatformSpec {
                 .map_err(|it| f.refuse("zone", it))
                 .ok()?
         };
+        edge.networks.wireguard = Some(false);
         Firewall::check(f, &edge);
         Some(Self {
             edge,
+            routers,
+            backups: backups?,
             acme: acme?,
             router: router?,
             broker: broker?,
@@ -244,6 +266,38 @@ impl Mapping for PlatformSpec {
             accounts: values(accounts?),
             registry_from: registry_from?,
         })
+    }
+}
+
+/// A host may be in both lists, with the same name and address.
+fn check_hosts(
+    f: &mut Fields<'_>,
+    edge: &[ReadHost],
+    internal: &[ReadHost],
+    pool: Option<&PoolFile>,
+) {
+    let is_internal = |host: &&ReadHost| {
+        let mut internal = internal.iter();
+        internal
+            .any(|it| it.name.value == host.name.value && it.address.value == host.address.value)
+    };
+    let all = Vec::from_iter(edge.iter().filter(|it| !is_internal(it)).chain(internal));
+    let lists = [Vec::from_iter(edge), all];
+    for hosts in &lists[..if internal.is_empty() { 1 } else { 2 }] {
+        let names = Vec::from_iter(hosts.iter().map(|it| it.name.clone()));
+        refuse_twice(f, &names, "this name", Clone::clone);
+        let addresses = Vec::from_iter(hosts.iter().map(|it| it.address.clone()));
+        refuse_twice(f, &addresses, "this address", Clone::clone);
+    }
+    let pooled = || pool.iter().flat_map(|it| &it.hosts);
+    for host in &lists[1] {
+        if pooled().any(|it| it.address == host.address.value) {
+            f.refuse_item(
+                &host.address,
+                InvalidValue::new("this host is in the pool too")
+                    .help("tenants must not get a host of the platform"),
+            );
+        }
     }
 }
 
@@ -268,6 +322,7 @@ fn broker_kind() -> SectionKind<BrokerConfig> {
         "key": "key",
         "state": "/",
         "store": "embedded",
+        "replication": {"name": "edge", "listen": "192.0.2.1:8446"},
         "generation": 0,
         "plans": "plans",
         "accounts": [{"name": "admin", "password_file": "password"}],

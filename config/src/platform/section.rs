@@ -10,7 +10,7 @@ use crate::error::InvalidValue;
 use crate::reader::kinds::{PathKind, mapping};
 use crate::reader::{Kind, Mapping, Reader};
 
-/// Where edge hosts keep the operator's files, in the directories `router` and `broker`.
+/// Where edge hosts keep the operator's files, in the directories `router`, `broker` and `backups`.
 pub const FILES: &str = "/etc/gatehouse/files";
 
 /// The operator's fields of a generated file.
@@ -36,7 +36,7 @@ pub struct Upload {
 pub(super) struct SectionKind<T> {
     /// The directory for its files, below [`FILES`].
     user: &'static str,
-    /// Placeholders for the fields that the operator cannot set.
+    /// Placeholders for the fields that the operator cannot set. Null for a section that no other file has.
     generated: Json,
     file: PhantomData<T>,
 }
@@ -135,6 +135,9 @@ impl<T: Mapping> Kind for SectionKind<T> {
     }
 
     fn schema(&self) -> Json {
+        if self.generated.is_null() {
+            return mapping::<T>().schema();
+        }
         json!({"type": "object"})
     }
 }
