@@ -3,7 +3,7 @@
 mod backups;
 mod section;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
@@ -17,7 +17,7 @@ use crate::net::IpRange;
 use crate::net::kinds::{host_name, ip_range, label};
 use crate::plans::Plan;
 use crate::pool::PoolFile;
-use crate::reader::kinds::{Boolean, list, mapping, placed, refuse_twice, values};
+use crate::reader::kinds::{Boolean, PathKind, list, mapping, placed, refuse_twice, values};
 use crate::reader::{self, Fields, Mapping, declare_mapping};
 use crate::router::{AcmeConfig, RouterConfig};
 
@@ -29,6 +29,8 @@ pub struct PlatformSpec {
     pub edge: ClusterSpec,
     /// The hosts with a router.
     pub routers: Vec<Host>,
+    /// The bundle whose binaries the hosts run.
+    pub bundle: PathBuf,
     /// Where scheduled backups go.
     pub backups: Option<Section<OffsiteBackups>>,
     /// `acme` of `router.yaml`.
@@ -124,8 +126,16 @@ impl Mapping for PlatformSpec {
         let registry = json!({"addresses": ["https://example.org"], "ca": "ca", "credentials": {"token": "token"}});
         let catalog = f.required(
             "catalog",
-            "The fields of plans.yaml. The edge hosts run the Gatehouse binaries and the etcd of the last release's bundle.",
-            SectionKind::<PlansFile>::new("broker", json!({"cluster": {"dns": dns, "routers": routers, "registry": registry}})),
+            "The fields of plans.yaml.",
+            SectionKind::<PlansFile>::new(
+                "broker",
+                json!({"cluster": {"dns": dns, "routers": routers, "registry": registry}}),
+            ),
+        );
+        let bundle = f.optional(
+            "bundle",
+            "The bundle whose Gatehouse binaries and etcd the platform's hosts run. Default: that of the last release.",
+            PathKind::FileOrDirectory,
         );
         let pool = f.optional("pool", "The fields of pool.yaml. Without `ssh.key`, the broker's own key is installed on the hosts.", SectionKind::<PoolFile>::new("broker", json!({"state": "/", "store": "embedded"})));
         let provider = f.optional(
@@ -256,6 +266,7 @@ impl Mapping for PlatformSpec {
         Some(Self {
             edge,
             routers,
+            bundle: bundle?.unwrap_or_else(|| catalog.value.latest().bundle.clone()),
             backups: backups?,
             acme: acme?,
             router: router?,

@@ -168,6 +168,11 @@ fn every_path_is_recorded_for_the_check_commands() {
             .any(|it| about.starts_with(it))
     };
     for field in fields(|it| it["title"] == "Path" || is_described_as_path(it)) {
+        let about = field.schema["description"].as_str().unwrap_or_default();
+        // The operator's machine cannot open a path of the platform's hosts.
+        if about.contains("mounted on every host") {
+            continue;
+        }
         let paths = field.set("typo").notes.paths;
         let paths: Vec<_> = paths.iter().map(|it| (&it.field, &*it.value.1)).collect();
         assert_eq!(paths, [(&field.name, Path::new("/etc/typo"))]);

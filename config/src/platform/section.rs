@@ -138,7 +138,25 @@ impl<T: Mapping> Kind for SectionKind<T> {
         if self.generated.is_null() {
             return mapping::<T>().schema();
         }
-        json!({"type": "object"})
+        let mut own = mapping::<T>().schema();
+        remove_generated(&mut own, &self.generated);
+        // The reference describes these fields with their own file.
+        json!({"type": "object", "allOf": [own]})
+    }
+}
+
+fn remove_generated(schema: &mut Json, generated: &Json) {
+    for (name, value) in generated.as_object().into_iter().flatten() {
+        if let Some(required) = schema.get_mut("required").and_then(Json::as_array_mut) {
+            required.retain(|it| it != name);
+        }
+        let Some(fields) = schema.get_mut("properties").and_then(Json::as_object_mut) else {
+            return;
+        };
+        match fields.get_mut(name) {
+            Some(field) if value.is_object() && name != "acme" => remove_generated(field, value),
+            _ => drop(fields.remove(name)),
+        }
     }
 }
 
