@@ -150,6 +150,8 @@ pub struct Certificate {
     pub server: bool,
     /// Whether clients may.
     pub client: bool,
+    /// Whether it expires with its CA, because its host cannot renew it.
+    pub is_long_lived: bool,
     /// The user that owns both files.
     pub owner: Option<&'static str>,
 }

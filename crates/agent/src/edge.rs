@@ -1,8 +1,10 @@
 //! What the agent does only on an edge host.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::process::Command;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +14,8 @@ pub const SNAPSHOT: &str = "/var/lib/gatehouse/snapshot";
 pub const REGISTRY_FILE: &str = "/var/lib/gatehouse/router/registry.redb";
 /// The broker's store.
 pub const BROKER_FILE: &str = "/var/lib/gatehouse/broker/broker.redb";
+/// The pool's leases, unless they are in etcd.
+pub const LEASES_FILE: &str = "/var/lib/gatehouse/pool/leases.json";
 /// A host in this file may be a tenant's. It is contacted again only while the pool reports it as clean.
 pub const KNOWN_HOSTS: &str = "/var/lib/gatehouse/broker/.ssh/known_hosts";
 /// The unit of [`Task::ServeMemberCopy`].
@@ -33,6 +37,8 @@ pub enum Task {
     ServeMemberCopy(String),
     /// Rename the broker's store, if there is one.
     SetBrokerStoreAside,
+    /// Keep a copy of the pool's leases, which a backup is about to replace, and remove [`SNAPSHOT`].
+    PrepareRestore,
     /// Make a bundle from items of the host's store.
     LinkBundle {
         /// The SHA-256 and the path of each.
@@ -40,8 +46,8 @@ pub enum Task {
         /// The path and the text of the manifest. It comes last, and marks a complete bundle.
         manifest: (String, String),
     },
-    /// Create the broker's SSH key unless it has one, and return the public key.
-    CreateBrokerKey,
+    /// Replace [`KNOWN_HOSTS`] by another host's.
+    SetKnownHosts(String),
     /// On a host of the pool: let this key, if any, log in as this user, and return the host's keys.
     Authorize(String, Option<String>),
     /// Replace a host's entries in [`KNOWN_HOSTS`].
@@ -55,6 +61,8 @@ pub enum Task {
     },
     /// Return the names of those hosts, one on each line, that are up and reject the broker.
     TryLogins(BTreeMap<String, Login>),
+    /// Run a shell script on hosts of the pool. Return a line for each on which it succeeds: its name, a space, and its output.
+    RunOnHosts(BTreeMap<String, Login>, String),
     /// Return those addresses, one on each line, that accept a connection.
     Connect(Vec<SocketAddr>),
 }
@@ -72,6 +80,38 @@ pub struct Login {
     pub bastion: Option<String>,
     /// Whether [`KNOWN_HOSTS`] has the key that the broker expects. The pool may have a newer one.
     pub checks_host_key: bool,
+    /// Private keys to use in place of the broker's.
+    pub identities: Vec<String>,
+}
+
+/// The start of the first line of [`KNOWN_HOSTS`].
+pub(crate) const SERIAL: &str = "# serial ";
+
+/// How often [`KNOWN_HOSTS`] was changed. The host with the highest number has the current file.
+#[must_use]
+pub fn serial_of(known_hosts: &str) -> u64 {
+    let first = known_hosts.lines().next().unwrap_or_default();
+    let serial = first.strip_prefix(SERIAL).and_then(|it| it.parse().ok());
+    serial.unwrap_or(u64::from(!known_hosts.is_empty()))
+}
+
+/// Copies a file that is in use. One that has not changed during the copy is as consistent as after a crash.
+///
+/// # Errors
+/// If it cannot be copied, or keeps changing.
+pub fn copy_stable(from: &str, to: &str) -> io::Result<()> {
+    let deadline = Instant::now() + Duration::from_mins(5);
+    let run = |line: [&str; 4]| Command::new(line[0]).args(&line[1..]).output();
+    while !run(["cmp", "-s", from, to])?.status.success() {
+        if Instant::now() > deadline {
+            return Err(io::Error::other(format!("{from} keeps changing")));
+        }
+        let copied = run(["cp", "-p", from, to])?;
+        if !copied.status.success() {
+            return Err(io::Error::other(String::from_utf8_lossy(&copied.stderr)));
+        }
+    }
+    Ok(())
 }
 
 /// Whether something accepts connections there.

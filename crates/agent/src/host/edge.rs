@@ -1,7 +1,7 @@
 //! Runs a [`Task`], and packs and unpacks the platform's data.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fs, process, thread};
 
 use anyhow::{Context as _, Result, ensure};
@@ -10,8 +10,8 @@ use registry_client::named::connect;
 use super::get::block_on;
 use super::run;
 use crate::edge::{
-    BROKER_FILE, COPY_CONFIG, COPY_UNIT, COPY_URL, KNOWN_HOSTS, Login, REGISTRY_FILE, SNAPSHOT,
-    Task, is_listening,
+    BROKER_FILE, COPY_CONFIG, COPY_UNIT, COPY_URL, KNOWN_HOSTS, LEASES_FILE, Login, REGISTRY_FILE,
+    SERIAL, SNAPSHOT, Task, copy_stable, is_listening, serial_of,
 };
 use crate::layout;
 use crate::protocol::Command;
@@ -19,6 +19,7 @@ use crate::protocol::limits::EDGE_TASK_SECONDS;
 
 const BROKER: &str = "gatehouse-broker";
 const PARALLEL_CHECKS: usize = 32;
+const MAX_OUTPUT_CHARS: usize = 500;
 
 pub(super) fn perform(task: &Task) -> Result<String> {
     match task {
@@ -29,16 +30,15 @@ pub(super) fn perform(task: &Task) -> Result<String> {
         }
         Task::SnapshotEmbedded => {
             let copy = &format!("{SNAPSHOT}/registry/registry.redb");
-            let deadline = Instant::now() + Duration::from_secs(EDGE_TASK_SECONDS);
-            // A file that has not changed during the copy is as consistent as after a crash.
-            while as_root(&["cmp", "-s", REGISTRY_FILE, copy]).is_err() {
-                ensure!(Instant::now() < deadline, "{REGISTRY_FILE} keeps changing");
-                as_root(&["cp", "-p", REGISTRY_FILE, copy])?;
-            }
+            copy_stable(REGISTRY_FILE, copy)?;
             Ok(String::new())
         }
         Task::ServeMemberCopy(config) => serve_member_copy(config),
         Task::SetBrokerStoreAside => keep_old(&["mv"], BROKER_FILE),
+        Task::PrepareRestore => {
+            keep_old(&["cp", "-p"], LEASES_FILE)?;
+            as_root(&["rm", "-rf", SNAPSHOT])
+        }
         Task::LinkBundle {
             items,
             manifest: (manifest, text),
@@ -53,17 +53,7 @@ pub(super) fn perform(task: &Task) -> Result<String> {
             as_root(&["sync", "-f", new])?;
             as_root(&["mv", new, manifest])
         }
-        Task::CreateBrokerKey => {
-            let home = home_of(BROKER)?;
-            create_private(&home, BROKER)?;
-            create_private(&format!("{home}/.ssh"), BROKER)?;
-            let key = &format!("{home}/.ssh/id_ed25519");
-            if !fs::exists(key)? {
-                let line = ["ssh-keygen", "-ted25519", "-N", "", "-C", BROKER, "-f", key];
-                as_user(BROKER, &line, "")?;
-            }
-            as_root(&["ssh-keygen", "-y", "-f", key])
-        }
+        Task::SetKnownHosts(text) => replace_known_hosts(text, None),
         Task::Authorize(user, key) => {
             if let Some(key) = key {
                 authorize(user, key)?;
@@ -83,7 +73,16 @@ pub(super) fn perform(task: &Task) -> Result<String> {
                         .map_err(anyhow::Error::msg)
                 })
                 .is_ok();
-            (is_up && log_in(login, KNOWN_HOSTS).is_err()).then(|| (*name).clone())
+            (is_up && log_in(login, KNOWN_HOSTS, "").is_err()).then(|| (*name).clone())
+        })),
+        Task::RunOnHosts(logins, script) => Ok(lines(&Vec::from_iter(logins), |(name, login)| {
+            let output = log_in(login, KNOWN_HOSTS, script).ok()?;
+            // A tenant may control the host.
+            let printable = output.chars().filter(|it| !it.is_control());
+            Some(format!(
+                "{name} {}",
+                String::from_iter(printable.take(MAX_OUTPUT_CHARS))
+            ))
         })),
         Task::Connect(addresses) => Ok(lines(addresses, |it| {
             is_listening(it).then(|| it.to_string())
@@ -98,12 +97,14 @@ pub(crate) fn pack(arguments: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Extracts these members from standard input. Leases that they replace are kept beside them.
-pub(crate) fn unpack(members: &[String]) -> Result<()> {
-    keep_old(&["cp", "-p"], "/var/lib/gatehouse/pool/leases.json")?;
-    as_root(&["rm", "-rf", SNAPSHOT])?;
-    ensure!(tar(&["-x", "--ignore-zeros"], members)? == 0, "tar failed");
-    Ok(nix::unistd::syncfs(fs::File::open(SNAPSHOT)?)?)
+/// Extracts standard input with these arguments of tar.
+pub(crate) fn unpack(arguments: &[String]) -> Result<()> {
+    ensure!(
+        tar(&["-x", "--ignore-zeros"], arguments)? == 0,
+        "tar failed"
+    );
+    nix::unistd::sync();
+    Ok(())
 }
 
 fn tar(flags: &[&str], arguments: &[String]) -> Result<i32> {
@@ -151,7 +152,8 @@ fn lines<T: Sync>(items: &[T], check: impl Fn(&T) -> Option<String> + Sync) -> S
     })
 }
 
-fn log_in(login: &Login, known_hosts: &str) -> Result<String> {
+/// Runs a script in `sh`, whatever the user's shell is.
+fn log_in(login: &Login, known_hosts: &str, script: &str) -> Result<String> {
     let (file, strict) = match login.checks_host_key {
         true => (known_hosts, "-oStrictHostKeyChecking=yes"),
         false => ("/dev/null", "-oStrictHostKeyChecking=no"),
@@ -164,32 +166,39 @@ fn log_in(login: &Login, known_hosts: &str) -> Result<String> {
         "timeout",
         "30",
         "ssh",
-        "-n",
         "-oBatchMode=yes",
         "-oConnectTimeout=10",
         &file,
         strict,
     ];
     ssh.extend(login.bastion.iter().flat_map(|it| ["-J", it]));
-    ssh.extend(["-l", &login.user, "-p", &port, "--", &login.address, "true"]);
-    as_user(BROKER, &ssh, "")
+    ssh.extend(login.identities.iter().flat_map(|it| ["-i", it]));
+    ssh.extend(["-l", &login.user, "-p", &port, "--", &login.address, "sh"]);
+    as_user(BROKER, &ssh, script)
 }
 
 fn trust(name: &str, keys: &[String], login: Option<&Login>) -> Result<String> {
-    let (new, mut known) = (&format!("{KNOWN_HOSTS}.new"), String::new());
+    let mut known = String::new();
     if fs::exists(KNOWN_HOSTS)? {
         known = as_user(BROKER, &["cat", KNOWN_HOSTS], "")?;
     }
     // A tenant may know its earlier keys.
     let others = known
         .lines()
-        .filter(|it| it.split(' ').next() != Some(name));
+        .filter(|it| it.split(' ').next() != Some(name) && !it.starts_with(SERIAL));
     let lines = others
         .map(|it| format!("{it}\n"))
         .chain(keys.iter().map(|it| format!("{name} {it}\n")));
-    as_user(BROKER, &["tee", new], &String::from_iter(lines))?;
+    let (serial, lines) = (serial_of(&known) + 1, String::from_iter(lines));
+    replace_known_hosts(&format!("{SERIAL}{serial}\n{lines}"), login)
+}
+
+/// `login` must succeed with the new file first.
+fn replace_known_hosts(text: &str, login: Option<&Login>) -> Result<String> {
+    let new = &format!("{KNOWN_HOSTS}.new");
+    as_user(BROKER, &["tee", new], text)?;
     if let Some(login) = login {
-        log_in(login, new)?;
+        log_in(login, new, "")?;
     }
     as_root(&["sync", new])?;
     as_user(BROKER, &["mv", new, KNOWN_HOSTS], "")
